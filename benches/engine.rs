@@ -27,11 +27,16 @@ fn main() {
         return workload::serve();
     }
     let option = |name: &str| {
-        arguments.iter().position(|argument| argument == name).map(|at| arguments[at + 1].clone())
+        arguments
+            .iter()
+            .position(|argument| argument == name)
+            .map(|at| arguments[at + 1].clone())
     };
     let quick = arguments.iter().any(|argument| argument == "--quick");
     let number = |name: &str, quick_value: u64, value: u64| {
-        option(name).map_or(if quick { quick_value } else { value }, |text| text.parse().unwrap())
+        option(name).map_or(if quick { quick_value } else { value }, |text| {
+            text.parse().unwrap()
+        })
     };
     let scale = Scale {
         records: number("--records", 200_000, 2_000_000),
@@ -45,7 +50,12 @@ fn main() {
         println!("RocksDB is left out: it needs cc and Debian's librocksdb-dev");
         names.pop();
     }
-    let bench = Bench { names, rocksdb, directory: scratch.0.clone(), scale };
+    let bench = Bench {
+        names,
+        rocksdb,
+        directory: scratch.0.clone(),
+        scale,
+    };
     println!(
         "{} records of {} bytes, {} rounds, medians; p50 in ns unless said\n",
         bench.scale.records,
@@ -113,24 +123,49 @@ impl Process {
             command.arg("--serve");
             command
         };
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-        let (input, output) = (child.stdin.take().unwrap(), BufReader::new(child.stdout.take().unwrap()));
-        Self { child, input, output }
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let (input, output) = (
+            child.stdin.take().unwrap(),
+            BufReader::new(child.stdout.take().unwrap()),
+        );
+        Self {
+            child,
+            input,
+            output,
+        }
     }
 
     fn run(&mut self, command: &str) -> Report {
         writeln!(self.input, "{command}").unwrap();
         let mut line = String::new();
         self.output.read_line(&mut line).unwrap();
-        let words: Vec<f64> = line.split_whitespace().map(|word| word.parse().unwrap()).collect();
+        let words: Vec<f64> = line
+            .split_whitespace()
+            .map(|word| word.parse().unwrap())
+            .collect();
         assert_eq!(words.len(), 3, "{command} ended in {line:?}");
-        Report { p50_ns: words[0], figure: words[2] }
+        Report {
+            p50_ns: words[0],
+            figure: words[2],
+        }
     }
 
     fn memory_bytes(&self) -> f64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find(|line| line.starts_with("VmRSS")).unwrap();
-        line.split_whitespace().nth(1).unwrap().parse::<f64>().unwrap() * 1024.0
+        let line = status
+            .lines()
+            .find(|line| line.starts_with("VmRSS"))
+            .unwrap();
+        line.split_whitespace()
+            .nth(1)
+            .unwrap()
+            .parse::<f64>()
+            .unwrap()
+            * 1024.0
     }
 
     fn kill(mut self) {
@@ -192,28 +227,51 @@ impl Bench {
                 processes[engine].run("settle");
             }
         }
-        Row { name: name.to_owned(), better, target, figures: figures.into_iter().map(median).collect() }
+        Row {
+            name: name.to_owned(),
+            better,
+            target,
+            figures: figures.into_iter().map(median).collect(),
+        }
     }
 
     fn main_rows(&self) -> Vec<Row> {
         use Better::{Higher, Lower};
-        let Scale { records, operations, .. } = self.scale;
-        let mut processes: Vec<Process> = self.names.iter().map(|name| Process::start(self, name)).collect();
+        let Scale {
+            records,
+            operations,
+            ..
+        } = self.scale;
+        let mut processes: Vec<Process> = self
+            .names
+            .iter()
+            .map(|name| Process::start(self, name))
+            .collect();
         let path = |name: &str| self.directory.join(name);
         let mut load = Vec::new();
         let mut space = Vec::new();
         #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^53")]
         let raw = (records * (workload::KEY_BYTES + workload::VALUE_BYTES) as u64) as f64;
         for (process, name) in processes.iter_mut().zip(&self.names) {
-            process.run(&format!("open {MEMORY_BYTES} {CACHE_BYTES} {}", path(name).display()));
+            process.run(&format!(
+                "open {MEMORY_BYTES} {CACHE_BYTES} {}",
+                path(name).display()
+            ));
             load.push(process.run(&format!("load {records}")).figure);
             process.run("flush");
             space.push(bytes_below(&path(name)) / raw);
         }
-        let plain =
-            |name: &str, better, figures| Row { name: name.to_owned(), better, figures, target: None };
+        let plain = |name: &str, better, figures| Row {
+            name: name.to_owned(),
+            better,
+            figures,
+            target: None,
+        };
         let mut rows = vec![plain("load, puts/s", Higher, load)];
-        rows.push(Row { target: Some(Target::AtMost(1.4, 1.2)), ..plain("space ÷ raw", Lower, space) });
+        rows.push(Row {
+            target: Some(Target::AtMost(1.4, 1.2)),
+            ..plain("space ÷ raw", Lower, space)
+        });
         let p50 = |report: Report| report.p50_ns;
         let per_second = |report: Report| report.figure;
         let few = operations / 20;
@@ -222,7 +280,13 @@ impl Bench {
         let scan_target = || Some(Target::RatioToRocksDb(1.0, 1.2));
         let rmw_target = || Some(Target::RatioToRocksDb(2.5, 4.0));
         rows.push(self.row(all, "scan 50, fresh", (Lower, scan_target()), &scan, p50));
-        rows.push(self.row(all, "read", (Lower, None), &|r| format!("read {operations} {}", r * 7_919), p50));
+        rows.push(self.row(
+            all,
+            "read",
+            (Lower, None),
+            &|r| format!("read {operations} {}", r * 7_919),
+            p50,
+        ));
         rows.push(self.row(
             all,
             "read, missing",
@@ -236,15 +300,29 @@ impl Bench {
             rows.push(self.row(all, &name, (Lower, rmw_target()), &command, p50));
         }
         rows.push(self.row(all, "scan 50, updated", (Lower, scan_target()), &scan, p50));
-        let memory = all.iter().map(Process::memory_bytes).map(|bytes| bytes / 1e6).collect();
+        let memory = all
+            .iter()
+            .map(Process::memory_bytes)
+            .map(|bytes| bytes / 1e6)
+            .collect();
         rows.push(plain("resident, MB", Lower, memory));
         for process in all.iter_mut() {
             process.run(&format!("delete {}", records / 4));
             process.run("settle");
         }
-        rows.push(self.row(all, "scan 50, a quarter deleted", (Lower, scan_target()), &scan, p50));
+        rows.push(self.row(
+            all,
+            "scan 50, a quarter deleted",
+            (Lower, scan_target()),
+            &scan,
+            p50,
+        ));
         for writers in [1, 8, 64] {
-            let count = if writers == 1 { operations / 100 } else { operations / 20 };
+            let count = if writers == 1 {
+                operations / 100
+            } else {
+                operations / 20
+            };
             let target = (writers == 64).then_some(Target::RatioToRocksDb(1.0, 2.0));
             let name = format!("fsynced puts/s, {writers}");
             rows.push(self.row(
@@ -264,7 +342,10 @@ impl Bench {
         for round in 0..self.scale.rounds {
             for (name, figures) in self.names.iter().zip(&mut figures) {
                 let path = self.directory.join(format!("{name}-logged-{round}"));
-                let open = format!("open {MEMORY_BYTES_LOGGED} {CACHE_BYTES} {}", path.display());
+                let open = format!(
+                    "open {MEMORY_BYTES_LOGGED} {CACHE_BYTES} {}",
+                    path.display()
+                );
                 let mut writer = Process::start(self, name);
                 writer.run(&open);
                 writer.run("load 300000");
@@ -295,9 +376,14 @@ fn bytes_below(path: &Path) -> f64 {
     let mut bytes = 0.0;
     for entry in std::fs::read_dir(path).unwrap().flatten() {
         // The file was deleted after it was listed.
-        let Ok(metadata) = entry.metadata() else { continue };
-        bytes +=
-            if metadata.is_dir() { bytes_below(&entry.path()) } else { metadata.blocks() as f64 * 512.0 };
+        let Ok(metadata) = entry.metadata() else {
+            continue;
+        };
+        bytes += if metadata.is_dir() {
+            bytes_below(&entry.path())
+        } else {
+            metadata.blocks() as f64 * 512.0
+        };
     }
     bytes
 }
@@ -316,8 +402,17 @@ fn print_table(names: &[&str], rows: &[Row]) {
             print!("{figure:>12.digits$}");
         }
         let (ours, lower) = (row.figures[0], row.better == Better::Lower);
-        let ratio = row.figures.get(1).map(|rocksdb| if lower { rocksdb / ours } else { ours / rocksdb });
-        print!("{:>12}", ratio.map(|ratio| format!("{ratio:.2}")).unwrap_or_default());
+        let ratio = row.figures.get(1).map(|rocksdb| {
+            if lower {
+                rocksdb / ours
+            } else {
+                ours / rocksdb
+            }
+        });
+        print!(
+            "{:>12}",
+            ratio.map(|ratio| format!("{ratio:.2}")).unwrap_or_default()
+        );
         let verdict = |must: bool, aim: bool| {
             if aim {
                 "aim met"
@@ -329,10 +424,16 @@ fn print_table(names: &[&str], rows: &[Row]) {
         };
         match (&row.target, ratio) {
             (Some(Target::RatioToRocksDb(must, aim)), Some(ratio)) => {
-                println!("   {must} {aim} of rocksdb: {}", verdict(ratio >= *must, ratio >= *aim));
+                println!(
+                    "   {must} {aim} of rocksdb: {}",
+                    verdict(ratio >= *must, ratio >= *aim)
+                );
             }
             (Some(Target::AtMost(must, aim)), _) => {
-                println!("   at most {must} {aim}: {}", verdict(ours <= *must, ours <= *aim));
+                println!(
+                    "   at most {must} {aim}: {}",
+                    verdict(ours <= *must, ours <= *aim)
+                );
             }
             _ => println!(),
         }

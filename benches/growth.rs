@@ -32,15 +32,30 @@ const AFTERMATH: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 fn main() {
-    let sizes: Vec<u32> = std::env::args().skip(1).map(|size| size.parse().unwrap()).collect();
+    let sizes: Vec<u32> = std::env::args()
+        .skip(1)
+        .map(|size| size.parse().unwrap())
+        .collect();
     println!(
         "For each change: seconds until all nodes know of it; kB and CPU ms that it costs each node; and kB"
     );
     println!("that the busiest node sends.");
-    for size in if sizes.is_empty() { SIZES.to_vec() } else { sizes } {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
+    for size in if sizes.is_empty() {
+        SIZES.to_vec()
+    } else {
+        sizes
+    } {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_time()
+            .start_paused(true)
+            .build();
         let runtime = runtime.unwrap();
-        let env = Env::new(runtime.handle().clone(), Arc::new(SystemClock), 1, String::new());
+        let env = Env::new(
+            runtime.handle().clone(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         runtime.block_on(measure(size, &env));
     }
 }
@@ -70,21 +85,38 @@ async fn measure(nodes: u32, env: &Env) {
         ..Plan::new(1, nodes + 1, Durability::Interval)
     };
     let cluster = Cluster::new(plan, env, &Stopwatch::start(env));
-    cluster.network().set_usual(LinkQuality { delay: Duration::from_micros(500), ..LinkQuality::default() });
+    cluster.network().set_usual(LinkQuality {
+        delay: Duration::from_micros(500),
+        ..LinkQuality::default()
+    });
     cluster.found(nodes, PARTITIONS).await.unwrap();
     for machine in 0..nodes {
         cluster.start(machine).await.unwrap();
     }
-    let ring = Ring { cluster, env: env.clone(), nodes };
-    let seconds = ring.until(|node| node.members_absent_and_down() == Some((0, 0))).await;
+    let ring = Ring {
+        cluster,
+        env: env.clone(),
+        nodes,
+    };
+    let seconds = ring
+        .until(|node| node.members_absent_and_down() == Some((0, 0)))
+        .await;
     println!("{nodes} nodes have heard of each other after {seconds:.1} s");
     env.sleep(AFTERMATH * 2).await;
 
     // The kernel counts CPU time in units of 10 ms, so small rings need longer.
-    let rest = ring.cost(env.sleep(AFTERMATH.max(Duration::from_secs(u64::from(3_000 / nodes))))).await;
+    let rest = ring
+        .cost(env.sleep(AFTERMATH.max(Duration::from_secs(u64::from(3_000 / nodes)))))
+        .await;
     let each = |total: f64| total / f64::from(nodes) / rest.seconds;
-    let (messages, bytes, cpu_ms) = (each(rest.messages), each(rest.bytes.values().sum()), each(rest.cpu_ms));
-    println!("  at rest, each node: {messages:.1} messages/s, {bytes:.0} B/s, {cpu_ms:.2} CPU ms/s");
+    let (messages, bytes, cpu_ms) = (
+        each(rest.messages),
+        each(rest.bytes.values().sum()),
+        each(rest.cpu_ms),
+    );
+    println!(
+        "  at rest, each node: {messages:.1} messages/s, {bytes:.0} B/s, {cpu_ms:.2} CPU ms/s"
+    );
 
     let first = ring.cluster.node(0);
     let bucket = BucketSettings::eventual("new", Replicas::Count(3));
@@ -101,9 +133,17 @@ async fn measure(nodes: u32, env: &Env) {
 
     let fail = async |fault: Fault| ring.cluster.apply(&fault);
     let down = |count| move |node: &Node| node.members_absent_and_down() == Some((count, count));
-    ring.change("pause", &rest, fail(Fault::Pause { node: nodes }), down(1)).await;
-    ring.change("resume", &rest, fail(Fault::Resume { node: nodes }), down(0)).await;
-    ring.change("death", &rest, fail(Fault::Kill { node: nodes }), down(1)).await;
+    ring.change("pause", &rest, fail(Fault::Pause { node: nodes }), down(1))
+        .await;
+    ring.change(
+        "resume",
+        &rest,
+        fail(Fault::Resume { node: nodes }),
+        down(0),
+    )
+    .await;
+    ring.change("death", &rest, fail(Fault::Kill { node: nodes }), down(1))
+        .await;
     ring.cluster.end_all();
     env.stop();
 }
@@ -129,8 +169,11 @@ impl Ring {
         let cost = self.cost(whole).await;
         let longer = cost.seconds / rest.seconds;
         let expected = |host| rest.bytes.get(host).copied().unwrap_or_default() * longer;
-        let more: Vec<f64> =
-            cost.bytes.iter().map(|(host, bytes)| (bytes - expected(host)) / 1_000.0).collect();
+        let more: Vec<f64> = cost
+            .bytes
+            .iter()
+            .map(|(host, bytes)| (bytes - expected(host)) / 1_000.0)
+            .collect();
         let each = more.iter().sum::<f64>() / f64::from(self.nodes);
         let cpu_ms = (cost.cpu_ms - rest.cpu_ms * longer) / f64::from(self.nodes);
         let busiest = more.iter().copied().fold(0.0, f64::max);
@@ -158,7 +201,11 @@ impl Ring {
         let (stopwatch, cpu_us) = (Stopwatch::start(&self.env), cpu::cpu_us(std::process::id()));
         meanwhile.await;
         let cpu_ms = (cpu::cpu_us(std::process::id()) - cpu_us) / 1_000.0;
-        let mut cost = Cost { seconds: stopwatch.elapsed().as_secs_f64(), cpu_ms, ..Cost::default() };
+        let mut cost = Cost {
+            seconds: stopwatch.elapsed().as_secs_f64(),
+            cpu_ms,
+            ..Cost::default()
+        };
         for delivery in self.cluster.network().take_log() {
             cost.messages += 1.0;
             *cost.bytes.entry(delivery.from).or_default() += delivery.bytes as f64;

@@ -19,11 +19,19 @@ const CONCURRENCY: u32 = 1_000;
 const CLOCK_SKEW_MS: u64 = 1_000;
 
 fn main() {
-    let megabytes = std::env::args().nth(1).map_or(200, |text| text.parse().unwrap());
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let megabytes = std::env::args()
+        .nth(1)
+        .map_or(200, |text| text.parse().unwrap());
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     for kind in [Kind::Strong, Kind::Eventual] {
         let seconds = runtime.block_on(measure(kind, megabytes)).as_secs_f64();
-        let (name, rate) = (format!("{kind:?}").to_lowercase(), f64::from(megabytes) / seconds);
+        let (name, rate) = (
+            format!("{kind:?}").to_lowercase(),
+            f64::from(megabytes) / seconds,
+        );
         println!(
             "{name}: {megabytes} MB restored to {NODES} replicas in {seconds:.1} s, {rate:.0} MB/s each"
         );
@@ -31,9 +39,19 @@ fn main() {
 }
 
 async fn cluster(kind: Kind, path: &Path) -> Cluster {
-    let mut settings = Settings { kind, ..Settings::default() };
+    let mut settings = Settings {
+        kind,
+        ..Settings::default()
+    };
     settings.limits.clock_skew_ms = CLOCK_SKEW_MS;
-    Cluster::start(ClusterOptions { size: NODES, n: 3, path: Some(path.to_owned()), settings }).await.unwrap()
+    Cluster::start(ClusterOptions {
+        size: NODES,
+        n: 3,
+        path: Some(path.to_owned()),
+        settings,
+    })
+    .await
+    .unwrap()
 }
 
 async fn measure(kind: Kind, megabytes: u32) -> Duration {
@@ -46,9 +64,15 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
             stored.unwrap();
         }
     }
-    let backups: Vec<_> = (0..NODES).map(|node| directory.path().join(format!("backup-{node}"))).collect();
+    let backups: Vec<_> = (0..NODES)
+        .map(|node| directory.path().join(format!("backup-{node}")))
+        .collect();
     for (node, backup) in backups.iter().enumerate() {
-        old.node(node).unwrap().backup(backup, &|_, _| {}).await.unwrap();
+        old.node(node)
+            .unwrap()
+            .backup(backup, &|_, _| {})
+            .await
+            .unwrap();
     }
     old.close().await.unwrap();
 
@@ -60,7 +84,10 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
     let restoring = tokio::spawn(async move { node.restore(&backups, &|_, _| {}).await });
     let restored = restoring.await.unwrap().unwrap();
     let took = began.elapsed();
-    assert!(restored.records >= u64::from(megabytes * CONCURRENCY), "{restored:?}");
+    assert!(
+        restored.records >= u64::from(megabytes * CONCURRENCY),
+        "{restored:?}"
+    );
     new.close().await.unwrap();
     took
 }

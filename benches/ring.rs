@@ -11,16 +11,25 @@
 //! - `ring join`: latency while a new member joins.
 //! - `ring overload`: goodput at ten times the load.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "a benchmark prints its figures")]
+#![expect(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "a benchmark prints its figures"
+)]
 #![expect(clippy::disallowed_methods, reason = "a benchmark reads real clocks")]
-#![expect(clippy::unwrap_used, reason = "a benchmark ends when its stores cannot be set up")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "a benchmark ends when its stores cannot be set up"
+)]
 
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeep_base::env::Env;
-use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_base::ids::{
+    Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId,
+};
 use ringkeep_ring::Topology;
 use ringkeep_wire::Route;
 use tokio::runtime::Runtime;
@@ -65,9 +74,21 @@ const ROUTE: Route = Route {
     trace: TraceId(0),
 };
 /// The dot of every write in the baseline.
-const DOT: Dot = Dot { time: Time(1), actor: Actor { node: NodeNumber(1), copy: CopyNumber(1) } };
+const DOT: Dot = Dot {
+    time: Time(1),
+    actor: Actor {
+        node: NodeNumber(1),
+        copy: CopyNumber(1),
+    },
+};
 /// Load that fills each store before the first round, so that reads find their keys.
-const FILL: (Shape, Duration) = (Shape { connections: 64, depth: 16 }, Duration::from_secs(1));
+const FILL: (Shape, Duration) = (
+    Shape {
+        connections: 64,
+        depth: 16,
+    },
+    Duration::from_secs(1),
+);
 
 /// The operation that a load repeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -128,22 +149,37 @@ fn main() {
     let text = |at: usize| arguments.get(at).cloned().unwrap_or_default();
     match text(0).as_str() {
         "floor" => return floor::run(text(1).parse().unwrap()),
-        "node" => return node::run(&text(1), text(2).parse().unwrap(), &text(3), (&text(4), &text(5))),
+        "node" => {
+            return node::run(
+                &text(1),
+                text(2).parse().unwrap(),
+                &text(3),
+                (&text(4), &text(5)),
+            );
+        }
         "check" => {
             let seconds = Duration::from_secs_f64(text(1).parse().unwrap_or(2.0));
-            std::process::exit(i32::from(!redis::check_client(seconds, text(2).parse().unwrap_or(3))));
+            std::process::exit(i32::from(!redis::check_client(
+                seconds,
+                text(2).parse().unwrap_or(3),
+            )));
         }
         "overload" => {
             return overload::run(text(1).parse().unwrap_or(3.0), text(2).parse().unwrap_or(1));
         }
         "join" => {
-            let (megabytes, per_second) =
-                (text(1).parse().unwrap_or(1_000), text(2).parse().unwrap_or(2_000));
+            let (megabytes, per_second) = (
+                text(1).parse().unwrap_or(1_000),
+                text(2).parse().unwrap_or(2_000),
+            );
             let bucket = arguments.get(4).map_or(node::STRONG, String::as_str);
             return join::run(megabytes, per_second, text(3).parse().unwrap_or(2), bucket);
         }
         "storm" => {
-            let (keys, seconds) = (text(1).parse().unwrap_or(100_000), text(2).parse().unwrap_or(1.0));
+            let (keys, seconds) = (
+                text(1).parse().unwrap_or(100_000),
+                text(2).parse().unwrap_or(1.0),
+            );
             return storm::run(keys, seconds, text(3).parse().unwrap_or(2));
         }
         _ => {}
@@ -177,7 +213,9 @@ fn main() {
         }
     }
     report.print();
-    println!("\nwhat a member that comes back costs the others: ring storm [keys] [seconds] [threads]");
+    println!(
+        "\nwhat a member that comes back costs the others: ring storm [keys] [seconds] [threads]"
+    );
 }
 
 /// Whether a list of names contains this one, or is empty.
@@ -187,9 +225,20 @@ fn wants(names: &str, name: &str) -> bool {
 
 /// Starts all installed stores whose name is in the filter.
 fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec<Store> {
-    let (this, before) = (std::env::current_exe().unwrap(), std::env::var_os("BENCH_BEFORE"));
+    let (this, before) = (
+        std::env::current_exe().unwrap(),
+        std::env::var_os("BENCH_BEFORE"),
+    );
     let ring = |members, kind| Some(start_ring(runtime, &this, members, kind, threads));
-    let earlier = |kind| Some(start_ring(runtime, before.as_ref()?.as_ref(), 3, kind, threads));
+    let earlier = |kind| {
+        Some(start_ring(
+            runtime,
+            before.as_ref()?.as_ref(),
+            3,
+            kind,
+            threads,
+        ))
+    };
     let mut stores = Vec::new();
     for name in [
         "floor",
@@ -208,7 +257,8 @@ fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec
             continue;
         }
         let own = directory.join(name);
-        let plain = |protocol, servers: Option<Vec<Server>>| servers.map(|servers| (protocol, servers));
+        let plain =
+            |protocol, servers: Option<Vec<Server>>| servers.map(|servers| (protocol, servers));
         let started = match name {
             "floor" => Some((Protocol::Floor, start_floor(threads))),
             "before" => earlier("interval"),
@@ -216,12 +266,19 @@ fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec
             "sync single" => ring(1, "sync"),
             "redis ×3" => plain(Protocol::Redis, redis::start_replicated(runtime, &own)),
             "redis AOF" => plain(Protocol::Redis, redis::start_synced(&own)),
-            "etcd no fsync" => plain(Protocol::Etcd, etcd::start(runtime, &own, &["--unsafe-no-fsync"])),
+            "etcd no fsync" => plain(
+                Protocol::Etcd,
+                etcd::start(runtime, &own, &["--unsafe-no-fsync"]),
+            ),
             "etcd" => plain(Protocol::Etcd, etcd::start(runtime, &own, &[])),
             kind => ring(3, kind),
         };
         match started {
-            Some((protocol, servers)) => stores.push(Store { name, protocol, servers }),
+            Some((protocol, servers)) => stores.push(Store {
+                name,
+                protocol,
+                servers,
+            }),
             None => println!("{name}: not installed (scripts/bench-setup)"),
         }
     }
@@ -239,7 +296,10 @@ impl Store {
             (Protocol::Redis, _) => &[Put, Get, Incr],
             _ => &[Put, Get],
         };
-        operations.iter().flat_map(|operation| SHAPES.map(|shape| (*operation, shape))).collect()
+        operations
+            .iter()
+            .flat_map(|operation| SHAPES.map(|shape| (*operation, shape)))
+            .collect()
     }
 
     fn measure(
@@ -251,27 +311,48 @@ impl Store {
         seconds: Duration,
     ) -> LoadResult {
         let cpu_us = || self.servers.iter().map(Server::cpu_us).sum();
-        let addresses: Vec<&str> = self.servers.iter().map(|server| server.address.as_str()).collect();
-        let asked =
-            |topology| wire::Workload { operation, topology, pause_max: load::PAUSE, per_second: None };
+        let addresses: Vec<&str> = self
+            .servers
+            .iter()
+            .map(|server| server.address.as_str())
+            .collect();
+        let asked = |topology| wire::Workload {
+            operation,
+            topology,
+            pause_max: load::PAUSE,
+            per_second: None,
+        };
         let own = |topology| wire::run(env, &addresses, asked(topology), shape, seconds, cpu_us);
         match &self.protocol {
             Protocol::Floor => runtime.block_on(own(None)),
             Protocol::Ring(topology) => runtime.block_on(own(Some(Arc::clone(topology)))),
-            Protocol::Redis => runtime.block_on(redis::run(&self.servers, operation, shape, seconds, cpu_us)),
-            Protocol::Etcd => runtime.block_on(etcd::run(&self.servers, operation, shape, seconds, cpu_us)),
+            Protocol::Redis => {
+                runtime.block_on(redis::run(&self.servers, operation, shape, seconds, cpu_us))
+            }
+            Protocol::Etcd => {
+                runtime.block_on(etcd::run(&self.servers, operation, shape, seconds, cpu_us))
+            }
         }
     }
 }
 
 fn runtime(threads: usize) -> Runtime {
-    tokio::runtime::Builder::new_multi_thread().worker_threads(threads).enable_all().build().unwrap()
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 fn start_floor(threads: u64) -> Vec<Server> {
     let threads = threads.to_string();
-    let servers: Vec<Server> = (0..3).map(|_| Server::start(&["floor", &threads])).collect();
-    let addresses: Vec<&str> = servers.iter().map(|server| server.address.as_str()).collect();
+    let servers: Vec<Server> = (0..3)
+        .map(|_| Server::start(&["floor", &threads]))
+        .collect();
+    let addresses: Vec<&str> = servers
+        .iter()
+        .map(|server| server.address.as_str())
+        .collect();
     for server in &servers {
         server.join(&addresses.join(" "));
     }
@@ -288,8 +369,14 @@ fn start_ring(
     let threads = threads.to_string();
     let mut servers: Vec<Server> = Vec::new();
     for _ in 0..members {
-        let seed = servers.first().map(|server| server.address.clone()).unwrap_or_default();
-        servers.push(Server::start_build(program, &["node", kind, &threads, &seed]));
+        let seed = servers
+            .first()
+            .map(|server| server.address.clone())
+            .unwrap_or_default();
+        servers.push(Server::start_build(
+            program,
+            &["node", kind, &threads, &seed],
+        ));
     }
     let address = servers.first().unwrap().address.clone();
     let topology = runtime.block_on(node::seal(&address, members));

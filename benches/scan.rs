@@ -20,7 +20,10 @@ fn main() {
     let argument = |at| std::env::args().nth(at);
     let keys = argument(1).map_or(200_000, |text| text.parse().unwrap());
     let rounds = argument(2).map_or(3, |text| text.parse().unwrap());
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     println!(
         "{keys} keys of 100 bytes; CPU time of all nodes for each key in µs, medians of {rounds} rounds\n"
     );
@@ -30,21 +33,41 @@ fn main() {
     );
     for kind in [Kind::Strong, Kind::Eventual] {
         for nodes in [1, 3] {
-            let [(many, gets), (one, _)] =
-                PARTITIONS.map(|partitions| runtime.block_on(measure(kind, nodes, partitions, keys, rounds)));
+            let [(many, gets), (one, _)] = PARTITIONS
+                .map(|partitions| runtime.block_on(measure(kind, nodes, partitions, keys, rounds)));
             let name = format!("{kind:?}").to_lowercase();
-            println!("{name:<10} {nodes:>5} {many:>14.2} {one:>13.2} {:>7.2} {gets:>12.2}", many / one);
+            println!(
+                "{name:<10} {nodes:>5} {many:>14.2} {one:>13.2} {:>7.2} {gets:>12.2}",
+                many / one
+            );
         }
     }
 }
 
 /// The CPU time for each key of a whole scan, and of random gets.
-async fn measure(kind: Kind, nodes: usize, partitions: u32, keys: u64, rounds: usize) -> (f64, f64) {
+async fn measure(
+    kind: Kind,
+    nodes: usize,
+    partitions: u32,
+    keys: u64,
+    rounds: usize,
+) -> (f64, f64) {
     let directory = tempfile::tempdir().unwrap();
-    let settings = Settings { kind, partitions, ..Settings::default() };
+    let settings = Settings {
+        kind,
+        partitions,
+        ..Settings::default()
+    };
     let path = Some(directory.path().to_owned());
     let n = u32::try_from(nodes).unwrap();
-    let cluster = Cluster::start(ClusterOptions { size: nodes, n, path, settings }).await.unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        size: nodes,
+        n,
+        path,
+        settings,
+    })
+    .await
+    .unwrap();
     let bucket = cluster.node(0).unwrap().default_bucket();
     for from in (0..keys).step_by(usize::try_from(CONCURRENCY).unwrap()) {
         let items = (from..from + CONCURRENCY).map(|number| (key(number), vec![b'v'; 100]));
@@ -72,8 +95,9 @@ async fn scan(bucket: &Bucket, keys: u64) {
 
 async fn get(bucket: &Bucket, keys: u64) {
     for from in (0..keys).step_by(usize::try_from(CONCURRENCY).unwrap()) {
-        for found in
-            bucket.get_many((from..from + CONCURRENCY).map(|number| key(number * 104_729 % keys))).await
+        for found in bucket
+            .get_many((from..from + CONCURRENCY).map(|number| key(number * 104_729 % keys)))
+            .await
         {
             assert!(found.unwrap().is_some());
         }

@@ -52,7 +52,10 @@ impl Ours {
     /// away.
     pub(crate) fn scan(&self, from: &[u8], items: usize) -> u64 {
         let page = self.0.scan(from, &[2], items, usize::MAX).unwrap();
-        page.items.iter().map(|(key, value)| u64::from(key[5]) + u64::from(value[0])).sum()
+        page.items
+            .iter()
+            .map(|(key, value)| u64::from(key[5]) + u64::from(value[0]))
+            .sum()
     }
 
     pub(crate) fn flush(&self) {

@@ -29,7 +29,9 @@ fn key(number: u64) -> [u8; KEY_BYTES] {
 }
 
 fn value(number: u64) -> Vec<u8> {
-    (0..VALUE_BYTES).map(|at| mix(number.wrapping_add(at as u64 / 8)).to_le_bytes()[at % 8]).collect()
+    (0..VALUE_BYTES)
+        .map(|at| mix(number.wrapping_add(at as u64 / 8)).to_le_bytes()[at % 8])
+        .collect()
 }
 
 /// YCSB's Zipfian distribution with theta 0.99. The popular keys are scattered over the key space.
@@ -42,16 +44,25 @@ struct Zipf {
 impl Zipf {
     const THETA: f64 = 0.99;
 
-    #[expect(clippy::cast_precision_loss, reason = "counts of keys are far below 2^53")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "counts of keys are far below 2^53"
+    )]
     fn new(count: u64) -> Self {
-        let zeta: f64 = (1..=count).map(|rank| (rank as f64).powf(-Self::THETA)).sum();
+        let zeta: f64 = (1..=count)
+            .map(|rank| (rank as f64).powf(-Self::THETA))
+            .sum();
         let count = count as f64;
-        let eta =
-            (1.0 - (2.0 / count).powf(1.0 - Self::THETA)) / (1.0 - (1.0 + 0.5_f64.powf(Self::THETA)) / zeta);
+        let eta = (1.0 - (2.0 / count).powf(1.0 - Self::THETA))
+            / (1.0 - (1.0 + 0.5_f64.powf(Self::THETA)) / zeta);
         Self { count, zeta, eta }
     }
 
-    #[expect(clippy::cast_precision_loss, clippy::cast_possible_truncation, clippy::cast_sign_loss)]
+    #[expect(
+        clippy::cast_precision_loss,
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss
+    )]
     fn rank(&self, random: u64) -> u64 {
         let u = (random >> 11) as f64 / 9_007_199_254_740_992.0;
         let uz = u * self.zeta;
@@ -75,12 +86,17 @@ struct Times {
 impl Times {
     fn new(count: u64) -> Self {
         let now = Instant::now();
-        Self { each: Vec::with_capacity(usize::try_from(count).unwrap()), start: now, before: now }
+        Self {
+            each: Vec::with_capacity(usize::try_from(count).unwrap()),
+            start: now,
+            before: now,
+        }
     }
 
     fn lap(&mut self) {
         let now = Instant::now();
-        self.each.push(u32::try_from((now - self.before).as_nanos()).unwrap_or(u32::MAX));
+        self.each
+            .push(u32::try_from((now - self.before).as_nanos()).unwrap_or(u32::MAX));
         self.before = now;
     }
 
@@ -89,13 +105,22 @@ impl Times {
         let elapsed = (self.before - self.start).as_secs_f64();
         let count = self.each.len();
         self.each.sort_unstable();
-        format!("{} {} {:.1}", self.each[count / 2], self.each[count * 99 / 100], count as f64 / elapsed)
+        format!(
+            "{} {} {:.1}",
+            self.each[count / 2],
+            self.each[count * 99 / 100],
+            count as f64 / elapsed
+        )
     }
 }
 
 /// Executes the commands on standard input until it ends.
 pub(crate) fn serve() {
-    let mut session = Session { engine: None, records: 0, zipf: None };
+    let mut session = Session {
+        engine: None,
+        records: 0,
+        zipf: None,
+    };
     for line in std::io::stdin().lock().lines() {
         let answer = session.answer(&line.unwrap());
         let mut output = std::io::stdout().lock();
@@ -180,8 +205,14 @@ impl Session {
     fn read(&self, count: u64, seed: u64, beyond: u64) -> String {
         let mut times = Times::new(count);
         for number in 0..count {
-            let value = self.engine().get(&key(mix(seed + number) % self.records + beyond));
-            assert_eq!(value.is_some(), beyond == 0, "a key is missing, or an absent key was found");
+            let value = self
+                .engine()
+                .get(&key(mix(seed + number) % self.records + beyond));
+            assert_eq!(
+                value.is_some(),
+                beyond == 0,
+                "a key is missing, or an absent key was found"
+            );
             times.lap();
         }
         times.report()
@@ -206,7 +237,8 @@ impl Session {
             for writer in 0..writers {
                 scope.spawn(move || {
                     for number in 0..count / writers {
-                        self.engine().put_synced(&key(writer * 1_000_000 + number), value(number));
+                        self.engine()
+                            .put_synced(&key(writer * 1_000_000 + number), value(number));
                     }
                 });
             }

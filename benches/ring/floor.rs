@@ -12,12 +12,17 @@ use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::Time;
 use ringkeep_causality::Payload;
-use ringkeep_wire::{Connection, Handler, Hello, Limits, Request, Response, TcpTransport, Transport, serve};
+use ringkeep_wire::{
+    Connection, Handler, Hello, Limits, Request, Response, TcpTransport, Transport, serve,
+};
 use tokio::sync::oneshot;
 
 use crate::{DOT, ROUTE};
 
-#[expect(clippy::disallowed_types, reason = "the floor is a plain hash map; nothing iterates it")]
+#[expect(
+    clippy::disallowed_types,
+    reason = "the floor is a plain hash map; nothing iterates it"
+)]
 type Map = std::collections::HashMap<Bytes, Bytes>;
 
 struct Node {
@@ -33,16 +38,33 @@ pub(crate) fn run(threads: usize) {
     let limits = Limits::default();
     let transport = TcpTransport::new(&env, limits);
     let map = Mutex::new(Map::new());
-    let node = Arc::new(Node { env: env.clone(), map, peers: Mutex::default() });
+    let node = Arc::new(Node {
+        env: env.clone(),
+        map,
+        peers: Mutex::default(),
+    });
     let listener = runtime.block_on(transport.listen("127.0.0.1:0")).unwrap();
     let own = listener.address();
-    serve(&env, listener, Arc::clone(&node) as Arc<dyn Handler>, limits);
+    serve(
+        &env,
+        listener,
+        Arc::clone(&node) as Arc<dyn Handler>,
+        limits,
+    );
     println!("{own}");
     let mut lines = std::io::stdin().lock().lines();
     let addresses = lines.next().unwrap().unwrap();
     for address in addresses.split(' ').filter(|address| *address != own) {
         let deadline = env.deadline(Duration::from_secs(5));
-        let dialed = Connection::dial(&env, &transport, address, Hello::client(1), None, limits, deadline);
+        let dialed = Connection::dial(
+            &env,
+            &transport,
+            address,
+            Hello::client(1),
+            None,
+            limits,
+            deadline,
+        );
         let dialed = runtime.block_on(dialed).unwrap();
         node.peers.lock().push(dialed);
     }
@@ -85,20 +107,35 @@ impl Handler for Node {
                 };
                 // Copies key and value, so that the map does not keep the read buffer alive.
                 let record = Bytes::copy_from_slice(&value);
-                self.map.lock().insert(Bytes::copy_from_slice(&key), record.clone());
-                let answer = self.ask(&Request::Apply { route: ROUTE, key, captured: now, record });
+                self.map
+                    .lock()
+                    .insert(Bytes::copy_from_slice(&key), record.clone());
+                let answer = self.ask(&Request::Apply {
+                    route: ROUTE,
+                    key,
+                    captured: now,
+                    record,
+                });
                 Box::pin(async move {
                     match answer.await {
-                        Ok(_) => {
-                            Response::Written { dot: DOT, seen: Bytes::new(), owners: 2, fallbacks: 0, now }
-                        }
+                        Ok(_) => Response::Written {
+                            dot: DOT,
+                            seen: Bytes::new(),
+                            owners: 2,
+                            fallbacks: 0,
+                            now,
+                        },
                         Err(_) => alone(),
                     }
                 })
             }
             Request::Read { key, .. } => {
                 let record = self.map.lock().get(&key).cloned();
-                let answer = self.ask(&Request::Fetch { route: ROUTE, key, full: true });
+                let answer = self.ask(&Request::Fetch {
+                    route: ROUTE,
+                    key,
+                    full: true,
+                });
                 Box::pin(async move {
                     match answer.await {
                         Ok(_) => Response::Record { record, now },
@@ -107,7 +144,10 @@ impl Handler for Node {
                 })
             }
             Request::Apply { key, record, .. } => {
-                self.map.lock().insert(Bytes::copy_from_slice(&key), Bytes::copy_from_slice(&record));
+                self.map.lock().insert(
+                    Bytes::copy_from_slice(&key),
+                    Bytes::copy_from_slice(&record),
+                );
                 Box::pin(std::future::ready(Response::Applied { winner: DOT, now }))
             }
             Request::Fetch { key, .. } => {
@@ -126,5 +166,8 @@ impl Handler for Node {
 
 /// The response if neither peer answered.
 fn alone() -> Response {
-    Response::Failed(Error::new(ErrorKind::QuorumUnavailable, "neither peer answered"))
+    Response::Failed(Error::new(
+        ErrorKind::QuorumUnavailable,
+        "neither peer answered",
+    ))
 }

@@ -40,8 +40,13 @@ pub(crate) fn run(megabytes: u64, per_second: u64, threads: usize, bucket: &str)
     let runtime = crate::runtime(threads);
     let directory = tempfile::tempdir().unwrap();
     let start = |index: usize, seed: &str| {
-        let path = directory.path().join(format!("n{index}")).display().to_string();
-        let arguments = ["node", "interval", &threads.to_string(), seed, &path, ""].map(str::to_owned);
+        let path = directory
+            .path()
+            .join(format!("n{index}"))
+            .display()
+            .to_string();
+        let arguments =
+            ["node", "interval", &threads.to_string(), seed, &path, ""].map(str::to_owned);
         move || Server::start(&arguments.each_ref().map(String::as_str))
     };
     let first = start(0, "")();
@@ -50,9 +55,18 @@ pub(crate) fn run(megabytes: u64, per_second: u64, threads: usize, bucket: &str)
     let (quiet, joining) = (Arc::new(Felt::default()), Arc::new(Felt::default()));
     let (moved, took) = runtime.block_on(async {
         node::seal(&seed, 3).await;
-        let asker = Asker::new(&servers, bucket, megabytes * 1_000_000 / VALUE_BYTES, per_second).await;
+        let asker = Asker::new(
+            &servers,
+            bucket,
+            megabytes * 1_000_000 / VALUE_BYTES,
+            per_second,
+        )
+        .await;
         let filler = Arc::clone(&asker);
-        node::fill(&asker.bucket, asker.keys, move |number| filler.value(number)).await;
+        node::fill(&asker.bucket, asker.keys, move |number| {
+            filler.value(number)
+        })
+        .await;
         rest(&servers).await;
         asker.ask(&quiet, tokio::time::sleep(QUIET)).await;
         let began = Instant::now();
@@ -93,21 +107,38 @@ async fn rest(servers: &[Server]) {
 impl Asker {
     async fn new(servers: &[Server], bucket: &str, keys: u64, per_second: u64) -> Arc<Self> {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let noise: Vec<u8> = (0..NOISE_BYTES / 8).flat_map(|_| env.random().to_le_bytes()).collect();
-        let addresses: Vec<&str> = servers.iter().map(|server| server.address.as_str()).collect();
-        let client = Client::connect(&format!("ringkeep://{}", addresses.join(",")), env).await.unwrap();
+        let noise: Vec<u8> = (0..NOISE_BYTES / 8)
+            .flat_map(|_| env.random().to_le_bytes())
+            .collect();
+        let addresses: Vec<&str> = servers
+            .iter()
+            .map(|server| server.address.as_str())
+            .collect();
+        let client = Client::connect(&format!("ringkeep://{}", addresses.join(",")), env)
+            .await
+            .unwrap();
         let bucket = client.bucket(bucket);
-        Arc::new(Self { client, bucket, noise: noise.into(), keys, per_second })
+        Arc::new(Self {
+            client,
+            bucket,
+            noise: noise.into(),
+            keys,
+            per_second,
+        })
     }
 
     /// Returns a value for a key. Different numbers give different values.
     fn value(&self, number: u64) -> Bytes {
         let at = usize::try_from(number * 7_919 % (NOISE_BYTES - VALUE_BYTES)).unwrap();
-        self.noise.slice(at..at + usize::try_from(VALUE_BYTES).unwrap())
+        self.noise
+            .slice(at..at + usize::try_from(VALUE_BYTES).unwrap())
     }
 
     async fn put(&self, number: u64, value: Bytes) -> Result<()> {
-        self.bucket.put(node::key(number % self.keys), value).await.map(drop)
+        self.bucket
+            .put(node::key(number % self.keys), value)
+            .await
+            .map(drop)
     }
 
     /// Sends puts and gets at the fixed rate until `meanwhile` completes.

@@ -22,15 +22,34 @@ const WRITERS: u64 = 512;
 pub(crate) fn run(kind: &str, threads: usize, seed: &str, (path, listen): (&str, &str)) {
     let runtime = crate::runtime(threads);
     let directory = tempfile::tempdir().unwrap();
-    let own = if path.is_empty() { directory.path().join("data") } else { path.into() };
+    let own = if path.is_empty() {
+        directory.path().join("data")
+    } else {
+        path.into()
+    };
     let settings = Settings {
         path: (kind != "memory").then_some(own),
-        durability: if kind == "sync" { Durability::Sync } else { Durability::Interval },
-        listen: Some(if listen.is_empty() { "127.0.0.1:0" } else { listen }.to_owned()),
+        durability: if kind == "sync" {
+            Durability::Sync
+        } else {
+            Durability::Interval
+        },
+        listen: Some(
+            if listen.is_empty() {
+                "127.0.0.1:0"
+            } else {
+                listen
+            }
+            .to_owned(),
+        ),
         // The default bucket. `seal` makes a strong one.
         kind: Kind::Eventual,
         create: seed.is_empty(),
-        seeds: if seed.is_empty() { Vec::new() } else { vec![seed.to_owned()] },
+        seeds: if seed.is_empty() {
+            Vec::new()
+        } else {
+            vec![seed.to_owned()]
+        },
         ..Settings::from_pairs(&std::env::var("BENCH_SETTINGS").unwrap_or_default()).unwrap()
     };
     let env = Env::system(runtime.handle().clone()).unwrap();
@@ -47,13 +66,23 @@ pub(crate) fn run(kind: &str, threads: usize, seed: &str, (path, listen): (&str,
 /// Makes the first write, which seals the cluster, and waits until all members serve. Returns the topology.
 pub(crate) async fn seal(address: &str, members: u8) -> Arc<Topology> {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let client = Client::connect(&format!("ringkeep://{address}"), env).await.unwrap();
+    let client = Client::connect(&format!("ringkeep://{address}"), env)
+        .await
+        .unwrap();
     client.default_bucket().put("first", "write").await.unwrap();
     // New members learn each other's addresses with the next gossip round.
-    while let Err(error) = client.default_bucket().put("second", "write").w(members.into()).await {
+    while let Err(error) = client
+        .default_bucket()
+        .put("second", "write")
+        .w(members.into())
+        .await
+    {
         assert!(error.retryable(), "{error}");
     }
-    client.create_bucket(BucketSettings::named(STRONG, Replicas::Count(3))).await.unwrap();
+    client
+        .create_bucket(BucketSettings::named(STRONG, Replicas::Count(3)))
+        .await
+        .unwrap();
     client.topology().unwrap()
 }
 

@@ -17,7 +17,10 @@ use crate::process::Server;
 use crate::{Operation, node, wire};
 
 /// Load that saturates a cluster on two cores. More requests in flight only increase the latency.
-const PEAK: Shape = Shape { connections: 64, depth: 32 };
+const PEAK: Shape = Shape {
+    connections: 64,
+    depth: 32,
+};
 /// Factor of the overload.
 const TIMES: f64 = 10.0;
 const OVER: Shape = Shape { depth: 320, ..PEAK };
@@ -51,13 +54,19 @@ const LOADS: [Load; 7] = [
 /// Pins this process and its future children to a range of processors.
 fn stay_on(first: usize, last: usize) {
     let (processors, own) = (format!("{first}-{last}"), std::process::id().to_string());
-    let moved = Command::new("taskset").args(["-cp", &processors, &own]).stdout(Stdio::null()).status();
+    let moved = Command::new("taskset")
+        .args(["-cp", &processors, &own])
+        .stdout(Stdio::null())
+        .status();
     assert!(moved.unwrap().success(), "taskset -cp {processors}");
 }
 
 pub(crate) fn run(seconds: f64, threads: usize) {
     let processors = std::thread::available_parallelism().unwrap().get();
-    assert!(processors > 1, "the servers and the load need a processor each");
+    assert!(
+        processors > 1,
+        "the servers and the load need a processor each"
+    );
     stay_on(0, processors / 2 - 1);
     let start = |seed: &str| Server::start(&["node", "interval", &threads.to_string(), seed]);
     let first = start("");
@@ -67,12 +76,27 @@ pub(crate) fn run(seconds: f64, threads: usize) {
     let runtime = crate::runtime(threads);
     let env = Env::system(runtime.handle().clone()).unwrap();
     let topology = runtime.block_on(node::seal(&seed, 3));
-    let addresses: Vec<&str> = servers.iter().map(|server| server.address.as_str()).collect();
+    let addresses: Vec<&str> = servers
+        .iter()
+        .map(|server| server.address.as_str())
+        .collect();
     let cpu_us = || servers.iter().map(Server::cpu_us).sum();
     let measure = |shape, pause_max, per_second| -> LoadResult {
         let topology = Some(Arc::clone(&topology));
-        let asked = wire::Workload { operation: Operation::Put, topology, pause_max, per_second };
-        runtime.block_on(wire::run(&env, &addresses, asked, shape, Duration::from_secs_f64(seconds), cpu_us))
+        let asked = wire::Workload {
+            operation: Operation::Put,
+            topology,
+            pause_max,
+            per_second,
+        };
+        runtime.block_on(wire::run(
+            &env,
+            &addresses,
+            asked,
+            shape,
+            Duration::from_secs_f64(seconds),
+            cpu_us,
+        ))
     };
     let memory = || servers.iter().map(Server::resident_mb).fold(0.0, f64::max);
     let _warm = measure(PEAK, PAUSE, None);
@@ -94,9 +118,12 @@ pub(crate) fn run(seconds: f64, threads: usize) {
         values.sort_by(f64::total_cmp);
         values.get(values.len() / 2).copied().unwrap_or_default()
     };
-    let refused =
-        |measured: &LoadResult| f64::from(u32::try_from(measured.errors.values().sum::<u64>()).unwrap());
-    println!("put                      goodput/s   p99 µs   refused/s   servers µs/success   MB   ÷ peak");
+    let refused = |measured: &LoadResult| {
+        f64::from(u32::try_from(measured.errors.values().sum::<u64>()).unwrap())
+    };
+    println!(
+        "put                      goodput/s   p99 µs   refused/s   servers µs/success   MB   ÷ peak"
+    );
     for (at, (row, Load::Peak(name) | Load::Callers(name, _) | Load::Offered(name))) in
         rows.iter().zip(LOADS).enumerate()
     {
@@ -117,7 +144,9 @@ pub(crate) fn run(seconds: f64, threads: usize) {
 /// with the previous peak.
 fn ratio(rows: &[Vec<(LoadResult, f64)>], at: usize) -> f64 {
     let goodput = |at: usize, round: usize| {
-        rows.get(at).and_then(|row| row.get(round)).map(|(measured, _)| measured.per_second)
+        rows.get(at)
+            .and_then(|row| row.get(round))
+            .map(|(measured, _)| measured.per_second)
     };
     let mut ratios: Vec<f64> = (0..ROUNDS)
         .map(|round| {
@@ -126,7 +155,10 @@ fn ratio(rows: &[Vec<(LoadResult, f64)>], at: usize) -> f64 {
             } else {
                 [at - 1, at + 1]
             };
-            let peaks: Vec<f64> = beside.iter().filter_map(|beside| goodput(*beside, round)).collect();
+            let peaks: Vec<f64> = beside
+                .iter()
+                .filter_map(|beside| goodput(*beside, round))
+                .collect();
             goodput(at, round).unwrap() * 2.0 / peaks.iter().sum::<f64>()
         })
         .collect();

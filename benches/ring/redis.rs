@@ -23,10 +23,18 @@ const READ_BYTES: usize = 16 << 10;
 const SHARE_MIN: f64 = 2.0 / 3.0;
 
 /// Starts a primary with two replicas. Returns `None` if redis-server is not installed.
-pub(crate) fn start_replicated(runtime: &tokio::runtime::Runtime, directory: &Path) -> Option<Vec<Server>> {
+pub(crate) fn start_replicated(
+    runtime: &tokio::runtime::Runtime,
+    directory: &Path,
+) -> Option<Vec<Server>> {
     let primary = start(directory, &["--appendonly", "no"])?;
     let port = primary.address.rsplit(':').next().unwrap().to_owned();
-    let replica = || start(directory, &["--appendonly", "no", "--replicaof", "127.0.0.1", &port]);
+    let replica = || {
+        start(
+            directory,
+            &["--appendonly", "no", "--replicaof", "127.0.0.1", &port],
+        )
+    };
     let servers = vec![primary, replica()?, replica()?];
     runtime.block_on(attached(servers.first().unwrap().address.parse().unwrap()));
     Some(servers)
@@ -34,7 +42,10 @@ pub(crate) fn start_replicated(runtime: &tokio::runtime::Runtime, directory: &Pa
 
 /// Starts a single server that fsyncs every write.
 pub(crate) fn start_synced(directory: &Path) -> Option<Vec<Server>> {
-    Some(vec![start(directory, &["--appendonly", "yes", "--appendfsync", "always"])?])
+    Some(vec![start(
+        directory,
+        &["--appendonly", "yes", "--appendfsync", "always"],
+    )?])
 }
 
 fn start(directory: &Path, settings: &[&str]) -> Option<Server> {
@@ -43,7 +54,16 @@ fn start(directory: &Path, settings: &[&str]) -> Option<Server> {
     let own = directory.join(&port);
     std::fs::create_dir_all(&own).unwrap();
     let mut command = Command::new("redis-server");
-    command.args(["--port", &port, "--bind", "127.0.0.1", "--save", "", "--loglevel", "warning"]);
+    command.args([
+        "--port",
+        &port,
+        "--bind",
+        "127.0.0.1",
+        "--save",
+        "",
+        "--loglevel",
+        "warning",
+    ]);
     command.args(settings).arg("--dir").arg(own);
     Server::start_peer(&command, &format!("127.0.0.1:{port}"))
 }
@@ -54,10 +74,16 @@ async fn attached(address: SocketAddr) {
     let began = Instant::now();
     let mut stream = TcpStream::connect(address).await.unwrap();
     while began.elapsed() < START {
-        stream.write_all(b"SET first write\r\nWAIT 2 500\r\n").await.unwrap();
+        stream
+            .write_all(b"SET first write\r\nWAIT 2 500\r\n")
+            .await
+            .unwrap();
         let mut reply = Vec::new();
         while reply.iter().filter(|byte| **byte == b'\n').count() < 2 {
-            assert!(stream.read_buf(&mut reply).await.unwrap() > 0, "redis ended");
+            assert!(
+                stream.read_buf(&mut reply).await.unwrap() > 0,
+                "redis ended"
+            );
         }
         if reply.ends_with(b":2\r\n") {
             return;
@@ -75,7 +101,10 @@ pub(crate) fn check_client(seconds: Duration, rounds: usize) -> bool {
         return true;
     };
     let (servers, mut is_fair) = ([server], true);
-    println!("{:<16}{:>12}{:>18}{:>8}", "Redis, ops/s", "our client", "redis-benchmark", "ratio");
+    println!(
+        "{:<16}{:>12}{:>18}{:>8}",
+        "Redis, ops/s", "our client", "redis-benchmark", "ratio"
+    );
     // The puts come first, so that the gets of both clients find their keys.
     for (operation, name) in [(Operation::Put, "set"), (Operation::Get, "get")] {
         for shape in crate::SHAPES.into_iter().rev() {
@@ -88,9 +117,15 @@ pub(crate) fn check_client(seconds: Duration, rounds: usize) -> bool {
             };
             let mut measured: Vec<_> = (0..rounds).map(round).collect();
             measured.sort_by(|[a, ..], [b, ..]| a.total_cmp(b));
-            let [ratio, ours, theirs] = *measured.get(rounds / 2).expect("there is at least one round");
+            let [ratio, ours, theirs] = *measured
+                .get(rounds / 2)
+                .expect("there is at least one round");
             let load = format!("{name} {} × {}", shape.connections, shape.depth);
-            let verdict = if ratio >= SHARE_MIN { "" } else { "  FAILED: our client handicaps Redis" };
+            let verdict = if ratio >= SHARE_MIN {
+                ""
+            } else {
+                "  FAILED: our client handicaps Redis"
+            };
             println!("{load:<16}{ours:>12.0}{theirs:>18.0}{ratio:>8.2}{verdict}");
             is_fair &= ratio >= SHARE_MIN;
         }
@@ -105,9 +140,14 @@ fn redis_benchmark(server: &Server, operation: &str, shape: Shape, requests: f64
     let options = format!(
         "-p {port} -c {connections} -P {depth} -n {requests:.0} -r {KEYS} -d {bytes} -t {operation} --csv"
     );
-    let ran = Command::new("redis-benchmark").args(options.split(' ')).output();
+    let ran = Command::new("redis-benchmark")
+        .args(options.split(' '))
+        .output();
     let output = String::from_utf8(ran.expect("redis-tools is installed").stdout).unwrap();
-    let figure = output.lines().last().and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
+    let figure = output
+        .lines()
+        .last()
+        .and_then(|row| row.split(',').nth(1)?.trim_matches('"').parse().ok());
     figure.unwrap_or_else(|| panic!("redis-benchmark printed {output:?}"))
 }
 
@@ -122,16 +162,24 @@ pub(crate) async fn run(
     let address: SocketAddr = servers.first().unwrap().address.parse().unwrap();
     let waits = servers.len() > 1 && operation != Operation::Get;
     // Encoded in advance, because Redis answers faster than a client can format keys.
-    let commands: Arc<[_]> =
-        (0..KEYS).map(|number| request(operation, &key(number.try_into().unwrap(), 0))).collect();
+    let commands: Arc<[_]> = (0..KEYS)
+        .map(|number| request(operation, &key(number.try_into().unwrap(), 0)))
+        .collect();
     let mut lanes = Vec::new();
     for number in 0..shape.connections {
         let stream = TcpStream::connect(address).await.unwrap();
         stream.set_nodelay(true).unwrap();
         let lane = Arc::new(Lane::default());
         lanes.push(Arc::clone(&lane));
-        let caller = Caller { lane, commands: Arc::clone(&commands), depth: shape.depth, waits };
-        drop(tokio::spawn(caller.run(stream, number * commands.len() / shape.connections)));
+        let caller = Caller {
+            lane,
+            commands: Arc::clone(&commands),
+            depth: shape.depth,
+            waits,
+        };
+        drop(tokio::spawn(
+            caller.run(stream, number * commands.len() / shape.connections),
+        ));
     }
     observe(&lanes, seconds, cpu_us).await
 }
@@ -150,7 +198,11 @@ impl Caller {
     async fn run(self, mut stream: TcpStream, first: usize) {
         let mut commands = self.commands.iter().cycle().skip(first);
         let (mut out, mut replies) = (Vec::new(), Vec::with_capacity(READ_BYTES));
-        let wait = if self.waits { encode(&[b"WAIT", b"1", b"0"]) } else { Vec::new() };
+        let wait = if self.waits {
+            encode(&[b"WAIT", b"1", b"0"])
+        } else {
+            Vec::new()
+        };
         while !self.lane.stopped() {
             out.clear();
             commands
@@ -217,7 +269,9 @@ fn encode(words: &[&[u8]]) -> Vec<u8> {
 /// The first reply, or `None` if it is incomplete. A line that starts with `$` announces further bytes.
 fn first_reply(replies: &[u8]) -> Option<&[u8]> {
     let line = replies.get(..=replies.iter().position(|byte| *byte == b'\n')?)?;
-    let digits = line.strip_prefix(b"$").map(|digits| std::str::from_utf8(digits.trim_ascii_end()).unwrap());
+    let digits = line
+        .strip_prefix(b"$")
+        .map(|digits| std::str::from_utf8(digits.trim_ascii_end()).unwrap());
     let announced = digits.and_then(|digits| digits.parse::<usize>().ok());
     replies.get(..line.len() + announced.map_or(0, |bytes| bytes + 2))
 }

@@ -6,9 +6,18 @@ use std::collections::BTreeMap;
 use crate::Operation;
 use crate::load::{LoadResult, Shape};
 
-const ONE: Shape = Shape { connections: 1, depth: 1 };
-const MANY: Shape = Shape { connections: 64, depth: 1 };
-const PIPELINED: Shape = Shape { connections: 64, depth: 16 };
+const ONE: Shape = Shape {
+    connections: 1,
+    depth: 1,
+};
+const MANY: Shape = Shape {
+    connections: 64,
+    depth: 1,
+};
+const PIPELINED: Shape = Shape {
+    connections: 64,
+    depth: 16,
+};
 /// The load shapes with which each store is measured.
 pub(crate) const SHAPES: [Shape; 3] = [ONE, MANY, PIPELINED];
 
@@ -71,18 +80,29 @@ impl Report {
         mut measured: LoadResult,
     ) {
         for (why, count) in std::mem::take(&mut measured.errors) {
-            *self.errors.entry(format!("{store}, {}: {why}", operation.name())).or_default() += count;
+            *self
+                .errors
+                .entry(format!("{store}, {}: {why}", operation.name()))
+                .or_default() += count;
         }
-        let same =
-            |line: &&mut Line| line.store == store && line.operation == operation && line.shape == shape;
+        let same = |line: &&mut Line| {
+            line.store == store && line.operation == operation && line.shape == shape
+        };
         match self.lines.iter_mut().find(same) {
             Some(line) => line.rounds.push(measured),
-            None => self.lines.push(Line { store, operation, shape, rounds: vec![measured] }),
+            None => self.lines.push(Line {
+                store,
+                operation,
+                shape,
+                rounds: vec![measured],
+            }),
         }
     }
 
     fn line(&self, store: &str, operation: Operation, shape: Shape) -> Option<&Line> {
-        let same = |line: &&Line| line.store == store && line.operation == operation && line.shape == shape;
+        let same = |line: &&Line| {
+            line.store == store && line.operation == operation && line.shape == shape
+        };
         self.lines.iter().find(same)
     }
 
@@ -124,14 +144,20 @@ impl Report {
     }
 
     fn print_errors(&self) {
-        println!("\nerrors: {}", if self.errors.is_empty() { "none" } else { "" });
+        println!(
+            "\nerrors: {}",
+            if self.errors.is_empty() { "none" } else { "" }
+        );
         for (why, count) in &self.errors {
             println!("  {count:>8} × {why}");
         }
     }
 
     fn print_targets(&self) {
-        println!("\n{:<62}{:>8}{:>8}{:>8}  distance", "ratio, in this run", "here", "must", "aim");
+        println!(
+            "\n{:<62}{:>8}{:>8}{:>8}  distance",
+            "ratio, in this run", "here", "must", "aim"
+        );
         for target in targets() {
             let what = target.name();
             let find = |(store, operation)| self.line(store, operation, target.shape);
@@ -153,14 +179,24 @@ impl Target {
             Figure::Cpu => "server CPU",
             Figure::P50 => "p50",
         };
-        let [ours, peer] = [self.ours, self.peer].map(|(store, load)| format!("{store} {}", load.name()));
-        format!("{figure}, {} × {}: {ours} ÷ {peer}", self.shape.connections, self.shape.depth)
+        let [ours, peer] =
+            [self.ours, self.peer].map(|(store, load)| format!("{store} {}", load.name()));
+        format!(
+            "{figure}, {} × {}: {ours} ÷ {peer}",
+            self.shape.connections, self.shape.depth
+        )
     }
 
     /// Describes the distance to the required and the desired value.
     fn distance(&self, here: f64) -> String {
         let less_is_better = !matches!(self.figure, Figure::Throughput);
-        let times = |goal: f64| if less_is_better { here / goal } else { goal / here };
+        let times = |goal: f64| {
+            if less_is_better {
+                here / goal
+            } else {
+                goal / here
+            }
+        };
         if times(self.aim) <= 1.0 {
             "aim met".to_owned()
         } else if times(self.must) <= 1.0 {
@@ -175,7 +211,14 @@ impl Target {
 type Case = (&'static str, Operation);
 
 fn target(figure: Figure, shape: Shape, ours: Case, peer: Case, must: f64, aim: f64) -> Target {
-    Target { figure, shape, ours, peer, must, aim }
+    Target {
+        figure,
+        shape,
+        ours,
+        peer,
+        must,
+        aim,
+    }
 }
 
 /// All targets that this benchmark can check. Stores on disk sync at intervals unless the name says
@@ -184,27 +227,139 @@ fn targets() -> [Target; 22] {
     use Figure::{Cpu, P50, Throughput};
     use Operation::{Get, GetOne, Incr, Put, StrongGet, StrongPut};
     [
-        target(Throughput, MANY, ("interval", Put), ("redis ×3", Put), 0.8, 1.3),
-        target(Throughput, MANY, ("interval", Put), ("etcd no fsync", Put), 8.0, 15.0),
+        target(
+            Throughput,
+            MANY,
+            ("interval", Put),
+            ("redis ×3", Put),
+            0.8,
+            1.3,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("interval", Put),
+            ("etcd no fsync", Put),
+            8.0,
+            15.0,
+        ),
         target(Cpu, MANY, ("interval", Put), ("floor", Put), 2.5, 1.6),
-        target(Throughput, PIPELINED, ("interval", Put), ("floor", Put), 0.25, 0.5),
+        target(
+            Throughput,
+            PIPELINED,
+            ("interval", Put),
+            ("floor", Put),
+            0.25,
+            0.5,
+        ),
         target(Throughput, MANY, ("sync", Put), ("etcd", Put), 5.0, 12.0),
-        target(Throughput, MANY, ("sync single", Put), ("redis AOF", Put), 0.8, 1.2),
+        target(
+            Throughput,
+            MANY,
+            ("sync single", Put),
+            ("redis AOF", Put),
+            0.8,
+            1.2,
+        ),
         target(P50, ONE, ("interval", Put), ("floor", Put), 1.3, 1.1),
-        target(Throughput, MANY, ("interval", Get), ("floor", Get), 0.5, 0.8),
-        target(Throughput, MANY, ("interval", Get), ("etcd", Get), 6.0, 14.0),
-        target(Throughput, MANY, ("interval", GetOne), ("redis ×3", Get), 0.7, 1.1),
+        target(
+            Throughput,
+            MANY,
+            ("interval", Get),
+            ("floor", Get),
+            0.5,
+            0.8,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("interval", Get),
+            ("etcd", Get),
+            6.0,
+            14.0,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("interval", GetOne),
+            ("redis ×3", Get),
+            0.7,
+            1.1,
+        ),
         target(P50, ONE, ("interval", Get), ("floor", Get), 1.3, 1.1),
-        target(Throughput, MANY, ("interval", StrongPut), ("redis ×3", Put), 1.0, 1.5),
-        target(Throughput, PIPELINED, ("interval", StrongPut), ("redis ×3", Put), 1.5, 3.0),
-        target(Throughput, PIPELINED, ("interval", StrongPut), ("floor", Put), 0.5, 0.8),
-        target(Throughput, MANY, ("interval", StrongPut), ("interval", Put), 1.0, 1.5),
-        target(Throughput, MANY, ("interval", Incr), ("redis ×3", Incr), 1.0, 3.0),
-        target(Throughput, MANY, ("sync", StrongPut), ("etcd", Put), 5.0, 12.0),
+        target(
+            Throughput,
+            MANY,
+            ("interval", StrongPut),
+            ("redis ×3", Put),
+            1.0,
+            1.5,
+        ),
+        target(
+            Throughput,
+            PIPELINED,
+            ("interval", StrongPut),
+            ("redis ×3", Put),
+            1.5,
+            3.0,
+        ),
+        target(
+            Throughput,
+            PIPELINED,
+            ("interval", StrongPut),
+            ("floor", Put),
+            0.5,
+            0.8,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("interval", StrongPut),
+            ("interval", Put),
+            1.0,
+            1.5,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("interval", Incr),
+            ("redis ×3", Incr),
+            1.0,
+            3.0,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("sync", StrongPut),
+            ("etcd", Put),
+            5.0,
+            12.0,
+        ),
         target(P50, ONE, ("interval", StrongPut), ("floor", Put), 1.3, 1.1),
-        target(Throughput, MANY, ("interval", StrongGet), ("redis ×3", Get), 1.0, 1.5),
-        target(Throughput, PIPELINED, ("interval", StrongGet), ("redis ×3", Get), 2.0, 4.0),
-        target(Throughput, MANY, ("interval", StrongGet), ("interval", Get), 1.3, 2.0),
+        target(
+            Throughput,
+            MANY,
+            ("interval", StrongGet),
+            ("redis ×3", Get),
+            1.0,
+            1.5,
+        ),
+        target(
+            Throughput,
+            PIPELINED,
+            ("interval", StrongGet),
+            ("redis ×3", Get),
+            2.0,
+            4.0,
+        ),
+        target(
+            Throughput,
+            MANY,
+            ("interval", StrongGet),
+            ("interval", Get),
+            1.3,
+            2.0,
+        ),
         target(P50, ONE, ("interval", StrongGet), ("floor", Get), 1.3, 1.1),
     ]
 }

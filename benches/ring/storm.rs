@@ -16,7 +16,10 @@ use crate::process::Server;
 use crate::{Operation, VALUE, node, wire};
 
 /// Load during the measurement. It keeps all members busy without queueing.
-const FOREGROUND: Shape = Shape { connections: 8, depth: 1 };
+const FOREGROUND: Shape = Shape {
+    connections: 8,
+    depth: 1,
+};
 /// Highest allowed increase of the p99 latency during the recovery.
 const RATIO_MAX: f64 = 2.0;
 /// Number of measurements at rest, both before and after.
@@ -41,9 +44,22 @@ pub(crate) fn run(keys: u64, seconds: f64, threads: usize) {
     let runtime = crate::runtime(threads);
     let env = Env::system(runtime.handle().clone()).unwrap();
     let directory = tempfile::tempdir().unwrap();
-    let path = |index: usize| directory.path().join(format!("n{index}")).display().to_string();
+    let path = |index: usize| {
+        directory
+            .path()
+            .join(format!("n{index}"))
+            .display()
+            .to_string()
+    };
     let start = |index: usize, seed: &str, listen: &str| {
-        Server::start(&["node", "interval", &threads.to_string(), seed, &path(index), listen])
+        Server::start(&[
+            "node",
+            "interval",
+            &threads.to_string(),
+            seed,
+            &path(index),
+            listen,
+        ])
     };
     let mut servers = vec![start(0, "", "")];
     let seed = servers.first().unwrap().address.clone();
@@ -51,8 +67,14 @@ pub(crate) fn run(keys: u64, seconds: f64, threads: usize) {
     let topology = runtime.block_on(node::seal(&seed, 3));
     // Closing a client stops its environment, so this one needs its own.
     let own = Env::system(runtime.handle().clone()).unwrap();
-    let client = runtime.block_on(Client::connect(&format!("ringkeep://{seed}"), own)).unwrap();
-    let mut ring = Ring { servers, topology, client };
+    let client = runtime
+        .block_on(Client::connect(&format!("ringkeep://{seed}"), own))
+        .unwrap();
+    let mut ring = Ring {
+        servers,
+        topology,
+        client,
+    };
     let window = Duration::from_secs_f64(seconds);
 
     // Measured before and after, because the speed of a machine changes over time.
@@ -63,7 +85,9 @@ pub(crate) fn run(keys: u64, seconds: f64, threads: usize) {
     let away = ring.servers.pop().unwrap();
     let address = away.address.clone();
     away.kill();
-    runtime.block_on(node::fill(&ring.client.default_bucket(), keys, |_| Bytes::from_static(&VALUE)));
+    runtime.block_on(node::fill(&ring.client.default_bucket(), keys, |_| {
+        Bytes::from_static(&VALUE)
+    }));
     let owed = runtime.block_on(ring.owed());
     let back = start(2, &seed, &address);
     let began = Instant::now();
@@ -106,11 +130,23 @@ fn print(operation: &str, quiet_us: &mut [f64], draining_us: &mut [f64]) {
 impl Ring {
     fn measure(&self, runtime: &Runtime, env: &Env, window: Duration, tails: &mut Tails) {
         // Only the members that keep running, so that no connection breaks.
-        let staying: Vec<&str> = self.servers.iter().take(2).map(|server| server.address.as_str()).collect();
+        let staying: Vec<&str> = self
+            .servers
+            .iter()
+            .take(2)
+            .map(|server| server.address.as_str())
+            .collect();
         let measure = |operation| {
             let topology = Some(Arc::clone(&self.topology));
-            let asked = wire::Workload { operation, topology, pause_max: PAUSE, per_second: None };
-            runtime.block_on(wire::run(env, &staying, asked, FOREGROUND, window, || 0.0)).p99_us
+            let asked = wire::Workload {
+                operation,
+                topology,
+                pause_max: PAUSE,
+                per_second: None,
+            };
+            runtime
+                .block_on(wire::run(env, &staying, asked, FOREGROUND, window, || 0.0))
+                .p99_us
         };
         tails.put_us.push(measure(Operation::Put));
         tails.get_us.push(measure(Operation::Get));
@@ -120,8 +156,17 @@ impl Ring {
     async fn owed(&self) -> u64 {
         let mut owed = 0;
         for member in self.client.status().await.unwrap().members.iter().take(2) {
-            let told = self.client.member_status(&member.id, TIMEOUT).await.unwrap();
-            owed += told.cluster.members.iter().map(|member| member.hints_pending).sum::<u64>();
+            let told = self
+                .client
+                .member_status(&member.id, TIMEOUT)
+                .await
+                .unwrap();
+            owed += told
+                .cluster
+                .members
+                .iter()
+                .map(|member| member.hints_pending)
+                .sum::<u64>();
         }
         owed
     }

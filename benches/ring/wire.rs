@@ -62,8 +62,13 @@ struct Caller {
 
 impl Workload {
     fn bucket(&self) -> BucketId {
-        let strong = self.topology.as_ref().filter(|_| self.operation.is_strong());
-        strong.map_or(BucketId(0), |topology| topology.bucket_named(STRONG).expect("the bucket exists").id)
+        let strong = self
+            .topology
+            .as_ref()
+            .filter(|_| self.operation.is_strong());
+        strong.map_or(BucketId(0), |topology| {
+            topology.bucket_named(STRONG).expect("the bucket exists").id
+        })
     }
 
     /// The routes and keys of the requests to each of `servers`. Requests to a strong bucket go to the leader,
@@ -71,16 +76,27 @@ impl Workload {
     fn targets(&self, servers: usize) -> Vec<Vec<(Route, Bytes)>> {
         let mut targets = vec![Vec::new(); servers];
         let counts = self.operation == Operation::Incr;
-        let keys: Vec<String> =
-            if counts { vec![COUNTER.to_owned()] } else { (0..KEYS).map(|number| key(0, number)).collect() };
+        let keys: Vec<String> = if counts {
+            vec![COUNTER.to_owned()]
+        } else {
+            (0..KEYS).map(|number| key(0, number)).collect()
+        };
         for key in keys.into_iter().map(Bytes::from) {
             let Some(topology) = &self.topology else {
-                targets.iter_mut().for_each(|of_server| of_server.push((ROUTE, key.clone())));
+                targets
+                    .iter_mut()
+                    .for_each(|of_server| of_server.push((ROUTE, key.clone())));
                 continue;
             };
             let bucket = self.bucket();
             let partition = topology.partition_of(bucket, &key);
-            let route = Route { bucket, partition, epoch: topology.epoch, sloppy: false, trace: TraceId(0) };
+            let route = Route {
+                bucket,
+                partition,
+                epoch: topology.epoch,
+                sloppy: false,
+                trace: TraceId(0),
+            };
             let settings = topology.buckets.get(&bucket).expect("the bucket exists");
             let leader = topology.leaders(partition, settings).first().copied();
             for (of_server, number) in targets.iter_mut().zip(1..) {
@@ -99,19 +115,42 @@ impl Workload {
             Operation::Put => {
                 let (change, need) = (Payload::Value(value), RequestedLevel::Default);
                 let (expires, context, floor) = (Expiry::Bucket, None, Time(0));
-                return Request::Write { route, key, change, expires, context, need, floor, timeout_ms };
+                return Request::Write {
+                    route,
+                    key,
+                    change,
+                    expires,
+                    context,
+                    need,
+                    floor,
+                    timeout_ms,
+                };
             }
             Operation::Get => {
-                return Request::Read { route, key, need: RequestedLevel::Default, timeout_ms };
+                return Request::Read {
+                    route,
+                    key,
+                    need: RequestedLevel::Default,
+                    timeout_ms,
+                };
             }
             Operation::GetOne => {
-                return Request::Read { route, key, need: RequestedLevel::Count(1), timeout_ms };
+                return Request::Read {
+                    route,
+                    key,
+                    need: RequestedLevel::Count(1),
+                    timeout_ms,
+                };
             }
             Operation::StrongPut => Call::put(key, value, Expiry::Bucket),
             Operation::StrongGet => Call::get(key),
             Operation::Incr => Command::Incr.call([key]),
         };
-        let transactions = [Transaction { id, ..Transaction::new(route.partition, [call]) }].into();
+        let transactions = [Transaction {
+            id,
+            ..Transaction::new(route.partition, [call])
+        }]
+        .into();
         Request::Transact(Transact {
             trace: route.trace,
             ..Transact::new(route.bucket, route.epoch, timeout_ms, transactions)
@@ -128,9 +167,17 @@ impl Caller {
         let (route, key) = self.targets.get(at % self.targets.len()).cloned().unwrap();
         let id = self.asked.operation.is_strong().then(|| {
             let slot = u32::try_from(next).unwrap();
-            let new = RequestId { token: 0, client: self.client, slot, number: 0 };
+            let new = RequestId {
+                token: 0,
+                client: self.client,
+                slot,
+                number: 0,
+            };
             let last = self.free.lock().pop().unwrap_or(new);
-            RequestId { number: last.number + 1, ..last }
+            RequestId {
+                number: last.number + 1,
+                ..last
+            }
         });
         (self.asked.request(route, key, id.unwrap_or_default()), id)
     }
@@ -155,7 +202,9 @@ impl Caller {
             return;
         }
         let unwrap = |response| match response {
-            Response::Transacted(mut answers) if !matches!(answers[..], [Answer::Transacted(_)]) => {
+            Response::Transacted(mut answers)
+                if !matches!(answers[..], [Answer::Transacted(_)]) =>
+            {
                 match answers.pop() {
                     Some(Answer::Failed(error)) => Err(error),
                     other => Err(ringkeep::Error::invalid(format!("{other:?}"))),
@@ -173,9 +222,13 @@ impl Caller {
                 return;
             }
             Ok(other) => self.lane.failed(&format!("{other:?}")),
-            Err(error) if error.kind() == ErrorKind::Closed => return self.lane.failed(&error.to_string()),
+            Err(error) if error.kind() == ErrorKind::Closed => {
+                return self.lane.failed(&error.to_string());
+            }
             Err(error) if error.kind() == ErrorKind::Overloaded => self.lane.refused(),
-            Err(error) => self.lane.failed(&format!("{}: {error}", error.kind().code())),
+            Err(error) => self
+                .lane
+                .failed(&format!("{}: {error}", error.kind().code())),
         }
         if self.asked.per_second.is_some() {
             return;
@@ -216,12 +269,24 @@ pub(crate) async fn run(
     let limits = Limits::default();
     let transport = TcpTransport::new(env, limits);
     // Only one server leads the counter.
-    let targets = asked.targets(addresses.len()).into_iter().map(Arc::new).zip(addresses);
+    let targets = asked
+        .targets(addresses.len())
+        .into_iter()
+        .map(Arc::new)
+        .zip(addresses);
     let targets: Vec<_> = targets.filter(|(targets, _)| !targets.is_empty()).collect();
     let mut callers = Vec::new();
     for (number, (targets, address)) in (0..shape.connections).zip(targets.iter().cycle()) {
         let deadline = env.deadline(TIMEOUT);
-        let dialed = Connection::dial(env, &transport, address, Hello::client(1), None, limits, deadline);
+        let dialed = Connection::dial(
+            env,
+            &transport,
+            address,
+            Hello::client(1),
+            None,
+            limits,
+            deadline,
+        );
         callers.push(Arc::new(Caller {
             targets: Arc::clone(targets),
             connections: shape.connections,
@@ -239,7 +304,10 @@ pub(crate) async fn run(
         Some(per_second) => env.spawn(pace(callers.clone(), per_second)),
         None => (0..shape.depth).for_each(|_| callers.iter().for_each(|caller| caller.fire(PAUSE))),
     }
-    let lanes: Vec<Arc<Lane>> = callers.iter().map(|caller| Arc::clone(&caller.lane)).collect();
+    let lanes: Vec<Arc<Lane>> = callers
+        .iter()
+        .map(|caller| Arc::clone(&caller.lane))
+        .collect();
     let measured = observe(&lanes, seconds, cpu_us).await;
     callers.iter().for_each(|caller| caller.connection.close());
     measured

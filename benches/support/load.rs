@@ -74,7 +74,11 @@ pub(crate) fn key(lane: usize, operation: u64) -> String {
 
 /// Measures for the given time after a warm-up, then stops the load. `cpu_us` returns the CPU time that the
 /// servers have used so far.
-pub(crate) async fn observe(lanes: &[Arc<Lane>], seconds: Duration, cpu_us: impl Fn() -> f64) -> LoadResult {
+pub(crate) async fn observe(
+    lanes: &[Arc<Lane>],
+    seconds: Duration,
+    cpu_us: impl Fn() -> f64,
+) -> LoadResult {
     tokio::time::sleep(WARM).await;
     for lane in lanes {
         lane.latencies_us.lock().clear();
@@ -101,7 +105,12 @@ pub(crate) async fn observe(lanes: &[Arc<Lane>], seconds: Duration, cpu_us: impl
     }
     latencies_us.sort_unstable();
     let operations = f64::from(u32::try_from(latencies_us.len()).unwrap());
-    let at = |part: usize| latencies_us.get(latencies_us.len() * part / 100).copied().unwrap_or_default();
+    let at = |part: usize| {
+        latencies_us
+            .get(latencies_us.len() * part / 100)
+            .copied()
+            .unwrap_or_default()
+    };
     LoadResult {
         per_second: operations / took,
         p50_us: f64::from(at(50)),

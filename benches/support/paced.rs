@@ -22,7 +22,10 @@ pub(crate) struct Felt {
 impl Felt {
     fn take(&self, began: Instant, answer: Result<()>) {
         match answer {
-            Ok(()) => self.times_us.lock().push(u32::try_from(began.elapsed().as_micros()).unwrap()),
+            Ok(()) => self
+                .times_us
+                .lock()
+                .push(u32::try_from(began.elapsed().as_micros()).unwrap()),
             Err(error) => *self.failed.lock().entry(error.to_string()).or_default() += 1,
         }
     }
@@ -72,7 +75,12 @@ pub(crate) fn compare(quiet: &Felt, busy: &Felt, while_what: &str, ratio_max: f6
     let (quiet_us, busy_us) = (quiet.sorted_us(), busy.sorted_us());
     for (name, thousandths) in [("p50", 500), ("p99", 990), ("p99.9", 999)] {
         let at = |times_us: &[u32]| {
-            f64::from(times_us.get(times_us.len() * thousandths / 1_000).copied().unwrap_or_default())
+            f64::from(
+                times_us
+                    .get(times_us.len() * thousandths / 1_000)
+                    .copied()
+                    .unwrap_or_default(),
+            )
         };
         let (quiet, busy) = (at(&quiet_us), at(&busy_us));
         let ratio = busy / quiet;
@@ -85,11 +93,16 @@ pub(crate) fn compare(quiet: &Felt, busy: &Felt, while_what: &str, ratio_max: f6
             "{name:>6}: {quiet:>6.0} µs at rest, {busy:>6.0} µs {while_what}: {ratio:.2} times{verdict}"
         );
     }
-    let failed: Vec<(String, u64)> =
-        [quiet, busy].iter().flat_map(|felt| std::mem::take(&mut *felt.failed.lock())).collect();
+    let failed: Vec<(String, u64)> = [quiet, busy]
+        .iter()
+        .flat_map(|felt| std::mem::take(&mut *felt.failed.lock()))
+        .collect();
     let count: u64 = failed.iter().map(|(_, count)| count).sum();
     let verdict = if count == 0 { "met" } else { "missed" };
-    println!("{count} of {} requests failed, at most 0 ({verdict})", quiet_us.len() + busy_us.len());
+    println!(
+        "{count} of {} requests failed, at most 0 ({verdict})",
+        quiet_us.len() + busy_us.len()
+    );
     for (why, count) in failed {
         println!("  {count:>8} × {why}");
     }

@@ -20,7 +20,11 @@ pub(crate) struct Server {
 
 /// Returns a free port on the loopback interface.
 pub(crate) fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+    TcpListener::bind("127.0.0.1:0")
+        .unwrap()
+        .local_addr()
+        .unwrap()
+        .port()
 }
 
 impl Server {
@@ -32,12 +36,19 @@ impl Server {
     /// Like `start`, for another build of this program.
     pub(crate) fn start_build(program: &Path, arguments: &[&str]) -> Self {
         let mut command = Command::new(program);
-        command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command
+            .args(arguments)
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let mut output = BufReader::new(child.stdout.take().unwrap());
         let mut address = String::new();
         output.read_line(&mut address).unwrap();
-        Self { child, output: Some(Mutex::new(output)), address: address.trim().to_owned() }
+        Self {
+            child,
+            output: Some(Mutex::new(output)),
+            address: address.trim().to_owned(),
+        }
     }
 
     /// Starts another program and waits until it listens on this address. Returns `None` if it is not
@@ -49,13 +60,24 @@ impl Server {
             return None;
         }
         let mut command = Command::new("setpriv");
-        command.args(["--pdeathsig", "KILL", "--"]).arg(name).args(program.get_args());
+        command
+            .args(["--pdeathsig", "KILL", "--"])
+            .arg(name)
+            .args(program.get_args());
         command.stdin(Stdio::null()).stdout(Stdio::null());
         let child = command.spawn().ok()?;
-        let server = Self { child, output: None, address: address.to_owned() };
+        let server = Self {
+            child,
+            output: None,
+            address: address.to_owned(),
+        };
         let began = Instant::now();
         while TcpStream::connect(address).is_err() {
-            assert!(began.elapsed() < LISTEN, "{} does not listen at {address}", name.display());
+            assert!(
+                began.elapsed() < LISTEN,
+                "{} does not listen at {address}",
+                name.display()
+            );
             std::thread::sleep(Duration::from_millis(20));
         }
         Some(server)
@@ -64,7 +86,10 @@ impl Server {
     /// Sends the addresses of all servers and waits until this one has connected to the others.
     pub(crate) fn join(&self, addresses: &str) {
         writeln!(self.child.stdin.as_ref().unwrap(), "{addresses}").unwrap();
-        let output = self.output.as_ref().expect("the process is a child of this one");
+        let output = self
+            .output
+            .as_ref()
+            .expect("the process is a child of this one");
         output.lock().read_line(&mut String::new()).unwrap();
     }
 
@@ -76,8 +101,16 @@ impl Server {
     /// Current memory usage in megabytes.
     pub(crate) fn resident_mb(&self) -> f64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
-        let line = status.lines().find(|line| line.starts_with("VmRSS:")).unwrap();
-        line.split_whitespace().nth(1).unwrap().parse::<f64>().unwrap() / 1_024.0
+        let line = status
+            .lines()
+            .find(|line| line.starts_with("VmRSS:"))
+            .unwrap();
+        line.split_whitespace()
+            .nth(1)
+            .unwrap()
+            .parse::<f64>()
+            .unwrap()
+            / 1_024.0
     }
 
     /// Total CPU time (user and system) so far, in microseconds.

@@ -45,8 +45,8 @@ pub unsafe extern "C" fn rk_admin(
         let store = unsafe { input::handle(s, "the store")? };
         // SAFETY: as above.
         let command = unsafe { input::text(command, "the command")? };
-        let command =
-            command.ok_or_else(|| Error::invalid("the command is NULL: pass one that ringkeep.h lists"))?;
+        let command = command
+            .ok_or_else(|| Error::invalid("the command is NULL: pass one that ringkeep.h lists"))?;
         // SAFETY: as above.
         let json = unsafe { input::text(json, "the arguments")? };
         let answer = wait(store.handle.admin(command, json.unwrap_or_default()))?;

@@ -84,7 +84,10 @@ pub unsafe extern "C" fn rk_queue_open(
         store.handle.check()?;
         let queue = Queue::new(Wake::EventFd)?;
         store.adopt(&queue);
-        out.give(rk_queue { queue, store: store.handle.clone() });
+        out.give(rk_queue {
+            queue,
+            store: store.handle.clone(),
+        });
         Ok(errors::OK)
     };
     // SAFETY: as above.
@@ -95,7 +98,9 @@ pub unsafe extern "C" fn rk_queue_open(
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_queue_fd(q: *const rk_queue) -> c_int {
     // SAFETY: guaranteed by this function's caller.
-    unsafe { q.as_ref() }.and_then(|queue| queue.queue.fd()).unwrap_or(-1)
+    unsafe { q.as_ref() }
+        .and_then(|queue| queue.queue.fd())
+        .unwrap_or(-1)
 }
 
 /// Runs at most max callbacks on this thread and returns how many it ran. Never blocks.
@@ -135,7 +140,17 @@ pub unsafe extern "C" fn rk_get_async(
     op: *mut *mut rk_op,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { start(b, q, cb, user, op, || get_operation(key, o, true), Completed::got) }
+    unsafe {
+        start(
+            b,
+            q,
+            cb,
+            user,
+            op,
+            || get_operation(key, o, true),
+            Completed::got,
+        )
+    }
 }
 
 /// Requests cancellation. The callback still runs, with RK_CANCELED or the result.
@@ -176,18 +191,34 @@ impl Completed {
 
     pub(crate) fn with(outcome: Result<(rk_status, Option<rk_entry>)>) -> Self {
         match outcome {
-            Ok((status, entry)) => Self { status, entry, receipt: None, error: None },
+            Ok((status, entry)) => Self {
+                status,
+                entry,
+                receipt: None,
+                error: None,
+            },
             Err(error) => Self::failed(&error),
         }
     }
 
     pub(crate) fn of(reply: Result<Reply>) -> Self {
-        let done = Self { status: errors::OK, entry: None, receipt: None, error: None };
+        let done = Self {
+            status: errors::OK,
+            entry: None,
+            receipt: None,
+            error: None,
+        };
         match reply {
             Ok(Reply::Nothing(())) => done,
-            Ok(Reply::Receipt(receipt)) => Self { receipt: Some(rk_receipt::new(&receipt)), ..done },
+            Ok(Reply::Receipt(receipt)) => Self {
+                receipt: Some(rk_receipt::new(&receipt)),
+                ..done
+            },
             Ok(reply) => match rk_entry::from_reply(reply) {
-                Ok(entry) => Self { entry: Some(entry), ..done },
+                Ok(entry) => Self {
+                    entry: Some(entry),
+                    ..done
+                },
                 Err(error) => Self::failed(&error),
             },
             Err(error) => Self::failed(&error),
@@ -196,7 +227,12 @@ impl Completed {
 
     fn failed(error: &Error) -> Self {
         let status = errors::status(error.kind());
-        Self { status, entry: rk_entry::found(error), receipt: None, error: Some(error_struct(error)) }
+        Self {
+            status,
+            entry: rk_entry::found(error),
+            receipt: None,
+            error: Some(error_struct(error)),
+        }
     }
 
     /// Calls the caller's callback.
@@ -255,7 +291,10 @@ pub(crate) unsafe fn start(
 ///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-pub(crate) unsafe fn acquire_async<H: TryFrom<Reply, Error = Error> + 'static, T: Send + 'static>(
+pub(crate) unsafe fn acquire_async<
+    H: TryFrom<Reply, Error = Error> + 'static,
+    T: Send + 'static,
+>(
     b: *mut rk_bucket,
     (out, object): (*mut *mut T, fn(H) -> T),
     q: *mut rk_queue,
@@ -282,7 +321,11 @@ pub(crate) unsafe fn acquire_async<H: TryFrom<Reply, Error = Error> + 'static, T
 ///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-pub(crate) unsafe fn launch<'a, T: Send + 'static, C: FnOnce(Result<T>) -> Completed + Send + 'static>(
+pub(crate) unsafe fn launch<
+    'a,
+    T: Send + 'static,
+    C: FnOnce(Result<T>) -> Completed + Send + 'static,
+>(
     q: *mut rk_queue,
     cb: rk_done,
     user: *mut c_void,
@@ -293,7 +336,9 @@ pub(crate) unsafe fn launch<'a, T: Send + 'static, C: FnOnce(Result<T>) -> Compl
     let out = unsafe { Out::clear(op) };
     let body = || {
         if cb.is_none() {
-            return Err(Error::invalid("cb is NULL: pass a function that receives the result"));
+            return Err(Error::invalid(
+                "cb is NULL: pass a function that receives the result",
+            ));
         }
         let (store, operation, completed) = prepare()?;
         // SAFETY: guaranteed by this function's caller.
@@ -312,7 +357,9 @@ pub(crate) unsafe fn launch<'a, T: Send + 'static, C: FnOnce(Result<T>) -> Compl
         let user = User::new(user);
         let started = Arc::new(Started::default());
         out.lend(rk_op(Arc::clone(&started)));
-        match operation.try_start_queued(&queue, move |result| completed(result).call_back(cb, &user)) {
+        match operation
+            .try_start_queued(&queue, move |result| completed(result).call_back(cb, &user))
+        {
             Ok(ticket) => started.begun(ticket),
             Err(error) => {
                 // SAFETY: no callback runs, so the caller has not seen the handle.

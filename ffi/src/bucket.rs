@@ -32,7 +32,10 @@ pub unsafe extern "C" fn rk_bucket_open(
         let store = unsafe { input::handle(s, "the store")? };
         // SAFETY: as above.
         let name = unsafe { input::text(name, "the bucket's name")? };
-        out.give(rk_bucket { handle: store.handle.bucket(name)?, store: store.handle.clone() });
+        out.give(rk_bucket {
+            handle: store.handle.bucket(name)?,
+            store: store.handle.clone(),
+        });
         Ok(errors::OK)
     };
     // SAFETY: as above.
@@ -72,8 +75,15 @@ pub unsafe extern "C" fn rk_get(
     let body = || {
         let out = out.required()?;
         // SAFETY: as above.
-        let arguments = || unsafe { Ok((input::handle(b, "the bucket")?, get_operation(key, o, false)?)) };
-        let entry = arguments().and_then(|(bucket, get)| bucket.run(get)).map_err(renamed("get"))?;
+        let arguments = || unsafe {
+            Ok((
+                input::handle(b, "the bucket")?,
+                get_operation(key, o, false)?,
+            ))
+        };
+        let entry = arguments()
+            .and_then(|(bucket, get)| bucket.run(get))
+            .map_err(renamed("get"))?;
         let (status, entry) = shown(&entry)?;
         if let Some(entry) = entry {
             out.give(entry);
@@ -88,10 +98,17 @@ pub unsafe extern "C" fn rk_get(
 ///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-pub(crate) unsafe fn get_operation(key: rk_bytes, o: *const rk_opts, event_loop: bool) -> Result<Operation> {
+pub(crate) unsafe fn get_operation(
+    key: rk_bytes,
+    o: *const rk_opts,
+    event_loop: bool,
+) -> Result<Operation> {
     // SAFETY: guaranteed by this function's caller.
     Ok(unsafe {
-        Operation::Read { key: input::bytes(key, "the key")?, options: input::read_options(o, event_loop)? }
+        Operation::Read {
+            key: input::bytes(key, "the key")?,
+            options: input::read_options(o, event_loop)?,
+        }
     })
 }
 
@@ -130,7 +147,11 @@ impl Output for i64 {
 
     fn of(reply: Reply) -> Result<Self> {
         match reply {
-            Reply::Duration(time) => Ok(time.as_nanos().div_ceil(1_000_000).try_into().unwrap_or(Self::MAX)),
+            Reply::Duration(time) => Ok(time
+                .as_nanos()
+                .div_ceil(1_000_000)
+                .try_into()
+                .unwrap_or(Self::MAX)),
             reply => reply.try_into(),
         }
     }
@@ -185,10 +206,16 @@ pub(crate) unsafe fn acquire<H: TryFrom<Reply, Error = Error>, T>(
     let out = unsafe { Out::clear(out) };
     let body = |bucket: &rk_bucket| {
         let out = out.required()?;
-        hand_over(wait(bucket.handle.run(operation()?))?, out, |handle| object(handle, bucket))
+        hand_over(wait(bucket.handle.run(operation()?))?, out, |handle| {
+            object(handle, bucket)
+        })
     };
     // SAFETY: guaranteed by this function's caller.
-    unsafe { call(b, "the bucket", err, |bucket| body(bucket).map_err(|error: Error| error.during(name))) }
+    unsafe {
+        call(b, "the bucket", err, |bucket| {
+            body(bucket).map_err(|error: Error| error.during(name))
+        })
+    }
 }
 
 /// Gives the handle in a reply to the caller, if there is one.
@@ -215,7 +242,13 @@ pub(crate) unsafe fn read<T: Output>(
     err: *mut rk_error,
     operation: impl FnOnce() -> Result<Operation>,
 ) -> rk_status {
-    let checked = || if out.is_null() { Err(Error::invalid(OUT_IS_NULL)) } else { operation() };
+    let checked = || {
+        if out.is_null() {
+            Err(Error::invalid(OUT_IS_NULL))
+        } else {
+            operation()
+        }
+    };
     // SAFETY: guaranteed by this function's caller.
     unsafe { write(name, b, out, err, checked) }
 }

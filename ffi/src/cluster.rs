@@ -61,8 +61,9 @@ pub unsafe extern "C" fn rk_cluster_node(
         let nodes = cluster.cluster.nodes();
         let size = nodes.len();
         let node = nodes.into_iter().nth(i);
-        let node =
-            node.ok_or_else(|| Error::invalid(format!("there is no node {i} of {size}: count from 0")))?;
+        let node = node.ok_or_else(|| {
+            Error::invalid(format!("there is no node {i} of {size}: count from 0"))
+        })?;
         out.give(rk_store::shared(node));
         Ok(errors::OK)
     };
@@ -92,14 +93,22 @@ pub unsafe extern "C" fn rk_cluster_client(
 
 /// Kills a node like kill -9: nothing is flushed. No effect if the node is not running.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_cluster_kill(c: *mut rk_cluster, i: usize, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_cluster_kill(
+    c: *mut rk_cluster,
+    i: usize,
+    err: *mut rk_error,
+) -> rk_status {
     // SAFETY: guaranteed by this function's caller.
     unsafe { change(c, err, |cluster| wait(cluster.kill(i))) }
 }
 
 /// Restarts a killed member with the data that its disk still has. Get its new handle with rk_cluster_node.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_cluster_restart(c: *mut rk_cluster, i: usize, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_cluster_restart(
+    c: *mut rk_cluster,
+    i: usize,
+    err: *mut rk_error,
+) -> rk_status {
     // SAFETY: guaranteed by this function's caller.
     unsafe { change(c, err, |cluster| wait(cluster.restart(i))) }
 }
@@ -118,7 +127,9 @@ pub unsafe extern "C" fn rk_cluster_partition(
     let cut = |cluster: &ClusterHandle| {
         // SAFETY: the caller passes NULL or valid pointers.
         let sizes = unsafe { numbers(sizes, groups, "sizes")? };
-        let total = sizes.iter().try_fold(0_usize, |total, size| total.checked_add(*size));
+        let total = sizes
+            .iter()
+            .try_fold(0_usize, |total, size| total.checked_add(*size));
         let total = total.ok_or_else(|| Error::invalid("the sum of the sizes is too large"))?;
         // SAFETY: as above.
         let mut nodes = unsafe { numbers(nodes, total, "nodes")? };
@@ -150,7 +161,9 @@ pub unsafe extern "C" fn rk_cluster_settle(
 ) -> rk_status {
     let settle = |cluster: &ClusterHandle| {
         let timeout = u64::try_from(timeout_ms).map_err(|_| {
-            Error::invalid(format!("timeout_ms={timeout_ms} is negative: give the time to wait"))
+            Error::invalid(format!(
+                "timeout_ms={timeout_ms} is negative: give the time to wait"
+            ))
         })?;
         wait(cluster.settle(Duration::from_millis(timeout)))
     };
@@ -197,7 +210,9 @@ unsafe fn change(
 /// `from` is NULL or readable for `count` numbers.
 unsafe fn numbers<'a>(from: *const usize, count: usize, name: &str) -> Result<&'a [usize]> {
     if count > INDEXES_MAX {
-        return Err(Error::invalid(format!("{name} has {count} numbers, more than {INDEXES_MAX}")));
+        return Err(Error::invalid(format!(
+            "{name} has {count} numbers, more than {INDEXES_MAX}"
+        )));
     }
     match (from.is_null(), count) {
         (_, 0) => Ok(&[]),

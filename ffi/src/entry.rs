@@ -3,7 +3,9 @@
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use ringkeep_surface::{Context, Detail, Entry, Error, Notice, Receipt, Reply, Result, Value, Version};
+use ringkeep_surface::{
+    Context, Detail, Entry, Error, Notice, Receipt, Reply, Result, Value, Version,
+};
 
 use crate::bucket::Output;
 use crate::guard::{free, guard_or};
@@ -35,11 +37,19 @@ struct Token {
 
 impl Token {
     fn new(context: Option<Context>) -> Self {
-        Self { context, bytes: OnceLock::new() }
+        Self {
+            context,
+            bytes: OnceLock::new(),
+        }
     }
 
     fn bytes(&self) -> rk_bytes {
-        let made = || self.context.as_ref().map(Context::to_bytes).unwrap_or_default();
+        let made = || {
+            self.context
+                .as_ref()
+                .map(Context::to_bytes)
+                .unwrap_or_default()
+        };
         borrowed(self.bytes.get_or_init(made))
     }
 }
@@ -49,10 +59,16 @@ fn number(version: Option<Version>) -> u64 {
     version.map_or(0, Version::number)
 }
 
-pub(crate) const EMPTY: rk_bytes = rk_bytes { data: std::ptr::null(), len: 0 };
+pub(crate) const EMPTY: rk_bytes = rk_bytes {
+    data: std::ptr::null(),
+    len: 0,
+};
 
 pub(crate) fn borrowed(bytes: &[u8]) -> rk_bytes {
-    rk_bytes { data: bytes.as_ptr().cast(), len: bytes.len() }
+    rk_bytes {
+        data: bytes.as_ptr().cast(),
+        len: bytes.len(),
+    }
 }
 
 impl rk_entry {
@@ -63,22 +79,53 @@ impl rk_entry {
 
     /// Creates an entry with the value that the resolver picks.
     pub(crate) fn resolved(entry: &Entry) -> Result<Self> {
-        Ok(Self::with(entry.value()?.cloned().into_iter().collect(), entry))
+        Ok(Self::with(
+            entry.value()?.cloned().into_iter().collect(),
+            entry,
+        ))
     }
 
     fn with(siblings: Vec<Value>, entry: &Entry) -> Self {
-        Self { siblings, version: number(entry.version()), ..Self::of(None, Some(entry.context().clone())) }
+        Self {
+            siblings,
+            version: number(entry.version()),
+            ..Self::of(None, Some(entry.context().clone()))
+        }
     }
 
     /// Creates an entry with values that never expire, and a context.
     pub(crate) fn of(values: impl IntoIterator<Item = Bytes>, context: Option<Context>) -> Self {
-        let siblings = values.into_iter().map(|bytes| Value { bytes, expires: None }).collect();
-        Self { siblings, context: Token::new(context), version: 0, key: Bytes::new(), missed: false }
+        let siblings = values
+            .into_iter()
+            .map(|bytes| Value {
+                bytes,
+                expires: None,
+            })
+            .collect();
+        Self {
+            siblings,
+            context: Token::new(context),
+            version: 0,
+            key: Bytes::new(),
+            missed: false,
+        }
     }
 
     /// Converts a change or a message.
-    pub(crate) fn notice(Notice { key, value, version, missed }: Notice) -> Self {
-        Self { version: number(version), key, missed, ..Self::of(value, None) }
+    pub(crate) fn notice(
+        Notice {
+            key,
+            value,
+            version,
+            missed,
+        }: Notice,
+    ) -> Self {
+        Self {
+            version: number(version),
+            key,
+            missed,
+            ..Self::of(value, None)
+        }
     }
 
     /// Converts the result of an operation. A number becomes a value in decimal text, and a record one value
@@ -97,16 +144,27 @@ impl rk_entry {
                 Reply::Text(text) => text,
                 other => <i64 as Output>::of(other)?.to_string(),
             };
-            Ok(Value { bytes: text.into(), expires: None })
+            Ok(Value {
+                bytes: text.into(),
+                expires: None,
+            })
         };
-        Ok(Self { siblings: fields.into_iter().map(decimal).collect::<Result<_>>()?, ..Self::of(None, None) })
+        Ok(Self {
+            siblings: fields.into_iter().map(decimal).collect::<Result<_>>()?,
+            ..Self::of(None, None)
+        })
     }
 
     /// Creates the entry that a failed condition found. `None` for other errors.
     pub(crate) fn found(error: &Error) -> Option<Self> {
-        let Detail::ConditionFailed { found, .. } = error.detail() else { return None };
+        let Detail::ConditionFailed { found, .. } = error.detail() else {
+            return None;
+        };
         let (value, version) = found.clone().unzip();
-        Some(Self { version: version.unwrap_or_default(), ..Self::of(value, None) })
+        Some(Self {
+            version: version.unwrap_or_default(),
+            ..Self::of(value, None)
+        })
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -146,14 +204,18 @@ pub unsafe extern "C" fn rk_entry_value(e: *const rk_entry, i: usize) -> rk_byte
 pub unsafe extern "C" fn rk_entry_expires_ms(e: *const rk_entry, i: usize) -> i64 {
     // SAFETY: guaranteed by this function's caller.
     let sibling = unsafe { e.as_ref() }.and_then(|entry| entry.siblings.get(i));
-    sibling.and_then(|value| value.expires).map_or(-1, |at| i64::try_from(at).unwrap_or(i64::MAX))
+    sibling
+        .and_then(|value| value.expires)
+        .map_or(-1, |at| i64::try_from(at).unwrap_or(i64::MAX))
 }
 
 /// The context that covers all siblings: opaque bytes to pass to rk_put or rk_delete.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_entry_context(e: *const rk_entry) -> rk_bytes {
     // SAFETY: guaranteed by this function's caller.
-    guard_or(EMPTY, || unsafe { e.as_ref() }.map_or(EMPTY, |entry| entry.context.bytes()))
+    guard_or(EMPTY, || {
+        unsafe { e.as_ref() }.map_or(EMPTY, |entry| entry.context.bytes())
+    })
 }
 
 /// The version of the value in a strong bucket, below 2^63. Each write gives a greater one. 0 if the key is
@@ -189,7 +251,9 @@ pub unsafe extern "C" fn rk_entry_free(e: *mut rk_entry) {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_receipt_context(r: *const rk_receipt) -> rk_bytes {
     // SAFETY: guaranteed by this function's caller.
-    guard_or(EMPTY, || unsafe { r.as_ref() }.map_or(EMPTY, |receipt| receipt.context.bytes()))
+    guard_or(EMPTY, || {
+        unsafe { r.as_ref() }.map_or(EMPTY, |receipt| receipt.context.bytes())
+    })
 }
 
 /// The number of owners that had stored the write when the call returned.
@@ -228,9 +292,16 @@ mod tests {
     #[test]
     fn a_record_has_one_value_for_each_field_with_times_rounded_up() {
         let time = std::time::Duration::from_micros(1_001);
-        let entry =
-            rk_entry::from_reply(Reply::Record(("Limit", vec![true.into(), 7_u64.into(), time.into()])));
-        let values: Vec<_> = entry.unwrap().siblings.into_iter().map(|value| value.bytes).collect();
+        let entry = rk_entry::from_reply(Reply::Record((
+            "Limit",
+            vec![true.into(), 7_u64.into(), time.into()],
+        )));
+        let values: Vec<_> = entry
+            .unwrap()
+            .siblings
+            .into_iter()
+            .map(|value| value.bytes)
+            .collect();
         assert_eq!(values, ["1", "7", "2"]);
     }
 }

@@ -20,7 +20,10 @@ pub struct rk_feed {
 
 impl rk_feed {
     fn new(handle: FeedHandle, bucket: &rk_bucket) -> Self {
-        Self { handle, store: bucket.store.clone() }
+        Self {
+            handle,
+            store: bucket.store.clone(),
+        }
     }
 }
 
@@ -49,7 +52,11 @@ pub unsafe extern "C" fn rk_watch(
         let watch = || {
             let key = input::bytes(key, "the key")?;
             let timeout = input::duration("timeout_ms", timeout_ms)?;
-            Ok(Operation::Watch { key: Some(key), prefix: None, timeout })
+            Ok(Operation::Watch {
+                key: Some(key),
+                prefix: None,
+                timeout,
+            })
         };
         acquire("watch", b, out, err, watch, rk_feed::new)
     }
@@ -69,7 +76,11 @@ pub unsafe extern "C" fn rk_watch_prefix(
         let watch = || {
             let prefix = input::bytes(prefix, "the prefix")?;
             let timeout = input::duration("timeout_ms", timeout_ms)?;
-            Ok(Operation::Watch { key: None, prefix: Some(prefix), timeout })
+            Ok(Operation::Watch {
+                key: None,
+                prefix: Some(prefix),
+                timeout,
+            })
         };
         acquire("watch", b, out, err, watch, rk_feed::new)
     }
@@ -86,7 +97,11 @@ pub unsafe extern "C" fn rk_subscribe(
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        let subscribe = || Ok(Operation::Subscribe { channel: input::bytes(channel, "the channel")? });
+        let subscribe = || {
+            Ok(Operation::Subscribe {
+                channel: input::bytes(channel, "the channel")?,
+            })
+        };
         acquire("subscribe", b, out, err, subscribe, rk_feed::new)
     }
 }
@@ -137,7 +152,9 @@ pub unsafe extern "C" fn rk_feed_next_async(
             let rk_feed { handle, store } = input::handle(f, "the feed")?;
             let ready = handle.ready(input::duration("wait_ms", wait_ms)?);
             let feed = handle.clone();
-            Ok((store, ready, move |ready: Result<bool>| Completed::with(ready.and_then(|_| take(&feed)))))
+            Ok((store, ready, move |ready: Result<bool>| {
+                Completed::with(ready.and_then(|_| take(&feed)))
+            }))
         })
     }
 }

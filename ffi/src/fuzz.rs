@@ -26,10 +26,12 @@ use crate::guard::{empty, size_of_u32};
 use crate::lock::{rk_lock, rk_lock_check, rk_lock_free, rk_lock_handle, rk_lock_release};
 use crate::mirror::{rk_mirror, rk_mirror_free, rk_mirror_get, rk_mirror_handle, rk_mirror_keys};
 use crate::operations::{
-    rk_append, rk_count, rk_delete, rk_incr, rk_publish, rk_put, rk_put_async, rk_rate_limit, rk_read,
+    rk_append, rk_count, rk_delete, rk_incr, rk_publish, rk_put, rk_put_async, rk_rate_limit,
+    rk_read,
 };
 use crate::queue::{
-    rk_claim, rk_claim_done, rk_claim_free, rk_claim_handle, rk_claim_release, rk_push, rk_retry_job,
+    rk_claim, rk_claim_done, rk_claim_free, rk_claim_handle, rk_claim_release, rk_push,
+    rk_retry_job,
 };
 use crate::scan::{rk_iter, rk_iter_free, rk_iter_next, rk_scan};
 use crate::store::{rk_close, rk_open, rk_ready, rk_store, rk_store_free};
@@ -99,8 +101,15 @@ const CALLS: &[&str] = &[
 /// Bytes and the length that is passed with them. Empty bytes are passed as NULL.
 type Given = (&'static [u8], usize);
 
-const GIVEN: &[Given] =
-    &[(b"k", 1), (b"other", 5), (b"\0\xff", 2), (b"", 0), (&[7; 5_000], 5_000), (b"", 4), (b"k", usize::MAX)];
+const GIVEN: &[Given] = &[
+    (b"k", 1),
+    (b"other", 5),
+    (b"\0\xff", 2),
+    (b"", 0),
+    (&[7; 5_000], 5_000),
+    (b"", 4),
+    (b"k", usize::MAX),
+];
 
 /// A call and its arguments.
 #[derive(Clone, Debug)]
@@ -116,19 +125,45 @@ struct Call {
 
 impl Call {
     fn sound(name: &'static str) -> Self {
-        Self { name, key: (b"k", 1), value: (b"v", 1), numbers: [-1; 9], also: false }
+        Self {
+            name,
+            key: (b"k", 1),
+            value: (b"v", 1),
+            numbers: [-1; 9],
+            also: false,
+        }
     }
 }
 
 fn any_call() -> impl Strategy<Value = Call> {
     let given = || prop_oneof![4 => Just::<Given>((b"k", 1)), 1 => select(GIVEN)];
-    let number = prop_oneof![20 => Just(-1_i32), 1 => select(&[0, 1, 9, -7, i32::MAX, i32::MIN][..])];
-    (select(CALLS), given(), given(), uniform9(number), any::<bool>())
-        .prop_map(|(name, key, value, numbers, also)| Call { name, key, value, numbers, also })
+    let number =
+        prop_oneof![20 => Just(-1_i32), 1 => select(&[0, 1, 9, -7, i32::MAX, i32::MIN][..])];
+    (
+        select(CALLS),
+        given(),
+        given(),
+        uniform9(number),
+        any::<bool>(),
+    )
+        .prop_map(|(name, key, value, numbers, also)| Call {
+            name,
+            key,
+            value,
+            numbers,
+            also,
+        })
 }
 
 fn bytes((data, len): Given) -> rk_bytes {
-    rk_bytes { data: if data.is_empty() { null() } else { data.as_ptr().cast() }, len }
+    rk_bytes {
+        data: if data.is_empty() {
+            null()
+        } else {
+            data.as_ptr().cast()
+        },
+        len,
+    }
 }
 
 /// Counts callbacks. An error that does not match its status adds a million, so that the final check fails.
@@ -141,7 +176,14 @@ unsafe extern "C" fn called(
 ) {
     // SAFETY: a pointer to the counter, which lives until all operations have called back.
     let calls = unsafe { &*user.cast::<AtomicUsize>() };
-    calls.fetch_add(if err.is_null() == (status >= 0) { 1 } else { 1_000_000 }, Ordering::Relaxed);
+    calls.fetch_add(
+        if err.is_null() == (status >= 0) {
+            1
+        } else {
+            1_000_000
+        },
+        Ordering::Relaxed,
+    );
 }
 
 /// A function that deletes the key.
@@ -184,7 +226,17 @@ impl Held {
     }
 
     fn options(&self, call: &Call) -> rk_opts {
-        let [consistency, r, w, sloppy, timeout_ms, ttl_ms, if_absent, if_present, if_match] = call.numbers;
+        let [
+            consistency,
+            r,
+            w,
+            sloppy,
+            timeout_ms,
+            ttl_ms,
+            if_absent,
+            if_present,
+            if_match,
+        ] = call.numbers;
         // SAFETY: the entry is NULL or valid, and stays so until the call with these options has returned.
         let seen = unsafe { rk_entry_context(self.entry) };
         rk_opts {
@@ -218,11 +270,26 @@ impl Held {
         // outlive the call.
         unsafe {
             let status = match call.name {
-                "put" => rk_put(self.bucket, key, bytes(call.value), o, &raw mut receipt, err),
+                "put" => rk_put(
+                    self.bucket,
+                    key,
+                    bytes(call.value),
+                    o,
+                    &raw mut receipt,
+                    err,
+                ),
                 "get" => rk_get(self.bucket, key, o, &raw mut entry, err),
                 "read" => rk_read(self.bucket, key, o, &raw mut entry, err),
                 "delete" => rk_delete(self.bucket, key, o, &raw mut receipt, err),
-                "merge" => rk_merge(self.bucket, key, Some(nothing), null_mut(), o, &raw mut entry, err),
+                "merge" => rk_merge(
+                    self.bucket,
+                    key,
+                    Some(nothing),
+                    null_mut(),
+                    o,
+                    &raw mut entry,
+                    err,
+                ),
                 "count" => rk_count(self.bucket, null(), o, &raw mut count, err),
                 "next" => rk_iter_next(self.iterator, null_mut(), null_mut(), err),
                 "ready" => rk_ready(self.store, timeout_ms, err),
@@ -259,7 +326,12 @@ impl Held {
     }
 
     /// Makes a call that needs a strong bucket. Only some find one.
-    fn ask_strong(&mut self, call: &Call, entry: *mut *mut rk_entry, err: *mut rk_error) -> rk_status {
+    fn ask_strong(
+        &mut self,
+        call: &Call,
+        entry: *mut *mut rk_entry,
+        err: *mut rk_error,
+    ) -> rk_status {
         let key = bytes(call.key);
         let value = bytes(call.value);
         let options = self.options(call);
@@ -270,8 +342,13 @@ impl Held {
                 "strong bucket" => {
                     let settings = c"{\"name\": \"strong\", \"kind\": \"strong\"}".as_ptr();
                     // It fails if the bucket exists.
-                    let _created =
-                        rk_admin(self.store, c"create_bucket".as_ptr(), settings, null_mut(), null_mut());
+                    let _created = rk_admin(
+                        self.store,
+                        c"create_bucket".as_ptr(),
+                        settings,
+                        null_mut(),
+                        null_mut(),
+                    );
                     rk_bucket_free(self.bucket);
                     rk_bucket_open(self.store, c"strong".as_ptr(), &raw mut self.bucket, err)
                 }
@@ -299,7 +376,12 @@ impl Held {
     }
 
     /// Makes a call of a queue, a feed or a mirror. None of them waits.
-    fn ask_waiting(&mut self, call: &Call, entry: *mut *mut rk_entry, err: *mut rk_error) -> rk_status {
+    fn ask_waiting(
+        &mut self,
+        call: &Call,
+        entry: *mut *mut rk_entry,
+        err: *mut rk_error,
+    ) -> rk_status {
         let b = self.bucket;
         let key = bytes(call.key);
         let value = bytes(call.value);
@@ -357,12 +439,36 @@ impl Held {
         // SAFETY: as above. The counter lives until all operations have called back.
         unsafe {
             let status = if call.name == "get_async" {
-                rk_get_async(self.bucket, key, o, self.queue, Some(called), user, &raw mut op)
+                rk_get_async(
+                    self.bucket,
+                    key,
+                    o,
+                    self.queue,
+                    Some(called),
+                    user,
+                    &raw mut op,
+                )
             } else if call.name == "next_async" {
-                rk_feed_next_async(self.feed, options.timeout_ms, self.queue, Some(called), user, &raw mut op)
+                rk_feed_next_async(
+                    self.feed,
+                    options.timeout_ms,
+                    self.queue,
+                    Some(called),
+                    user,
+                    &raw mut op,
+                )
             } else {
                 let value = bytes(call.value);
-                rk_put_async(self.bucket, key, value, o, self.queue, Some(called), user, &raw mut op)
+                rk_put_async(
+                    self.bucket,
+                    key,
+                    value,
+                    o,
+                    self.queue,
+                    Some(called),
+                    user,
+                    &raw mut op,
+                )
             };
             self.started += usize::from(status == errors::OK);
             if call.also {
@@ -414,13 +520,19 @@ impl Held {
                 err.found = &raw mut found;
                 let status = self.ask(call, &raw mut err);
                 assert_eq!(err.code, status, "{call:?}");
-                assert!(found.is_null() || status == errors::status(ErrorKind::ConditionFailed), "{call:?}");
+                assert!(
+                    found.is_null() || status == errors::status(ErrorKind::ConditionFailed),
+                    "{call:?}"
+                );
                 // SAFETY: NULL, or an entry that the call has given.
                 unsafe { rk_entry_free(found) };
                 status
             }
         };
-        assert!(status != errors::INTERNAL && errors::name(status) != c"UNKNOWN", "{status}: {call:?}");
+        assert!(
+            status != errors::INTERNAL && errors::name(status) != c"UNKNOWN",
+            "{status}: {call:?}"
+        );
         status
     }
 }

@@ -18,7 +18,10 @@ pub(crate) const OUT_IS_NULL: &str = "out is NULL: pass a pointer that receives 
 ///
 /// # Safety
 /// `err` is NULL or points to a writable `rk_error` of at least `err->size` bytes.
-pub(crate) unsafe fn guard(err: *mut rk_error, body: impl FnOnce() -> Result<rk_status>) -> rk_status {
+pub(crate) unsafe fn guard(
+    err: *mut rk_error,
+    body: impl FnOnce() -> Result<rk_status>,
+) -> rk_status {
     // SAFETY: guaranteed by this function's caller.
     let Some(report) = (unsafe { Report::of(err) }) else {
         return errors::status(ErrorKind::InvalidArgument);
@@ -100,7 +103,10 @@ pub(crate) fn size_of_u32<T>() -> u32 {
 
 fn fill(into: &mut rk_error, error: &Error) -> rk_status {
     into.code = errors::status(error.kind());
-    if let Detail::Quorum { needed, received, .. } = error.detail() {
+    if let Detail::Quorum {
+        needed, received, ..
+    } = error.detail()
+    {
         into.needed = i32::try_from(*needed).unwrap_or(i32::MAX);
         into.received = i32::try_from(*received).unwrap_or(i32::MAX);
     } else {
@@ -128,7 +134,11 @@ fn write_text(into: &mut [c_char], text: &str, more: &str) {
     while !text.is_char_boundary(end) {
         end -= 1;
     }
-    let bytes = text.bytes().take(end).chain(more.bytes()).chain(std::iter::once(0));
+    let bytes = text
+        .bytes()
+        .take(end)
+        .chain(more.bytes())
+        .chain(std::iter::once(0));
     for (place, byte) in into.iter_mut().zip(bytes) {
         *place = byte.cast_signed() as c_char;
     }
@@ -147,7 +157,10 @@ impl Report {
     /// The same as for `guard`, and `err->found` is NULL or writable.
     unsafe fn of(err: *mut rk_error) -> Option<Self> {
         if err.is_null() {
-            return Some(Self { err, found: Out(std::ptr::null_mut()) });
+            return Some(Self {
+                err,
+                found: Out(std::ptr::null_mut()),
+            });
         }
         if !err.is_aligned() {
             return None;
@@ -209,7 +222,11 @@ impl<T> Out<T> {
 
     /// Fails if the out parameter is NULL.
     pub(crate) fn required(self) -> Result<Self> {
-        if self.0.is_null() { Err(Error::invalid(OUT_IS_NULL)) } else { Ok(self) }
+        if self.0.is_null() {
+            Err(Error::invalid(OUT_IS_NULL))
+        } else {
+            Ok(self)
+        }
     }
 
     /// Whether the caller wants the result.
@@ -268,8 +285,12 @@ mod tests {
         // SAFETY: `err` is a local variable.
         let status = unsafe { guard(&raw mut err, || panic!("planted {}", 7)) };
         assert_eq!((status, err.code), (errors::INTERNAL, errors::INTERNAL));
-        let text: Vec<u8> =
-            err.message.iter().map(|byte| byte.cast_unsigned()).take_while(|byte| *byte != 0).collect();
+        let text: Vec<u8> = err
+            .message
+            .iter()
+            .map(|byte| byte.cast_unsigned())
+            .take_while(|byte| *byte != 0)
+            .collect();
         assert!(String::from_utf8(text).unwrap().contains("planted 7"));
         assert_eq!(guard_or(5, || panic!("planted")), 5);
     }
@@ -278,17 +299,28 @@ mod tests {
     fn a_long_message_is_cut_at_a_character() {
         let mut err = empty();
         fill(&mut err, &Error::invalid("ü".repeat(400)));
-        let text: Vec<u8> =
-            err.message.iter().map(|byte| byte.cast_unsigned()).take_while(|byte| *byte != 0).collect();
+        let text: Vec<u8> = err
+            .message
+            .iter()
+            .map(|byte| byte.cast_unsigned())
+            .take_while(|byte| *byte != 0)
+            .collect();
         assert_eq!(text.len(), 510);
         assert!(String::from_utf8(text).is_ok());
     }
 
     #[test]
     fn an_error_of_the_wrong_size_is_refused_untouched() {
-        let mut err = rk_error { size: 8, code: 77, ..empty() };
+        let mut err = rk_error {
+            size: 8,
+            code: 77,
+            ..empty()
+        };
         // SAFETY: `err` is a local variable.
         let status = unsafe { guard(&raw mut err, || panic!("must not run")) };
-        assert_eq!((status, err.code), (errors::status(ErrorKind::InvalidArgument), 77));
+        assert_eq!(
+            (status, err.code),
+            (errors::status(ErrorKind::InvalidArgument), 77)
+        );
     }
 }

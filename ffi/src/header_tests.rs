@@ -35,19 +35,36 @@ fn generated() -> String {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let config = cbindgen::Config::from_file(here.join("cbindgen.toml")).unwrap();
     let sources = SOURCES.map(|name| here.join(format!("src/{name}.rs")));
-    let builder =
-        sources.into_iter().fold(cbindgen::Builder::new(), |builder, source| builder.with_src(source));
+    let builder = sources
+        .into_iter()
+        .fold(cbindgen::Builder::new(), |builder, source| {
+            builder.with_src(source)
+        });
     let mut text = Vec::new();
-    builder.with_config(config).generate().unwrap().write(&mut text);
-    tidied(&String::from_utf8(text).unwrap().replace("@STATUSES@", &statuses()))
+    builder
+        .with_config(config)
+        .generate()
+        .unwrap()
+        .write(&mut text);
+    tidied(
+        &String::from_utf8(text)
+            .unwrap()
+            .replace("@STATUSES@", &statuses()),
+    )
 }
 
 /// The constants of `rk_status`, four on a line.
 fn statuses() -> String {
     let mut statuses = errors::STATUSES.to_vec();
     statuses.sort_by_key(|(number, _)| (*number < 0, number.abs()));
-    let constant = |(number, name): &(i32, &CStr)| format!("RK_{} = {number}", name.to_str().unwrap());
-    let line = |four: &[_]| format!("  {}", four.iter().map(constant).collect::<Vec<_>>().join(", "));
+    let constant =
+        |(number, name): &(i32, &CStr)| format!("RK_{} = {number}", name.to_str().unwrap());
+    let line = |four: &[_]| {
+        format!(
+            "  {}",
+            four.iter().map(constant).collect::<Vec<_>>().join(", ")
+        )
+    };
     statuses.chunks(4).map(line).collect::<Vec<_>>().join(",\n")
 }
 
@@ -84,5 +101,8 @@ fn the_committed_header_is_what_the_sources_give() {
         return;
     }
     let committed = std::fs::read_to_string(&path).unwrap();
-    assert!(committed == generated, "include/ringkeep.h is outdated: run scripts/generate");
+    assert!(
+        committed == generated,
+        "include/ringkeep.h is outdated: run scripts/generate"
+    );
 }

@@ -31,7 +31,9 @@ const NO_VERSION: u64 = u64::MAX;
 pub(crate) unsafe fn handle<'a, T>(handle: *const T, what: &str) -> Result<&'a T> {
     // SAFETY: guaranteed by this function's caller.
     unsafe { handle.as_ref() }.ok_or_else(|| {
-        Error::invalid(format!("{what} is NULL: check the status of the call that creates it"))
+        Error::invalid(format!(
+            "{what} is NULL: check the status of the call that creates it"
+        ))
     })
 }
 
@@ -56,7 +58,9 @@ pub(crate) unsafe fn bytes(given: rk_bytes, what: &str) -> Result<Bytes> {
         )));
     }
     // SAFETY: not NULL, a valid slice length, and readable as the caller guarantees.
-    Ok(Bytes::copy_from_slice(unsafe { std::slice::from_raw_parts(given.data.cast(), given.len) }))
+    Ok(Bytes::copy_from_slice(unsafe {
+        std::slice::from_raw_parts(given.data.cast(), given.len)
+    }))
 }
 
 /// Converts a C string; NULL becomes `None`.
@@ -69,7 +73,9 @@ pub(crate) unsafe fn text<'a>(given: *const c_char, what: &str) -> Result<Option
     }
     // SAFETY: not NULL, and zero-terminated as the caller guarantees.
     let text = unsafe { CStr::from_ptr(given) };
-    text.to_str().map(Some).map_err(|_| Error::invalid(format!("{what} is not UTF-8: convert it first")))
+    text.to_str()
+        .map(Some)
+        .map_err(|_| Error::invalid(format!("{what} is not UTF-8: convert it first")))
 }
 
 /// Borrows the caller's array. NULL is allowed only with a count of 0.
@@ -81,11 +87,17 @@ pub(crate) unsafe fn array<'a, T>(first: *const T, count: usize, what: &str) -> 
         return Ok(&[]);
     }
     if first.is_null() {
-        return Err(Error::invalid(format!("{what} is NULL for {count} items: pass an array")));
+        return Err(Error::invalid(format!(
+            "{what} is NULL for {count} items: pass an array"
+        )));
     }
-    let fits = count.checked_mul(size_of::<T>()).is_some_and(|len| isize::try_from(len).is_ok());
+    let fits = count
+        .checked_mul(size_of::<T>())
+        .is_some_and(|len| isize::try_from(len).is_ok());
     if !fits || !first.is_aligned() {
-        return Err(Error::invalid(format!("{what} is not an array of {count} items")));
+        return Err(Error::invalid(format!(
+            "{what} is not an array of {count} items"
+        )));
     }
     // SAFETY: not NULL, aligned, a valid slice length, and readable as the caller guarantees.
     Ok(unsafe { std::slice::from_raw_parts(first, count) })
@@ -100,14 +112,21 @@ pub(crate) unsafe fn read_options(given: *const rk_opts, event_loop: bool) -> Re
     // SAFETY: guaranteed by this function's caller.
     let opts = unsafe { CallerOptions::of(given)? };
     let common = opts.common(event_loop)?;
-    CallOptions { r: number("r", opts.0.r)?, ..common }.read()
+    CallOptions {
+        r: number("r", opts.0.r)?,
+        ..common
+    }
+    .read()
 }
 
 /// Converts the options of a write. Ignores read options.
 ///
 /// # Safety
 /// The same as for `read_options`.
-pub(crate) unsafe fn write_options(given: *const rk_opts, event_loop: bool) -> Result<WriteOptions> {
+pub(crate) unsafe fn write_options(
+    given: *const rk_opts,
+    event_loop: bool,
+) -> Result<WriteOptions> {
     // SAFETY: guaranteed by this function's caller.
     let opts = unsafe { CallerOptions::of(given)? };
     let common = opts.common(event_loop)?;
@@ -115,7 +134,9 @@ pub(crate) unsafe fn write_options(given: *const rk_opts, event_loop: bool) -> R
     let context = options::context(unsafe { bytes(opts.0.context, "context")? });
     // SAFETY: the caller guarantees a zero-terminated string.
     let retry = unsafe { text(opts.0.retry, "retry")? };
-    let retry = retry.filter(|request| !request.is_empty()).map(str::to_owned);
+    let retry = retry
+        .filter(|request| !request.is_empty())
+        .map(str::to_owned);
     let ttl_ms = time("ttl_ms", opts.0.ttl_ms)?;
     let if_present = flag("if_present", opts.0.if_present)?.unwrap_or(false);
     let if_absent = flag("if_absent", opts.0.if_absent)?.unwrap_or(false);
@@ -125,15 +146,30 @@ pub(crate) unsafe fn write_options(given: *const rk_opts, event_loop: bool) -> R
         0 => (true, None),
         version => (if_absent, Some(version)),
     };
-    let conditions = CallOptions { if_absent, if_present, if_match, retry, ..common };
-    CallOptions { w: number("w", opts.0.w)?, ttl_ms, context, ..conditions }.write()
+    let conditions = CallOptions {
+        if_absent,
+        if_present,
+        if_match,
+        retry,
+        ..common
+    };
+    CallOptions {
+        w: number("w", opts.0.w)?,
+        ttl_ms,
+        context,
+        ..conditions
+    }
+    .write()
 }
 
 /// Converts the options of a write that reads the key itself, and so takes no condition.
 ///
 /// # Safety
 /// The same as for `read_options`.
-pub(crate) unsafe fn unconditional_options(given: *const rk_opts, event_loop: bool) -> Result<WriteOptions> {
+pub(crate) unsafe fn unconditional_options(
+    given: *const rk_opts,
+    event_loop: bool,
+) -> Result<WriteOptions> {
     // SAFETY: guaranteed by this function's caller.
     let options = unsafe { write_options(given, event_loop)? };
     if options.condition.is_some() {
@@ -146,7 +182,13 @@ pub(crate) unsafe fn unconditional_options(given: *const rk_opts, event_loop: bo
 
 /// Refuses options that an update or a transaction cannot have, because both need a strong bucket.
 pub(crate) fn check_atomic(options: &WriteOptions) -> Result<()> {
-    let WriteOptions { consistency, w, sloppy, context, .. } = options;
+    let WriteOptions {
+        consistency,
+        w,
+        sloppy,
+        context,
+        ..
+    } = options;
     if consistency.is_some() || w.is_some() || sloppy.is_some() || context.is_some() {
         return Err(Error::invalid(
             "consistency, w, sloppy and context belong to eventual buckets; this needs a strong one: unset them",
@@ -167,7 +209,10 @@ pub(crate) unsafe fn scan_options(
     // SAFETY: guaranteed by this function's caller.
     let read = unsafe { read_options(given, event_loop)? };
     if range.is_null() {
-        return Ok(ScanOptions { read, ..ScanOptions::default() });
+        return Ok(ScanOptions {
+            read,
+            ..ScanOptions::default()
+        });
     }
     // SAFETY: not NULL, and readable as the caller guarantees.
     let range = unsafe { range.read_unaligned() };
@@ -178,7 +223,11 @@ pub(crate) unsafe fn scan_options(
         start: unsafe { bytes(range.start, "start")? },
         // SAFETY: as above.
         end: unsafe { bytes(range.end, "end")? },
-        limit: if range.limit == -1 { None } else { Some(options::limit(range.limit)?) },
+        limit: if range.limit == -1 {
+            None
+        } else {
+            Some(options::limit(range.limit)?)
+        },
         read,
     })
 }
@@ -190,7 +239,10 @@ impl CallerOptions {
     unsafe fn of(given: *const rk_opts) -> Result<Self> {
         let size = size_of_u32::<rk_opts>();
         if given.is_null() {
-            let none = rk_bytes { data: std::ptr::null(), len: 0 };
+            let none = rk_bytes {
+                data: std::ptr::null(),
+                len: 0,
+            };
             let nothing = rk_opts {
                 size,
                 consistency: 0,
@@ -222,7 +274,13 @@ impl CallerOptions {
         let sloppy = flag("sloppy", self.0.sloppy)?;
         let consistency = consistency_level(self.0.consistency)?;
         let timeout_ms = time("timeout_ms", self.0.timeout_ms)?;
-        Ok(CallOptions { consistency, sloppy, timeout_ms, event_loop, ..CallOptions::default() })
+        Ok(CallOptions {
+            consistency,
+            sloppy,
+            timeout_ms,
+            event_loop,
+            ..CallOptions::default()
+        })
     }
 }
 
@@ -245,7 +303,9 @@ fn flag(name: &str, given: i32) -> Result<Option<bool>> {
         -1 => Ok(None),
         0 => Ok(Some(false)),
         1 => Ok(Some(true)),
-        other => Err(Error::invalid(format!("{name}={other} is invalid: use 0 or 1, or -1 for the default"))),
+        other => Err(Error::invalid(format!(
+            "{name}={other} is invalid: use 0 or 1, or -1 for the default"
+        ))),
     }
 }
 
@@ -253,7 +313,9 @@ fn number(name: &str, given: i32) -> Result<Option<i64>> {
     match given {
         -1 => Ok(None),
         0.. => Ok(Some(given.into())),
-        _ => Err(Error::invalid(format!("{name}={given} is negative; -1 means not given"))),
+        _ => Err(Error::invalid(format!(
+            "{name}={given} is negative; -1 means not given"
+        ))),
     }
 }
 
@@ -264,15 +326,22 @@ pub(crate) fn count(name: &str, given: i64) -> Result<Option<u64>> {
 
 /// Converts a length of time in milliseconds; -1 means not given.
 pub(crate) fn duration(name: &str, given: i64) -> Result<Option<Duration>> {
-    time(name, given)?.map(|ms| options::duration(name.trim_end_matches("_ms"), ms)).transpose()
+    time(name, given)?
+        .map(|ms| options::duration(name.trim_end_matches("_ms"), ms))
+        .transpose()
 }
 
 /// Converts a time in milliseconds; -1 means not given.
-#[expect(clippy::cast_precision_loss, reason = "times that are long enough to lose milliseconds are refused")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "times that are long enough to lose milliseconds are refused"
+)]
 pub(crate) fn time(name: &str, given: i64) -> Result<Option<f64>> {
     match given {
         -1 => Ok(None),
         0.. => Ok(Some(given as f64)),
-        _ => Err(Error::invalid(format!("{name}={given} is negative; -1 means not given"))),
+        _ => Err(Error::invalid(format!(
+            "{name}={given} is negative; -1 means not given"
+        ))),
     }
 }

@@ -39,8 +39,8 @@ pub unsafe extern "C" fn rk_job_start(
         let store = unsafe { input::handle(s, "the store")? };
         // SAFETY: as above.
         let command = unsafe { input::text(command, "the command")? };
-        let command =
-            command.ok_or_else(|| Error::invalid("the command is NULL: pass one that ringkeep.h lists"))?;
+        let command = command
+            .ok_or_else(|| Error::invalid("the command is NULL: pass one that ringkeep.h lists"))?;
         // SAFETY: as above.
         let json = unsafe { input::text(json, "the arguments")? };
         let handle = wait(store.handle.start_job(command, json.unwrap_or_default()))?;
@@ -65,13 +65,20 @@ pub unsafe extern "C" fn rk_job_id(job: *const rk_job) -> *const c_char {
 pub unsafe extern "C" fn rk_job_progress(job: *const rk_job) -> f64 {
     // SAFETY: guaranteed by this function's caller.
     let job = unsafe { job.as_ref() };
-    guard_or(0.0, || job.and_then(|job| job.handle.progress().ok()).unwrap_or_default())
+    guard_or(0.0, || {
+        job.and_then(|job| job.handle.progress().ok())
+            .unwrap_or_default()
+    })
 }
 
 /// Waits until the job has ended and returns its result; RK_CANCELED if it was canceled. timeout_ms -1: no
 /// limit. RK_TIMEOUT: the job is still running.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_wait(job: *mut rk_job, timeout_ms: i64, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_job_wait(
+    job: *mut rk_job,
+    timeout_ms: i64,
+    err: *mut rk_error,
+) -> rk_status {
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
         let job = unsafe { input::handle(job, "the job")? };

@@ -6,7 +6,10 @@
 //! an out parameter and have not been freed. Input bytes stay readable, and output locations writable, until
 //! the call returns.
 
-#![allow(clippy::missing_safety_doc, reason = "said once, above, and in the header for those who call")]
+#![allow(
+    clippy::missing_safety_doc,
+    reason = "said once, above, and in the header for those who call"
+)]
 #![allow(non_camel_case_types, reason = "these are the names of the C API")]
 
 pub mod admin;

@@ -72,12 +72,24 @@ pub unsafe extern "C" fn rk_semaphore_async(
     }
 }
 
-unsafe fn lock_operation(key: rk_bytes, permits: u32, ttl_ms: i64, wait_ms: i64) -> Result<Operation> {
+unsafe fn lock_operation(
+    key: rk_bytes,
+    permits: u32,
+    ttl_ms: i64,
+    wait_ms: i64,
+) -> Result<Operation> {
     let ttl_ms = input::time("ttl_ms", ttl_ms)?;
     let wait_ms = input::time("wait_ms", wait_ms)?;
-    let options = LockOptions { ttl_ms, wait_ms, permits: Some(permits.into()) };
+    let options = LockOptions {
+        ttl_ms,
+        wait_ms,
+        permits: Some(permits.into()),
+    };
     // SAFETY: the caller passes NULL or valid pointers.
-    Ok(Operation::Lock { key: unsafe { input::bytes(key, "the key")? }, options })
+    Ok(Operation::Lock {
+        key: unsafe { input::bytes(key, "the key")? },
+        options,
+    })
 }
 
 /// A number that is greater for every later holder, below 2^63. Pass it to the system that the lock protects,
@@ -93,7 +105,11 @@ pub unsafe extern "C" fn rk_lock_fence(l: *const rk_lock_handle) -> u64 {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_lock_check(l: *const rk_lock_handle, err: *mut rk_error) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { call(l, "the lock", err, |lock| lock.0.check().map(|()| errors::OK)) }
+    unsafe {
+        call(l, "the lock", err, |lock| {
+            lock.0.check().map(|()| errors::OK)
+        })
+    }
 }
 
 /// Releases a lock to the next one that waits. No effect if it was released before. RK_CONDITION_FAILED: it
@@ -101,7 +117,11 @@ pub unsafe extern "C" fn rk_lock_check(l: *const rk_lock_handle, err: *mut rk_er
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_lock_release(l: *mut rk_lock_handle, err: *mut rk_error) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { call(l, "the lock", err, |lock| wait(lock.0.release()).map(|()| errors::OK)) }
+    unsafe {
+        call(l, "the lock", err, |lock| {
+            wait(lock.0.release()).map(|()| errors::OK)
+        })
+    }
 }
 
 /// Frees a lock. If it is still held, it is released in the background.

@@ -11,7 +11,12 @@ use crate::types::{User, rk_error, rk_status};
 /// Receives one log record at a time, on a thread of the library. target names the component, such as
 /// ringkeep::audit. Both strings are borrowed until the function returns. It may call the library.
 pub type rk_log_fn = Option<
-    unsafe extern "C" fn(user: *mut c_void, level: c_int, target: *const c_char, message: *const c_char),
+    unsafe extern "C" fn(
+        user: *mut c_void,
+        level: c_int,
+        target: *const c_char,
+        message: *const c_char,
+    ),
 >;
 
 /// Passes all log records up to a level (RK_LOG_ERROR to RK_LOG_DEBUG) to fn. This replaces an earlier
@@ -40,7 +45,14 @@ pub unsafe extern "C" fn rk_log_to(
             let target = text(record.target);
             let message = text(&record.message);
             // SAFETY: the caller's function, called as the header says.
-            unsafe { call(user.get(), record.level as c_int, target.as_ptr(), message.as_ptr()) };
+            unsafe {
+                call(
+                    user.get(),
+                    record.level as c_int,
+                    target.as_ptr(),
+                    message.as_ptr(),
+                )
+            };
         })?;
         Ok(errors::OK)
     };

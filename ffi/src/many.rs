@@ -14,7 +14,9 @@ const ITEMS_MAX: usize = 1 << 24;
 
 fn check_count(n: usize) -> Result<()> {
     if n > ITEMS_MAX {
-        Err(Error::invalid(format!("{n} items exceed {ITEMS_MAX} in one call: split them into several")))
+        Err(Error::invalid(format!(
+            "{n} items exceed {ITEMS_MAX} in one call: split them into several"
+        )))
     } else {
         Ok(())
     }
@@ -34,7 +36,13 @@ impl Statuses {
     /// # Safety
     /// `first` is NULL or writable for `count` statuses.
     unsafe fn new(first: *mut rk_status, count: usize) -> Self {
-        Self { first, count, failed: 0, refused: 0, example: None }
+        Self {
+            first,
+            count,
+            failed: 0,
+            refused: 0,
+            example: None,
+        }
     }
 
     fn set(&mut self, index: usize, status: rk_status) {
@@ -55,8 +63,13 @@ impl Statuses {
 
     /// Returns the result of the whole call: `RK_PARTIAL` if any item failed.
     fn end(self) -> Result<rk_status> {
-        let Some(example) = self.example else { return Ok(errors::OK) };
-        let text = format!("{} of {} items failed, the first with: {example}", self.failed, self.count);
+        let Some(example) = self.example else {
+            return Ok(errors::OK);
+        };
+        let text = format!(
+            "{} of {} items failed, the first with: {example}",
+            self.failed, self.count
+        );
         Err(Error::new(ErrorKind::Partial, text))
     }
 
@@ -78,7 +91,9 @@ unsafe fn list(keys: *const rk_bytes, n: usize, what: &str) -> Result<Vec<Bytes>
     // SAFETY: guaranteed by this function's caller.
     let keys = unsafe { input::array(keys, n, what)? };
     // SAFETY: guaranteed by this function's caller.
-    keys.iter().map(|key| unsafe { input::bytes(*key, what) }).collect()
+    keys.iter()
+        .map(|key| unsafe { input::bytes(*key, what) })
+        .collect()
 }
 
 /// Reads n keys (at most 2^24). out and each have room for n items. For each key, each gets RK_OK,
@@ -106,7 +121,9 @@ pub unsafe extern "C" fn rk_get_many(
         let started = || {
             check_count(n)?;
             if out.is_null() && n > 0 {
-                return Err(Error::invalid("out is NULL: pass an array that receives the entries"));
+                return Err(Error::invalid(
+                    "out is NULL: pass an array that receives the entries",
+                ));
             }
             // SAFETY: as above.
             let bucket = unsafe { input::handle(b, "the bucket")? };
@@ -127,7 +144,10 @@ pub unsafe extern "C" fn rk_get_many(
                     each.set(index, status);
                     if let Some(entry) = entry {
                         // SAFETY: the caller's array has room for n entries, and there are n results.
-                        unsafe { out.add(index).write_unaligned(Box::into_raw(Box::new(entry))) };
+                        unsafe {
+                            out.add(index)
+                                .write_unaligned(Box::into_raw(Box::new(entry)))
+                        };
                     }
                 }
                 Err(error) => each.fail(index, error),
@@ -162,7 +182,11 @@ pub unsafe extern "C" fn rk_put_many(
             let (keys, values) = unsafe { (list(keys, n, "keys")?, list(values, n, "values")?) };
             // SAFETY: as above.
             let options = unsafe { input::write_options(o, false)? };
-            bucket.run::<Vec<Result<()>>>(Operation::PutMany { keys, values, options })
+            bucket.run::<Vec<Result<()>>>(Operation::PutMany {
+                keys,
+                values,
+                options,
+            })
         };
         let receipts = started().map_err(|error: Error| each.fail_all(error.during("put_many")))?;
         for (index, receipt) in receipts.into_iter().enumerate() {
@@ -172,7 +196,8 @@ pub unsafe extern "C" fn rk_put_many(
             }
         }
         let maybe_applied = each.refused < each.count;
-        each.end().map_err(|error| error.maybe_applied_if(maybe_applied))
+        each.end()
+            .map_err(|error| error.maybe_applied_if(maybe_applied))
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }

@@ -35,7 +35,11 @@ pub unsafe extern "C" fn rk_mirror(
         })
     };
     // SAFETY: as above.
-    unsafe { acquire("mirror", b, out, err, mirror, |mirror, _| rk_mirror_handle(mirror)) }
+    unsafe {
+        acquire("mirror", b, out, err, mirror, |mirror, _| {
+            rk_mirror_handle(mirror)
+        })
+    }
 }
 
 /// Reads a value from memory. RK_NOT_FOUND: *out is NULL.
@@ -52,7 +56,9 @@ pub unsafe extern "C" fn rk_mirror_get(
         let out = out.required()?;
         // SAFETY: as above.
         let key = unsafe { input::bytes(key, "the key")? };
-        let Some(value) = mirror.0.open()?.get(&key)? else { return Ok(errors::NOT_FOUND) };
+        let Some(value) = mirror.0.open()?.get(&key)? else {
+            return Ok(errors::NOT_FOUND);
+        };
         out.give(rk_entry::of(Some(value), None));
         Ok(errors::OK)
     };
@@ -70,7 +76,8 @@ pub unsafe extern "C" fn rk_mirror_keys(
     // SAFETY: the caller passes NULL or valid pointers.
     let out = unsafe { Out::clear(out) };
     let keys = |mirror: &rk_mirror_handle| {
-        out.required()?.give(rk_entry::of(mirror.0.open()?.keys()?, None));
+        out.required()?
+            .give(rk_entry::of(mirror.0.open()?.keys()?, None));
         Ok(errors::OK)
     };
     // SAFETY: as above.

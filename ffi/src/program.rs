@@ -10,10 +10,19 @@ use ringkeep_server::program;
 /// SIGTERM itself, so use it only in launchers.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_run_program(argc: c_int, argv: *mut *mut c_char) -> c_int {
-    let count = if argv.is_null() { 0 } else { usize::try_from(argc).unwrap_or(0) };
+    let count = if argv.is_null() {
+        0
+    } else {
+        usize::try_from(argc).unwrap_or(0)
+    };
     let arguments = (0..count).map_while(|index| {
         // SAFETY: `argv` has `argc` elements, each NULL or a zero-terminated string.
-        let text = unsafe { argv.add(index).read().as_ref().map(|first| CStr::from_ptr(first)) }?;
+        let text = unsafe {
+            argv.add(index)
+                .read()
+                .as_ref()
+                .map(|first| CStr::from_ptr(first))
+        }?;
         Some(OsStr::from_bytes(text.to_bytes()).to_owned())
     });
     program::run(arguments.collect::<Vec<_>>()).into()

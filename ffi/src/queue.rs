@@ -32,20 +32,35 @@ pub struct rk_job_counts {
 }
 
 impl Output for rk_job_counts {
-    const NONE: Self = Self { waiting: 0, claimed: 0, dead: 0, age_ms: 0 };
+    const NONE: Self = Self {
+        waiting: 0,
+        claimed: 0,
+        dead: 0,
+        age_ms: 0,
+    };
 
     fn of(reply: Reply) -> Result<Self> {
         let [waiting, claimed, dead, age] = fields(reply)?;
         let waiting = waiting.try_into()?;
         let claimed = claimed.try_into()?;
         let dead = dead.try_into()?;
-        Ok(Self { waiting, claimed, dead, age_ms: Output::of(age)? })
+        Ok(Self {
+            waiting,
+            claimed,
+            dead,
+            age_ms: Output::of(age)?,
+        })
     }
 }
 
 /// Receives a dead job, whose bytes are borrowed until it returns. Return RK_OK to get the next one.
 pub type rk_dead_fn = Option<
-    unsafe extern "C" fn(user: *mut c_void, id: rk_bytes, value: rk_bytes, attempts: u64) -> rk_status,
+    unsafe extern "C" fn(
+        user: *mut c_void,
+        id: rk_bytes,
+        value: rk_bytes,
+        attempts: u64,
+    ) -> rk_status,
 >;
 
 /// Adds a job to a queue in a strong bucket. A queue delivers each job at least once, and the oldest first. Its
@@ -62,7 +77,11 @@ pub unsafe extern "C" fn rk_push(
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { write("push", b, out, err, || push_operation(queue, value, delay_ms, o, false)) }
+    unsafe {
+        write("push", b, out, err, || {
+            push_operation(queue, value, delay_ms, o, false)
+        })
+    }
 }
 
 /// Like rk_push, but returns at once: see rk_get_async.
@@ -79,7 +98,17 @@ pub unsafe extern "C" fn rk_push_async(
     op: *mut *mut rk_op,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { start(b, q, cb, user, op, || push_operation(queue, value, delay_ms, o, true), Completed::of) }
+    unsafe {
+        start(
+            b,
+            q,
+            cb,
+            user,
+            op,
+            || push_operation(queue, value, delay_ms, o, true),
+            Completed::of,
+        )
+    }
 }
 
 unsafe fn push_operation(
@@ -117,7 +146,9 @@ pub unsafe extern "C" fn rk_claim(
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
         let claim = || claim_operation(queue, lease_ms, wait_ms, max_attempts);
-        acquire("claim", b, out, err, claim, |claim, _| rk_claim_handle(claim))
+        acquire("claim", b, out, err, claim, |claim, _| {
+            rk_claim_handle(claim)
+        })
     }
 }
 
@@ -181,9 +212,16 @@ pub unsafe extern "C" fn rk_claim_attempts(c: *const rk_claim_handle) -> u64 {
 
 /// Checks that this process still holds the job. RK_CONDITION_FAILED: the lease is lost or has ended.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_claim_check(c: *const rk_claim_handle, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_claim_check(
+    c: *const rk_claim_handle,
+    err: *mut rk_error,
+) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { call(c, "the claim", err, |claim| claim.0.check().map(|()| errors::OK)) }
+    unsafe {
+        call(c, "the claim", err, |claim| {
+            claim.0.check().map(|()| errors::OK)
+        })
+    }
 }
 
 /// Removes the job from its queue. RK_CONDITION_FAILED: the lease was lost. Only the first of rk_claim_done and
@@ -191,7 +229,11 @@ pub unsafe extern "C" fn rk_claim_check(c: *const rk_claim_handle, err: *mut rk_
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_claim_done(c: *mut rk_claim_handle, err: *mut rk_error) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { call(c, "the claim", err, |claim| wait(claim.0.done()).map(|()| errors::OK)) }
+    unsafe {
+        call(c, "the claim", err, |claim| {
+            wait(claim.0.done()).map(|()| errors::OK)
+        })
+    }
 }
 
 /// Gives the job back, to be claimed again after delay_ms. After its last attempt, it is dead.
@@ -202,7 +244,11 @@ pub unsafe extern "C" fn rk_claim_release(
     err: *mut rk_error,
 ) -> rk_status {
     let release = |claim: &rk_claim_handle| {
-        wait(claim.0.release(input::duration("delay_ms", delay_ms)?.unwrap_or_default()))?;
+        wait(
+            claim
+                .0
+                .release(input::duration("delay_ms", delay_ms)?.unwrap_or_default()),
+        )?;
         Ok(errors::OK)
     };
     // SAFETY: the caller passes NULL or valid pointers.
@@ -225,7 +271,13 @@ pub unsafe extern "C" fn rk_count_jobs(
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { read("stats", b, out, err, || Ok(Operation::QueueStats { queue: input::bytes(queue, QUEUE)? })) }
+    unsafe {
+        read("stats", b, out, err, || {
+            Ok(Operation::QueueStats {
+                queue: input::bytes(queue, QUEUE)?,
+            })
+        })
+    }
 }
 
 /// Calls fn for each dead job of a queue, until it returns another status than RK_OK.
@@ -238,14 +290,16 @@ pub unsafe extern "C" fn rk_dead_jobs(
     err: *mut rk_error,
 ) -> rk_status {
     let list = |bucket: &rk_bucket| {
-        let function =
-            r#fn.ok_or_else(|| Error::invalid("fn is NULL: pass a function that receives the jobs"))?;
+        let function = r#fn
+            .ok_or_else(|| Error::invalid("fn is NULL: pass a function that receives the jobs"))?;
         // SAFETY: the caller passes NULL or valid pointers.
         let queue = unsafe { input::bytes(queue, QUEUE)? };
         let mut after = None;
         loop {
-            let page: Vec<Reply> =
-                bucket.run(Operation::DeadJobs { queue: queue.clone(), after: after.take() })?;
+            let page: Vec<Reply> = bucket.run(Operation::DeadJobs {
+                queue: queue.clone(),
+                after: after.take(),
+            })?;
             for job in page {
                 let [id, value, attempts] = fields(job)?;
                 let id: String = id.try_into()?;
@@ -278,7 +332,12 @@ pub unsafe extern "C" fn rk_retry_job(
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { change_dead(b, queue, id, err, |queue, job| Operation::RetryJob { queue, job }) }
+    unsafe {
+        change_dead(b, queue, id, err, |queue, job| Operation::RetryJob {
+            queue,
+            job,
+        })
+    }
 }
 
 /// Deletes a dead job. RK_NOT_FOUND: no dead job has this id.
@@ -290,7 +349,12 @@ pub unsafe extern "C" fn rk_discard_job(
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { change_dead(b, queue, id, err, |queue, job| Operation::DiscardJob { queue, job }) }
+    unsafe {
+        change_dead(b, queue, id, err, |queue, job| Operation::DiscardJob {
+            queue,
+            job,
+        })
+    }
 }
 
 unsafe fn change_dead(
@@ -304,7 +368,11 @@ unsafe fn change_dead(
         // SAFETY: the caller passes NULL or valid pointers.
         let (queue, id) = unsafe { (input::bytes(queue, QUEUE)?, input::bytes(id, "the id")?) };
         let existed = bucket.run(operation(queue, String::from_utf8_lossy(&id).into_owned()))?;
-        Ok(if existed { errors::OK } else { errors::NOT_FOUND })
+        Ok(if existed {
+            errors::OK
+        } else {
+            errors::NOT_FOUND
+        })
     };
     // SAFETY: as above.
     unsafe { call(b, "the bucket", err, change) }

@@ -39,11 +39,14 @@ pub unsafe extern "C" fn rk_scan(
         // SAFETY: as above.
         let bucket = unsafe { input::handle(b, "the bucket")? };
         // SAFETY: as above.
-        let options =
-            unsafe { input::scan_options(range, o, false) }.map_err(|error| error.during("scan"))?;
+        let options = unsafe { input::scan_options(range, o, false) }
+            .map_err(|error| error.during("scan"))?;
         // Report a closed or inherited store here, not at the first step.
         bucket.store.check()?;
-        out.give(rk_iter { scan: bucket.handle.scan(options), current: Mutex::new(None) });
+        out.give(rk_iter {
+            scan: bucket.handle.scan(options),
+            current: Mutex::new(None),
+        });
         Ok(errors::OK)
     };
     // SAFETY: as above.
@@ -61,20 +64,40 @@ pub unsafe extern "C" fn rk_iter_next(
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
-    unsafe { show(key, e, rk_bytes { data: std::ptr::null(), len: 0 }, std::ptr::null()) };
+    unsafe {
+        show(
+            key,
+            e,
+            rk_bytes {
+                data: std::ptr::null(),
+                len: 0,
+            },
+            std::ptr::null(),
+        )
+    };
     let body = || {
         // SAFETY: as above.
         let iter = unsafe { input::handle(it, "the iterator")? };
-        let Some(ScanItem { key: found, entry, .. }) = step(&iter.scan)? else {
+        let Some(ScanItem {
+            key: found, entry, ..
+        }) = step(&iter.scan)?
+        else {
             *iter.current.lock() = None;
             return Ok(errors::END);
         };
         let (status, made) = shown(&entry)?;
-        let item = Box::new(LentItem { key: found, entry: made.unwrap_or_else(|| rk_entry::all(&entry)) });
+        let item = Box::new(LentItem {
+            key: found,
+            entry: made.unwrap_or_else(|| rk_entry::all(&entry)),
+        });
         // SAFETY: as above. `current` keeps the borrowed item until the next step.
         unsafe { show(key, e, borrowed(&item.key), &raw const item.entry) };
         *iter.current.lock() = Some(item);
-        Ok(if status == errors::NOT_FOUND { errors::OK } else { status })
+        Ok(if status == errors::NOT_FOUND {
+            errors::OK
+        } else {
+            status
+        })
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }
@@ -89,7 +112,12 @@ fn step(scan: &ScanHandle) -> ringkeep_surface::Result<Option<ScanItem>> {
 
 /// # Safety
 /// `key` and `e` are NULL or writable.
-unsafe fn show(key: *mut rk_bytes, e: *mut *const rk_entry, bytes: rk_bytes, entry: *const rk_entry) {
+unsafe fn show(
+    key: *mut rk_bytes,
+    e: *mut *const rk_entry,
+    bytes: rk_bytes,
+    entry: *const rk_entry,
+) {
     if !key.is_null() {
         // SAFETY: not NULL, and writable as the caller guarantees.
         unsafe { key.write_unaligned(bytes) };

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{
-    ConnectOptions, Error, ErrorKind, Op, Queue, Result, StoreHandle, Variables, errors, fork, options,
+    ConnectOptions, Error, ErrorKind, Op, Queue, Result, StoreHandle, Variables, errors, fork,
+    options,
 };
 
 use crate::guard::{Out, free, guard, guard_or};
@@ -33,26 +34,44 @@ pub(crate) fn wait<T: Send + 'static>(op: Op<T>) -> Result<T> {
 impl rk_store {
     pub(crate) fn new(handle: StoreHandle) -> Self {
         let text = |text: Option<String>| {
-            text.and_then(|text| std::ffi::CString::new(text).ok()).map(std::ffi::CString::into_boxed_c_str)
+            text.and_then(|text| std::ffi::CString::new(text).ok())
+                .map(std::ffi::CString::into_boxed_c_str)
         };
         let node_id = text(handle.node_id());
         let address = text(handle.address());
-        Self { handle, queues: Mutex::new(Vec::new()), outlives: false, node_id, address }
+        Self {
+            handle,
+            queues: Mutex::new(Vec::new()),
+            outlives: false,
+            node_id,
+            address,
+        }
     }
 
     /// Creates a handle that does not close the store when it is freed.
     pub(crate) fn shared(handle: StoreHandle) -> Self {
-        Self { outlives: true, ..Self::new(handle) }
+        Self {
+            outlives: true,
+            ..Self::new(handle)
+        }
     }
 
     fn close(&self, timeout: Option<Duration>) -> Result<()> {
         let closed = wait(self.handle.close(timeout));
-        if closed.as_ref().is_err_and(|error| error.kind() == ErrorKind::Forked) {
+        if closed
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Forked)
+        {
             return closed;
         }
         // All operations have completed. Run the waiting callbacks here; none runs after this function
         // returns.
-        let queues: Vec<Arc<Queue>> = self.queues.lock().iter().filter_map(Weak::upgrade).collect();
+        let queues: Vec<Arc<Queue>> = self
+            .queues
+            .lock()
+            .iter()
+            .filter_map(Weak::upgrade)
+            .collect();
         for queue in queues {
             queue.drain(usize::MAX);
             queue.wait_for_drains();
@@ -109,7 +128,9 @@ pub unsafe extern "C" fn rk_open(
         // SAFETY: as above.
         let pairs = unsafe { input::text(options, "options")? };
         let settings = options::settings_from_pairs(path, pairs.unwrap_or_default());
-        let handle = wait(StoreHandle::open(settings.map_err(|error| error.during("open"))?))?;
+        let handle = wait(StoreHandle::open(
+            settings.map_err(|error| error.during("open"))?,
+        ))?;
         out.give(rk_store::new(handle));
         Ok(errors::OK)
     };
@@ -155,7 +176,10 @@ pub unsafe extern "C" fn rk_from_env(
         install_hooks();
         // SAFETY: as above.
         let path = unsafe { input::text(path, "path")? };
-        out.give(rk_store::new(wait(StoreHandle::from_env(path, &Variables::new(std::env::vars_os())))?));
+        out.give(rk_store::new(wait(StoreHandle::from_env(
+            path,
+            &Variables::new(std::env::vars_os()),
+        ))?));
         Ok(errors::OK)
     };
     // SAFETY: as above.
@@ -164,7 +188,11 @@ pub unsafe extern "C" fn rk_from_env(
 
 /// Waits until the store can serve operations: a new node must join its cluster. timeout_ms -1: one minute.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_ready(s: *mut rk_store, timeout_ms: i64, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_ready(
+    s: *mut rk_store,
+    timeout_ms: i64,
+    err: *mut rk_error,
+) -> rk_status {
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
         let store = unsafe { input::handle(s, "the store")? };
@@ -178,7 +206,11 @@ pub unsafe extern "C" fn rk_ready(s: *mut rk_store, timeout_ms: i64, err: *mut r
 /// Closes a store. Running operations may finish within timeout_ms (-1: the configured default); the others
 /// fail. Then this thread runs the callbacks that wait in its queues. None runs after it returns. Idempotent.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_close(s: *mut rk_store, timeout_ms: i64, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_close(
+    s: *mut rk_store,
+    timeout_ms: i64,
+    err: *mut rk_error,
+) -> rk_status {
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
         let store = unsafe { input::handle(s, "the store")? };
@@ -224,6 +256,8 @@ pub(crate) fn limit(timeout_ms: i64) -> Result<Option<Duration>> {
     match timeout_ms {
         -1 => Ok(None),
         0.. => Ok(Some(Duration::from_millis(timeout_ms.unsigned_abs()))),
-        _ => Err(Error::invalid(format!("timeout_ms={timeout_ms} is negative; -1 takes the default"))),
+        _ => Err(Error::invalid(format!(
+            "timeout_ms={timeout_ms} is negative; -1 takes the default"
+        ))),
     }
 }

@@ -35,7 +35,10 @@ pub unsafe extern "C" fn rk_begin(
         // SAFETY: as above.
         let options = unsafe { input::unconditional_options(o, false)? };
         input::check_atomic(&options)?;
-        let transaction = bucket.handle.begin("transaction", options.timeout, options.retry.as_deref())?;
+        let transaction =
+            bucket
+                .handle
+                .begin("transaction", options.timeout, options.retry.as_deref())?;
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {
@@ -68,7 +71,9 @@ pub unsafe extern "C" fn rk_transaction_get(
         // SAFETY: as above.
         let key = unsafe { input::bytes(key, "the key")? };
         let entry = match wait(transaction.0.read(key)) {
-            Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(errors::CONFLICT),
+            Err(error) if error.kind() == ErrorKind::ConditionFailed => {
+                return Ok(errors::CONFLICT);
+            }
             read => rk_entry::all(&read?),
         };
         if entry.is_empty() {
@@ -95,12 +100,19 @@ pub unsafe extern "C" fn rk_transaction_put(
         // SAFETY: the caller passes NULL or valid pointers.
         let transaction = unsafe { input::handle(t, "the transaction")? };
         // SAFETY: as above.
-        let (key, value) = unsafe { (input::bytes(key, "the key")?, input::bytes(value, "the value")?) };
+        let (key, value) = unsafe {
+            (
+                input::bytes(key, "the key")?,
+                input::bytes(value, "the value")?,
+            )
+        };
         // SAFETY: as above.
         let options = unsafe { input::unconditional_options(o, false)? };
         input::check_atomic(&options)?;
         if options.retry.is_some() {
-            return Err(Error::invalid("retry is for rk_begin: it repeats the whole transaction"));
+            return Err(Error::invalid(
+                "retry is for rk_begin: it repeats the whole transaction",
+            ));
         }
         transaction.0.put(key, value, options.ttl)?;
         Ok(errors::OK)
@@ -120,7 +132,9 @@ pub unsafe extern "C" fn rk_transaction_delete(
         // SAFETY: the caller passes NULL or valid pointers.
         let transaction = unsafe { input::handle(t, "the transaction")? };
         // SAFETY: as above.
-        transaction.0.delete(unsafe { input::bytes(key, "the key")? })?;
+        transaction
+            .0
+            .delete(unsafe { input::bytes(key, "the key")? })?;
         Ok(errors::OK)
     };
     // SAFETY: as above.
@@ -139,24 +153,43 @@ pub unsafe extern "C" fn rk_transaction_push(
 ) -> rk_status {
     let push = |transaction: &rk_transaction| {
         // SAFETY: the caller passes NULL or valid pointers.
-        let (queue, value) =
-            unsafe { (input::bytes(queue, "the name of the queue")?, input::bytes(value, "the value")?) };
-        transaction.0.push(queue, value, input::duration("delay_ms", delay_ms)?.unwrap_or_default())?;
+        let (queue, value) = unsafe {
+            (
+                input::bytes(queue, "the name of the queue")?,
+                input::bytes(value, "the value")?,
+            )
+        };
+        transaction.0.push(
+            queue,
+            value,
+            input::duration("delay_ms", delay_ms)?.unwrap_or_default(),
+        )?;
         Ok(errors::OK)
     };
     // SAFETY: as above.
-    unsafe { call(t, "the transaction", err, |transaction| push(transaction).map_err(named)) }
+    unsafe {
+        call(t, "the transaction", err, |transaction| {
+            push(transaction).map_err(named)
+        })
+    }
 }
 
 /// Writes all changes at once. RK_CONFLICT: another writer changed a key that the transaction had read, so
 /// nothing was written. The transaction is empty again: run all its steps once more, then commit again. After
 /// any other result the transaction has ended, and its functions return RK_INVALID_ARGUMENT.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_transaction_commit(t: *mut rk_transaction, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_transaction_commit(
+    t: *mut rk_transaction,
+    err: *mut rk_error,
+) -> rk_status {
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
         let transaction = unsafe { input::handle(t, "the transaction")? };
-        Ok(if wait(transaction.0.commit())? { errors::OK } else { errors::CONFLICT })
+        Ok(if wait(transaction.0.commit())? {
+            errors::OK
+        } else {
+            errors::CONFLICT
+        })
     };
     // SAFETY: as above.
     unsafe { guard(err, || body().map_err(named)) }

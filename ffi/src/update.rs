@@ -19,8 +19,13 @@ use crate::types::{rk_bytes, rk_error, rk_opts, rk_status};
 /// Computes the new value of a key, for rk_merge, rk_update and rk_get_or_set. now has the present siblings;
 /// none if the key is absent. Set *value to memory from rk_alloc; the library frees it. Return RK_OK to store the
 /// value and RK_NOT_FOUND to delete the key. Any other status ends the operation, which returns it.
-pub type rk_change_fn =
-    Option<unsafe extern "C" fn(user: *mut c_void, now: *const rk_entry, value: *mut rk_bytes) -> rk_status>;
+pub type rk_change_fn = Option<
+    unsafe extern "C" fn(
+        user: *mut c_void,
+        now: *const rk_entry,
+        value: *mut rk_bytes,
+    ) -> rk_status,
+>;
 
 /// Result of the caller's function.
 enum Decision {
@@ -45,9 +50,16 @@ pub unsafe extern "C" fn rk_merge(
     let out = unsafe { Out::clear(out) };
     let body = || {
         // SAFETY: as above.
-        let ChangeArguments { bucket, key, options } = unsafe { changing(b, key, r#fn, o)? };
+        let ChangeArguments {
+            bucket,
+            key,
+            options,
+        } = unsafe { changing(b, key, r#fn, o)? };
         let limit = bucket.handle.time_limit(options.timeout)?;
-        let read = bucket.run(Operation::ReadToMerge { key: key.clone(), options: options.clone() });
+        let read = bucket.run(Operation::ReadToMerge {
+            key: key.clone(),
+            options: options.clone(),
+        });
         let entry: Entry = read.map_err(renamed("merge"))?;
         // SAFETY: the caller's function, called as the header says.
         let value = match unsafe { change(r#fn, user, &rk_entry::all(&entry))? } {
@@ -57,9 +69,18 @@ pub unsafe extern "C" fn rk_merge(
         };
         let context = Some(entry.context().clone());
         let timeout = limit.left()?;
-        let options = WriteOptions { context, timeout, ttl: options.ttl.or(entry.kept_ttl()), ..options };
+        let options = WriteOptions {
+            context,
+            timeout,
+            ttl: options.ttl.or(entry.kept_ttl()),
+            ..options
+        };
         let written = match &value {
-            Some(value) => bucket.run(Operation::Put { key, value: value.clone(), options }),
+            Some(value) => bucket.run(Operation::Put {
+                key,
+                value: value.clone(),
+                options,
+            }),
             None => bucket.run(Operation::Delete { key, options }),
         };
         let receipt: Receipt = written.map_err(renamed("merge"))?;
@@ -88,9 +109,16 @@ pub unsafe extern "C" fn rk_update(
     let out = unsafe { Out::clear(out) };
     let body = || {
         // SAFETY: as above.
-        let ChangeArguments { bucket, key, options } = unsafe { changing(b, key, r#fn, o)? };
+        let ChangeArguments {
+            bucket,
+            key,
+            options,
+        } = unsafe { changing(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
-        let transaction = bucket.handle.begin("update", options.timeout, options.retry.as_deref())?;
+        let transaction =
+            bucket
+                .handle
+                .begin("update", options.timeout, options.retry.as_deref())?;
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {
@@ -116,7 +144,11 @@ pub unsafe extern "C" fn rk_update(
         }
     };
     // SAFETY: as above.
-    unsafe { guard(err, || body().map_err(|error: Error| error.during("update"))) }
+    unsafe {
+        guard(err, || {
+            body().map_err(|error: Error| error.during("update"))
+        })
+    }
 }
 
 /// Reads a value in a strong bucket. If there is none, one process calls its fn and stores the result, while the
@@ -138,12 +170,21 @@ pub unsafe extern "C" fn rk_get_or_set(
     let out = unsafe { Out::clear(out) };
     let body = || {
         // SAFETY: as above.
-        let ChangeArguments { bucket, key, options } = unsafe { changing(b, key, r#fn, o)? };
+        let ChangeArguments {
+            bucket,
+            key,
+            options,
+        } = unsafe { changing(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
         if options.retry.is_some() {
-            return Err(Error::invalid("this operation needs no retry: unset it, and call again"));
+            return Err(Error::invalid(
+                "this operation needs no retry: unset it, and call again",
+            ));
         }
-        let get = Operation::GetOrLock { key, wait: input::duration("wait_ms", wait_ms)? };
+        let get = Operation::GetOrLock {
+            key,
+            wait: input::duration("wait_ms", wait_ms)?,
+        };
         let lock: LockHandle = match wait(bucket.handle.run(get))? {
             Reply::Value(value) => {
                 out.give(rk_entry::of(value, None));
@@ -167,7 +208,11 @@ pub unsafe extern "C" fn rk_get_or_set(
         status
     };
     // SAFETY: as above.
-    unsafe { guard(err, || body().map_err(|error: Error| error.during("get_or_set"))) }
+    unsafe {
+        guard(err, || {
+            body().map_err(|error: Error| error.during("get_or_set"))
+        })
+    }
 }
 
 struct ChangeArguments<'a> {
@@ -193,19 +238,32 @@ unsafe fn changing<'a>(
     // SAFETY: as above.
     let options = unsafe { input::unconditional_options(o, false)? };
     if r#fn.is_none() {
-        return Err(Error::invalid("fn is NULL: pass a function that computes the value"));
+        return Err(Error::invalid(
+            "fn is NULL: pass a function that computes the value",
+        ));
     }
     if options.context.is_some() {
-        return Err(Error::invalid("this operation reads the key itself: unset the context"));
+        return Err(Error::invalid(
+            "this operation reads the key itself: unset the context",
+        ));
     }
-    Ok(ChangeArguments { bucket, key, options })
+    Ok(ChangeArguments {
+        bucket,
+        key,
+        options,
+    })
 }
 
 /// # Safety
 /// `fn` may be called with `user`.
 unsafe fn change(r#fn: rk_change_fn, user: *mut c_void, now: &rk_entry) -> Result<Decision> {
-    let Some(function) = r#fn else { return Ok(Decision::Abort(errors::INTERNAL)) };
-    let mut value = rk_bytes { data: std::ptr::null(), len: 0 };
+    let Some(function) = r#fn else {
+        return Ok(Decision::Abort(errors::INTERNAL));
+    };
+    let mut value = rk_bytes {
+        data: std::ptr::null(),
+        len: 0,
+    };
     // SAFETY: the caller's function. `now` and `value` live until it returns.
     let status = unsafe { function(user, std::ptr::from_ref(now), &raw mut value) };
     // SAFETY: the function returns readable bytes, as the header requires.

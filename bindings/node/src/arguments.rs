@@ -7,8 +7,8 @@ use bytes::Bytes;
 use napi::bindgen_prelude::{BufferSlice, FromNapiValue};
 use napi::sys;
 use ringkeep_surface::{
-    CallOptions, ConnectOptions, Context, Error, LockOptions, ReadOptions, Result, ScanOptions, Settings,
-    Ttl, WriteOptions, options,
+    CallOptions, ConnectOptions, Context, Error, LockOptions, ReadOptions, Result, ScanOptions,
+    Settings, Ttl, WriteOptions, options,
 };
 use serde::Deserialize;
 
@@ -19,7 +19,10 @@ const SHORT_TEXT_BYTES: usize = 256;
 pub struct Octets(pub(crate) Bytes);
 
 // Written by hand, because napi's `Either` builds an error message for each alternative that does not fit.
-#[expect(unsafe_code, reason = "the trait is unsafe, as is the C API of Node.js")]
+#[expect(
+    unsafe_code,
+    reason = "the trait is unsafe, as is the C API of Node.js"
+)]
 impl FromNapiValue for Octets {
     unsafe fn from_napi_value(env: sys::napi_env, value: sys::napi_value) -> napi::Result<Self> {
         let mut short = [0_u8; SHORT_TEXT_BYTES];
@@ -78,7 +81,9 @@ struct Call {
 
 impl Call {
     fn parse(json: Option<String>) -> Result<Self> {
-        let Some(json) = json else { return Ok(Self::default()) };
+        let Some(json) = json else {
+            return Ok(Self::default());
+        };
         serde_json::from_str(&json).map_err(|error| Error::invalid(format!("options: {error}")))
     }
 
@@ -93,7 +98,11 @@ impl Call {
             context: None,
             if_absent: self.if_absent,
             if_present: self.if_present,
-            if_match: self.if_match.as_deref().map(|version| integer("if_match", version)).transpose()?,
+            if_match: self
+                .if_match
+                .as_deref()
+                .map(|version| integer("if_match", version))
+                .transpose()?,
             retry: self.retry.clone(),
             // The caller is always an event-loop thread, which must not wait for the disk.
             event_loop: true,
@@ -110,8 +119,15 @@ pub(crate) fn read(json: Option<String>) -> Result<ReadOptions> {
 pub(crate) fn write(json: Option<String>, context: Option<Octets>) -> Result<WriteOptions> {
     let call = Call::parse(json)?;
     let context = context.map(|token| Context::from_bytes(token.0));
-    let options = CallOptions { context, ..call.options()? }.write()?;
-    Ok(WriteOptions { ttl: options.ttl.or(call.expires_ms.map(Ttl::At)), ..options })
+    let options = CallOptions {
+        context,
+        ..call.options()?
+    }
+    .write()?;
+    Ok(WriteOptions {
+        ttl: options.ttl.or(call.expires_ms.map(Ttl::At)),
+        ..options
+    })
 }
 
 /// Parses the options of a scan, count or clear. The bounds are its prefix, start and end.
@@ -119,7 +135,13 @@ pub(crate) fn range(json: Option<String>, bounds: Vec<Octets>) -> Result<ScanOpt
     let call = Call::parse(json)?;
     let [prefix, start, end] = list(bounds).try_into().unwrap_or_default();
     let limit = call.limit.map(options::limit).transpose()?;
-    Ok(ScanOptions { prefix, start, end, limit, read: call.options()?.read()? })
+    Ok(ScanOptions {
+        prefix,
+        start,
+        end,
+        limit,
+        read: call.options()?.read()?,
+    })
 }
 
 /// Parses the options of a lock.
@@ -157,7 +179,9 @@ pub(crate) fn ttl(ms: Option<f64>) -> Result<Option<Ttl>> {
 /// Parses a BigInt, which JavaScript passes as text.
 pub(crate) fn integer<T: FromStr>(name: &str, text: &str) -> Result<T> {
     text.parse().map_err(|_| {
-        Error::invalid(format!("{name}={text} is out of range: use a number that fits in 64 bits"))
+        Error::invalid(format!(
+            "{name}={text} is out of range: use a number that fits in 64 bits"
+        ))
     })
 }
 
@@ -178,7 +202,10 @@ mod tests {
     fn a_version_keeps_all_its_digits() {
         let number = (1 << 62) + 1;
         let write = write(Some(format!(r#"{{"if_match": "{number}"}}"#)), None).unwrap();
-        assert_eq!(write.condition, Some(Condition::Version(Version::from_number(number))));
+        assert_eq!(
+            write.condition,
+            Some(Condition::Version(Version::from_number(number)))
+        );
         for bad in ["-1", "18446744073709551616"] {
             let error = integer::<u64>("if_match", bad).unwrap_err();
             assert!(error.message().contains(bad), "{error}");
@@ -195,7 +222,12 @@ mod tests {
 
     #[test]
     fn errors_in_options_and_settings_file_are_reported_together() {
-        let error = settings(None, r#"{"colour": 1}"#, Some("n = 9\npartitions = \"few\"")).unwrap_err();
+        let error = settings(
+            None,
+            r#"{"colour": 1}"#,
+            Some("n = 9\npartitions = \"few\""),
+        )
+        .unwrap_err();
         for part in ["colour", "n=9", "config: partitions"] {
             assert!(error.message().contains(part), "{error}");
         }

@@ -37,15 +37,26 @@ pub(crate) fn bucket_begin(
     timeout_ms: Option<f64>,
 ) -> i64 {
     let operation = if is_update { "update" } else { "transaction" };
-    let begun = guard(|| bucket.bucket.begin(operation, arguments::timeout(timeout_ms)?, None));
+    let begun = guard(|| {
+        bucket
+            .bucket
+            .begin(operation, arguments::timeout(timeout_ms)?, None)
+    });
     bucket.thread.reply(id, begun)
 }
 
 /// Streams entries in key order.
 #[napi]
-pub(crate) fn bucket_scan(bucket: &External<Bucket>, json: Option<String>, bounds: Vec<Octets>) -> Scan {
+pub(crate) fn bucket_scan(
+    bucket: &External<Bucket>,
+    json: Option<String>,
+    bounds: Vec<Octets>,
+) -> Scan {
     let scan = guard(|| Ok(bucket.bucket.scan(arguments::range(json, bounds)?)));
-    Scan { thread: Rc::clone(&bucket.thread), scan }
+    Scan {
+        thread: Rc::clone(&bucket.thread),
+        scan,
+    }
 }
 
 /// A stream of entries. Invalid options are reported by its first step.
@@ -60,6 +71,7 @@ impl Scan {
     /// Returns the next page.
     #[napi]
     pub fn next(&self, id: u32) -> i64 {
-        self.thread.start(id, || Ok(self.scan.as_ref().map_err(Clone::clone)?.page()))
+        self.thread
+            .start(id, || Ok(self.scan.as_ref().map_err(Clone::clone)?.page()))
     }
 }

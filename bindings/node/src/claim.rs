@@ -62,6 +62,8 @@ impl Claim {
     /// Gives the job back.
     #[napi]
     pub fn release(&self, id: u32, delay_ms: f64) -> i64 {
-        self.thread.start(id, || Ok(self.claim.release(options::duration("delay", delay_ms)?)))
+        self.thread.start(id, || {
+            Ok(self.claim.release(options::duration("delay", delay_ms)?))
+        })
     }
 }

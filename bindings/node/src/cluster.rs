@@ -38,26 +38,33 @@ impl Cluster {
     /// Connects a client.
     #[napi]
     pub fn client(&self, id: u32) -> i64 {
-        self.thread.start_elsewhere(id, || Ok(self.cluster.client()))
+        self.thread
+            .start_elsewhere(id, || Ok(self.cluster.client()))
     }
 
     /// Kills a node like `kill -9`.
     #[napi]
     pub fn kill(&self, id: u32, index: u32) -> i64 {
-        self.thread.start_elsewhere(id, || Ok(self.cluster.kill(place(index))))
+        self.thread
+            .start_elsewhere(id, || Ok(self.cluster.kill(place(index))))
     }
 
     /// Restarts a killed member.
     #[napi]
     pub fn restart(&self, id: u32, index: u32) -> i64 {
-        self.thread.start_elsewhere(id, || Ok(self.cluster.restart(place(index))))
+        self.thread
+            .start_elsewhere(id, || Ok(self.cluster.restart(place(index))))
     }
 
     /// Cuts the network between groups of nodes.
     #[napi]
     pub fn partition(&self, id: u32, groups: Vec<Vec<u32>>) -> i64 {
-        let groups = groups.into_iter().map(|group| group.into_iter().map(place).collect()).collect();
-        self.thread.start_elsewhere(id, || Ok(self.cluster.partition(groups)))
+        let groups = groups
+            .into_iter()
+            .map(|group| group.into_iter().map(place).collect())
+            .collect();
+        self.thread
+            .start_elsewhere(id, || Ok(self.cluster.partition(groups)))
     }
 
     /// Reconnects all nodes.
@@ -69,7 +76,11 @@ impl Cluster {
     /// Waits until all replicas have converged.
     #[napi]
     pub fn settle(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        let settle = || Ok(self.cluster.settle(arguments::timeout(timeout_ms)?.unwrap_or(SETTLE_TIMEOUT)));
+        let settle = || {
+            Ok(self
+                .cluster
+                .settle(arguments::timeout(timeout_ms)?.unwrap_or(SETTLE_TIMEOUT)))
+        };
         self.thread.start_elsewhere(id, settle)
     }
 

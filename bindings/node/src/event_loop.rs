@@ -59,7 +59,12 @@ struct State {
 impl Shared {
     /// Appends a completion: the operation's number, the length of its reply, the reply.
     fn finish(&self, id: u32, result: Result<Reply>) {
-        let State { finished, tickets, handles, .. } = &mut *self.state.lock();
+        let State {
+            finished,
+            tickets,
+            handles,
+            ..
+        } = &mut *self.state.lock();
         tickets.remove(&id);
         finished.extend_from_slice(&id.to_le_bytes());
         let handle = reply::framed(finished, |out| reply::write(result, out));
@@ -100,7 +105,10 @@ impl ThreadState {
         id: u32,
         operation: impl FnOnce() -> Result<Op<T>>,
     ) -> i64 {
-        self.started(id, guard(|| Ok(operation()?.start_elsewhere(&self.shared.queue, self.completion(id)))))
+        self.started(
+            id,
+            guard(|| Ok(operation()?.start_elsewhere(&self.shared.queue, self.completion(id)))),
+        )
     }
 
     fn completion<T: Into<Reply>>(&self, id: u32) -> impl FnOnce(Result<T>) + use<T> {
@@ -169,14 +177,21 @@ impl EventLoop {
     pub fn new(env: Env, scratch: Buffer, wake: Function<'_, (), ()>) -> napi::Result<Self> {
         // Node.js never runs JavaScript in a forked child, so the process id can be cached.
         fork::watched();
-        let wake = wake.build_threadsafe_function::<()>().weak::<true>().callee_handled::<false>().build()?;
+        let wake = wake
+            .build_threadsafe_function::<()>()
+            .weak::<true>()
+            .callee_handled::<false>()
+            .build()?;
         let callback = move || {
             // The call fails only if the thread is ending.
             let _ending = wake.call((), ThreadsafeFunctionCallMode::NonBlocking);
         };
         let queue = Queue::new(Wake::Callback(Box::new(callback)))
             .map_err(|error| napi::Error::from_reason(error.to_string()))?;
-        let shared = Arc::new(Shared { queue, state: Mutex::default() });
+        let shared = Arc::new(Shared {
+            queue,
+            state: Mutex::default(),
+        });
         env.add_env_cleanup_hook(Arc::clone(&shared), |shared| {
             let _panic = guard(|| {
                 shared.end();
@@ -196,7 +211,11 @@ impl EventLoop {
     pub fn drain(&self, max: u32) -> i64 {
         let shared = &self.0.shared;
         // A panic is reported in the reply of its operation. Other completions are unaffected.
-        let _panicked = guard(|| Ok(shared.queue.drain(usize::try_from(max).unwrap_or(usize::MAX))));
+        let _panicked = guard(|| {
+            Ok(shared
+                .queue
+                .drain(usize::try_from(max).unwrap_or(usize::MAX)))
+        });
         let mut finished = std::mem::take(&mut shared.state.lock().finished);
         if finished.is_empty() {
             return 0;
@@ -224,29 +243,51 @@ impl EventLoop {
     /// Opens a node.
     #[napi]
     pub fn open(&self, id: u32, path: Option<String>, json: String, toml: Option<String>) -> i64 {
-        let open = || Ok(StoreHandle::open(arguments::settings(path.as_deref(), &json, toml.as_deref())?));
+        let open = || {
+            Ok(StoreHandle::open(arguments::settings(
+                path.as_deref(),
+                &json,
+                toml.as_deref(),
+            )?))
+        };
         self.0.start_elsewhere(id, open)
     }
 
     /// Connects a client.
     #[napi]
     pub fn connect(&self, id: u32, uris: Vec<String>, json: Option<String>) -> i64 {
-        let connect = || Ok(StoreHandle::connect(&uris, arguments::connect(json.as_deref())?));
+        let connect = || {
+            Ok(StoreHandle::connect(
+                &uris,
+                arguments::connect(json.as_deref())?,
+            ))
+        };
         self.0.start_elsewhere(id, connect)
     }
 
     /// Opens the node or the client that the variables describe. JavaScript passes them, because a worker thread
     /// has its own.
     #[napi]
-    pub fn open_from_env(&self, id: u32, path: Option<String>, variables: BTreeMap<String, String>) -> i64 {
-        self.0.start_elsewhere(id, || Ok(StoreHandle::from_env(path.as_deref(), &Variables::new(variables))))
+    pub fn open_from_env(
+        &self,
+        id: u32,
+        path: Option<String>,
+        variables: BTreeMap<String, String>,
+    ) -> i64 {
+        self.0.start_elsewhere(id, || {
+            Ok(StoreHandle::from_env(
+                path.as_deref(),
+                &Variables::new(variables),
+            ))
+        })
     }
 
     /// Starts a testing cluster in this process.
     #[napi]
     pub fn start_cluster(&self, id: u32, size: u32, n: u32, path: Option<String>) -> i64 {
         let size = usize::try_from(size).unwrap_or(usize::MAX);
-        self.0.start_elsewhere(id, || Ok(ClusterHandle::start(size, n, path.as_deref())))
+        self.0
+            .start_elsewhere(id, || Ok(ClusterHandle::start(size, n, path.as_deref())))
     }
 
     /// Returns the store that an operation has opened.
@@ -290,7 +331,10 @@ impl EventLoop {
     /// Returns the mirror that an operation has filled.
     #[napi]
     pub fn take_mirror(&self, id: u32) -> Option<External<Mirror>> {
-        Some(External::new(Mirror::new(Rc::clone(&self.0), self.0.take(id)?)))
+        Some(External::new(Mirror::new(
+            Rc::clone(&self.0),
+            self.0.take(id)?,
+        )))
     }
 
     /// Returns the cluster that an operation has started.

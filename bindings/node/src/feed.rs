@@ -33,11 +33,24 @@ impl Feed {
     /// Replies with the key, the value, the version and `missed` of the next notice, or with nothing.
     #[napi]
     pub fn take(&self) -> i64 {
-        let record = |Notice { key, value, version, missed }| {
-            let version = version.map_or(Reply::Nothing(()), |version| version.number().cast_signed().into());
-            Reply::Record(("Notice", vec![Some(key).into(), value.into(), version, missed.into()]))
+        let record = |Notice {
+                          key,
+                          value,
+                          version,
+                          missed,
+                      }| {
+            let version = version.map_or(Reply::Nothing(()), |version| {
+                version.number().cast_signed().into()
+            });
+            Reply::Record((
+                "Notice",
+                vec![Some(key).into(), value.into(), version, missed.into()],
+            ))
         };
-        self.thread.reply(0, guard(|| Ok(self.feed.take()?.map_or(Reply::Nothing(()), record))))
+        self.thread.reply(
+            0,
+            guard(|| Ok(self.feed.take()?.map_or(Reply::Nothing(()), record))),
+        )
     }
 
     /// Ends the feed and all waits for it.

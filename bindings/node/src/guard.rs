@@ -7,8 +7,12 @@ use ringkeep_surface::{Error, ErrorKind, Result};
 
 /// Runs the body of an exported function.
 pub(crate) fn guard<T>(body: impl FnOnce() -> Result<T>) -> Result<T> {
-    catch_unwind(AssertUnwindSafe(body))
-        .unwrap_or_else(|_| Err(Error::new(ErrorKind::Internal, "a bug in Ringkeep: the call panicked")))
+    catch_unwind(AssertUnwindSafe(body)).unwrap_or_else(|_| {
+        Err(Error::new(
+            ErrorKind::Internal,
+            "a bug in Ringkeep: the call panicked",
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -44,7 +44,8 @@ impl Job {
     /// Waits until the job has ended.
     #[napi]
     pub fn wait(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        self.thread.start(id, || Ok(self.job.wait(arguments::timeout(timeout_ms)?)))
+        self.thread
+            .start(id, || Ok(self.job.wait(arguments::timeout(timeout_ms)?)))
     }
 
     /// Requests cancellation.

@@ -6,8 +6,14 @@
 //! the operation is pending and completes through the queue.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
-#![expect(clippy::needless_pass_by_value, reason = "napi hands arguments over by value")]
-#![cfg_attr(test, allow(dead_code, reason = "napi registers functions outside tests only"))]
+#![expect(
+    clippy::needless_pass_by_value,
+    reason = "napi hands arguments over by value"
+)]
+#![cfg_attr(
+    test,
+    allow(dead_code, reason = "napi registers functions outside tests only")
+)]
 
 mod arguments;
 mod bucket;

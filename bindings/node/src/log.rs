@@ -22,7 +22,11 @@ pub(crate) fn log_to(
         .max_queue_size::<1024>()
         .build()?;
     let send = move |record: LogRecord| {
-        let parts = (record.level.name().to_owned(), record.target.to_owned(), record.message);
+        let parts = (
+            record.level.name().to_owned(),
+            record.target.to_owned(),
+            record.message,
+        );
         to.call(parts.into(), ThreadsafeFunctionCallMode::NonBlocking) == Status::Ok
     };
     let mut lost = 0;

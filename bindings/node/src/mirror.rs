@@ -43,7 +43,14 @@ pub(crate) fn mirror_get(mirror: &External<Mirror>, key: Octets) -> i64 {
 #[napi]
 pub(crate) fn mirror_keys(mirror: &External<Mirror>) -> i64 {
     mirror.reply(|mirror| {
-        Ok(Reply::List(mirror.open()?.keys()?.into_iter().map(|key| Some(key).into()).collect()))
+        Ok(Reply::List(
+            mirror
+                .open()?
+                .keys()?
+                .into_iter()
+                .map(|key| Some(key).into())
+                .collect(),
+        ))
     })
 }
 
@@ -62,7 +69,9 @@ pub(crate) fn mirror_age(mirror: &External<Mirror>) -> i64 {
 /// Waits until the mirror has every write that was confirmed before this call.
 #[napi]
 pub(crate) fn mirror_sync(mirror: &External<Mirror>, id: u32, timeout_ms: Option<f64>) -> i64 {
-    mirror.thread.start(id, || Ok(mirror.mirror.sync(arguments::timeout(timeout_ms)?)))
+    mirror.thread.start(id, || {
+        Ok(mirror.mirror.sync(arguments::timeout(timeout_ms)?))
+    })
 }
 
 /// Ends the mirror.

@@ -48,7 +48,10 @@ pub(crate) fn write(result: Result<Reply>, out: &mut Vec<u8>) -> Option<Reply> {
     })
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a JavaScript number; counts stay far below 2^53")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a JavaScript number; counts stay far below 2^53"
+)]
 fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
     match reply {
         Reply::Nothing(()) | Reply::Value(None) => out.push(NOTHING),
@@ -69,7 +72,9 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
             version(receipt.version().map(Version::number), out);
             out.extend_from_slice(&receipt.context().to_bytes());
         }
-        Reply::Record((_, items)) | Reply::List(items) => list(items.into_iter().map(Ok).collect(), out),
+        Reply::Record((_, items)) | Reply::List(items) => {
+            list(items.into_iter().map(Ok).collect(), out)
+        }
         Reply::Values(values) => list(values, out),
         Reply::Entries(entries) => list(entries, out),
         Reply::Stored(stored) => list(stored, out),
@@ -108,7 +113,11 @@ fn page(items: &[ScanItem], out: &mut Vec<u8>) {
     for item in items {
         bytes(&item.key, out);
         // Only a conflict needs its context. Sealing one for every key would cost more than reading the key.
-        let token = if item.entry.value().is_err() { item.entry.context().to_bytes() } else { Bytes::new() };
+        let token = if item.entry.value().is_err() {
+            item.entry.context().to_bytes()
+        } else {
+            Bytes::new()
+        };
         entry(&item.entry, &token, out);
     }
 }
@@ -118,7 +127,9 @@ pub(crate) fn framed<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R
     let at = out.len();
     out.extend_from_slice(&[0; 4]);
     let result = write(out);
-    let written = u32::try_from(out.len() - at - 4).unwrap_or(u32::MAX).to_le_bytes();
+    let written = u32::try_from(out.len() - at - 4)
+        .unwrap_or(u32::MAX)
+        .to_le_bytes();
     if let Some(place) = out.get_mut(at..at + 4) {
         place.copy_from_slice(&written);
     }
@@ -150,7 +161,10 @@ fn version(number: Option<u64>, out: &mut Vec<u8>) {
     out.extend_from_slice(&number.unwrap_or_default().to_le_bytes());
 }
 
-#[expect(clippy::cast_precision_loss, reason = "a JavaScript date; it ends long before 2^53 ms")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "a JavaScript date; it ends long before 2^53 ms"
+)]
 fn expiry(unix_ms: Option<u64>, out: &mut Vec<u8>) {
     out.extend_from_slice(&unix_ms.map_or(-1.0, |ms| ms as f64).to_le_bytes());
 }
@@ -183,7 +197,11 @@ fn condition(detail: &Detail, out: &mut Vec<u8>) {
 /// Appends the key, and the siblings to merge with their context.
 fn conflict(detail: &Detail, out: &mut Vec<u8>) {
     let (key, siblings, context) = match detail {
-        Detail::Conflict { key, siblings, context } => (key.clone(), siblings.clone(), context.clone()),
+        Detail::Conflict {
+            key,
+            siblings,
+            context,
+        } => (key.clone(), siblings.clone(), context.clone()),
         _ => Default::default(),
     };
     bytes(&key, out);
@@ -207,7 +225,11 @@ fn fields(error: &Error) -> Value {
         "sources": sources(error),
     });
     let more = match error.detail() {
-        Detail::Quorum { needed, received, replicas } => {
+        Detail::Quorum {
+            needed,
+            received,
+            replicas,
+        } => {
             json!({ "needed": needed, "received": received, "replicas": replicas })
         }
         Detail::Locked { pid } => json!({ "pid": pid }),
@@ -223,7 +245,9 @@ fn fields(error: &Error) -> Value {
 /// The chain of causes, outermost first.
 fn sources(error: &Error) -> Vec<String> {
     let first = std::error::Error::source(error);
-    std::iter::successors(first, |cause| cause.source()).map(ToString::to_string).collect()
+    std::iter::successors(first, |cause| cause.source())
+        .map(ToString::to_string)
+        .collect()
 }
 
 fn bytes(value: &[u8], out: &mut Vec<u8>) {
@@ -256,7 +280,10 @@ mod tests {
     #[test]
     fn a_list_frames_each_result() {
         let list = vec![Ok(Some(Bytes::from_static(b"x"))), Ok(None)];
-        assert_eq!(reply(Ok(list)), b"\x08\x02\0\0\0\x02\0\0\0\x02x\x01\0\0\0\x01");
+        assert_eq!(
+            reply(Ok(list)),
+            b"\x08\x02\0\0\0\x02\0\0\0\x02x\x01\0\0\0\x01"
+        );
     }
 
     #[test]
@@ -286,8 +313,13 @@ mod tests {
     #[test]
     fn a_failed_condition_carries_the_present_value() {
         let rest = |found| {
-            let detail = Detail::ConditionFailed { key: Bytes::from_static(b"k"), found };
-            let out = reply::<()>(Err(Error::new(ErrorKind::ConditionFailed, "no").with_detail(detail)));
+            let detail = Detail::ConditionFailed {
+                key: Bytes::from_static(b"k"),
+                found,
+            };
+            let out = reply::<()>(Err(
+                Error::new(ErrorKind::ConditionFailed, "no").with_detail(detail)
+            ));
             out[5 + usize::from(out[1]) + (usize::from(out[2]) << 8)..].to_vec()
         };
         let found = Some((Bytes::from_static(b"v"), 258));
@@ -302,13 +334,18 @@ mod tests {
             siblings: vec![Bytes::from_static(b"a"), Bytes::from_static(b"b")],
             context: Bytes::from_static(b"c"),
         };
-        let out = reply::<()>(Err(Error::new(ErrorKind::Conflict, "two").with_detail(detail)));
+        let out = reply::<()>(Err(
+            Error::new(ErrorKind::Conflict, "two").with_detail(detail)
+        ));
         let json_end = 5 + usize::from(out[1]) + (usize::from(out[2]) << 8);
         let never = (-1.0_f64).to_le_bytes();
         let sibling = |byte| [&never[..], b"\x01\0\0\0", &[byte][..]].concat();
-        let expected =
-            [b"\x01\0\0\0k\xfe\xff\xff\xff\x01\0\0\0c\x02\0\0\0", &sibling(b'a')[..], &sibling(b'b')]
-                .concat();
+        let expected = [
+            b"\x01\0\0\0k\xfe\xff\xff\xff\x01\0\0\0c\x02\0\0\0",
+            &sibling(b'a')[..],
+            &sibling(b'b'),
+        ]
+        .concat();
         assert_eq!(out[json_end..], expected);
     }
 }

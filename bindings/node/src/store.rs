@@ -24,7 +24,11 @@ pub struct Store {
 
 impl Store {
     pub(crate) fn new(thread: Rc<ThreadState>, store: StoreHandle) -> Self {
-        Self { thread, store, opened: RefCell::default() }
+        Self {
+            thread,
+            store,
+            opened: RefCell::default(),
+        }
     }
 }
 
@@ -60,7 +64,11 @@ impl Store {
     pub fn open_bucket(&self, name: Option<String>, resolves: Option<bool>) -> i64 {
         let opened = guard(|| {
             let bucket = self.store.bucket(name.as_deref())?;
-            if resolves == Some(true) { bucket.with_siblings() } else { Ok(bucket) }
+            if resolves == Some(true) {
+                bucket.with_siblings()
+            } else {
+                Ok(bucket)
+            }
         });
         match opened {
             Ok(bucket) => {
@@ -81,14 +89,17 @@ impl Store {
     /// Waits until the store can serve operations.
     #[napi]
     pub fn ready(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        self.thread.start(id, || Ok(self.store.ready(arguments::timeout(timeout_ms)?)))
+        self.thread
+            .start(id, || Ok(self.store.ready(arguments::timeout(timeout_ms)?)))
     }
 
     /// Closes the store.
     #[napi]
     pub fn close(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
-        let timeout = timeout_ms.map(|ms| Duration::from_secs_f64((ms / 1_000.0).clamp(0.0, 86_400.0)));
-        self.thread.start_elsewhere(id, || Ok(self.store.close(timeout)))
+        let timeout =
+            timeout_ms.map(|ms| Duration::from_secs_f64((ms / 1_000.0).clamp(0.0, 86_400.0)));
+        self.thread
+            .start_elsewhere(id, || Ok(self.store.close(timeout)))
     }
 
     /// Runs an admin command: JSON in, JSON out.
@@ -105,7 +116,8 @@ impl Store {
     /// Starts a job. Fetch it with `takeJob`.
     #[napi]
     pub fn start_job(&self, id: u32, command: String, json: String) -> i64 {
-        self.thread.start_elsewhere(id, || Ok(self.store.start_job(&command, &json)))
+        self.thread
+            .start_elsewhere(id, || Ok(self.store.start_job(&command, &json)))
     }
 
     /// Metrics by name, as JSON.
@@ -133,6 +145,9 @@ pub(crate) fn begin_termination() {
 
 /// Whether `fromEnv` would open an ephemeral node.
 #[napi]
-pub(crate) fn describes_ephemeral(path: Option<String>, variables: BTreeMap<String, String>) -> bool {
+pub(crate) fn describes_ephemeral(
+    path: Option<String>,
+    variables: BTreeMap<String, String>,
+) -> bool {
     StoreHandle::describes_ephemeral(path.as_deref(), &Variables::new(variables))
 }

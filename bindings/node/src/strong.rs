@@ -18,7 +18,10 @@ pub struct Transaction {
 
 impl Transaction {
     pub(crate) fn new(thread: Rc<ThreadState>, transaction: TransactionHandle) -> Self {
-        Self { thread, transaction }
+        Self {
+            thread,
+            transaction,
+        }
     }
 }
 
@@ -27,7 +30,8 @@ impl Transaction {
     /// Prepares to repeat the call whose error had this request. Replies true, or false if that call has taken effect.
     #[napi]
     pub fn retry(&self, id: u32, request: String) -> i64 {
-        self.thread.start(id, || Ok(self.transaction.retry(request)))
+        self.thread
+            .start(id, || Ok(self.transaction.retry(request)))
     }
 
     /// Reads a key.
@@ -45,19 +49,29 @@ impl Transaction {
     /// Writes a value at the commit.
     #[napi]
     pub fn put(&self, key: Octets, value: Octets, ttl_ms: Option<f64>) -> i64 {
-        self.thread.reply(0, guard(|| self.transaction.put(key.0, value.0, arguments::ttl(ttl_ms)?)))
+        self.thread.reply(
+            0,
+            guard(|| {
+                self.transaction
+                    .put(key.0, value.0, arguments::ttl(ttl_ms)?)
+            }),
+        )
     }
 
     /// Deletes a key at the commit.
     #[napi]
     pub fn delete(&self, key: Octets) -> i64 {
-        self.thread.reply(0, guard(|| self.transaction.delete(key.0)))
+        self.thread
+            .reply(0, guard(|| self.transaction.delete(key.0)))
     }
 
     /// Adds a job to a queue at the commit.
     #[napi]
     pub fn push(&self, queue: Octets, value: Octets, delay_ms: f64) -> i64 {
-        let push = || self.transaction.push(queue.0, value.0, options::duration("delay", delay_ms)?);
+        let push = || {
+            self.transaction
+                .push(queue.0, value.0, options::duration("delay", delay_ms)?)
+        };
         self.thread.reply(0, guard(push))
     }
 
@@ -105,7 +119,10 @@ impl Lock {
     #[napi]
     pub fn fill(&self, id: u32, value: Octets, ttl_ms: Option<f64>) -> i64 {
         let fill = || {
-            let options = WriteOptions { ttl: arguments::ttl(ttl_ms)?, ..WriteOptions::default() };
+            let options = WriteOptions {
+                ttl: arguments::ttl(ttl_ms)?,
+                ..WriteOptions::default()
+            };
             Ok(self.lock.fill(value.0, options))
         };
         self.thread.start(id, fill)

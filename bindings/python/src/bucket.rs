@@ -36,7 +36,9 @@ impl Bucket {
     /// Returns a handle that this process can use, also after a fork.
     #[inline]
     pub(crate) fn handle(&self, py: Python<'_>) -> PyResult<Cow<'_, BucketHandle>> {
-        let Some(store) = self.handle.inherited_store() else { return Ok(Cow::Borrowed(&self.handle)) };
+        let Some(store) = self.handle.inherited_store() else {
+            return Ok(Cow::Borrowed(&self.handle));
+        };
         let mut handle = crate::store::own(py, &store)?.bucket(Some(self.handle.name()));
         if self.view.resolve.is_some() {
             handle = handle.and_then(BucketHandle::with_siblings);
@@ -48,7 +50,10 @@ impl Bucket {
     fn plain(&self) -> Self {
         Self {
             handle: self.handle.clone(),
-            view: View { codec: self.view.codec, resolve: None },
+            view: View {
+                codec: self.view.codec,
+                resolve: None,
+            },
             caller: self.caller.clone(),
         }
     }
@@ -61,8 +66,11 @@ impl Bucket {
     /// Like `run`, for an operation that may read a lot of data.
     pub(crate) fn run_long(&self, py: Python<'_>, operation: Operation) -> PyResult<Py<PyAny>> {
         let view = self.view.share(py);
-        self.caller
-            .run_long(py, self.handle(py)?.run(operation), |py: Python<'_>, reply| view.object(py, reply))
+        self.caller.run_long(
+            py,
+            self.handle(py)?.run(operation),
+            |py: Python<'_>, reply| view.object(py, reply),
+        )
     }
 
     /// Like `run`, with another conversion.
@@ -73,7 +81,11 @@ impl Bucket {
         finish: impl FnOnce(Python<'_>, View, Result<Reply>) -> PyResult<Py<PyAny>> + Send + 'static,
     ) -> PyResult<Py<PyAny>> {
         let view = self.view.share(py);
-        self.caller.run(py, self.handle(py)?.run(operation), |py: Python<'_>, reply| finish(py, view, reply))
+        self.caller.run(
+            py,
+            self.handle(py)?.run(operation),
+            |py: Python<'_>, reply| finish(py, view, reply),
+        )
     }
 
     /// Runs an operation that replies with a handle, and wraps that in an object with this bucket's codec.
@@ -104,8 +116,15 @@ impl Bucket {
         retry: Option<&Object<'_>>,
     ) -> PyResult<Transaction> {
         let WriteOptions { timeout, retry, .. } = options::change(None, timeout, retry)?;
-        let handle = or_raise(py, self.handle(py)?.begin(operation, timeout, retry.as_deref()))?;
-        Ok(Transaction::new(handle, self.view.codec, self.caller.clone()))
+        let handle = or_raise(
+            py,
+            self.handle(py)?.begin(operation, timeout, retry.as_deref()),
+        )?;
+        Ok(Transaction::new(
+            handle,
+            self.view.codec,
+            self.caller.clone(),
+        ))
     }
 }
 
@@ -133,14 +152,21 @@ impl Bucket {
             None => Operation::Get { key, options },
             Some(_) => Operation::Read { key, options },
         };
-        self.run_then(py, operation, |py, view, reply| view.value(py, reply, default))
+        self.run_then(py, operation, |py, view, reply| {
+            view.value(py, reply, default)
+        })
     }
 
     /// Reads all siblings, calls `fn` with them and stores the value that it returns. If `fn` returns None,
     /// the key is deleted. If it raises an exception, nothing changes. For eventual buckets; strong ones have
     /// `update`.
     #[pyo3(signature = (key, r#fn, /, **options))]
-    fn merge(&self, key: &Object<'_>, r#fn: &Object<'_>, options: Option<&Named<'_>>) -> PyResult<Py<PyAny>> {
+    fn merge(
+        &self,
+        key: &Object<'_>,
+        r#fn: &Object<'_>,
+        options: Option<&Named<'_>>,
+    ) -> PyResult<Py<PyAny>> {
         let py = key.py();
         let key = &frozen_key(key)?;
         let entry = self._read_to_merge(key, options)?.into_bound(py);
@@ -155,9 +181,18 @@ impl Bucket {
         let key = bytes_of(key, "key")?;
         let options = options::write(options, None)?;
         let limit = Some(or_raise(py, self.handle(py)?.time_limit(options.timeout))?);
-        self.run_then(py, Operation::ReadToMerge { key, options }, move |py, view, reply| {
-            Entry { entry: view.content(py, reply)?, view, limit }.into_py_any(py)
-        })
+        self.run_then(
+            py,
+            Operation::ReadToMerge { key, options },
+            move |py, view, reply| {
+                Entry {
+                    entry: view.content(py, reply)?,
+                    view,
+                    limit,
+                }
+                .into_py_any(py)
+            },
+        )
     }
 
     /// Second half of `merge`: stores the value that the user's function returned, with the context of the
@@ -183,9 +218,18 @@ impl Bucket {
             (py.None(), Operation::Delete { key, options })
         } else {
             let bytes = self.view.codec.encode(value)?;
-            (self.view.codec.stored(value, &bytes), Operation::Put { key, value: bytes, options })
+            (
+                self.view.codec.stored(value, &bytes),
+                Operation::Put {
+                    key,
+                    value: bytes,
+                    options,
+                },
+            )
         };
-        self.run_then(py, operation, |py, view, reply| view.or_raise(py, reply).map(|_| stored))
+        self.run_then(py, operation, |py, view, reply| {
+            view.or_raise(py, reply).map(|_| stored)
+        })
     }
 
     /// Replaces a value atomically by what `fn` returns for it. Returns the new value. Only in strong buckets.
@@ -249,7 +293,9 @@ impl Bucket {
         loop {
             let result = transaction.run(r#fn);
             // After a conflict, an exception only ends this run. Ctrl-C still ends the call.
-            let ends = |error: &PyErr| !transaction._conflicted() || !error.is_instance_of::<PyException>(py);
+            let ends = |error: &PyErr| {
+                !transaction._conflicted() || !error.is_instance_of::<PyException>(py)
+            };
             if result.as_ref().is_err_and(ends) || transaction._commit(py)?.is_truthy(py)? {
                 return result.map(Bound::unbind);
             }
@@ -258,8 +304,18 @@ impl Bucket {
 
     /// Begins a transaction, or one for an `update`.
     #[pyo3(signature = (timeout, is_update, /))]
-    fn _begin(&self, py: Python<'_>, timeout: Option<&Object<'_>>, is_update: bool) -> PyResult<Transaction> {
-        self.begin(py, if is_update { "update" } else { "transaction" }, timeout, None)
+    fn _begin(
+        &self,
+        py: Python<'_>,
+        timeout: Option<&Object<'_>>,
+        is_update: bool,
+    ) -> PyResult<Transaction> {
+        self.begin(
+            py,
+            if is_update { "update" } else { "transaction" },
+            timeout,
+            None,
+        )
     }
 
     /// Takes a lock, which is free again after `with`. Only in strong buckets.
@@ -278,9 +334,14 @@ impl Bucket {
         wait: Option<&Object<'_>>,
         permits: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
-        let operation =
-            Operation::Lock { key: bytes_of(key, "key")?, options: options::lock(ttl, wait, permits)? };
-        self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
+        let operation = Operation::Lock {
+            key: bytes_of(key, "key")?,
+            options: options::lock(ttl, wait, permits)?,
+        };
+        self.start(key.py(), operation, |handle, _, caller| Lock {
+            handle,
+            caller,
+        })
     }
 
     /// Returns the value of a key. If it has none, stores and returns what `compute()` returns. Only in strong
@@ -303,8 +364,12 @@ impl Bucket {
         let py = key.py();
         let key = &frozen_key(key)?;
         let found = self._get_or_lock(key, compute, ttl, wait)?;
-        let Ok(lock) = found.bind(py).cast::<Lock>() else { return Ok(found) };
-        let stored = compute.call0().and_then(|value| self._fill(lock.get(), &finished(&value)?, ttl));
+        let Ok(lock) = found.bind(py).cast::<Lock>() else {
+            return Ok(found);
+        };
+        let stored = compute
+            .call0()
+            .and_then(|value| self._fill(lock.get(), &finished(&value)?, ttl));
         // The lock only spares others the work, so its loss is no failure.
         match lock.get().release(py) {
             Err(interrupt) if !interrupt.is_instance_of::<PyException>(py) => Err(interrupt),
@@ -322,22 +387,37 @@ impl Bucket {
         wait: Option<&Object<'_>>,
     ) -> PyResult<Py<PyAny>> {
         if !compute.is_callable() {
-            return Err(invalid(key.py(), "compute is not callable: pass a function that returns the value"));
+            return Err(invalid(
+                key.py(),
+                "compute is not callable: pass a function that returns the value",
+            ));
         }
         ttl.map(options::ttl).transpose()?;
-        let operation =
-            Operation::GetOrLock { key: bytes_of(key, "key")?, wait: options::time("wait", wait)? };
-        self.start(key.py(), operation, |handle, _, caller| Lock { handle, caller })
+        let operation = Operation::GetOrLock {
+            key: bytes_of(key, "key")?,
+            wait: options::time("wait", wait)?,
+        };
+        self.start(key.py(), operation, |handle, _, caller| Lock {
+            handle,
+            caller,
+        })
     }
 
     /// Second half of `get_or_set`: stores a value unless its key has changed, and returns it as a read would.
     #[pyo3(signature = (lock, value, ttl, /))]
-    fn _fill(&self, lock: &Lock, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
+    fn _fill(
+        &self,
+        lock: &Lock,
+        value: &Object<'_>,
+        ttl: Option<&Object<'_>>,
+    ) -> PyResult<Py<PyAny>> {
         let py = value.py();
         let bytes = self.view.codec.encode(value)?;
         let stored = self.view.codec.decode(py, &bytes)?;
         let filling = lock.handle.fill(bytes, options::change(ttl, None, None)?);
-        self.caller.run(py, filling, |py: Python<'_>, filled| or_raise(py, filled).map(|()| stored))
+        self.caller.run(py, filling, |py: Python<'_>, filled| {
+            or_raise(py, filled).map(|()| stored)
+        })
     }
 
     /// Returns the queue of jobs with this name. It needs no creation. Only in strong buckets.
@@ -348,7 +428,9 @@ impl Bucket {
         Ok(Queue {
             bucket: self.plain(),
             name: bytes_of(name, "name")?,
-            max_attempts: max_attempts.map(|most| options::count("max_attempts", most)).transpose()?,
+            max_attempts: max_attempts
+                .map(|most| options::count("max_attempts", most))
+                .transpose()?,
         })
     }
 
@@ -367,7 +449,9 @@ impl Bucket {
     ) -> PyResult<Py<PyAny>> {
         let operation = Operation::Watch {
             key: key.map(|key| bytes_of(key, "key")).transpose()?,
-            prefix: prefix.map(|prefix| bytes_of(prefix, "prefix")).transpose()?,
+            prefix: prefix
+                .map(|prefix| bytes_of(prefix, "prefix"))
+                .transpose()?,
             timeout: options::timeout(timeout)?,
         };
         self.start(py, operation, Feed::new)
@@ -377,7 +461,13 @@ impl Bucket {
     /// publisher.
     #[pyo3(signature = (channel, /))]
     fn subscribe(&self, channel: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.start(channel.py(), Operation::Subscribe { channel: bytes_of(channel, "channel")? }, Feed::new)
+        self.start(
+            channel.py(),
+            Operation::Subscribe {
+                channel: bytes_of(channel, "channel")?,
+            },
+            Feed::new,
+        )
     }
 
     /// Returns a read-only mapping in memory with all keys of a prefix, which stays current.
@@ -398,12 +488,19 @@ impl Bucket {
     ) -> PyResult<Py<PyAny>> {
         let source = MirrorSource {
             bucket: self.plain(),
-            prefix: prefix.map(|prefix| bytes_of(prefix, "prefix")).transpose()?.unwrap_or_default(),
+            prefix: prefix
+                .map(|prefix| bytes_of(prefix, "prefix"))
+                .transpose()?
+                .unwrap_or_default(),
             max_age: options::time("max_age", max_age)?,
-            max_bytes: max_bytes.map(|most| options::count("max_bytes", most)).transpose()?,
+            max_bytes: max_bytes
+                .map(|most| options::count("max_bytes", most))
+                .transpose()?,
             timeout: options::timeout(timeout)?,
         };
-        self.start(py, source.operation(), |handle, _, _| Mirror::new(handle, source))
+        self.start(py, source.operation(), |handle, _, _| {
+            Mirror::new(handle, source)
+        })
     }
 
     /// Returns a dict of the keys that have a value. Raises PartialFailure with the keys that failed.
@@ -421,7 +518,9 @@ impl Bucket {
             Ok(Reply::Entries(entries)) => {
                 given.dict(py, entries, view.codec, |entry| view.resolved(py, &entry))
             }
-            reply => given.dict(py, view.content(py, reply)?, view.codec, |value| view.decoded(py, value)),
+            reply => given.dict(py, view.content(py, reply)?, view.codec, |value| {
+                view.decoded(py, value)
+            }),
         })
     }
 
@@ -472,10 +571,19 @@ impl Bucket {
     #[pyo3(signature = (key, /))]
     fn explain(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
         static EXPLANATION: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        self.run_then(key.py(), Operation::Explain { key: bytes_of(key, "key")? }, |py, view, reply| {
-            let json = view.object(py, reply)?;
-            Ok(EXPLANATION.import(py, "ringkeep._admin", "_explanation")?.call1((json,))?.unbind())
-        })
+        self.run_then(
+            key.py(),
+            Operation::Explain {
+                key: bytes_of(key, "key")?,
+            },
+            |py, view, reply| {
+                let json = view.object(py, reply)?;
+                Ok(EXPLANATION
+                    .import(py, "ringkeep._admin", "_explanation")?
+                    .call1((json,))?
+                    .unbind())
+            },
+        )
     }
 
     fn __getitem__(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
@@ -497,7 +605,12 @@ impl Bucket {
     }
 
     fn __iter__(&self, py: Python<'_>) -> PyResult<Scan> {
-        Scan::new(py, self, options::range(&self.caller, [None; 3], None, None)?, Yields::Keys)
+        Scan::new(
+            py,
+            self,
+            options::range(&self.caller, [None; 3], None, None)?,
+            Yields::Keys,
+        )
     }
 
     fn __bool__(&self) -> bool {
@@ -506,11 +619,17 @@ impl Bucket {
 
     fn __len__(&self) -> PyResult<usize> {
         // Raise TypeError: `list(bucket)` asks for the length first and ignores only this error.
-        Err(PyTypeError::new_err("a bucket has no len(): count() reads all its keys"))
+        Err(PyTypeError::new_err(
+            "a bucket has no len(): count() reads all its keys",
+        ))
     }
 
     fn __repr__(slf: &Bound<'_, Self>) -> PyResult<String> {
-        Ok(format!("<ringkeep.{} {:?}>", slf.get_type().name()?, slf.get().name()))
+        Ok(format!(
+            "<ringkeep.{} {:?}>",
+            slf.get_type().name()?,
+            slf.get().name()
+        ))
     }
 
     fn __traverse__(&self, visit: PyVisit<'_>) -> Result<(), PyTraverseError> {
@@ -527,5 +646,9 @@ pub(crate) fn item(
     // JSON null decodes to None, so absence needs a marker that no value can equal.
     let absent = PyTuple::new(py, [key])?.into_any().unbind();
     let value = get(absent.clone_ref(py))?;
-    if value.is(&absent) { Err(PyKeyError::new_err(key.clone().unbind())) } else { Ok(value) }
+    if value.is(&absent) {
+        Err(PyKeyError::new_err(key.clone().unbind()))
+    } else {
+        Ok(value)
+    }
 }

@@ -24,19 +24,27 @@ pub(crate) fn with_bytes<T>(
     }
     let py = object.py();
     if let Ok(text) = object.cast::<PyString>() {
-        return text.to_str().map(|text| take(text.as_bytes())).map_err(|cause| {
-            invalid_from(
-                py,
-                format!("the {what} is a str that cannot be encoded as UTF-8: pass bytes"),
-                cause,
-            )
-        });
+        return text
+            .to_str()
+            .map(|text| take(text.as_bytes()))
+            .map_err(|cause| {
+                invalid_from(
+                    py,
+                    format!("the {what} is a str that cannot be encoded as UTF-8: pass bytes"),
+                    cause,
+                )
+            });
     }
     let kind = object.get_type().name()?;
     let Ok(view) = PyMemoryView::from(object) else {
-        return Err(invalid(py, format!("the {what} is {kind}: convert it to str or bytes")));
+        return Err(invalid(
+            py,
+            format!("the {what} is {kind}: convert it to str or bytes"),
+        ));
     };
-    Ok(take(view.call_method0("tobytes")?.cast::<PyBytes>()?.as_bytes()))
+    Ok(take(
+        view.call_method0("tobytes")?.cast::<PyBytes>()?.as_bytes(),
+    ))
 }
 
 /// Copies a key that a call uses several times. The caller may change a `bytearray` in between.
@@ -60,7 +68,10 @@ impl Codec {
             "bytes" => Ok(Self::Bytes),
             "utf8" => Ok(Self::Utf8),
             "json" => Ok(Self::Json),
-            _ => Err(invalid(py, format!("codec {name:?} is unknown: use bytes, utf8 or json"))),
+            _ => Err(invalid(
+                py,
+                format!("codec {name:?} is unknown: use bytes, utf8 or json"),
+            )),
         }
     }
 
@@ -83,7 +94,10 @@ impl Codec {
     /// Encodes the end of a value, for `append`.
     pub(crate) fn encode_suffix(self, value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
         if self == Self::Json {
-            return Err(invalid(value.py(), "cannot append to a JSON value: use update"));
+            return Err(invalid(
+                value.py(),
+                "cannot append to a JSON value: use update",
+            ));
         }
         self.encode(value)
     }
@@ -121,24 +135,30 @@ fn to_json(value: &Bound<'_, PyAny>) -> PyResult<Bytes> {
     options.set_item("ensure_ascii", false)?;
     options.set_item("allow_nan", false)?;
     options.set_item("separators", (",", ":"))?;
-    let text = DUMPS.import(py, "json", "dumps")?.call((value,), Some(&options)).map_err(|cause| {
-        let message = format!(
-            "the value cannot be encoded as JSON ({}): convert it, or use another codec",
-            cause.value(py)
-        );
-        invalid_from(py, message, cause)
-    })?;
+    let text = DUMPS
+        .import(py, "json", "dumps")?
+        .call((value,), Some(&options))
+        .map_err(|cause| {
+            let message = format!(
+                "the value cannot be encoded as JSON ({}): convert it, or use another codec",
+                cause.value(py)
+            );
+            invalid_from(py, message, cause)
+        })?;
     bytes_of(&text, "value")
 }
 
 fn from_json(py: Python<'_>, bytes: &[u8]) -> PyResult<Py<PyAny>> {
     static LOADS: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    let value = LOADS.import(py, "json", "loads")?.call1((PyBytes::new(py, bytes),)).map_err(|cause| {
-        let message = format!(
-            "the stored value is not JSON ({}): read it through a bucket without codec",
-            cause.value(py)
-        );
-        invalid_from(py, message, cause)
-    })?;
+    let value = LOADS
+        .import(py, "json", "loads")?
+        .call1((PyBytes::new(py, bytes),))
+        .map_err(|cause| {
+            let message = format!(
+                "the stored value is not JSON ({}): read it through a bucket without codec",
+                cause.value(py)
+            );
+            invalid_from(py, message, cause)
+        })?;
     Ok(value.unbind())
 }

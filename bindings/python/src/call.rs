@@ -31,7 +31,11 @@ impl<T, F: FnOnce(Python<'_>, Result<T>) -> PyResult<Py<PyAny>> + Send + 'static
 
 impl Caller {
     pub(crate) fn new(is_async: bool) -> Self {
-        if is_async { Self::EventLoop(Arc::new(Loops::new())) } else { Self::Thread }
+        if is_async {
+            Self::EventLoop(Arc::new(Loops::new()))
+        } else {
+            Self::Thread
+        }
     }
 
     /// Runs an operation, whose first poll keeps the GIL. After a while of local operations, one completes
@@ -108,11 +112,17 @@ pub(crate) fn callback<'py>(
 /// Returns the result of a function of the application, unless it only stands for work that has not run yet.
 pub(crate) fn finished<'py>(result: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyAny>> {
     static FINISHED: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-    FINISHED.import(result.py(), "ringkeep._callbacks", "finished")?.call1((result,))
+    FINISHED
+        .import(result.py(), "ringkeep._callbacks", "finished")?
+        .call1((result,))
 }
 
 /// Returns the outcome of the clean-up after a body. If the body has failed, its own exception says more.
-pub(crate) fn cleaned_up(py: Python<'_>, outcome: PyResult<Py<PyAny>>, body_failed: bool) -> PyResult<()> {
+pub(crate) fn cleaned_up(
+    py: Python<'_>,
+    outcome: PyResult<Py<PyAny>>,
+    body_failed: bool,
+) -> PyResult<()> {
     match outcome {
         Err(error) if body_failed && error.is_instance_of::<PyException>(py) => Ok(()),
         outcome => outcome.map(drop),

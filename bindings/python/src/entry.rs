@@ -29,7 +29,10 @@ impl Context {
     #[pyo3(signature = (data, /))]
     fn from_bytes(_class: &Bound<'_, PyType>, data: &Bound<'_, PyAny>) -> PyResult<Self> {
         if data.is_instance_of::<pyo3::types::PyString>() {
-            return Err(invalid(data.py(), "the context is str: pass the result of bytes(context)"));
+            return Err(invalid(
+                data.py(),
+                "the context is str: pass the result of bytes(context)",
+            ));
         }
         Ok(Self::from_token(bytes_of(data, "context")?))
     }
@@ -39,7 +42,9 @@ impl Context {
     }
 
     fn __eq__(&self, other: &Bound<'_, PyAny>) -> bool {
-        other.cast::<Self>().is_ok_and(|other| other.get().0 == self.0)
+        other
+            .cast::<Self>()
+            .is_ok_and(|other| other.get().0 == self.0)
     }
 
     fn __hash__(&self) -> u64 {
@@ -48,7 +53,9 @@ impl Context {
         hasher.finish()
     }
 
-    fn __reduce__<'py>(slf: &Bound<'py, Self>) -> PyResult<(Bound<'py, PyAny>, (Bound<'py, PyBytes>,))> {
+    fn __reduce__<'py>(
+        slf: &Bound<'py, Self>,
+    ) -> PyResult<(Bound<'py, PyAny>, (Bound<'py, PyBytes>,))> {
         let from_bytes = slf.get_type().getattr("from_bytes")?;
         Ok((from_bytes, (slf.get().__bytes__(slf.py()),)))
     }
@@ -89,7 +96,11 @@ impl Receipt {
     }
 
     fn __repr__(&self) -> String {
-        format!("<ringkeep.Receipt owners={} fallbacks={}>", self.0.owners(), self.0.fallbacks())
+        format!(
+            "<ringkeep.Receipt owners={} fallbacks={}>",
+            self.0.owners(),
+            self.0.fallbacks()
+        )
     }
 }
 
@@ -138,8 +149,12 @@ impl Entry {
     /// The expiry time of each sibling; None if it never expires.
     #[getter]
     fn expires<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyTuple>> {
-        let times: PyResult<Vec<_>> =
-            self.entry.siblings().iter().map(|value| datetime(py, value.expires)).collect();
+        let times: PyResult<Vec<_>> = self
+            .entry
+            .siblings()
+            .iter()
+            .map(|value| datetime(py, value.expires))
+            .collect();
         PyTuple::new(py, times?)
     }
 
@@ -157,7 +172,9 @@ fn datetime(py: Python<'_>, unix_ms: Option<u64>) -> PyResult<Option<Py<PyAny>>>
     static END: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     // 9999-12-31T23:59:59 UTC.
     const LAST_MS: u64 = 253_402_300_799_000;
-    let Some(unix_ms) = unix_ms else { return Ok(None) };
+    let Some(unix_ms) = unix_ms else {
+        return Ok(None);
+    };
     let utc = PyTzInfo::utc(py)?;
     let whole = unix_ms.min(LAST_MS);
     let seconds = i64::try_from(whole / 1_000).unwrap_or(i64::MAX);

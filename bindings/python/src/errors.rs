@@ -41,9 +41,17 @@ pub(crate) fn invalid_from(py: Python<'_>, message: impl Into<String>, cause: Py
 }
 
 /// Creates the exception object without raising it.
-pub(crate) fn instance<'py>(py: Python<'py>, error: &Error, codec: Codec) -> PyResult<Bound<'py, PyAny>> {
+pub(crate) fn instance<'py>(
+    py: Python<'py>,
+    error: &Error,
+    codec: Codec,
+) -> PyResult<Bound<'py, PyAny>> {
     // A value that does not fit the codec must not hide the error.
-    let decode = |value: &[u8]| codec.decode(py, value).or_else(|_| Codec::Bytes.decode(py, value));
+    let decode = |value: &[u8]| {
+        codec
+            .decode(py, value)
+            .or_else(|_| Codec::Bytes.decode(py, value))
+    };
     let fields = PyDict::new(py);
     if error.maybe_applied() {
         fields.set_item("maybe_applied", true)?;
@@ -52,16 +60,27 @@ pub(crate) fn instance<'py>(py: Python<'py>, error: &Error, codec: Codec) -> PyR
         fields.set_item("request", request)?;
     }
     match error.detail() {
-        Detail::Quorum { needed, received, replicas } => {
+        Detail::Quorum {
+            needed,
+            received,
+            replicas,
+        } => {
             fields.set_item("needed", needed)?;
             fields.set_item("received", received)?;
             fields.set_item("replicas", replicas)?;
         }
         Detail::Locked { pid } => fields.set_item("pid", pid)?,
         Detail::TooManySiblings { limit } => fields.set_item("limit", limit)?,
-        Detail::Conflict { key, siblings, context } => {
+        Detail::Conflict {
+            key,
+            siblings,
+            context,
+        } => {
             fields.set_item("key", PyBytes::new(py, key))?;
-            let siblings = siblings.iter().map(|value| decode(value)).collect::<PyResult<Vec<_>>>()?;
+            let siblings = siblings
+                .iter()
+                .map(|value| decode(value))
+                .collect::<PyResult<Vec<_>>>()?;
             fields.set_item("siblings", PyList::new(py, siblings)?)?;
             fields.set_item("context", Context::from_token(context.clone()))?;
         }
@@ -91,5 +110,6 @@ pub(crate) fn make<'py>(
     message: &str,
     fields: &Bound<'py, PyDict>,
 ) -> PyResult<Bound<'py, PyAny>> {
-    MAKE.import(py, "ringkeep.errors", "_make")?.call1((code, message, fields))
+    MAKE.import(py, "ringkeep.errors", "_make")?
+        .call1((code, message, fields))
 }

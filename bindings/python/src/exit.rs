@@ -89,7 +89,10 @@ pub(crate) fn close_all(py: Python<'_>) {
         ringkeep_surface::exit::close_ephemeral();
         // Close all stores together, so that they share the time limit. Stores inherited through a fork only
         // return an error.
-        let closing: Vec<_> = open.values().map(|store| store.close(Some(CLOSE_TIMEOUT))).collect();
+        let closing: Vec<_> = open
+            .values()
+            .map(|store| store.close(Some(CLOSE_TIMEOUT)))
+            .collect();
         for close in closing {
             // No caller is left to receive the error. The next open recovers from an incomplete flush.
             let _ignored = close.wait(|| Ok(()));

@@ -25,7 +25,11 @@ pub(crate) struct Feed {
 
 impl Feed {
     pub(crate) fn new(handle: FeedHandle, codec: Codec, caller: Caller) -> Self {
-        Self { handle, codec, caller }
+        Self {
+            handle,
+            codec,
+            caller,
+        }
     }
 }
 
@@ -34,13 +38,19 @@ impl Feed {
     /// Returns the next item, or None if there is none after `wait` seconds. By default it waits without a
     /// limit. Raises Closed after `close`.
     #[pyo3(signature = (wait=None))]
-    #[expect(clippy::disallowed_methods, reason = "the caller's threads run in real time")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the caller's threads run in real time"
+    )]
     fn next(&self, py: Python<'_>, wait: Option<&Object<'_>>) -> PyResult<Option<Py<PyAny>>> {
         let wait = options::time("wait", wait)?;
         let began = Instant::now();
         loop {
             let remaining = wait.map(|wait| wait.saturating_sub(began.elapsed()));
-            let ready = self.caller.run_plain(py, self.handle.ready(remaining))?.is_truthy(py)?;
+            let ready = self
+                .caller
+                .run_plain(py, self.handle.ready(remaining))?
+                .is_truthy(py)?;
             let item = self._take(py)?;
             // Otherwise another thread was faster.
             if item.is_some() || !ready {
@@ -62,17 +72,34 @@ impl Feed {
         static CHANGE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         static MESSAGE: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
         if self.handle.is_closed() {
-            return Err(raise(py, &Error::new(ErrorKind::Closed, "the feed was closed: start a new one")));
+            return Err(raise(
+                py,
+                &Error::new(ErrorKind::Closed, "the feed was closed: start a new one"),
+            ));
         }
-        let Some(Notice { key, value, version, missed }) = or_raise(py, self.handle.take())? else {
+        let Some(Notice {
+            key,
+            value,
+            version,
+            missed,
+        }) = or_raise(py, self.handle.take())?
+        else {
             return Ok(None);
         };
         let key = PyBytes::new(py, &key);
-        let value = value.map(|value| self.codec.decode(py, &value)).transpose()?;
+        let value = value
+            .map(|value| self.codec.decode(py, &value))
+            .transpose()?;
         let item = if self.handle.is_watch() {
-            CHANGE.import(py, "ringkeep._types", "Change")?.call1((key, value, version.map(Version::number)))
+            CHANGE.import(py, "ringkeep._types", "Change")?.call1((
+                key,
+                value,
+                version.map(Version::number),
+            ))
         } else {
-            MESSAGE.import(py, "ringkeep._types", "Message")?.call1((key, value, missed))
+            MESSAGE
+                .import(py, "ringkeep._types", "Message")?
+                .call1((key, value, missed))
         };
         Ok(Some(item?.unbind()))
     }

@@ -20,7 +20,9 @@ pub(crate) struct Completions(Arc<Queue>);
 impl Completions {
     #[new]
     fn new(py: Python<'_>) -> PyResult<Self> {
-        Queue::new(Wake::EventFd).map(Self).map_err(|error| raise(py, &error))
+        Queue::new(Wake::EventFd)
+            .map(Self)
+            .map_err(|error| raise(py, &error))
     }
 
     /// The file descriptor that is readable while completions wait.
@@ -37,18 +39,25 @@ impl Completions {
 /// Returns a `Waiter` of `ringkeep._gevent` if the caller can yield to a hub.
 pub(crate) fn waiter(py: Python<'_>) -> PyResult<Option<Bound<'_, PyAny>>> {
     static MODULES: PyOnceLock<Py<PyDict>> = PyOnceLock::new();
-    if !MODULES.import(py, "sys", "modules")?.contains(intern!(py, "gevent"))? {
+    if !MODULES
+        .import(py, "sys", "modules")?
+        .contains(intern!(py, "gevent"))?
+    {
         return Ok(None);
     }
     // Not in a `PyOnceLock`: an import may switch to a greenlet that would then wait for this thread.
-    let waiter = py.import(intern!(py, "ringkeep._gevent"))?.call_method0(intern!(py, "waiter"))?;
+    let waiter = py
+        .import(intern!(py, "ringkeep._gevent"))?
+        .call_method0(intern!(py, "waiter"))?;
     Ok((!waiter.is_none()).then_some(waiter))
 }
 
 /// Waits for an operation while other greenlets run. An exception, such as `gevent.Timeout`, cancels it.
 pub(crate) fn wait<T: Send + 'static>(waiter: &Bound<'_, PyAny>, op: Op<T>) -> PyResult<Result<T>> {
     let py = waiter.py();
-    let completions = waiter.getattr(intern!(py, "completions"))?.cast_into::<Completions>()?;
+    let completions = waiter
+        .getattr(intern!(py, "completions"))?
+        .cast_into::<Completions>()?;
     let slot = Arc::new(Mutex::new(None));
     let filled = Arc::clone(&slot);
     let woken = waiter.clone().unbind();
@@ -60,7 +69,14 @@ pub(crate) fn wait<T: Send + 'static>(waiter: &Bound<'_, PyAny>, op: Op<T>) -> P
             }
         });
     });
-    waiter.call_method0(intern!(py, "wait")).inspect_err(|_| ticket.cancel())?;
+    waiter
+        .call_method0(intern!(py, "wait"))
+        .inspect_err(|_| ticket.cancel())?;
     let result = slot.lock().take();
-    Ok(result.unwrap_or_else(|| Err(Error::new(ErrorKind::Internal, "a greenlet woke without a result"))))
+    Ok(result.unwrap_or_else(|| {
+        Err(Error::new(
+            ErrorKind::Internal,
+            "a greenlet woke without a result",
+        ))
+    }))
 }

@@ -38,7 +38,8 @@ impl Job {
     /// does not cancel the job.
     #[pyo3(signature = (timeout=None))]
     fn wait(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.wait(time("timeout", timeout)?))
+        self.caller
+            .run_plain(py, self.handle.wait(time("timeout", timeout)?))
     }
 
     /// Requests cancellation. Completed work is not undone.

@@ -54,9 +54,16 @@ impl Drain {
     #[pyo3(signature = (cancels=false))]
     fn end(&self, py: Python<'_>, cancels: bool) -> PyResult<()> {
         // Release the GIL: the remaining operations may need it to finish.
-        py.detach(|| if cancels { self.queue.cancel_and_drain() } else { self.queue.finish() });
+        py.detach(|| {
+            if cancels {
+                self.queue.cancel_and_drain()
+            } else {
+                self.queue.finish()
+            }
+        });
         if let Some(fd) = self.queue.fd() {
-            self.event_loop.call_method1(py, intern!(py, "remove_reader"), (fd,))?;
+            self.event_loop
+                .call_method1(py, intern!(py, "remove_reader"), (fd,))?;
         }
         self.queue.close();
         Ok(())
@@ -89,30 +96,57 @@ fn is_closed(event_loop: &Bound<'_, PyAny>) -> bool {
 
 impl Loops {
     pub(crate) fn new() -> Self {
-        Self { pid: std::process::id(), served: Mutex::new(Vec::new()) }
+        Self {
+            pid: std::process::id(),
+            served: Mutex::new(Vec::new()),
+        }
     }
 
     /// Returns the queue for an event loop; created on first use.
     fn queue(&self, event_loop: &Bound<'_, PyAny>) -> PyResult<Arc<Queue>> {
         let py = event_loop.py();
-        if let Some(served) = self.served.lock().iter().find(|served| served.event_loop.is(event_loop)) {
+        if let Some(served) = self
+            .served
+            .lock()
+            .iter()
+            .find(|served| served.event_loop.is(event_loop))
+        {
             return Ok(Arc::clone(&served.drain.get().queue));
         }
         let queue = Queue::new(Wake::EventFd).map_err(|error| raise(py, &error))?;
-        let drain =
-            Py::new(py, Drain { event_loop: event_loop.clone().unbind(), queue: Arc::clone(&queue) })?;
+        let drain = Py::new(
+            py,
+            Drain {
+                event_loop: event_loop.clone().unbind(),
+                queue: Arc::clone(&queue),
+            },
+        )?;
         event_loop.call_method1("add_reader", (queue.fd(), &drain))?;
-        self.served.lock().push(LoopQueue { event_loop: event_loop.clone().unbind(), drain });
+        self.served.lock().push(LoopQueue {
+            event_loop: event_loop.clone().unbind(),
+            drain,
+        });
         self.remove_closed(py);
         Ok(queue)
     }
 
     /// Removes the queues of closed loops. Asks them without the lock, because that runs Python code.
     fn remove_closed(&self, py: Python<'_>) {
-        let loops: Vec<_> = self.served.lock().iter().map(|served| served.event_loop.clone_ref(py)).collect();
-        let closed: Vec<_> = loops.into_iter().filter(|event_loop| is_closed(event_loop.bind(py))).collect();
-        let is_gone =
-            |served: &mut LoopQueue| closed.iter().any(|event_loop| event_loop.is(&served.event_loop));
+        let loops: Vec<_> = self
+            .served
+            .lock()
+            .iter()
+            .map(|served| served.event_loop.clone_ref(py))
+            .collect();
+        let closed: Vec<_> = loops
+            .into_iter()
+            .filter(|event_loop| is_closed(event_loop.bind(py)))
+            .collect();
+        let is_gone = |served: &mut LoopQueue| {
+            closed
+                .iter()
+                .any(|event_loop| event_loop.is(&served.event_loop))
+        };
         let gone: Vec<_> = self.served.lock().extract_if(.., is_gone).collect();
         for served in gone {
             served.drain.get().queue.close();
@@ -128,11 +162,20 @@ impl Loops {
                 return false;
             }
             TURN_BEGAN.set(None);
-            return running_loop(py).and_then(|event_loop| self.queue(&event_loop)).is_ok();
+            return running_loop(py)
+                .and_then(|event_loop| self.queue(&event_loop))
+                .is_ok();
         }
-        let turned = Py::new(py, TurnEnded)
-            .and_then(|turned| running_loop(py)?.call_method1(intern!(py, "call_soon"), (turned,)).map(drop));
-        let began = if turned.is_ok() { Some(Instant::now()) } else { None };
+        let turned = Py::new(py, TurnEnded).and_then(|turned| {
+            running_loop(py)?
+                .call_method1(intern!(py, "call_soon"), (turned,))
+                .map(drop)
+        });
+        let began = if turned.is_ok() {
+            Some(Instant::now())
+        } else {
+            None
+        };
         TURN_BEGAN.set(began);
         false
     }
@@ -149,14 +192,18 @@ impl Loops {
         let running = running_loop(py).ok();
         for LoopQueue { event_loop, drain } in served {
             let event_loop = event_loop.bind(py);
-            let ended = if running.as_ref().is_some_and(|running| running.is(event_loop)) {
+            let ended = if running
+                .as_ref()
+                .is_some_and(|running| running.is(event_loop))
+            {
                 drain.get().end(py, cancels)
             } else if is_closed(event_loop) {
                 drain.get().queue.close();
                 Ok(())
             } else {
                 let end = drain.getattr(py, "end");
-                end.and_then(|end| event_loop.call_method1("call_soon_threadsafe", (end, cancels))).map(drop)
+                end.and_then(|end| event_loop.call_method1("call_soon_threadsafe", (end, cancels)))
+                    .map(drop)
             };
             if ended.is_err() {
                 // The loop closed meanwhile, so nobody drains this queue any more.
@@ -200,14 +247,21 @@ impl Pending {
 }
 
 /// Starts an operation that completes through the running loop's queue. No part of it runs on this thread.
-pub(crate) fn begin<T, F>(py: Python<'_>, loops: &Loops, op: Op<T>, finish: F) -> PyResult<Py<PyAny>>
+pub(crate) fn begin<T, F>(
+    py: Python<'_>,
+    loops: &Loops,
+    op: Op<T>,
+    finish: F,
+) -> PyResult<Py<PyAny>>
 where
     T: Send + 'static,
     F: FnOnce(Python<'_>, Result<T>) -> PyResult<Py<PyAny>> + Send + 'static,
 {
     let event_loop = running_loop(py)?;
     let queue = loops.queue(&event_loop)?;
-    let future = event_loop.call_method0(intern!(py, "create_future"))?.unbind();
+    let future = event_loop
+        .call_method0(intern!(py, "create_future"))?
+        .unbind();
     let waiter = future.clone_ref(py);
     let done = move |result: Result<T>| {
         Python::attach(|py| settle(py, &waiter, || finish(py, result)));
@@ -218,19 +272,21 @@ where
 
 /// Sets the result of a future, unless it is already done or canceled.
 fn settle(py: Python<'_>, future: &Py<PyAny>, convert: impl FnOnce() -> PyResult<Py<PyAny>>) {
-    let given = future.call_method0(py, intern!(py, "done")).and_then(|done| {
-        if done.is_truthy(py)? {
-            return Ok(());
-        }
-        match convert() {
-            Ok(value) => future.call_method1(py, intern!(py, "set_result"), (value,))?,
-            Err(error) => {
-                let error = storable(py, error).into_value(py);
-                future.call_method1(py, intern!(py, "set_exception"), (error,))?
+    let given = future
+        .call_method0(py, intern!(py, "done"))
+        .and_then(|done| {
+            if done.is_truthy(py)? {
+                return Ok(());
             }
-        };
-        Ok(())
-    });
+            match convert() {
+                Ok(value) => future.call_method1(py, intern!(py, "set_result"), (value,))?,
+                Err(error) => {
+                    let error = storable(py, error).into_value(py);
+                    future.call_method1(py, intern!(py, "set_exception"), (error,))?
+                }
+            };
+            Ok(())
+        });
     if let Err(error) = given {
         // The loop closed while it drained the queue, so nobody awaits the future any more.
         error.write_unraisable(py, Some(future.bind(py)));

@@ -9,7 +9,9 @@ use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyIterator, PyString};
 use ringkeep_surface::sync::Mutex;
-use ringkeep_surface::{BucketHandle, Error, Op, Operation, Reply, Result, TimeLimit, WriteOptions};
+use ringkeep_surface::{
+    BucketHandle, Error, Op, Operation, Reply, Result, TimeLimit, WriteOptions,
+};
 
 use crate::bucket::Bucket;
 use crate::buffers::{Codec, bytes_of, frozen_key, with_bytes};
@@ -109,10 +111,20 @@ impl Puts {
         let codec = self.codec;
         let op = match self.limit.left() {
             Ok(timeout) => {
-                let options = WriteOptions { timeout, ..self.options.clone() };
-                self.bucket.run(Operation::PutMany { keys: keys.clone(), values, options })
+                let options = WriteOptions {
+                    timeout,
+                    ..self.options.clone()
+                };
+                self.bucket.run(Operation::PutMany {
+                    keys: keys.clone(),
+                    values,
+                    options,
+                })
             }
-            Err(error) => Op::ready(Ok(Reply::Stored(vec![Err(error.during("put")); keys.len()]))),
+            Err(error) => Op::ready(Ok(Reply::Stored(vec![
+                Err(error.during("put"));
+                keys.len()
+            ]))),
         };
         self.caller.run(py, op, move |py: Python<'_>, reply| {
             let results: Vec<Result<()>> = View::BYTES.content(py, reply)?;
@@ -126,7 +138,11 @@ impl Puts {
             if outcome.failed.is_empty() || !last && outcome.failed.len() < FAILURES_MAX {
                 return Ok(py.None());
             }
-            let applied = outcome.stored || outcome.failed.iter().any(|(_, error)| error.maybe_applied());
+            let applied = outcome.stored
+                || outcome
+                    .failed
+                    .iter()
+                    .any(|(_, error)| error.maybe_applied());
             Err(partial(py, &outcome.failed, codec, applied, None)?)
         })
     }
@@ -141,8 +157,9 @@ pub(crate) struct Keys {
 
 impl Keys {
     pub(crate) fn new(keys: &Bound<'_, PyAny>) -> PyResult<Self> {
-        let is_str_or_bytes =
-            |key: &Bound<'_, PyAny>| key.is_instance_of::<PyString>() || key.is_instance_of::<PyBytes>();
+        let is_str_or_bytes = |key: &Bound<'_, PyAny>| {
+            key.is_instance_of::<PyString>() || key.is_instance_of::<PyBytes>()
+        };
         if is_str_or_bytes(keys) {
             return Err(invalid(
                 keys.py(),
@@ -155,15 +172,25 @@ impl Keys {
             let key = key?;
             let start = bytes.len();
             // Mutable objects are not hashable, so the result uses their bytes as the key.
-            let key = if is_str_or_bytes(&key) { key } else { frozen_key(&key)? };
+            let key = if is_str_or_bytes(&key) {
+                key
+            } else {
+                frozen_key(&key)?
+            };
             with_bytes(&key, "key", |key| bytes.extend_from_slice(key))?;
             given.push((key.unbind(), start..bytes.len()));
         }
-        Ok(Self { given, bytes: bytes.into() })
+        Ok(Self {
+            given,
+            bytes: bytes.into(),
+        })
     }
 
     pub(crate) fn bytes(&self) -> Vec<Bytes> {
-        self.given.iter().map(|(_, range)| self.bytes.slice(range.clone())).collect()
+        self.given
+            .iter()
+            .map(|(_, range)| self.bytes.slice(range.clone()))
+            .collect()
     }
 
     /// Returns a dict of the values that were found, or PartialFailure if any key failed.
@@ -207,11 +234,16 @@ fn partial(
     let fields = PyDict::new(py);
     fields.set_item("errors", errors)?;
     fields.set_item("maybe_applied", maybe_applied)?;
-    fields.set_item("retryable", failed.iter().all(|(_, error)| error.retryable()))?;
+    fields.set_item(
+        "retryable",
+        failed.iter().all(|(_, error)| error.retryable()),
+    )?;
     if let Some(values) = values {
         fields.set_item("values", values)?;
     }
-    let first = failed.first().map_or_else(String::new, |(_, error)| error.to_string());
+    let first = failed
+        .first()
+        .map_or_else(String::new, |(_, error)| error.to_string());
     let message = format!("{} items failed, the first with: {first}", failed.len());
     Ok(PyErr::from_value(make(py, "PARTIAL", &message, &fields)?))
 }

@@ -1,6 +1,9 @@
 //! Mirrors. A value is decoded at its first read, and the object is kept until the value changes.
 
-#![expect(clippy::disallowed_types, reason = "reads must be as fast as a dict's, and no order is visible")]
+#![expect(
+    clippy::disallowed_types,
+    reason = "reads must be as fast as a dict's, and no order is visible"
+)]
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -44,8 +47,18 @@ pub(crate) struct MirrorSource {
 
 impl MirrorSource {
     pub(crate) fn operation(&self) -> Operation {
-        let Self { max_age, max_bytes, timeout, .. } = *self;
-        Operation::Mirror { prefix: self.prefix.clone(), max_age, max_bytes, timeout }
+        let Self {
+            max_age,
+            max_bytes,
+            timeout,
+            ..
+        } = *self;
+        Operation::Mirror {
+            prefix: self.prefix.clone(),
+            max_age,
+            max_bytes,
+            timeout,
+        }
     }
 }
 
@@ -76,9 +89,18 @@ impl Mirror {
             return Ok(Cow::Owned(heir));
         }
         if self.is_closed.load(Ordering::Relaxed) {
-            return or_raise(py, Err(Error::new(ErrorKind::Closed, "the mirror is closed: open a new one")));
+            return or_raise(
+                py,
+                Err(Error::new(
+                    ErrorKind::Closed,
+                    "the mirror is closed: open a new one",
+                )),
+            );
         }
-        let loaded = wait(py, self.source.bucket.handle(py)?.run(self.source.operation()))?;
+        let loaded = wait(
+            py,
+            self.source.bucket.handle(py)?.run(self.source.operation()),
+        )?;
         let heir: MirrorHandle = or_raise(py, loaded.try_into())?;
         *self.heir.lock() = Some(heir.clone());
         self.forget_objects();
@@ -106,16 +128,34 @@ impl Mirror {
         let py = key.py();
         with_bytes(key, "key", |key| {
             let generation = self.generation(py)?;
-            if let Some(known) = self.decoded.lock().get(key).filter(|known| known.generation == generation) {
+            if let Some(known) = self
+                .decoded
+                .lock()
+                .get(key)
+                .filter(|known| known.generation == generation)
+            {
                 return Ok(Some(known.object.clone_ref(py)));
             }
-            self.bytes(py, key)?.map(|bytes| self.object(py, key, bytes, generation)).transpose()
+            self.bytes(py, key)?
+                .map(|bytes| self.object(py, key, bytes, generation))
+                .transpose()
         })?
     }
 
     /// Returns the object for bytes that were read in this generation or a later one.
-    fn object(&self, py: Python<'_>, key: &[u8], bytes: Bytes, generation: u64) -> PyResult<Py<PyAny>> {
-        if let Some(known) = self.decoded.lock().get_mut(key).filter(|known| known.bytes == bytes) {
+    fn object(
+        &self,
+        py: Python<'_>,
+        key: &[u8],
+        bytes: Bytes,
+        generation: u64,
+    ) -> PyResult<Py<PyAny>> {
+        if let Some(known) = self
+            .decoded
+            .lock()
+            .get_mut(key)
+            .filter(|known| known.bytes == bytes)
+        {
             known.generation = generation;
             return Ok(known.object.clone_ref(py));
         }
@@ -124,8 +164,14 @@ impl Mirror {
         let handle = self.handle(py)?;
         let mirror = or_raise(py, handle.open())?;
         let mut decoded = self.decoded.lock();
-        let replaced =
-            decoded.insert(key.to_vec(), Decoded { generation, bytes, object: object.clone_ref(py) });
+        let replaced = decoded.insert(
+            key.to_vec(),
+            Decoded {
+                generation,
+                bytes,
+                object: object.clone_ref(py),
+            },
+        );
         // Forgets deleted keys once they are the majority.
         let mut deleted = Vec::new();
         if decoded.len() > 2 * keys {
@@ -154,7 +200,10 @@ impl Mirror {
     /// Waits until the mirror has every write that was confirmed before this call.
     #[pyo3(signature = (timeout=None))]
     fn sync(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.source.bucket.caller.run_plain(py, self.handle(py)?.sync(options::timeout(timeout)?))
+        self.source
+            .bucket
+            .caller
+            .run_plain(py, self.handle(py)?.sync(options::timeout(timeout)?))
     }
 
     /// Returns the present contents as a dict, in key order.
@@ -164,14 +213,19 @@ impl Mirror {
         let handle = self.handle(py)?;
         let mirror = or_raise(py, handle.open())?;
         for (key, bytes) in or_raise(py, mirror.items())? {
-            copy.set_item(PyBytes::new(py, &key), self.object(py, &key, bytes, generation)?)?;
+            copy.set_item(
+                PyBytes::new(py, &key),
+                self.object(py, &key, bytes, generation)?,
+            )?;
         }
         Ok(copy)
     }
 
     /// Returns the present keys. The result does not follow later changes.
     fn keys<'py>(&self, py: Python<'py>) -> PyResult<Object<'py>> {
-        py.get_type::<PyDict>().call_method1("fromkeys", (self.__iter__(py)?,))?.call_method0("keys")
+        py.get_type::<PyDict>()
+            .call_method1("fromkeys", (self.__iter__(py)?,))?
+            .call_method0("keys")
     }
 
     /// Returns the present values. The result does not follow later changes.
@@ -192,7 +246,8 @@ impl Mirror {
     }
 
     fn __getitem__(&self, key: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.value(key)?.ok_or_else(|| PyKeyError::new_err(key.clone().unbind()))
+        self.value(key)?
+            .ok_or_else(|| PyKeyError::new_err(key.clone().unbind()))
     }
 
     fn __contains__(&self, key: &Object<'_>) -> PyResult<bool> {

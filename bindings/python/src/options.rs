@@ -5,7 +5,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyFloat, PyInt, PyString};
-use ringkeep_surface::{CallOptions, LockOptions, ReadOptions, ScanOptions, Ttl, WriteOptions, options};
+use ringkeep_surface::{
+    CallOptions, LockOptions, ReadOptions, ScanOptions, Ttl, WriteOptions, options,
+};
 
 use crate::buffers::bytes_of;
 use crate::call::{Caller, or_raise};
@@ -15,13 +17,23 @@ use crate::{Named, Object};
 
 /// Converts the options of a read.
 pub(crate) fn read(given: Option<&Named<'_>>) -> PyResult<ReadOptions> {
-    let Some(given) = given else { return Ok(ReadOptions { event_loop: true, ..ReadOptions::default() }) };
+    let Some(given) = given else {
+        return Ok(ReadOptions {
+            event_loop: true,
+            ..ReadOptions::default()
+        });
+    };
     let level = level(given)?;
-    call_options(given, level.as_deref(), None)?.read().map_err(|error| raise(given.py(), &error))
+    call_options(given, level.as_deref(), None)?
+        .read()
+        .map_err(|error| raise(given.py(), &error))
 }
 
 /// Converts the options of a write.
-pub(crate) fn write(given: Option<&Named<'_>>, context: Option<&Object<'_>>) -> PyResult<WriteOptions> {
+pub(crate) fn write(
+    given: Option<&Named<'_>>,
+    context: Option<&Object<'_>>,
+) -> PyResult<WriteOptions> {
     let context = match context {
         None => None,
         Some(context) => match context.cast::<Context>() {
@@ -35,10 +47,16 @@ pub(crate) fn write(given: Option<&Named<'_>>, context: Option<&Object<'_>>) -> 
         },
     };
     let Some(given) = given else {
-        return Ok(WriteOptions { event_loop: true, context, ..WriteOptions::default() });
+        return Ok(WriteOptions {
+            event_loop: true,
+            context,
+            ..WriteOptions::default()
+        });
     };
     let level = level(given)?;
-    call_options(given, level.as_deref(), context)?.write().map_err(|error| raise(given.py(), &error))
+    call_options(given, level.as_deref(), context)?
+        .write()
+        .map_err(|error| raise(given.py(), &error))
 }
 
 /// Converts the options of a scan, count or clear. The bounds are its prefix, start and end.
@@ -48,10 +66,12 @@ pub(crate) fn range(
     limit: Option<&Object<'_>>,
     given: Option<&Named<'_>>,
 ) -> PyResult<ScanOptions> {
-    let bound =
-        |name: &str, key: Option<&Object<'_>>| key.map_or(Ok(Bytes::new()), |key| bytes_of(key, name));
-    let limit =
-        limit.map(|limit| or_raise(limit.py(), options::limit(whole("limit", limit)?))).transpose()?;
+    let bound = |name: &str, key: Option<&Object<'_>>| {
+        key.map_or(Ok(Bytes::new()), |key| bytes_of(key, name))
+    };
+    let limit = limit
+        .map(|limit| or_raise(limit.py(), options::limit(whole("limit", limit)?)))
+        .transpose()?;
     // A thread reads the pages without the GIL, so it may wait for the disk.
     let event_loop = matches!(caller, Caller::EventLoop(_));
     Ok(ScanOptions {
@@ -59,7 +79,10 @@ pub(crate) fn range(
         start: bound("start", start)?,
         end: bound("end", end)?,
         limit,
-        read: ReadOptions { event_loop, ..read(given)? },
+        read: ReadOptions {
+            event_loop,
+            ..read(given)?
+        },
     })
 }
 
@@ -67,7 +90,9 @@ pub(crate) fn range(
 pub(crate) fn timeout(given: Option<&Object<'_>>) -> PyResult<Option<Duration>> {
     let Some(given) = given else { return Ok(None) };
     let ms = milliseconds("timeout", given)?;
-    options::timeout(ms).map(Some).map_err(|error| raise(given.py(), &error))
+    options::timeout(ms)
+        .map(Some)
+        .map_err(|error| raise(given.py(), &error))
 }
 
 /// Converts a time to live.
@@ -84,7 +109,13 @@ pub(crate) fn change(
     let ttl = ttl.map(self::ttl).transpose()?;
     let timeout = self::timeout(timeout)?;
     let retry = retry.map(|request| text("retry", request)).transpose()?;
-    Ok(WriteOptions { ttl, timeout, retry, event_loop: true, ..WriteOptions::default() })
+    Ok(WriteOptions {
+        ttl,
+        timeout,
+        retry,
+        event_loop: true,
+        ..WriteOptions::default()
+    })
 }
 
 /// Converts the options of `lock`.
@@ -96,13 +127,18 @@ pub(crate) fn lock(
     Ok(LockOptions {
         ttl_ms: ttl.map(|ttl| milliseconds("ttl", ttl)).transpose()?,
         wait_ms: wait.map(|wait| milliseconds("wait", wait)).transpose()?,
-        permits: permits.map(|permits| count("permits", permits)).transpose()?,
+        permits: permits
+            .map(|permits| count("permits", permits))
+            .transpose()?,
     })
 }
 
 /// Converts a time, which may be 0.
 pub(crate) fn duration(name: &str, given: &Object<'_>) -> PyResult<Duration> {
-    or_raise(given.py(), options::duration(name, milliseconds(name, given)?))
+    or_raise(
+        given.py(),
+        options::duration(name, milliseconds(name, given)?),
+    )
 }
 
 /// Converts an optional time, which may be 0.
@@ -113,8 +149,12 @@ pub(crate) fn time(name: &str, given: Option<&Object<'_>>) -> PyResult<Option<Du
 /// Converts a number of things.
 pub(crate) fn count(name: &str, given: &Object<'_>) -> PyResult<u64> {
     let number = whole(name, given)?;
-    u64::try_from(number)
-        .map_err(|_| invalid(given.py(), format!("{name}={number} is negative: give a positive number")))
+    u64::try_from(number).map_err(|_| {
+        invalid(
+            given.py(),
+            format!("{name}={number} is negative: give a positive number"),
+        )
+    })
 }
 
 fn level(given: &Bound<'_, PyDict>) -> PyResult<Option<String>> {
@@ -130,7 +170,12 @@ fn call_options<'a>(
     consistency: Option<&'a str>,
     context: Option<ringkeep_surface::Context>,
 ) -> PyResult<CallOptions<'a>> {
-    let mut call = CallOptions { consistency, context, event_loop: true, ..CallOptions::default() };
+    let mut call = CallOptions {
+        consistency,
+        context,
+        event_loop: true,
+        ..CallOptions::default()
+    };
     for (name, value) in given {
         match name.cast::<PyString>()?.to_str()? {
             // An absent key has no version. Ignoring this would make the write unconditional.
@@ -167,14 +212,22 @@ fn unknown_option(py: Python<'_>, name: &str) -> PyErr {
 
 /// Converts a text.
 pub(crate) fn text(name: &str, value: &Object<'_>) -> PyResult<String> {
-    value.extract().map_err(|_| invalid(value.py(), format!("{name} must be a str, not {}", shown(value))))
+    value.extract().map_err(|_| {
+        invalid(
+            value.py(),
+            format!("{name} must be a str, not {}", shown(value)),
+        )
+    })
 }
 
 /// Converts the version of a value.
 fn version(value: &Object<'_>) -> PyResult<u64> {
     let number = whole("if_match", value)?;
     u64::try_from(number).map_err(|_| {
-        invalid(value.py(), format!("if_match={number} is not a version: take it from an entry or a receipt"))
+        invalid(
+            value.py(),
+            format!("if_match={number} is not a version: take it from an entry or a receipt"),
+        )
     })
 }
 
@@ -187,14 +240,20 @@ pub(crate) fn whole(name: &str, value: &Object<'_>) -> PyResult<i64> {
     }
     Err(invalid(
         value.py(),
-        format!("{name} must be a whole number of at most 64 bits, not {}", shown(value)),
+        format!(
+            "{name} must be a whole number of at most 64 bits, not {}",
+            shown(value)
+        ),
     ))
 }
 
 fn flag(name: &str, value: &Object<'_>) -> PyResult<bool> {
-    value
-        .extract()
-        .map_err(|_| invalid(value.py(), format!("{name} must be True or False, not {}", shown(value))))
+    value.extract().map_err(|_| {
+        invalid(
+            value.py(),
+            format!("{name} must be True or False, not {}", shown(value)),
+        )
+    })
 }
 
 /// Converts seconds or a timedelta to milliseconds.
@@ -212,7 +271,10 @@ fn milliseconds(name: &str, value: &Object<'_>) -> PyResult<f64> {
         Some(seconds) => Ok(seconds * 1_000.0),
         None => Err(invalid(
             py,
-            format!("{name} must be a number of seconds or a timedelta, not {}", shown(value)),
+            format!(
+                "{name} must be a number of seconds or a timedelta, not {}",
+                shown(value)
+            ),
         )),
     }
 }
@@ -221,6 +283,10 @@ fn milliseconds(name: &str, value: &Object<'_>) -> PyResult<f64> {
 /// must not contain passwords or user data.
 fn shown(value: &Object<'_>) -> String {
     let is_number = value.is_instance_of::<PyInt>() || value.is_instance_of::<PyFloat>();
-    let text = if is_number { value.str() } else { value.get_type().name() };
+    let text = if is_number {
+        value.str()
+    } else {
+        value.get_type().name()
+    };
     text.map_or_else(|_| "that".to_owned(), |text| text.to_string())
 }

@@ -60,13 +60,14 @@ impl Queue {
             wait: options::time("wait", wait)?,
             max_attempts: self.max_attempts,
         };
-        self.bucket.start(py, operation, |handle, codec, caller| Claim {
-            handle,
-            codec,
-            caller,
-            value: PyOnceLock::new(),
-            is_in_loop: AtomicBool::new(false),
-        })
+        self.bucket
+            .start(py, operation, |handle, codec, caller| Claim {
+                handle,
+                codec,
+                caller,
+                value: PyOnceLock::new(),
+                is_in_loop: AtomicBool::new(false),
+            })
     }
 
     /// Yields the jobs for a worker's loop, each to be used in `with`. At the latest, a job is done when the loop goes on.
@@ -78,17 +79,26 @@ impl Queue {
         lease: Option<&Object<'py>>,
         wait: Option<&Object<'py>>,
     ) -> PyResult<Object<'py>> {
-        slf.py().import("ringkeep._queue")?.call_method1("jobs", (slf, lease, wait))
+        slf.py()
+            .import("ringkeep._queue")?
+            .call_method1("jobs", (slf, lease, wait))
     }
 
     /// Returns the numbers of waiting, claimed and dead jobs, and the age of the oldest one that is ready.
     fn stats(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        self.bucket.run(py, Operation::QueueStats { queue: self.name.clone() })
+        self.bucket.run(
+            py,
+            Operation::QueueStats {
+                queue: self.name.clone(),
+            },
+        )
     }
 
     /// Yields the jobs that have used up their attempts.
     fn dead<'py>(slf: &Bound<'py, Self>) -> PyResult<Object<'py>> {
-        slf.py().import("ringkeep._queue")?.call_method1("dead_jobs", (slf,))
+        slf.py()
+            .import("ringkeep._queue")?
+            .call_method1("dead_jobs", (slf,))
     }
 
     /// Returns the fields of the next dead jobs after an id.
@@ -96,13 +106,19 @@ impl Queue {
     fn _dead(&self, py: Python<'_>, after: Option<String>) -> PyResult<Py<PyAny>> {
         self.bucket.run_then(
             py,
-            Operation::DeadJobs { queue: self.name.clone(), after },
+            Operation::DeadJobs {
+                queue: self.name.clone(),
+                after,
+            },
             |py, view, reply| {
                 let mut jobs = Vec::new();
                 for job in view.content::<Vec<Reply>>(py, reply)? {
                     let (id, value, attempts) = or_raise(py, dead_job(job))?;
                     // A job often dies because its value does not fit the codec.
-                    let value = view.codec.decode(py, &value).or_else(|_| Codec::Bytes.decode(py, &value))?;
+                    let value = view
+                        .codec
+                        .decode(py, &value)
+                        .or_else(|_| Codec::Bytes.decode(py, &value))?;
                     jobs.push((id, value, attempts));
                 }
                 jobs.into_py_any(py)
@@ -113,15 +129,25 @@ impl Queue {
     /// Puts a dead job back into the queue, with new attempts. Returns False if no dead job has this id.
     #[pyo3(signature = (id, /))]
     fn retry(&self, id: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.bucket
-            .run(id.py(), Operation::RetryJob { queue: self.name.clone(), job: options::text("id", id)? })
+        self.bucket.run(
+            id.py(),
+            Operation::RetryJob {
+                queue: self.name.clone(),
+                job: options::text("id", id)?,
+            },
+        )
     }
 
     /// Deletes a dead job. Returns False if no dead job has this id.
     #[pyo3(signature = (id, /))]
     fn discard(&self, id: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.bucket
-            .run(id.py(), Operation::DiscardJob { queue: self.name.clone(), job: options::text("id", id)? })
+        self.bucket.run(
+            id.py(),
+            Operation::DiscardJob {
+                queue: self.name.clone(),
+                job: options::text("id", id)?,
+            },
+        )
     }
 
     fn __repr__(&self) -> String {
@@ -132,7 +158,13 @@ impl Queue {
 fn dead_job(record: Reply) -> Result<(String, Bytes, u64)> {
     let (_, fields): (&str, Vec<Reply>) = record.try_into()?;
     match <[Reply; 3]>::try_from(fields) {
-        Ok([Reply::Text(id), Reply::Value(Some(value)), Reply::Count(attempts)]) => Ok((id, value, attempts)),
+        Ok(
+            [
+                Reply::Text(id),
+                Reply::Value(Some(value)),
+                Reply::Count(attempts),
+            ],
+        ) => Ok((id, value, attempts)),
         _ => Err(Reply::unexpected()),
     }
 }
@@ -161,7 +193,10 @@ impl Claim {
     /// The value that was pushed.
     #[getter]
     fn value(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        Ok(self.value.get_or_try_init(py, || self.codec.decode(py, &self.handle.value()))?.clone_ref(py))
+        Ok(self
+            .value
+            .get_or_try_init(py, || self.codec.decode(py, &self.handle.value()))?
+            .clone_ref(py))
     }
 
     /// How often the job was claimed. It is 1 the first time.
@@ -184,7 +219,11 @@ impl Claim {
     /// Gives the job back, to be claimed again after `delay` seconds. After its last attempt, it is dead.
     #[pyo3(signature = (delay=None), text_signature = "($self, delay=0)")]
     fn release(&self, py: Python<'_>, delay: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, self.handle.release(options::time("delay", delay)?.unwrap_or_default()))
+        self.caller.run_plain(
+            py,
+            self.handle
+                .release(options::time("delay", delay)?.unwrap_or_default()),
+        )
     }
 
     /// Notes that the end of `with` must not raise, because that would end the worker's loop.
@@ -198,18 +237,25 @@ impl Claim {
         let py = error.py();
         let ending = if error.is_none() {
             self.handle.done()
-        } else if py.import("ringkeep._queue")?.call_method1("is_stop", (error,))?.is_truthy()? {
+        } else if py
+            .import("ringkeep._queue")?
+            .call_method1("is_stop", (error,))?
+            .is_truthy()?
+        {
             self.handle.stop()
         } else {
             self.handle.release(std::time::Duration::ZERO)
         };
         // If the block has failed, its own exception says more.
         let raises = error.is_none() && !self.is_in_loop.load(Ordering::Relaxed);
-        self.caller.run(
-            py,
-            ending,
-            move |py: Python<'_>, ended: Result<()>| if raises { plain(py, ended) } else { Ok(py.None()) },
-        )
+        self.caller
+            .run(py, ending, move |py: Python<'_>, ended: Result<()>| {
+                if raises {
+                    plain(py, ended)
+                } else {
+                    Ok(py.None())
+                }
+            })
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {

@@ -35,7 +35,12 @@ impl Scan {
         yields: Yields,
     ) -> PyResult<Self> {
         let handle = Mutex::new(Some(bucket.handle(py)?.scan(options)));
-        Ok(Self { view: bucket.view.share(py), caller: bucket.caller.clone(), handle, yields })
+        Ok(Self {
+            view: bucket.view.share(py),
+            caller: bucket.caller.clone(),
+            handle,
+            yields,
+        })
     }
 }
 
@@ -47,18 +52,28 @@ impl Scan {
 
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Py<PyAny>>> {
         let item = self._next(py)?;
-        if item.is_none(py) { Ok(None) } else { Ok(Some(item)) }
+        if item.is_none(py) {
+            Ok(None)
+        } else {
+            Ok(Some(item))
+        }
     }
 
     /// Returns the next item, or None at the end.
     fn _next(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
-        let Some(handle) = self.handle.lock().clone() else { return Ok(py.None()) };
+        let Some(handle) = self.handle.lock().clone() else {
+            return Ok(py.None());
+        };
         let view = self.view.share(py);
         let yields = self.yields;
         let finish = move |py: Python<'_>, item| {
-            let Some(ScanItem { key, entry, .. }) = view.or_raise(py, item)? else { return Ok(py.None()) };
+            let Some(ScanItem { key, entry, .. }) = view.or_raise(py, item)? else {
+                return Ok(py.None());
+            };
             match yields {
-                Yields::Items => (PyBytes::new(py, &key), view.resolved(py, &entry)?).into_py_any(py),
+                Yields::Items => {
+                    (PyBytes::new(py, &key), view.resolved(py, &entry)?).into_py_any(py)
+                }
                 Yields::Keys => PyBytes::new(py, &key).into_py_any(py),
             }
         };
@@ -79,7 +94,12 @@ impl Scan {
     }
 
     #[pyo3(signature = (kind, error, trace, /))]
-    fn __exit__(&self, kind: &Bound<'_, PyAny>, error: &Bound<'_, PyAny>, trace: &Bound<'_, PyAny>) {
+    fn __exit__(
+        &self,
+        kind: &Bound<'_, PyAny>,
+        error: &Bound<'_, PyAny>,
+        trace: &Bound<'_, PyAny>,
+    ) {
         let _unused = (kind, error, trace);
         self.close();
     }

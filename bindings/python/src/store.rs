@@ -37,12 +37,23 @@ pub(crate) struct Client;
 
 impl Store {
     /// Creates a `Node` or a `Client`.
-    pub(crate) fn object(py: Python<'_>, handle: StoreHandle, caller: Caller) -> PyResult<Py<PyAny>> {
-        let bucket =
-            Bucket { handle: or_raise(py, handle.bucket(None))?, view: View::BYTES, caller: caller.clone() };
+    pub(crate) fn object(
+        py: Python<'_>,
+        handle: StoreHandle,
+        caller: Caller,
+    ) -> PyResult<Py<PyAny>> {
+        let bucket = Bucket {
+            handle: or_raise(py, handle.bucket(None))?,
+            view: View::BYTES,
+            caller: caller.clone(),
+        };
         let is_client = handle.is_client();
         let registered = Mutex::new(Some(Registered::new(&handle)));
-        let store = PyClassInitializer::from(bucket).add_subclass(Self { handle, caller, registered });
+        let store = PyClassInitializer::from(bucket).add_subclass(Self {
+            handle,
+            caller,
+            registered,
+        });
         Ok(if is_client {
             Py::new(py, store.add_subclass(Client))?.into_any()
         } else {
@@ -71,7 +82,9 @@ impl Store {
     #[getter]
     fn cluster<'py>(slf: &Bound<'py, Self>) -> PyResult<Bound<'py, PyAny>> {
         static ADMIN: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
-        ADMIN.import(slf.py(), "ringkeep._admin", "ClusterAdmin")?.call1((slf,))
+        ADMIN
+            .import(slf.py(), "ringkeep._admin", "ClusterAdmin")?
+            .call1((slf,))
     }
 
     /// Returns a bucket by name. Operations fail if it does not exist.
@@ -92,13 +105,19 @@ impl Store {
         resolve: Option<Object<'_>>,
     ) -> PyResult<Bucket> {
         let py = name.py();
-        let name = name.extract::<String>().map_err(|_| invalid(py, "the name of a bucket must be a str"))?;
+        let name = name
+            .extract::<String>()
+            .map_err(|_| invalid(py, "the name of a bucket must be a str"))?;
         let mut handle = or_raise(py, own(py, &self.handle)?.bucket(Some(&name)))?;
         let view = View::new(codec, resolve)?;
         if view.resolve.is_some() {
             handle = or_raise(py, handle.with_siblings())?;
         }
-        Ok(Bucket { handle, view, caller: self.caller.clone() })
+        Ok(Bucket {
+            handle,
+            view,
+            caller: self.caller.clone(),
+        })
     }
 
     /// Metrics: counters and gauges by name.
@@ -112,7 +131,10 @@ impl Store {
     /// reason.
     #[pyo3(signature = (timeout=None))]
     fn ready(&self, py: Python<'_>, timeout: Option<&Object<'_>>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, own(py, &self.handle)?.ready(crate::options::timeout(timeout)?))
+        self.caller.run_plain(
+            py,
+            own(py, &self.handle)?.ready(crate::options::timeout(timeout)?),
+        )
     }
 
     /// Waits for running jobs and operations, up to the timeout, and closes the store. Idempotent. None uses the
@@ -122,15 +144,20 @@ impl Store {
         let timeout = crate::options::time("timeout", timeout)?;
         if self.handle.is_inherited() {
             self.handle.mark_closed();
-            let Some(heir) = self.handle.heir() else { return Ok(py.None()) };
+            let Some(heir) = self.handle.heir() else {
+                return Ok(py.None());
+            };
             return self.caller.run_elsewhere(py, heir.close(timeout), plain);
         }
         if let Caller::EventLoop(_) = self.caller {
             // `ringkeep.aio` calls `_release` after it has awaited this.
-            return self.caller.run_elsewhere(py, self.handle.close(timeout), plain);
+            return self
+                .caller
+                .run_elsewhere(py, self.handle.close(timeout), plain);
         }
         if !self.handle.has_ended() {
-            self.caller.run_elsewhere(py, self.handle.close(timeout), plain)?;
+            self.caller
+                .run_elsewhere(py, self.handle.close(timeout), plain)?;
         }
         self._release(py);
         Ok(py.None())
@@ -149,15 +176,24 @@ impl Store {
 
     #[pyo3(signature = (command, arguments, /))]
     fn _admin(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(py, own(py, &self.handle)?.admin(command, arguments))
+        self.caller
+            .run_plain(py, own(py, &self.handle)?.admin(command, arguments))
     }
 
     #[pyo3(signature = (command, arguments, /))]
     fn _start_job(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
         let caller = self.caller.clone();
-        self.caller.run(py, own(py, &self.handle)?.start_job(command, arguments), |py: Python<'_>, handle| {
-            Job { handle: or_raise(py, handle)?, caller }.into_py_any(py)
-        })
+        self.caller.run(
+            py,
+            own(py, &self.handle)?.start_job(command, arguments),
+            |py: Python<'_>, handle| {
+                Job {
+                    handle: or_raise(py, handle)?,
+                    caller,
+                }
+                .into_py_any(py)
+            },
+        )
     }
 
     fn __enter__(slf: Py<Self>) -> Py<Self> {
@@ -211,14 +247,21 @@ pub(crate) fn open_node(
 /// Connects a client.
 #[pyfunction]
 #[pyo3(signature = (uris, options, /, *, is_async=false))]
-#[expect(clippy::needless_pass_by_value, reason = "arguments from Python are owned")]
+#[expect(
+    clippy::needless_pass_by_value,
+    reason = "arguments from Python are owned"
+)]
 pub(crate) fn connect_client(
     py: Python<'_>,
     uris: Vec<String>,
     options: &str,
     is_async: bool,
 ) -> PyResult<Py<PyAny>> {
-    open(py, StoreHandle::connect(&uris, or_raise(py, options::connect_from_json(options))?), is_async)
+    open(
+        py,
+        StoreHandle::connect(&uris, or_raise(py, options::connect_from_json(options))?),
+        is_async,
+    )
 }
 
 /// Opens the node or the client that the variables describe.
@@ -239,7 +282,9 @@ pub(crate) fn open_from_env(
 
 /// Lets the process hand over at SIGTERM, and log its losses.
 fn prepare_replica(py: Python<'_>) -> PyResult<()> {
-    py.import("ringkeep._replica")?.call_method0("prepare").map(drop)
+    py.import("ringkeep._replica")?
+        .call_method0("prepare")
+        .map(drop)
 }
 
 /// Opens a store. With asyncio, the queue that completes this operation becomes the store's own.
@@ -247,5 +292,7 @@ fn open(py: Python<'_>, op: Op<StoreHandle>, is_async: bool) -> PyResult<Py<PyAn
     let caller = Caller::new(is_async);
     caller
         .clone()
-        .run_elsewhere(py, op, |py: Python<'_>, handle| Store::object(py, or_raise(py, handle)?, caller))
+        .run_elsewhere(py, op, |py: Python<'_>, handle| {
+            Store::object(py, or_raise(py, handle)?, caller)
+        })
 }

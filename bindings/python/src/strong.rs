@@ -24,12 +24,20 @@ pub(crate) struct Transaction {
 
 impl Transaction {
     pub(crate) fn new(handle: TransactionHandle, codec: Codec, caller: Caller) -> Self {
-        Self { handle, codec, caller, ended: AtomicBool::new(false) }
+        Self {
+            handle,
+            codec,
+            caller,
+            ended: AtomicBool::new(false),
+        }
     }
 
     /// Calls a function with a transaction object, which it can use until it ends.
     pub(crate) fn run<'py>(&self, function: &Object<'py>) -> PyResult<Object<'py>> {
-        let run = Py::new(function.py(), Self::new(self.handle.clone(), self.codec, self.caller.clone()))?;
+        let run = Py::new(
+            function.py(),
+            Self::new(self.handle.clone(), self.codec, self.caller.clone()),
+        )?;
         let result = callback(function, &run);
         run.get().ended.store(true, Ordering::Relaxed);
         result
@@ -37,15 +45,16 @@ impl Transaction {
 
     /// Whether `retry` names a call that has taken effect, so that there is nothing left to do.
     pub(crate) fn has_taken_effect(&self, retry: Option<&Object<'_>>) -> PyResult<bool> {
-        let Some(request) = retry else { return Ok(false) };
+        let Some(request) = retry else {
+            return Ok(false);
+        };
         let must_run = self._retry(request)?.is_truthy(request.py())?;
         Ok(!must_run)
     }
 
     fn handle(&self, py: Python<'_>) -> PyResult<&TransactionHandle> {
         if self.ended.load(Ordering::Relaxed) {
-            let message =
-                "this run of the transaction has ended: use the object only in the function that gets it";
+            let message = "this run of the transaction has ended: use the object only in the function that gets it";
             return Err(invalid(py, message));
         }
         Ok(&self.handle)
@@ -59,16 +68,25 @@ impl Transaction {
     #[pyo3(signature = (key, default=None, /))]
     pub(crate) fn get(&self, key: &Object<'_>, default: Option<Py<PyAny>>) -> PyResult<Py<PyAny>> {
         let py = key.py();
-        let view = View { codec: self.codec, resolve: None };
+        let view = View {
+            codec: self.codec,
+            resolve: None,
+        };
         let op = self.handle(py)?.get(bytes_of(key, "key")?);
-        self.caller.run(py, op, move |py: Python<'_>, value: Result<_>| {
-            view.value(py, value.map(Reply::Value), default)
-        })
+        self.caller
+            .run(py, op, move |py: Python<'_>, value: Result<_>| {
+                view.value(py, value.map(Reply::Value), default)
+            })
     }
 
     /// Stores a value at the end of the transaction. Without `ttl`, a key that was read keeps its expiry.
     #[pyo3(signature = (key, value, /, *, ttl=None))]
-    pub(crate) fn put(&self, key: &Object<'_>, value: &Object<'_>, ttl: Option<&Object<'_>>) -> PyResult<()> {
+    pub(crate) fn put(
+        &self,
+        key: &Object<'_>,
+        value: &Object<'_>,
+        ttl: Option<&Object<'_>>,
+    ) -> PyResult<()> {
         let py = key.py();
         let handle = self.handle(key.py())?;
         let key = bytes_of(key, "key")?;
@@ -80,21 +98,36 @@ impl Transaction {
     /// Deletes a key at the end of the transaction.
     #[pyo3(signature = (key, /))]
     pub(crate) fn delete(&self, key: &Object<'_>) -> PyResult<()> {
-        or_raise(key.py(), self.handle(key.py())?.delete(bytes_of(key, "key")?))
+        or_raise(
+            key.py(),
+            self.handle(key.py())?.delete(bytes_of(key, "key")?),
+        )
     }
 
     /// Adds a job to a queue at the end of the transaction. The name of the queue needs the same `{tag}`.
     #[pyo3(signature = (queue, value, /, *, delay=None), text_signature = "($self, queue, value, /, *, delay=0)")]
-    fn push(&self, queue: &Object<'_>, value: &Object<'_>, delay: Option<&Object<'_>>) -> PyResult<()> {
+    fn push(
+        &self,
+        queue: &Object<'_>,
+        value: &Object<'_>,
+        delay: Option<&Object<'_>>,
+    ) -> PyResult<()> {
         let py = queue.py();
         let delay = options::time("delay", delay)?.unwrap_or_default();
-        or_raise(py, self.handle(py)?.push(bytes_of(queue, "name")?, self.codec.encode(value)?, delay))
+        or_raise(
+            py,
+            self.handle(py)?
+                .push(bytes_of(queue, "name")?, self.codec.encode(value)?, delay),
+        )
     }
 
     /// Prepares to repeat the call whose error had this request. Returns False if that call has taken effect.
     #[pyo3(signature = (request, /))]
     fn _retry(&self, request: &Object<'_>) -> PyResult<Py<PyAny>> {
-        self.caller.run_plain(request.py(), self.handle.retry(options::text("retry", request)?))
+        self.caller.run_plain(
+            request.py(),
+            self.handle.retry(options::text("retry", request)?),
+        )
     }
 
     /// Whether a read has failed because another writer changed a key that was read before.

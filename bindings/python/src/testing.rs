@@ -28,11 +28,18 @@ impl TestCluster {
             .into_iter()
             .map(|node| Store::object(py, node, Caller::Thread))
             .collect::<PyResult<_>>()?;
-        Ok(Self { cluster, nodes: Mutex::new(nodes) })
+        Ok(Self {
+            cluster,
+            nodes: Mutex::new(nodes),
+        })
     }
 
     fn nodes(&self, py: Python<'_>) -> Vec<Py<PyAny>> {
-        self.nodes.lock().iter().map(|node| node.clone_ref(py)).collect()
+        self.nodes
+            .lock()
+            .iter()
+            .map(|node| node.clone_ref(py))
+            .collect()
     }
 
     fn client(&self, py: Python<'_>) -> PyResult<Py<PyAny>> {
@@ -49,9 +56,15 @@ impl TestCluster {
     fn restart(&self, py: Python<'_>, i: i64) -> PyResult<()> {
         let i = natural(py, "node", i)?;
         wait(py, self.cluster.restart(i))?;
-        let Some(handle) = self.cluster.nodes().into_iter().nth(i) else { return Ok(()) };
+        let Some(handle) = self.cluster.nodes().into_iter().nth(i) else {
+            return Ok(());
+        };
         let restarted = Store::object(py, handle, Caller::Thread)?;
-        let before = self.nodes.lock().get_mut(i).map(|place| std::mem::replace(place, restarted));
+        let before = self
+            .nodes
+            .lock()
+            .get_mut(i)
+            .map(|place| std::mem::replace(place, restarted));
         drop(before);
         Ok(())
     }
@@ -81,6 +94,10 @@ impl TestCluster {
 }
 
 fn natural<N: TryFrom<i64>>(py: Python<'_>, name: &str, number: i64) -> PyResult<N> {
-    N::try_from(number)
-        .map_err(|_| invalid(py, format!("{name}={number} is out of range: use a small number, at least 0")))
+    N::try_from(number).map_err(|_| {
+        invalid(
+            py,
+            format!("{name}={number} is out of range: use a small number, at least 0"),
+        )
+    })
 }

@@ -19,7 +19,10 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) const BYTES: Self = Self { codec: Codec::Bytes, resolve: None };
+    pub(crate) const BYTES: Self = Self {
+        codec: Codec::Bytes,
+        resolve: None,
+    };
 
     /// Validates the arguments of `Store.bucket`.
     pub(crate) fn new(codec: Option<&Object<'_>>, resolve: Option<Object<'_>>) -> PyResult<Self> {
@@ -27,21 +30,35 @@ impl View {
             None => Codec::Bytes,
             Some(codec) => match codec.cast::<PyString>() {
                 Ok(name) => Codec::named(codec.py(), name.to_str()?)?,
-                Err(_) => return Err(invalid(codec.py(), "codec must be \"bytes\", \"utf8\" or \"json\"")),
+                Err(_) => {
+                    return Err(invalid(
+                        codec.py(),
+                        "codec must be \"bytes\", \"utf8\" or \"json\"",
+                    ));
+                }
             },
         };
         if let Some(resolve) = &resolve
             && !resolve.is_callable()
         {
-            return Err(invalid(resolve.py(), "resolve is not callable: pass a function of the siblings"));
+            return Err(invalid(
+                resolve.py(),
+                "resolve is not callable: pass a function of the siblings",
+            ));
         }
-        Ok(Self { codec, resolve: resolve.map(Bound::unbind) })
+        Ok(Self {
+            codec,
+            resolve: resolve.map(Bound::unbind),
+        })
     }
 
     /// Clones the view. Each clone has its own reference to the resolver, as Python's garbage collector
     /// requires.
     pub(crate) fn share(&self, py: Python<'_>) -> Self {
-        Self { codec: self.codec, resolve: self.resolve.as_ref().map(|resolve| resolve.clone_ref(py)) }
+        Self {
+            codec: self.codec,
+            resolve: self.resolve.as_ref().map(|resolve| resolve.clone_ref(py)),
+        }
     }
 
     /// Converts an error to an exception, whose values are decoded.
@@ -67,12 +84,22 @@ impl View {
             Reply::Duration(time) => time.as_secs_f64().into_py_any(py),
             Reply::Text(text) => text.into_py_any(py),
             Reply::Value(value) => self.decoded(py, value)?.into_py_any(py),
-            Reply::Entry(entry) => Entry { entry, view: self, limit: None }.into_py_any(py),
+            Reply::Entry(entry) => Entry {
+                entry,
+                view: self,
+                limit: None,
+            }
+            .into_py_any(py),
             Reply::Receipt(receipt) => Receipt(receipt).into_py_any(py),
             Reply::Record((class, fields)) => {
-                let fields = fields.into_iter().map(|field| self.share(py).object(py, Ok(field)));
+                let fields = fields
+                    .into_iter()
+                    .map(|field| self.share(py).object(py, Ok(field)));
                 let fields = PyTuple::new(py, fields.collect::<PyResult<Vec<_>>>()?)?;
-                Ok(py.import(intern!(py, "ringkeep._types"))?.call_method1(class, fields)?.unbind())
+                Ok(py
+                    .import(intern!(py, "ringkeep._types"))?
+                    .call_method1(class, fields)?
+                    .unbind())
             }
             _ => Err(raise(py, &Reply::unexpected())),
         }
@@ -92,7 +119,11 @@ impl View {
         Ok(value.or(default).unwrap_or_else(|| py.None()))
     }
 
-    pub(crate) fn decoded(&self, py: Python<'_>, value: Option<Bytes>) -> PyResult<Option<Py<PyAny>>> {
+    pub(crate) fn decoded(
+        &self,
+        py: Python<'_>,
+        value: Option<Bytes>,
+    ) -> PyResult<Option<Py<PyAny>>> {
         value.map(|value| self.codec.decode(py, &value)).transpose()
     }
 
@@ -105,10 +136,15 @@ impl View {
         if let Some(resolve) = &self.resolve
             && entry.conflicted()
         {
-            let value = callback(resolve.bind(py), PyList::new(py, self.siblings(py, entry)?)?)?;
+            let value = callback(
+                resolve.bind(py),
+                PyList::new(py, self.siblings(py, entry)?)?,
+            )?;
             return Ok(Some(self.codec.stored(&value, &self.codec.encode(&value)?)));
         }
-        self.or_raise(py, entry.value())?.map(|value| self.codec.decode(py, &value.bytes)).transpose()
+        self.or_raise(py, entry.value())?
+            .map(|value| self.codec.decode(py, &value.bytes))
+            .transpose()
     }
 
     /// Decodes all live values of a key.
@@ -117,6 +153,10 @@ impl View {
         py: Python<'_>,
         entry: &ringkeep_surface::Entry,
     ) -> PyResult<Vec<Py<PyAny>>> {
-        entry.siblings().iter().map(|value| self.codec.decode(py, &value.bytes)).collect()
+        entry
+            .siblings()
+            .iter()
+            .map(|value| self.codec.decode(py, &value.bytes))
+            .collect()
     }
 }

@@ -22,20 +22,28 @@ const JSON_BYTES_MAX: usize = 1 << 20;
 
 pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -> Op<String> {
     match command {
-        "status" => Op::new(scope, Kind::Read, async move { text(&store.status().await?) }),
+        "status" => Op::new(
+            scope,
+            Kind::Read,
+            async move { text(&store.status().await?) },
+        ),
         "ring" => Op::ready(no_arguments(json).and_then(|()| text(&store.ring()?))),
         "buckets" => Op::ready(no_arguments(json).and_then(|()| text(&store.buckets()?))),
         "metrics" => Op::ready(no_arguments(json).and_then(|()| text(&store.metrics()))),
         "job" | "cancel_job" => match job_id(json) {
             Ok(id) => {
                 let cancels = command == "cancel_job";
-                Op::new(scope, if cancels { Kind::Write } else { Kind::Read }, async move {
-                    let job = store.job(id).await?;
-                    if cancels {
-                        job.cancel().await?;
-                    }
-                    Ok(report_text(job.report()))
-                })
+                Op::new(
+                    scope,
+                    if cancels { Kind::Write } else { Kind::Read },
+                    async move {
+                        let job = store.job(id).await?;
+                        if cancels {
+                            job.cancel().await?;
+                        }
+                        Ok(report_text(job.report()))
+                    },
+                )
             }
             Err(error) => Op::ready(Err(error)),
         },
@@ -47,9 +55,9 @@ pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -
             Err(error) => Op::ready(Err(error.during("explain"))),
         },
         "events" => match EventsArguments::parse(json) {
-            Ok(request) => {
-                Op::new(scope, Kind::Read, async move { text(&store.events_page(request).await?) })
-            }
+            Ok(request) => Op::new(scope, Kind::Read, async move {
+                text(&store.events_page(request).await?)
+            }),
             Err(error) => Op::ready(Err(error.during("events"))),
         },
         operation => match parse_operation(operation, json) {
@@ -81,12 +89,16 @@ fn no_arguments(json: &str) -> Result<()> {
     if arguments.is_empty() || arguments == "{}" || arguments == "null" {
         return Ok(());
     }
-    Err(Error::invalid("this command takes no arguments: leave them out"))
+    Err(Error::invalid(
+        "this command takes no arguments: leave them out",
+    ))
 }
 
 fn parse_json<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T> {
     if json.len() > JSON_BYTES_MAX {
-        return Err(Error::invalid(format!("the arguments have more than {JSON_BYTES_MAX} bytes")));
+        return Err(Error::invalid(format!(
+            "the arguments have more than {JSON_BYTES_MAX} bytes"
+        )));
     }
     let json = if json.trim().is_empty() { "{}" } else { json };
     serde_json::from_str(json).map_err(|error| Error::invalid(error.to_string()))
@@ -106,11 +118,17 @@ impl Key {
         let arguments: Self = parse_json(json)?;
         let key = match (arguments.key, arguments.key_hex) {
             (Some(text), None) => text.into_bytes(),
-            (None, Some(digits)) => hex::decode(&digits)
-                .ok_or_else(|| Error::invalid("key_hex must be an even number of hexadecimal digits"))?,
+            (None, Some(digits)) => hex::decode(&digits).ok_or_else(|| {
+                Error::invalid("key_hex must be an even number of hexadecimal digits")
+            })?,
             _ => return Err(Error::invalid("give either key, a text, or key_hex")),
         };
-        Ok((arguments.bucket.unwrap_or_else(|| BUCKET_DEFAULT.to_owned()), key))
+        Ok((
+            arguments
+                .bucket
+                .unwrap_or_else(|| BUCKET_DEFAULT.to_owned()),
+            key,
+        ))
     }
 }
 
@@ -137,7 +155,8 @@ impl EventsArguments {
             )]
             Some(wait) if (0.0..=EVENTS_WAIT_MS_MAX).contains(&wait) => wait as u32,
             Some(wait) => {
-                let text = format!("timeout_ms={wait} is out of range: give 0 to {EVENTS_WAIT_MS_MAX}");
+                let text =
+                    format!("timeout_ms={wait} is out of range: give 0 to {EVENTS_WAIT_MS_MAX}");
                 return Err(Error::invalid(text));
             }
         };

@@ -34,14 +34,21 @@ impl BucketHandle {
     /// # Errors
     /// `Closed`, `Forked`.
     pub fn with_siblings(self) -> Result<Self> {
-        Ok(Self::new(&self.0.inner, self.bucket()?.clone().with_siblings()))
+        Ok(Self::new(
+            &self.0.inner,
+            self.bucket()?.clone().with_siblings(),
+        ))
     }
 
     /// The bucket's store, if this process has inherited it through a fork.
     #[must_use]
     #[inline]
     pub fn inherited_store(&self) -> Option<StoreHandle> {
-        self.0.inner.scope.is_forked().then(|| StoreHandle(Arc::clone(&self.0.inner)))
+        self.0
+            .inner
+            .scope
+            .is_forked()
+            .then(|| StoreHandle(Arc::clone(&self.0.inner)))
     }
 
     /// The bucket's name.
@@ -60,9 +67,17 @@ impl BucketHandle {
     #[inline]
     pub fn run(&self, operation: Operation) -> Op<Reply> {
         if let Operation::Get { key, options } = &operation
-            && let ReadOptions { consistency: None, r: None, sloppy: None, timeout: None, event_loop } =
-                *options
-            && let Some(value) = self.bucket().ok().and_then(|bucket| bucket.get_now(key, event_loop))
+            && let ReadOptions {
+                consistency: None,
+                r: None,
+                sloppy: None,
+                timeout: None,
+                event_loop,
+            } = *options
+            && let Some(value) = self
+                .bucket()
+                .ok()
+                .and_then(|bucket| bucket.get_now(key, event_loop))
         {
             return Op::ready(Ok(Reply::Value(value)));
         }
@@ -94,7 +109,9 @@ impl BucketHandle {
         F: IntoFuture<Output = Result<T>, IntoFuture: Send + 'static>,
     {
         match self.bucket().map(|bucket| call(bucket).into_future()) {
-            Ok(future) => Op::new(&self.0.inner.scope, kind, async move { future.await.map(Into::into) }),
+            Ok(future) => Op::new(&self.0.inner.scope, kind, async move {
+                future.await.map(Into::into)
+            }),
             Err(error) => Op::ready(Err(error)),
         }
     }
@@ -125,14 +142,20 @@ impl BucketHandle {
     ) -> Result<TransactionHandle> {
         let begun = self.bucket().and_then(|bucket| bucket.begin(timeout));
         let begun = begun.map_err(|error| repeated(retry, error).during(operation))?;
-        Ok(TransactionHandle::new(&self.0.inner, begun.named(operation)))
+        Ok(TransactionHandle::new(
+            &self.0.inner,
+            begun.named(operation),
+        ))
     }
 
     /// Streams entries in key order. The scan is not a snapshot. Invalid options are reported by the first
     /// step.
     #[must_use]
     pub fn scan(&self, options: ScanOptions) -> ScanHandle {
-        ScanHandle::new(&self.0.inner, self.bucket().map(|bucket| bucket.scan(options)))
+        ScanHandle::new(
+            &self.0.inner,
+            self.bucket().map(|bucket| bucket.scan(options)),
+        )
     }
 
     pub(crate) fn lock(
@@ -153,7 +176,8 @@ impl BucketHandle {
                 acquire = acquire.wait(wait);
             }
             if let Some(permits) = options.permits {
-                acquire = acquire.permits(small("permits", permits).map_err(|error| error.during("lock"))?);
+                acquire = acquire
+                    .permits(small("permits", permits).map_err(|error| error.during("lock"))?);
             }
             Ok(LockHandle::new(&inner, acquire.await?))
         }
@@ -182,7 +206,9 @@ pub(crate) async fn each<T>(items: impl IntoFuture<Output = T>) -> Result<T> {
 }
 
 /// Awaits an operation, and returns its result as JSON.
-pub(crate) async fn json<T: Serialize>(answer: impl IntoFuture<Output = Result<T>>) -> Result<String> {
+pub(crate) async fn json<T: Serialize>(
+    answer: impl IntoFuture<Output = Result<T>>,
+) -> Result<String> {
     text(&answer.await?)
 }
 
@@ -200,13 +226,19 @@ pub(crate) fn put_many(
     } else {
         None
     };
-    let put = bucket.put_many(keys.into_iter().zip(values)).options(options);
+    let put = bucket
+        .put_many(keys.into_iter().zip(values))
+        .options(options);
     async move {
         if let Some(name) = single_key_option {
             return Err(Error::invalid(format!(
                 "{name} belongs to one key, and put_many has several: use put"
             )));
         }
-        Ok(put.await.into_iter().map(|receipt| receipt.map(drop)).collect())
+        Ok(put
+            .await
+            .into_iter()
+            .map(|receipt| receipt.map(drop))
+            .collect())
     }
 }

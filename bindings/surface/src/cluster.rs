@@ -33,11 +33,17 @@ pub(crate) struct Running {
 
 impl Inner {
     fn cluster(&self) -> Result<&Cluster> {
-        self.running.cluster.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the cluster is gone"))
+        self.running
+            .cluster
+            .as_ref()
+            .ok_or_else(|| Error::new(ErrorKind::Internal, "the cluster is gone"))
     }
 
     fn handle(&self, index: usize) -> Result<StoreHandle> {
-        StoreHandle::in_cluster(&self.running, Opened::Node(self.cluster()?.node(index)?, Default::default()))
+        StoreHandle::in_cluster(
+            &self.running,
+            Opened::Node(self.cluster()?.node(index)?, Default::default()),
+        )
     }
 }
 
@@ -54,12 +60,25 @@ impl ClusterHandle {
             Ok(scope) => scope,
             Err(error) => return Op::ready(Err(error)),
         };
-        let options = ClusterOptions { size, n, path: path.map(PathBuf::from), ..ClusterOptions::default() };
+        let options = ClusterOptions {
+            size,
+            n,
+            path: path.map(PathBuf::from),
+            ..ClusterOptions::default()
+        };
         let own = Arc::clone(&scope);
         Op::new(&scope, Kind::Lifecycle, async move {
             let cluster = Some(Cluster::start(options).await?);
-            let inner = Inner { running: Arc::new(Running { scope: own, cluster }), nodes: Mutex::default() };
-            let nodes = (0..size).map(|index| inner.handle(index)).collect::<Result<_>>()?;
+            let inner = Inner {
+                running: Arc::new(Running {
+                    scope: own,
+                    cluster,
+                }),
+                nodes: Mutex::default(),
+            };
+            let nodes = (0..size)
+                .map(|index| inner.handle(index))
+                .collect::<Result<_>>()?;
             *inner.nodes.lock() = nodes;
             Ok(Self(Arc::new(inner)))
         })
@@ -135,6 +154,10 @@ impl ClusterHandle {
         T: Send + 'static,
         F: Future<Output = Result<T>> + Send + 'static,
     {
-        Op::new(&self.0.running.scope, Kind::Lifecycle, work(Arc::clone(&self.0)))
+        Op::new(
+            &self.0.running.scope,
+            Kind::Lifecycle,
+            work(Arc::clone(&self.0)),
+        )
     }
 }

@@ -17,12 +17,27 @@ pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::Co
     for uri in uris {
         // In a list, an address may omit the scheme.
         let bare = uris.len() > 1 && !uri.contains("://");
-        let parsed =
-            remote::ConnectOptions::parse(&if bare { format!("{SCHEME}{uri}") } else { uri.clone() })?;
+        let parsed = remote::ConnectOptions::parse(&if bare {
+            format!("{SCHEME}{uri}")
+        } else {
+            uri.clone()
+        })?;
         merged.addresses.extend(parsed.addresses);
-        once("consistency", &mut merged.defaults.consistency, parsed.defaults.consistency)?;
-        once("sloppy", &mut merged.defaults.sloppy, parsed.defaults.sloppy)?;
-        once("timeout", &mut merged.defaults.timeout, parsed.defaults.timeout)?;
+        once(
+            "consistency",
+            &mut merged.defaults.consistency,
+            parsed.defaults.consistency,
+        )?;
+        once(
+            "sloppy",
+            &mut merged.defaults.sloppy,
+            parsed.defaults.sloppy,
+        )?;
+        once(
+            "timeout",
+            &mut merged.defaults.timeout,
+            parsed.defaults.timeout,
+        )?;
         if !parsed.location.is_empty() {
             merged.location = parsed.location;
         }
@@ -41,7 +56,11 @@ pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::Co
     let level = given.consistency.map(|name| name.parse()).transpose()?;
     once("consistency", &mut merged.defaults.consistency, level)?;
     once("sloppy", &mut merged.defaults.sloppy, given.sloppy)?;
-    once("timeout", &mut merged.defaults.timeout, given.timeout_ms.map(options::timeout).transpose()?)?;
+    once(
+        "timeout",
+        &mut merged.defaults.timeout,
+        given.timeout_ms.map(options::timeout).transpose()?,
+    )?;
     if let Some(location) = given.location.filter(|location| !location.is_empty()) {
         merged.location = location;
     }
@@ -64,9 +83,9 @@ pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::Co
 
 fn once<T: PartialEq>(name: &str, known: &mut Option<T>, given: Option<T>) -> Result<()> {
     match (&known, &given) {
-        (Some(before), Some(now)) if before != now => {
-            Err(Error::invalid(format!("{name} is given twice, with different values: remove one")))
-        }
+        (Some(before), Some(now)) if before != now => Err(Error::invalid(format!(
+            "{name} is given twice, with different values: remove one"
+        ))),
         (_, None) => Ok(()),
         (_, Some(_)) => {
             *known = given;
@@ -82,21 +101,47 @@ mod tests {
     #[test]
     fn strings_and_options_are_put_together() {
         let uris = ["ringkeep://a:1,b:2?timeout=2s".to_owned(), "c:3".to_owned()];
-        let given = ConnectOptions { consistency: Some("one".to_owned()), ..ConnectOptions::default() };
+        let given = ConnectOptions {
+            consistency: Some("one".to_owned()),
+            ..ConnectOptions::default()
+        };
         let merged = merge(&uris, given).unwrap();
         assert_eq!(merged.addresses, ["a:1", "b:2", "c:3"]);
-        assert_eq!(merged.defaults.consistency, Some(ringkeep_ring::Consistency::One));
-        let given = ConnectOptions { sloppy: Some(true), ..ConnectOptions::default() };
-        assert_eq!(merge(&["ringkeep://a:1".to_owned()], given.clone()).unwrap().defaults.sloppy, Some(true));
+        assert_eq!(
+            merged.defaults.consistency,
+            Some(ringkeep_ring::Consistency::One)
+        );
+        let given = ConnectOptions {
+            sloppy: Some(true),
+            ..ConnectOptions::default()
+        };
+        assert_eq!(
+            merge(&["ringkeep://a:1".to_owned()], given.clone())
+                .unwrap()
+                .defaults
+                .sloppy,
+            Some(true)
+        );
         assert!(merge(&["ringkeep://a:1?sloppy=0".to_owned()], given).is_err());
-        assert_eq!(merge(&[], ConnectOptions::default()).unwrap().addresses, ["127.0.0.1:7400"]);
+        assert_eq!(
+            merge(&[], ConnectOptions::default()).unwrap().addresses,
+            ["127.0.0.1:7400"]
+        );
     }
 
     #[test]
     fn contradictory_options_are_refused() {
         let uris = ["ringkeep://a:1?timeout=2s".to_owned()];
-        let given = ConnectOptions { timeout_ms: Some(500.0), ..ConnectOptions::default() };
-        assert!(merge(&uris, given).unwrap_err().message().contains("timeout is given twice"));
+        let given = ConnectOptions {
+            timeout_ms: Some(500.0),
+            ..ConnectOptions::default()
+        };
+        assert!(
+            merge(&uris, given)
+                .unwrap_err()
+                .message()
+                .contains("timeout is given twice")
+        );
         assert!(
             merge(&["a:1".to_owned()], ConnectOptions::default()).is_err(),
             "a single address must be a connection string"

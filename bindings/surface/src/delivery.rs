@@ -41,7 +41,11 @@ impl Delivery {
             .name("ringkeep-calls".to_owned())
             .spawn(move || signal_of_thread.run(&queue_of_thread))
             .map_err(|error| Error::io("the thread for callbacks could not be started", error))?;
-        Ok(Self { queue, signal, thread })
+        Ok(Self {
+            queue,
+            signal,
+            thread,
+        })
     }
 
     pub(crate) fn queue(&self) -> &Arc<Queue> {

@@ -51,7 +51,9 @@ pub const STATUSES: &[(i32, &CStr)] = &[
 /// Converts an error kind to its number.
 #[must_use]
 pub fn status(kind: ErrorKind) -> i32 {
-    let found = STATUSES.iter().find(|(_, name)| name.to_bytes() == kind.code().as_bytes());
+    let found = STATUSES
+        .iter()
+        .find(|(_, name)| name.to_bytes() == kind.code().as_bytes());
     found.map_or(INTERNAL, |(status, _)| *status)
 }
 
@@ -64,7 +66,10 @@ pub fn kind(status: i32) -> Option<ErrorKind> {
 /// The name of a number.
 #[must_use]
 pub fn name(status: i32) -> &'static CStr {
-    STATUSES.iter().find(|(known, _)| *known == status).map_or(c"UNKNOWN", |(_, name)| name)
+    STATUSES
+        .iter()
+        .find(|(known, _)| *known == status)
+        .map_or(c"UNKNOWN", |(_, name)| name)
 }
 
 #[cfg(test)]
@@ -80,6 +85,9 @@ mod tests {
         numbers.sort_unstable();
         numbers.dedup();
         assert_eq!(numbers.len(), STATUSES.len());
-        assert_eq!((kind(CONFLICT), kind(INTERNAL)), (Some(ErrorKind::Conflict), Some(ErrorKind::Internal)));
+        assert_eq!(
+            (kind(CONFLICT), kind(INTERNAL)),
+            (Some(ErrorKind::Conflict), Some(ErrorKind::Internal))
+        );
     }
 }

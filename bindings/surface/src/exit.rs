@@ -41,13 +41,18 @@ impl Remembered {
 
     /// Whether another process keeps the node in the cluster.
     fn is_shared(&self) -> bool {
-        self.attached.as_ref().is_some_and(|attached| !attached.withdraw())
+        self.attached
+            .as_ref()
+            .is_some_and(|attached| !attached.withdraw())
     }
 
     /// Lets the node leave, whichever process runs it. It then forwards the application's requests.
     async fn leave(&self) -> Result<()> {
         let node_id = self.attached.as_ref().and_then(Attached::node_id);
-        let job = self.store.start_job(AdminOperation::Leave { node_id }).await?;
+        let job = self
+            .store
+            .start_job(AdminOperation::Leave { node_id })
+            .await?;
         job.wait(Some(self.close_timeout())).await
     }
 
@@ -60,7 +65,14 @@ impl Remembered {
         }
         while !self.scope.is_closed() {
             let has_left = (is_process_1() || !self.is_shared()) && self.leave().await.is_ok();
-            self.store.env().sleep(if has_left { REJOIN_INTERVAL } else { LEAVE_INTERVAL }).await;
+            self.store
+                .env()
+                .sleep(if has_left {
+                    REJOIN_INTERVAL
+                } else {
+                    LEAVE_INTERVAL
+                })
+                .await;
         }
     }
 
@@ -91,7 +103,11 @@ static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
 /// Remembers a store until [`forget`], if it is ephemeral.
 pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
     let store = opened.store();
-    let attached = if let Opened::Attached(attached, _) = opened { Some(attached.clone()) } else { None };
+    let attached = if let Opened::Attached(attached, _) = opened {
+        Some(attached.clone())
+    } else {
+        None
+    };
     forget(scope);
     if store.driver().settings().ephemeral
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
@@ -127,7 +143,10 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
 
     remember(scope, opened, true);
     let store = opened.store();
-    let mut waiting = Waiting { scope, store: Some(store) };
+    let mut waiting = Waiting {
+        scope,
+        store: Some(store),
+    };
     store.ready_once().await?;
     waiting.store.take();
     Ok(())
@@ -140,7 +159,9 @@ pub fn begin_termination() {
     }
     let Some(nodes) = NODES.get() else { return };
     for node in nodes.lock().iter() {
-        node.scope.handle().spawn(node.clone().leave_unless_closed());
+        node.scope
+            .handle()
+            .spawn(node.clone().leave_unless_closed());
     }
 }
 

@@ -59,7 +59,11 @@ impl FeedHandle {
         Op::new(&self.0.inner.scope, Kind::Read, async move {
             let feed = shared.object()?;
             let ready = feed.ready(wait).await;
-            if feed.closed.load(Ordering::Acquire) { Ok(false) } else { ready }
+            if feed.closed.load(Ordering::Acquire) {
+                Ok(false)
+            } else {
+                ready
+            }
         })
     }
 
@@ -69,19 +73,27 @@ impl FeedHandle {
     /// `Closed` if the store is closed, `Forked`.
     pub fn take(&self) -> Result<Option<Notice>> {
         let notice = self.0.open()?.next.lock().take();
-        if self.is_closed() { Ok(None) } else { Ok(notice) }
+        if self.is_closed() {
+            Ok(None)
+        } else {
+            Ok(notice)
+        }
     }
 
     /// Whether this is a watch, and not a subscription.
     #[must_use]
     pub fn is_watch(&self) -> bool {
-        self.0.object().is_ok_and(|feed| matches!(feed.source, Source::Watch(_)))
+        self.0
+            .object()
+            .is_ok_and(|feed| matches!(feed.source, Source::Watch(_)))
     }
 
     /// Whether `close` was called.
     #[must_use]
     pub fn is_closed(&self) -> bool {
-        self.0.object().is_ok_and(|feed| feed.closed.load(Ordering::Acquire))
+        self.0
+            .object()
+            .is_ok_and(|feed| feed.closed.load(Ordering::Acquire))
     }
 
     /// Whether the feed or its store was closed, so that nothing more will come.
@@ -92,7 +104,15 @@ impl FeedHandle {
 
     /// Ends the feed and all waits for it. Idempotent, and does nothing in a forked child.
     pub fn close(&self) {
-        let Ok(feed) = self.0.inner.scope.check_process().and_then(|()| self.0.object()) else { return };
+        let Ok(feed) = self
+            .0
+            .inner
+            .scope
+            .check_process()
+            .and_then(|()| self.0.object())
+        else {
+            return;
+        };
         feed.closed.store(true, Ordering::Release);
         match &feed.source {
             Source::Watch(watch) => watch.close(),
@@ -114,24 +134,40 @@ impl Feed {
 
     async fn ready(&self, wait: Option<Duration>) -> Result<bool> {
         let deadline = self.env.deadline(wait.unwrap_or(Duration::MAX));
-        let Ok(_turn) = deadline.limit(self.turn.lock()).await else { return Ok(false) };
+        let Ok(_turn) = deadline.limit(self.turn.lock()).await else {
+            return Ok(false);
+        };
         if self.next.lock().is_some() {
             return Ok(true);
         }
         let wait = wait.map(|_| deadline.remaining());
         let notice = match &self.source {
-            Source::Watch(watch) => watch
-                .next(wait)
-                .await?
-                .map(|Change { key, value, version, .. }| Notice { key, value, version, missed: false }),
-            Source::Subscription(subscription) => {
-                subscription.next(wait).await?.map(|Message { channel, value, missed, .. }| Notice {
+            Source::Watch(watch) => watch.next(wait).await?.map(
+                |Change {
+                     key,
+                     value,
+                     version,
+                     ..
+                 }| Notice {
+                    key,
+                    value,
+                    version,
+                    missed: false,
+                },
+            ),
+            Source::Subscription(subscription) => subscription.next(wait).await?.map(
+                |Message {
+                     channel,
+                     value,
+                     missed,
+                     ..
+                 }| Notice {
                     key: channel,
                     value: Some(value),
                     version: None,
                     missed,
-                })
-            }
+                },
+            ),
         };
         let arrived = notice.is_some();
         *self.next.lock() = notice;
@@ -139,7 +175,12 @@ impl Feed {
     }
 }
 
-pub(crate) fn publish(bucket: &Bucket, channel: Bytes, value: Bytes, options: &WriteOptions) -> Publish {
+pub(crate) fn publish(
+    bucket: &Bucket,
+    channel: Bytes,
+    value: Bytes,
+    options: &WriteOptions,
+) -> Publish {
     let publish = bucket.publish(channel, value);
     match options.timeout {
         Some(timeout) => publish.timeout(timeout),
@@ -158,9 +199,17 @@ impl BucketHandle {
         let inner = Arc::clone(&self.0.inner);
         let bucket = bucket.clone();
         async move {
-            let watch =
-                bucket.watch(WatchOptions { key, prefix: prefix.unwrap_or_default(), timeout }).await?;
-            Ok(FeedHandle(Shared::new(&inner, Feed::new(&bucket, Source::Watch(watch)))))
+            let watch = bucket
+                .watch(WatchOptions {
+                    key,
+                    prefix: prefix.unwrap_or_default(),
+                    timeout,
+                })
+                .await?;
+            Ok(FeedHandle(Shared::new(
+                &inner,
+                Feed::new(&bucket, Source::Watch(watch)),
+            )))
         }
     }
 

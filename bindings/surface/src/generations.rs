@@ -47,7 +47,11 @@ impl<T> Generations<T> {
                 Some(generation) if generation.pid == pid => return Ok(&generation.value),
                 Some(generation) => slot = &generation.next,
                 None => {
-                    let generation = Box::new(Generation { pid, value: make()?, next: Self::new() });
+                    let generation = Box::new(Generation {
+                        pid,
+                        value: make()?,
+                        next: Self::new(),
+                    });
                     if let Err(second) = slot.0.set(generation) {
                         late(second.value);
                     }

@@ -53,7 +53,10 @@ impl ClaimHandle {
     /// The value that was pushed.
     #[must_use]
     pub fn value(&self) -> Bytes {
-        self.0.object().map(|held| held.claim().value().clone()).unwrap_or_default()
+        self.0
+            .object()
+            .map(|held| held.claim().value().clone())
+            .unwrap_or_default()
     }
 
     /// How often the job was claimed, including this time.
@@ -73,23 +76,25 @@ impl ClaimHandle {
     /// Removes the job from its queue. Only the first of `done` and `release` counts.
     pub fn done(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().done().await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.claim().done().await
+        })
     }
 
     /// Gives the job back because its worker was told to stop. That is no attempt.
     pub fn stop(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.claim().stop().await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.claim().stop().await
+        })
     }
 
     /// Gives the job back, to be claimed again after the delay. After its last attempt, it is dead.
     pub fn release(&self, delay: Duration) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(
-            &self.0.inner.scope,
-            Kind::Write,
-            async move { shared.object()?.claim().release(delay).await },
-        )
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.claim().release(delay).await
+        })
     }
 }
 
@@ -104,29 +109,61 @@ impl BucketHandle {
         let inner = Arc::clone(&self.0.inner);
         async move {
             if let Some(most) = max_attempts {
-                queue =
-                    queue.max_attempts(small("max_attempts", most).map_err(|error| error.during("claim"))?);
+                queue = queue.max_attempts(
+                    small("max_attempts", most).map_err(|error| error.during("claim"))?,
+                );
             }
             let mut claim = queue.claim().wait(wait.unwrap_or_default());
             if let Some(lease) = lease {
                 claim = claim.lease(lease);
             }
-            let Some(claim) = claim.await? else { return Ok(Reply::Nothing(())) };
-            Ok(ClaimHandle(Shared::new(&inner, Claimed { claim, seen: AtomicBool::new(false) })).into())
+            let Some(claim) = claim.await? else {
+                return Ok(Reply::Nothing(()));
+            };
+            Ok(ClaimHandle(Shared::new(
+                &inner,
+                Claimed {
+                    claim,
+                    seen: AtomicBool::new(false),
+                },
+            ))
+            .into())
         }
     }
 }
 
 pub(crate) async fn stats(queue: Queue) -> Result<Reply> {
-    let QueueStats { waiting, claimed, dead, age, .. } = queue.stats().await?;
-    Ok(Reply::Record(("QueueStats", vec![waiting.into(), claimed.into(), dead.into(), age.into()])))
+    let QueueStats {
+        waiting,
+        claimed,
+        dead,
+        age,
+        ..
+    } = queue.stats().await?;
+    Ok(Reply::Record((
+        "QueueStats",
+        vec![waiting.into(), claimed.into(), dead.into(), age.into()],
+    )))
 }
 
 pub(crate) async fn dead(queue: Queue, after: Option<String>) -> Result<Vec<Reply>> {
-    let record = |DeadJob { id, value, attempts, .. }| {
-        Reply::Record(("DeadJob", vec![id.into(), Some(value).into(), u64::from(attempts).into()]))
+    let record = |DeadJob {
+                      id,
+                      value,
+                      attempts,
+                      ..
+                  }| {
+        Reply::Record((
+            "DeadJob",
+            vec![id.into(), Some(value).into(), u64::from(attempts).into()],
+        ))
     };
-    Ok(queue.dead(after.as_deref(), DEAD_PAGE).await?.into_iter().map(record).collect())
+    Ok(queue
+        .dead(after.as_deref(), DEAD_PAGE)
+        .await?
+        .into_iter()
+        .map(record)
+        .collect())
 }
 
 pub(crate) async fn retry(queue: Queue, job: String) -> Result<bool> {

@@ -58,8 +58,8 @@ pub use ringkeep_base::settings::{Durability, Settings, TlsSettings};
 pub use ringkeep_base::sync;
 pub use ringkeep_ring::Consistency;
 pub use ringkeep_store::{
-    Condition, Context, Entry, MemberInfo, ReadOptions, Receipt, ScanItem, ScanOptions, Status, TimeLimit,
-    Ttl, Value, Version, WriteOptions,
+    Condition, Context, Entry, MemberInfo, ReadOptions, Receipt, ScanItem, ScanOptions, Status,
+    TimeLimit, Ttl, Value, Version, WriteOptions,
 };
 pub use scan::ScanHandle;
 pub use store::StoreHandle;

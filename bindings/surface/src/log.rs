@@ -60,12 +60,17 @@ impl LogLevel {
     pub fn from_number(number: i32) -> Result<Self> {
         let found = Self::ALL.into_iter().find(|level| *level as i32 == number);
         found.ok_or_else(|| {
-            Error::invalid(format!("log level {number} is unknown: use 1 (error) to 4 (debug)"))
+            Error::invalid(format!(
+                "log level {number} is unknown: use 1 (error) to 4 (debug)"
+            ))
         })
     }
 
     fn of(level: Level) -> Self {
-        Self::ALL.into_iter().find(|known| known.tracing_level() == level).unwrap_or(Self::Debug)
+        Self::ALL
+            .into_iter()
+            .find(|known| known.tracing_level() == level)
+            .unwrap_or(Self::Debug)
     }
 
     fn tracing_level(self) -> Level {
@@ -83,8 +88,11 @@ impl FromStr for LogLevel {
 
     fn from_str(name: &str) -> Result<Self> {
         let found = Self::ALL.into_iter().find(|level| level.name() == name);
-        let unknown =
-            || Error::invalid(format!("log level {name:?} is unknown: use error, warn, info or debug"));
+        let unknown = || {
+            Error::invalid(format!(
+                "log level {name:?} is unknown: use error, warn, info or debug"
+            ))
+        };
         found.ok_or_else(unknown)
     }
 }
@@ -106,8 +114,14 @@ impl LogRecord {
     /// Creates the record that reports dropped records.
     #[must_use]
     pub fn of_lost(lost: u64) -> Self {
-        let message = format!("{lost} records were lost: read them faster, or log at a less detailed level");
-        Self { level: LogLevel::Warn, target: "ringkeep::log", message, lost }
+        let message =
+            format!("{lost} records were lost: read them faster, or log at a less detailed level");
+        Self {
+            level: LogLevel::Warn,
+            target: "ringkeep::log",
+            message,
+            lost,
+        }
     }
 }
 
@@ -142,8 +156,12 @@ fn capture() -> Result<&'static Capture> {
     let make = || {
         // A forked child keeps it. A new one needs a lock of `tracing`, which a thread of the parent may have held.
         static DISPATCH: OnceLock<Dispatch> = OnceLock::new();
-        let dispatch = DISPATCH.get_or_init(|| Dispatch::new(Registry::default().with(CaptureLayer)));
-        Ok(Capture { log: Arc::default(), dispatch: dispatch.clone() })
+        let dispatch =
+            DISPATCH.get_or_init(|| Dispatch::new(Registry::default().with(CaptureLayer)));
+        Ok(Capture {
+            log: Arc::default(),
+            dispatch: dispatch.clone(),
+        })
     };
     LOGS.get_or_make(make, drop)
 }
@@ -231,15 +249,21 @@ impl Listener {
 ///
 /// # Errors
 /// `Io` if the thread cannot be started.
-pub fn forward(level: LogLevel, mut receiver: impl FnMut(LogRecord) + Send + 'static) -> Result<()> {
+pub fn forward(
+    level: LogLevel,
+    mut receiver: impl FnMut(LogRecord) + Send + 'static,
+) -> Result<()> {
     stop_forwarding();
     let listener = listen(level)?;
-    let spawned = Builder::new().name("ringkeep-log".to_owned()).spawn(move || {
-        while let Some(record) = listener.take() {
-            receiver(record);
-        }
-    });
-    let thread = spawned.map_err(|error| Error::io("a thread for the log could not be started", error))?;
+    let spawned = Builder::new()
+        .name("ringkeep-log".to_owned())
+        .spawn(move || {
+            while let Some(record) = listener.take() {
+                receiver(record);
+            }
+        });
+    let thread =
+        spawned.map_err(|error| Error::io("a thread for the log could not be started", error))?;
     capture()?.log.state.lock().thread = Some(thread);
     Ok(())
 }
@@ -248,7 +272,9 @@ pub fn forward(level: LogLevel, mut receiver: impl FnMut(LogRecord) + Send + 'st
 /// caller.
 pub fn stop_forwarding() {
     end();
-    let thread = LOGS.get().and_then(|capture| capture.log.state.lock().thread.take());
+    let thread = LOGS
+        .get()
+        .and_then(|capture| capture.log.state.lock().thread.take());
     if let Some(thread) = thread
         && thread.thread().id() != std::thread::current().id()
     {
@@ -283,7 +309,8 @@ impl Log {
 struct CaptureLayer;
 
 fn wanted_level() -> u8 {
-    LOGS.get().map_or(0, |capture| capture.log.level.load(Ordering::Relaxed))
+    LOGS.get()
+        .map_or(0, |capture| capture.log.level.load(Ordering::Relaxed))
 }
 
 /// The trace id of a span.
@@ -296,8 +323,12 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
 
     fn max_level_hint(&self) -> Option<LevelFilter> {
         let level = i32::from(wanted_level());
-        let level = LogLevel::ALL.into_iter().find(|known| *known as i32 == level);
-        Some(level.map_or(LevelFilter::OFF, |level| LevelFilter::from_level(level.tracing_level())))
+        let level = LogLevel::ALL
+            .into_iter()
+            .find(|known| *known as i32 == level);
+        Some(level.map_or(LevelFilter::OFF, |level| {
+            LevelFilter::from_level(level.tracing_level())
+        }))
     }
 
     fn on_new_span(&self, attributes: &Attributes<'_>, id: &Id, context: Context<'_, S>) {
@@ -312,16 +343,28 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> Layer<S> for CaptureLayer {
         let mut text = Text::default();
         event.record(&mut text);
         let mut message = redact(&(text.message + &text.details)).into_owned();
-        let trace = context.event_scope(event).into_iter().flatten().find_map(|span| {
-            span.extensions().get::<Trace>().map(|trace| trace.0.clone()).filter(|trace| !trace.is_empty())
-        });
+        let trace = context
+            .event_scope(event)
+            .into_iter()
+            .flatten()
+            .find_map(|span| {
+                span.extensions()
+                    .get::<Trace>()
+                    .map(|trace| trace.0.clone())
+                    .filter(|trace| !trace.is_empty())
+            });
         if let Some(trace) = trace {
             let _written = write!(message, " trace={trace}");
         }
         let level = LogLevel::of(*event.metadata().level());
         let target = event.metadata().target();
         if let Some(capture) = LOGS.get() {
-            capture.log.push(LogRecord { level, target, message, lost: 0 });
+            capture.log.push(LogRecord {
+                level,
+                target,
+                message,
+                lost: 0,
+            });
         }
     }
 }
@@ -374,11 +417,17 @@ mod tests {
         let say = || captured(speak);
         say();
         let record = records.recv().unwrap();
-        assert_eq!((record.level, record.target), (LogLevel::Info, "ringkeep::test"));
+        assert_eq!(
+            (record.level, record.target),
+            (LogLevel::Info, "ringkeep::test")
+        );
         assert_eq!(record.message, "said place=\"two words\" count=3 trace=7");
         stop_forwarding();
         say();
-        assert!(records.recv().is_err(), "the old log function was not dropped");
+        assert!(
+            records.recv().is_err(),
+            "the old log function was not dropped"
+        );
 
         let listener = listen(LogLevel::Info).unwrap();
         (0..RECORDS_MAX + 5).for_each(|_| say());
@@ -392,7 +441,10 @@ mod tests {
 
     #[test]
     fn levels_have_names_and_numbers() {
-        for (level, name) in LogLevel::ALL.into_iter().zip(["error", "warn", "info", "debug"]) {
+        for (level, name) in LogLevel::ALL
+            .into_iter()
+            .zip(["error", "warn", "info", "debug"])
+        {
             assert_eq!((level.name(), name.parse().unwrap()), (name, level));
             assert_eq!(LogLevel::from_number(level as i32).unwrap(), level);
         }

@@ -34,7 +34,9 @@ impl MirrorHandle {
     /// Waits until the mirror has every write that was confirmed before this call.
     pub fn sync(&self, timeout: Option<Duration>) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Read, async move { shared.object()?.sync(timeout).await })
+        Op::new(&self.0.inner.scope, Kind::Read, async move {
+            shared.object()?.sync(timeout).await
+        })
     }
 
     /// Ends the mirror. Idempotent, and does nothing in a forked child.
@@ -56,7 +58,17 @@ impl BucketHandle {
     ) -> impl Future<Output = Result<MirrorHandle>> + use<> {
         let inner = Arc::clone(&self.0.inner);
         let bucket = bucket.clone();
-        let options = MirrorOptions { prefix, max_age, max_bytes, timeout };
-        async move { Ok(MirrorHandle(Shared::new(&inner, bucket.mirror(options).await?))) }
+        let options = MirrorOptions {
+            prefix,
+            max_age,
+            max_bytes,
+            timeout,
+        };
+        async move {
+            Ok(MirrorHandle(Shared::new(
+                &inner,
+                bucket.mirror(options).await?,
+            )))
+        }
     }
 }

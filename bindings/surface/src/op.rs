@@ -91,12 +91,23 @@ impl<T: Send + 'static> Op<T> {
         Self::boxed(scope, kind, Box::pin(future))
     }
 
-    pub(crate) fn boxed(scope: &Arc<Scope>, kind: Kind, future: BoxFuture<'static, Result<T>>) -> Self {
-        let allowed = if kind == Kind::Lifecycle { scope.check_process() } else { scope.check() };
+    pub(crate) fn boxed(
+        scope: &Arc<Scope>,
+        kind: Kind,
+        future: BoxFuture<'static, Result<T>>,
+    ) -> Self {
+        let allowed = if kind == Kind::Lifecycle {
+            scope.check_process()
+        } else {
+            scope.check()
+        };
         match allowed {
-            Ok(()) => {
-                Self(Body::Open(Open { future: Some(future), scope: Arc::clone(scope), kind, retry: None }))
-            }
+            Ok(()) => Self(Body::Open(Open {
+                future: Some(future),
+                scope: Arc::clone(scope),
+                kind,
+                retry: None,
+            })),
             Err(error) => {
                 leak_if_forked(scope, future);
                 Self::ready(Err(error))
@@ -154,7 +165,11 @@ impl<T: Send + 'static> Op<T> {
 
     /// Polls the operation once on this thread and moves it to the runtime if it is still pending. `done`
     /// runs exactly once on the thread that drains the queue, unless the queue is closed first.
-    pub fn start(self, queue: &Arc<Queue>, done: impl FnOnce(Result<T>) + Send + 'static) -> Started<T> {
+    pub fn start(
+        self,
+        queue: &Arc<Queue>,
+        done: impl FnOnce(Result<T>) + Send + 'static,
+    ) -> Started<T> {
         let mut open = match self.0 {
             Body::Ended(result) => return Started::Ready(result),
             Body::Open(open) => open,
@@ -279,8 +294,11 @@ pub(crate) fn repeated(retry: Option<&str>, error: Error) -> Error {
 
 impl<T> Open<T> {
     fn check(&self) -> Result<()> {
-        let checked =
-            if self.kind == Kind::Lifecycle { self.scope.check_process() } else { self.scope.check() };
+        let checked = if self.kind == Kind::Lifecycle {
+            self.scope.check_process()
+        } else {
+            self.scope.check()
+        };
         checked.map_err(|error| repeated(self.retry.as_deref(), error))
     }
 
@@ -301,7 +319,10 @@ impl<T> Open<T> {
     ) -> Poll<Result<T>> {
         match future {
             Some(future) => log::captured(|| future.as_mut().poll(context)),
-            None => Poll::Ready(Err(Error::new(ErrorKind::Internal, "the operation has no future"))),
+            None => Poll::Ready(Err(Error::new(
+                ErrorKind::Internal,
+                "the operation has no future",
+            ))),
         }
     }
 
@@ -332,17 +353,23 @@ impl<T: Send + 'static> Open<T> {
         // Reserve before the checks: a concurrent close either fails them or waits for this reservation.
         let scope = Arc::clone(&self.scope);
         let _in_queue = OperationSlot::take(&queue.in_flight);
-        let _in_scope = (self.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
+        let _in_scope =
+            (self.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
         if queue.is_closed() {
             return Err((
-                Error::new(ErrorKind::Closed, "the completion queue was closed: open a new one"),
+                Error::new(
+                    ErrorKind::Closed,
+                    "the completion queue was closed: open a new one",
+                ),
                 done,
             ));
         }
         if let Err(error) = self.check_not_ended() {
             return Err((error, done));
         }
-        let Some(future) = self.future.take() else { return Ok(Ticket(None)) };
+        let Some(future) = self.future.take() else {
+            return Ok(Ticket(None));
+        };
         let completion = Completion {
             done: Some(done),
             kind: self.kind,
@@ -355,7 +382,10 @@ impl<T: Send + 'static> Open<T> {
         };
         let in_queue = completion.in_queue;
         let in_scope = completion.in_scope;
-        let task = OperationTask { future: Some(future), completion: Some(completion) };
+        let task = OperationTask {
+            future: Some(future),
+            completion: Some(completion),
+        };
         let abort = spawn_boxed(&self.scope, Box::pin(task));
         queue.in_flight.register(in_queue, abort.clone());
         if let Some(in_scope) = in_scope {
@@ -382,7 +412,10 @@ struct OperationSlot<'a> {
 
 impl<'a> OperationSlot<'a> {
     fn take(in_flight: &'a InFlight) -> Self {
-        Self { in_flight, id: in_flight.begin() }
+        Self {
+            in_flight,
+            id: in_flight.begin(),
+        }
     }
 }
 
@@ -421,7 +454,9 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Future for Operat
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let Some(future) = &mut self.future else { return Poll::Ready(()) };
+        let Some(future) = &mut self.future else {
+            return Poll::Ready(());
+        };
         let result = ready!(future.as_mut().poll(context));
         self.future = None;
         if let Some(completion) = self.completion.take() {

@@ -104,7 +104,9 @@ impl CallOptions<'_> {
             (false, false, None) => Ok(None),
             (true, false, None) => Ok(Some(Condition::Absent)),
             (false, true, None) => Ok(Some(Condition::Present)),
-            (false, false, Some(version)) => Ok(Some(Condition::Version(Version::from_number(version)))),
+            (false, false, Some(version)) => {
+                Ok(Some(Condition::Version(Version::from_number(version))))
+            }
             _ => Err(Error::invalid(
                 "a write has one condition: give only one of if_absent, if_present and if_match",
             )),
@@ -180,10 +182,14 @@ pub fn settings_over_file(path: Option<&str>, json: &str, file: &str) -> Result<
 fn with_path(path: Option<&str>, mut settings: Settings) -> Result<Settings> {
     match (path, &settings.path) {
         (Some(_), Some(_)) => {
-            return Err(Error::invalid("path is given twice: remove it from the options"));
+            return Err(Error::invalid(
+                "path is given twice: remove it from the options",
+            ));
         }
         (Some(""), None) => {
-            return Err(Error::invalid("the path is empty: leave it out to keep data in memory"));
+            return Err(Error::invalid(
+                "the path is empty: leave it out to keep data in memory",
+            ));
         }
         (Some(path), None) => settings.path = Some(path.into()),
         (None, _) => {}
@@ -214,7 +220,11 @@ pub(crate) fn wait(ms: f64) -> Result<Duration> {
     if ms == 0.0 {
         return Ok(Duration::ZERO);
     }
-    timeout(ms).map_err(|_| Error::invalid(format!("wait={ms} ms is out of range: give between 0 and a day")))
+    timeout(ms).map_err(|_| {
+        Error::invalid(format!(
+            "wait={ms} ms is out of range: give between 0 and a day"
+        ))
+    })
 }
 
 /// Converts a time to live in milliseconds; 0 means that the value never expires.
@@ -222,7 +232,11 @@ pub(crate) fn wait(ms: f64) -> Result<Duration> {
 /// # Errors
 /// `InvalidArgument` if it is negative or too long.
 pub fn ttl(ms: f64) -> Result<Ttl> {
-    if ms == 0.0 { Ok(Ttl::Never) } else { duration("ttl", ms).map(Ttl::After) }
+    if ms == 0.0 {
+        Ok(Ttl::Never)
+    } else {
+        duration("ttl", ms).map(Ttl::After)
+    }
 }
 
 /// Converts the maximum number of items of a scan.
@@ -230,8 +244,11 @@ pub fn ttl(ms: f64) -> Result<Ttl> {
 /// # Errors
 /// `InvalidArgument` if it is negative.
 pub fn limit(limit: i64) -> Result<u64> {
-    u64::try_from(limit)
-        .map_err(|_| Error::invalid(format!("limit={limit} is negative: leave it out to get all keys")))
+    u64::try_from(limit).map_err(|_| {
+        Error::invalid(format!(
+            "limit={limit} is negative: leave it out to get all keys"
+        ))
+    })
 }
 
 /// Converts the bytes of a context token; empty bytes mean no context.
@@ -244,7 +261,11 @@ pub fn context(token: Bytes) -> Option<Context> {
 ///
 /// # Errors
 /// `InvalidArgument` unless it is whole, at least 0, and exact as a float.
-#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked before")]
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "checked before"
+)]
 pub fn count(name: &str, number: f64) -> Result<u64> {
     if !(0.0..=COUNT_MAX).contains(&number) || number.fract() != 0.0 {
         return Err(Error::invalid(format!(
@@ -256,13 +277,18 @@ pub fn count(name: &str, number: f64) -> Result<u64> {
 
 /// Narrows a number of things whose range the core checks.
 pub(crate) fn small(name: &str, count: u64) -> Result<u32> {
-    u32::try_from(count)
-        .map_err(|_| Error::invalid(format!("{name}={count} is too large: give a smaller number")))
+    u32::try_from(count).map_err(|_| {
+        Error::invalid(format!(
+            "{name}={count} is too large: give a smaller number"
+        ))
+    })
 }
 
 fn owners(name: &str, count: i64) -> Result<u32> {
     u32::try_from(count).map_err(|_| {
-        Error::invalid(format!("{name}={count} is not a number of owners: give 1 to the bucket's n"))
+        Error::invalid(format!(
+            "{name}={count} is not a number of owners: give 1 to the bucket's n"
+        ))
     })
 }
 
@@ -272,7 +298,9 @@ fn owners(name: &str, count: i64) -> Result<u32> {
 /// `InvalidArgument` if it is negative or too long.
 pub fn duration(name: &str, ms: f64) -> Result<Duration> {
     if !(0.0..=TIME_MS_MAX).contains(&ms) {
-        return Err(Error::invalid(format!("{name}={ms} ms is out of range: give 0, or up to 3,000 years")));
+        return Err(Error::invalid(format!(
+            "{name}={ms} ms is out of range: give 0, or up to 3,000 years"
+        )));
     }
     Ok(Duration::from_secs_f64(ms / 1_000.0))
 }
@@ -284,17 +312,48 @@ mod tests {
     #[test]
     fn an_error_names_the_option_that_is_out_of_range() {
         let read = |options: CallOptions<'_>| options.read().unwrap_err().message().to_owned();
-        assert!(read(CallOptions { r: Some(-1), ..CallOptions::default() }).contains("r=-1"));
-        assert!(read(CallOptions { w: Some(1), ..CallOptions::default() }).contains("for writes"));
+        assert!(
+            read(CallOptions {
+                r: Some(-1),
+                ..CallOptions::default()
+            })
+            .contains("r=-1")
+        );
+        assert!(
+            read(CallOptions {
+                w: Some(1),
+                ..CallOptions::default()
+            })
+            .contains("for writes")
+        );
         for bad in [0.0, -1.0, f64::NAN, f64::INFINITY, 1e12] {
             assert!(
-                read(CallOptions { timeout_ms: Some(bad), ..CallOptions::default() }).contains("timeout=")
+                read(CallOptions {
+                    timeout_ms: Some(bad),
+                    ..CallOptions::default()
+                })
+                .contains("timeout=")
             );
         }
-        assert!(read(CallOptions { consistency: Some("most"), ..CallOptions::default() }).contains("most"));
-        let write = CallOptions { ttl_ms: Some(-0.5), ..CallOptions::default() }.write();
+        assert!(
+            read(CallOptions {
+                consistency: Some("most"),
+                ..CallOptions::default()
+            })
+            .contains("most")
+        );
+        let write = CallOptions {
+            ttl_ms: Some(-0.5),
+            ..CallOptions::default()
+        }
+        .write();
         assert!(write.unwrap_err().message().contains("ttl=-0.5"));
-        let never = CallOptions { ttl_ms: Some(0.0), ..CallOptions::default() }.write().unwrap();
+        let never = CallOptions {
+            ttl_ms: Some(0.0),
+            ..CallOptions::default()
+        }
+        .write()
+        .unwrap();
         assert_eq!(never.ttl, Some(Ttl::Never));
     }
 
@@ -302,6 +361,9 @@ mod tests {
     fn a_path_is_given_once() {
         assert!(settings_from_pairs(Some("a"), "path=b").is_err());
         assert!(settings_from_pairs(Some(""), "").is_err());
-        assert_eq!(settings_from_pairs(Some("a"), "n=1").unwrap().path, Some("a".into()));
+        assert_eq!(
+            settings_from_pairs(Some("a"), "n=1").unwrap().path,
+            Some("a".into())
+        );
     }
 }

@@ -39,7 +39,10 @@ impl Parker {
     pub(crate) fn of_this_thread<R>(run: impl FnOnce(&Self, &Waker) -> R) -> R {
         PARKER.with(|cell| {
             let (parker, waker) = cell.get_or_init(|| {
-                let parker = Arc::new(Self { thread: std::thread::current(), woken: AtomicBool::new(false) });
+                let parker = Arc::new(Self {
+                    thread: std::thread::current(),
+                    woken: AtomicBool::new(false),
+                });
                 (Arc::clone(&parker), Waker::from(parker))
             });
             run(parker, waker)

@@ -58,7 +58,9 @@ struct State {
 
 impl fmt::Debug for Queue {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Queue").field("pid", &self.pid).finish_non_exhaustive()
+        f.debug_struct("Queue")
+            .field("pid", &self.pid)
+            .finish_non_exhaustive()
     }
 }
 
@@ -98,7 +100,10 @@ impl Queue {
         let this = std::thread::current().id();
         let mut ran = 0;
         self.state.lock().drains.push(this);
-        let _done = Drained { queue: self, thread: this };
+        let _done = Drained {
+            queue: self,
+            thread: this,
+        };
         // Each completion runs without the lock, because it may drain, start operations or close the queue.
         while ran < max {
             let Some(job) = self.pop() else { return ran };
@@ -227,7 +232,11 @@ struct Drained<'a> {
 impl Drop for Drained<'_> {
     fn drop(&mut self) {
         let mut state = self.queue.state.lock();
-        if let Some(index) = state.drains.iter().position(|thread| *thread == self.thread) {
+        if let Some(index) = state
+            .drains
+            .iter()
+            .position(|thread| *thread == self.thread)
+        {
             state.drains.swap_remove(index);
         }
         self.queue.drained.notify_all();

@@ -93,6 +93,9 @@ impl Reply {
     /// The error of a binding that gets another variant than its operation returns.
     #[must_use]
     pub fn unexpected() -> Error {
-        Error::new(ErrorKind::Internal, "a bug in Ringkeep: the reply does not fit its operation")
+        Error::new(
+            ErrorKind::Internal,
+            "a bug in Ringkeep: the reply does not fit its operation",
+        )
     }
 }

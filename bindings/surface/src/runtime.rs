@@ -21,7 +21,9 @@ pub(crate) fn handle(threads: u32) -> Result<Handle> {
 
 fn build(threads: u32) -> Result<Runtime> {
     let threads = match usize::try_from(threads).unwrap_or(usize::MAX) {
-        0 => std::thread::available_parallelism().map_or(1, usize::from).min(THREADS_DEFAULT_MAX),
+        0 => std::thread::available_parallelism()
+            .map_or(1, usize::from)
+            .min(THREADS_DEFAULT_MAX),
         given => given,
     };
     Builder::new_multi_thread()
@@ -35,7 +37,10 @@ fn build(threads: u32) -> Result<Runtime> {
 
 /// The error of a handle that was inherited through a fork.
 pub(crate) fn forked() -> Error {
-    Error::new(ErrorKind::Forked, "this handle was inherited through fork: open a new one in this process")
+    Error::new(
+        ErrorKind::Forked,
+        "this handle was inherited through fork: open a new one in this process",
+    )
 }
 
 /// The error of every call after `close`.
@@ -51,8 +56,13 @@ mod tests {
     fn one_process_has_one_runtime() {
         let first = handle(0).unwrap();
         let others: Vec<_> = std::thread::scope(|scope| {
-            let threads: Vec<_> = (0..4).map(|_| scope.spawn(|| handle(0).unwrap().id())).collect();
-            threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+            let threads: Vec<_> = (0..4)
+                .map(|_| scope.spawn(|| handle(0).unwrap().id()))
+                .collect();
+            threads
+                .into_iter()
+                .map(|thread| thread.join().unwrap())
+                .collect()
         });
         assert!(others.iter().all(|id| *id == first.id()));
     }

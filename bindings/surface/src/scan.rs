@@ -36,7 +36,10 @@ impl ScanHandle {
             Ok(scan) => Slot::Idle(Box::new(scan)),
             Err(error) => Slot::Refused(error),
         };
-        Self(Arc::new(Shared { inner: Arc::clone(inner), slot: Mutex::new(slot) }))
+        Self(Arc::new(Shared {
+            inner: Arc::clone(inner),
+            slot: Mutex::new(slot),
+        }))
     }
 
     /// Returns the next item, or `None` at the end. Only one step may run at a time. A failed or canceled
@@ -52,8 +55,13 @@ impl ScanHandle {
             let mut bytes = 0;
             let mut next = first;
             while let Some(item) = next {
-                bytes +=
-                    item.key.len() + item.entry.siblings().iter().map(|each| each.bytes.len()).sum::<usize>();
+                bytes += item.key.len()
+                    + item
+                        .entry
+                        .siblings()
+                        .iter()
+                        .map(|each| each.bytes.len())
+                        .sum::<usize>();
                 page.push(item);
                 next = if page.len() < PAGE_ITEMS_MAX && bytes < PAGE_BYTES_MAX {
                     scan.buffered()
@@ -107,11 +115,14 @@ impl Checkout {
         match std::mem::replace(&mut *slot, Slot::Stepping) {
             Slot::Idle(scan) => {
                 drop(slot);
-                Ok(Self { shared, scan: Some(scan) })
+                Ok(Self {
+                    shared,
+                    scan: Some(scan),
+                })
             }
-            Slot::Stepping => {
-                Err(Error::invalid("another thread is reading from this scan: give each thread its own"))
-            }
+            Slot::Stepping => Err(Error::invalid(
+                "another thread is reading from this scan: give each thread its own",
+            )),
             Slot::Refused(error) => {
                 *slot = Slot::Refused(error.clone());
                 Err(error)

@@ -64,13 +64,21 @@ impl Scope {
 
     /// Fails in a forked child.
     pub(crate) fn check_process(&self) -> Result<()> {
-        if self.is_forked() { Err(runtime::forked()) } else { Ok(()) }
+        if self.is_forked() {
+            Err(runtime::forked())
+        } else {
+            Ok(())
+        }
     }
 
     /// Fails in a forked child and after `close`.
     pub(crate) fn check(&self) -> Result<()> {
         self.check_process()?;
-        if self.is_closed() { Err(runtime::closed()) } else { Ok(()) }
+        if self.is_closed() {
+            Err(runtime::closed())
+        } else {
+            Ok(())
+        }
     }
 
     /// Refuses new operations from now on.

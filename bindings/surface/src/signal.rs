@@ -33,7 +33,10 @@ impl SignalFd {
     #[cfg(test)]
     pub(crate) fn is_raised(&self) -> bool {
         use rustix::event::{PollFd, PollFlags, Timespec, poll};
-        let now = Timespec { tv_sec: 0, tv_nsec: 0 };
+        let now = Timespec {
+            tv_sec: 0,
+            tv_nsec: 0,
+        };
         poll(&mut [PollFd::new(&self.read, PollFlags::IN)], Some(&now)).unwrap() == 1
     }
 

@@ -72,7 +72,9 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        let Some(opened) = self.opened.take() else { return };
+        let Some(opened) = self.opened.take() else {
+            return;
+        };
         if self.scope.is_forked() {
             std::mem::forget(opened);
             leak_if_forked(&self.scope, self.queue.get_mut().take());
@@ -104,11 +106,16 @@ pub(crate) struct Shared<T> {
 
 impl<T> Shared<T> {
     pub(crate) fn new(inner: &Arc<Inner>, object: T) -> Arc<Self> {
-        Arc::new(Self { inner: Arc::clone(inner), object: Some(object) })
+        Arc::new(Self {
+            inner: Arc::clone(inner),
+            object: Some(object),
+        })
     }
 
     pub(crate) fn object(&self) -> Result<&T> {
-        self.object.as_ref().ok_or_else(|| Error::new(ErrorKind::Internal, "the object is gone"))
+        self.object
+            .as_ref()
+            .ok_or_else(|| Error::new(ErrorKind::Internal, "the object is gone"))
     }
 
     /// Returns the object, unless the store is closed or this is a forked child.
@@ -143,7 +150,10 @@ async fn attach(settings: Settings, env: Env, is_heir: bool) -> Result<Opened> {
     });
     let attached = Attached::open_by(settings.clone(), env.clone(), open).await?;
     if attached.node().is_none() {
-        env.spawn(ringkeep_gateway::warn_of_closed_ports(settings, env.clone()));
+        env.spawn(ringkeep_gateway::warn_of_closed_ports(
+            settings,
+            env.clone(),
+        ));
     }
     Ok(Opened::Attached(attached, ports))
 }
@@ -152,7 +162,13 @@ impl StoreHandle {
     /// Opens a node: validates the settings, locks the directory and listens. With `attach`, it becomes a
     /// client instead if another process has the directory open.
     pub fn open(settings: Settings) -> Op<Self> {
-        Self::open_node(Settings { wait: false, ..settings }, false)
+        Self::open_node(
+            Settings {
+                wait: false,
+                ..settings
+            },
+            false,
+        )
     }
 
     fn open_node(settings: Settings, is_heir: bool) -> Op<Self> {
@@ -165,10 +181,17 @@ impl StoreHandle {
             let env = Env::system(store_scope.handle().clone())?;
             ringkeep_node::check_reached_by_sigterm(&settings)?;
             // A child may have another working directory, and its parent has waited already.
-            let path = settings.path.as_ref().and_then(|path| std::path::absolute(path).ok());
-            let origin = settings
-                .attach
-                .then(|| StoreSettings::Node(Box::new(Settings { path, wait: false, ..settings.clone() })));
+            let path = settings
+                .path
+                .as_ref()
+                .and_then(|path| std::path::absolute(path).ok());
+            let origin = settings.attach.then(|| {
+                StoreSettings::Node(Box::new(Settings {
+                    path,
+                    wait: false,
+                    ..settings.clone()
+                }))
+            });
             let opened = if settings.attach {
                 attach(settings, env, is_heir).await?
             } else {
@@ -219,7 +242,9 @@ impl StoreHandle {
         Op::new(&scope, Kind::Lifecycle, async move {
             let env = Env::system(store_scope.handle().clone())?;
             let origin = Some(StoreSettings::Client(Box::new(options.clone())));
-            let client = connect(options, env).await.map_err(|error| error.during("connect"))?;
+            let client = connect(options, env)
+                .await
+                .map_err(|error| error.during("connect"))?;
             Ok(Self::over(store_scope, Opened::Client(client), origin))
         })
     }
@@ -269,7 +294,11 @@ impl StoreHandle {
                 // The node leaves when the parent ends, which may kill its children without a signal.
                 let _is_last = attached.withdraw();
             }
-            inherited.0.heirs.get_or_make(|| Ok(heir.clone()), drop).cloned()
+            inherited
+                .0
+                .heirs
+                .get_or_make(|| Ok(heir.clone()), drop)
+                .cloned()
         };
         match Scope::new(0) {
             Ok(scope) => Op::new(&scope, Kind::Lifecycle, adopting),
@@ -305,7 +334,9 @@ impl StoreHandle {
     /// Whether the store is an ephemeral node, which hands over its data when it closes.
     #[must_use]
     pub fn is_ephemeral(&self) -> bool {
-        self.0.store().is_ok_and(|store| store.driver().settings().ephemeral)
+        self.0
+            .store()
+            .is_ok_and(|store| store.driver().settings().ephemeral)
     }
 
     /// The node's stable id; `None` for a client.
@@ -332,10 +363,14 @@ impl StoreHandle {
     #[must_use]
     pub fn page(&self) -> Option<String> {
         match &self.0.opened {
-            Some(Opened::Node(_, ports)) => ports.page.as_ref().map(|page| page.address().to_owned()),
-            Some(Opened::Attached(_, ports)) => {
-                ports.lock().page.as_ref().map(|page| page.address().to_owned())
+            Some(Opened::Node(_, ports)) => {
+                ports.page.as_ref().map(|page| page.address().to_owned())
             }
+            Some(Opened::Attached(_, ports)) => ports
+                .lock()
+                .page
+                .as_ref()
+                .map(|page| page.address().to_owned()),
             _ => None,
         }
     }
@@ -349,7 +384,9 @@ impl StoreHandle {
         let store = self.checked()?;
         let name = name.unwrap_or(BUCKET_DEFAULT);
         if name.is_empty() {
-            return Err(Error::invalid("the bucket's name is empty: give a name, such as \"default\""));
+            return Err(Error::invalid(
+                "the bucket's name is empty: give a name, such as \"default\"",
+            ));
         }
         Ok(BucketHandle::new(&self.0, store.bucket(name)))
     }

@@ -30,22 +30,28 @@ impl TransactionHandle {
     pub fn retry(&self, request: String) -> Op<bool> {
         let shared = Arc::clone(&self.0);
         let repeated = Some(request.clone());
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.retry(&request).await })
-            .repeating(repeated)
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.retry(&request).await
+        })
+        .repeating(repeated)
     }
 
     /// Reads a key.
     pub fn get(&self, key: Bytes) -> Op<Option<Bytes>> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Read, async move { shared.object()?.get(key).await })
-            .repeating(self.0.object().ok().and_then(Transaction::earlier_request))
+        Op::new(&self.0.inner.scope, Kind::Read, async move {
+            shared.object()?.get(key).await
+        })
+        .repeating(self.0.object().ok().and_then(Transaction::earlier_request))
     }
 
     /// Reads a key with its version and expiry. A value that the transaction has written itself has
     /// neither yet.
     pub fn read(&self, key: Bytes) -> Op<Entry> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Read, async move { shared.object()?.read(key).await })
+        Op::new(&self.0.inner.scope, Kind::Read, async move {
+            shared.object()?.read(key).await
+        })
     }
 
     /// Whether a read has failed because another writer changed the snapshot. The errors of this run then mean
@@ -97,7 +103,9 @@ impl TransactionHandle {
     /// and the transaction is empty: run its steps again. Otherwise the transaction has ended.
     pub fn commit(&self) -> Op<bool> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.commit().await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.commit().await
+        })
     }
 }
 
@@ -131,14 +139,18 @@ impl LockHandle {
     /// Stores the value that the caller of `GetOrLock` has computed, unless its key has changed meanwhile.
     pub fn fill(&self, value: Bytes, options: WriteOptions) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.fill(value, options).await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.fill(value, options).await
+        })
     }
 
     /// Releases the lock, so that the next waiting process can take it. Does nothing if the lock was
     /// released before. After a failure, the release is repeated in the background.
     pub fn release(&self) -> Op<()> {
         let shared = Arc::clone(&self.0);
-        Op::new(&self.0.inner.scope, Kind::Write, async move { shared.object()?.release().await })
+        Op::new(&self.0.inner.scope, Kind::Write, async move {
+            shared.object()?.release().await
+        })
     }
 }
 
@@ -156,9 +168,9 @@ pub struct LockOptions {
 impl LockOptions {
     pub(crate) fn ttl(self) -> Result<Option<Duration>> {
         match self.ttl_ms.map(options::ttl).transpose()? {
-            Some(Ttl::Never | Ttl::Keep | Ttl::At(_)) => {
-                Err(Error::invalid("ttl=0 would keep a lock forever after a crash: give a positive ttl"))
-            }
+            Some(Ttl::Never | Ttl::Keep | Ttl::At(_)) => Err(Error::invalid(
+                "ttl=0 would keep a lock forever after a crash: give a positive ttl",
+            )),
             Some(Ttl::After(ttl)) => Ok(Some(ttl)),
             None => Ok(None),
         }
@@ -175,12 +187,21 @@ mod tests {
 
     #[test]
     fn the_time_to_wait_for_a_lock_has_its_own_name_and_limits() {
-        let wait = |ms| LockOptions { wait_ms: Some(ms), ..LockOptions::default() }.wait();
+        let wait = |ms| {
+            LockOptions {
+                wait_ms: Some(ms),
+                ..LockOptions::default()
+            }
+            .wait()
+        };
         assert_eq!(wait(0.0).unwrap(), Some(Duration::ZERO));
         assert_eq!(wait(1_500.0).unwrap(), Some(Duration::from_millis(1_500)));
         for bad in [-1.0, f64::NAN, 1e12] {
             let error = wait(bad).unwrap_err();
-            assert!(error.message().starts_with(&format!("wait={bad} ms")), "{error}");
+            assert!(
+                error.message().starts_with(&format!("wait={bad} ms")),
+                "{error}"
+            );
         }
     }
 }

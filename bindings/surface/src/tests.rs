@@ -28,7 +28,11 @@ impl Owner {
             *of_queue.0.lock() += 1;
             of_queue.1.notify_all();
         }));
-        Self { queue: Queue::new(wake).unwrap(), wakes, results: Arc::default() }
+        Self {
+            queue: Queue::new(wake).unwrap(),
+            wakes,
+            results: Arc::default(),
+        }
     }
 
     fn wait_for_wakes(&self, wanted: usize) {
@@ -46,7 +50,9 @@ impl Owner {
     fn start(&self, op: Op<u32>) -> Ticket {
         match op.start(&self.queue, self.keep()) {
             Started::Pending(ticket) => ticket,
-            Started::Ready(result) => panic!("the operation completed at its first poll: {result:?}"),
+            Started::Ready(result) => {
+                panic!("the operation completed at its first poll: {result:?}")
+            }
         }
     }
 
@@ -60,7 +66,10 @@ impl Owner {
 fn waiting(scope: &Arc<Scope>, kind: Kind) -> (oneshot::Sender<u32>, Op<u32>) {
     let (sender, receiver) = oneshot::channel();
     let gone = |_| Error::new(ErrorKind::Internal, "the sender is gone");
-    (sender, Op::new(scope, kind, async move { receiver.await.map_err(gone) }))
+    (
+        sender,
+        Op::new(scope, kind, async move { receiver.await.map_err(gone) }),
+    )
 }
 
 #[test]
@@ -68,12 +77,19 @@ fn an_operation_that_is_ready_at_its_first_poll_skips_the_queue() {
     let scope = Scope::new(0).unwrap();
     let owner = Owner::new();
     let op = Op::new(&scope, Kind::Read, async { Ok(7) });
-    match op.start(&owner.queue, |_| panic!("a completed operation must not use the queue")) {
+    match op.start(&owner.queue, |_| {
+        panic!("a completed operation must not use the queue")
+    }) {
         Started::Ready(result) => assert_eq!(result.unwrap(), 7),
         Started::Pending(_) => panic!("the operation should have completed at its first poll"),
     }
     assert_eq!((*owner.wakes.0.lock(), owner.queue.drain(10)), (0, 0));
-    assert_eq!(Op::new(&scope, Kind::Read, async { Ok(8) }).wait(|| Ok(())).unwrap(), 8);
+    assert_eq!(
+        Op::new(&scope, Kind::Read, async { Ok(8) })
+            .wait(|| Ok(()))
+            .unwrap(),
+        8
+    );
 }
 
 #[test]
@@ -105,7 +121,11 @@ fn a_queue_wakes_once_until_it_is_drained() {
     }
     assert_eq!(*owner.wakes.0.lock(), 1);
     assert_eq!(owner.queue.drain(2), 2);
-    assert_eq!(*owner.wakes.0.lock(), 2, "a drain that leaves completions behind wakes again");
+    assert_eq!(
+        *owner.wakes.0.lock(),
+        2,
+        "a drain that leaves completions behind wakes again"
+    );
     assert_eq!(owner.queue.drain(2), 1);
     assert_eq!(*owner.wakes.0.lock(), 2);
 }
@@ -118,7 +138,9 @@ fn a_descriptor_is_readable_while_completions_wait() {
     let readable = || queue.is_raised();
     assert!(!readable());
     for number in 0..2_u32 {
-        Op::new(&scope, Kind::Read, async move { Ok(number) }).try_start_queued(&queue, |_| ()).unwrap();
+        Op::new(&scope, Kind::Read, async move { Ok(number) })
+            .try_start_queued(&queue, |_| ())
+            .unwrap();
     }
     assert!(readable());
     queue.drain(1);
@@ -139,7 +161,10 @@ fn a_canceled_operation_completes_once_as_canceled() {
     owner.queue.drain(10);
     assert_eq!(owner.only_kind(), ErrorKind::Canceled);
     assert!(
-        owner.results.lock()[0].as_ref().unwrap_err().maybe_applied(),
+        owner.results.lock()[0]
+            .as_ref()
+            .unwrap_err()
+            .maybe_applied(),
         "a cancelled write may have been applied"
     );
     assert!(sender.is_closed(), "the operation was not dropped");
@@ -202,7 +227,11 @@ fn a_wait_is_interrupted_between_slices() {
     let mut asked = 0;
     let result = op.wait(|| {
         asked += 1;
-        if asked == 2 { Err(Error::new(ErrorKind::Canceled, "interrupted")) } else { Ok(()) }
+        if asked == 2 {
+            Err(Error::new(ErrorKind::Canceled, "interrupted"))
+        } else {
+            Ok(())
+        }
     });
     assert_eq!(result.unwrap_err().kind(), ErrorKind::Canceled);
     assert!(sender.is_closed());
@@ -228,17 +257,25 @@ fn the_end_of_a_store_completes_what_is_under_way_as_closed() {
     std::thread::scope(|threads| {
         let waiter = threads.spawn(move || waiter.wait(|| Ok(())).unwrap_err().kind());
         scope.begin_close();
-        let refused = Op::new(&scope, Kind::Read, async { Ok(1) }).wait(|| Ok(())).unwrap_err();
+        let refused = Op::new(&scope, Kind::Read, async { Ok(1) })
+            .wait(|| Ok(()))
+            .unwrap_err();
         assert_eq!(refused.kind(), ErrorKind::Closed);
         let ending = Arc::clone(&scope);
         let end = async move {
             ending.end().await;
             Ok(())
         };
-        Op::new(&scope, Kind::Lifecycle, end).wait(|| Ok(())).unwrap();
+        Op::new(&scope, Kind::Lifecycle, end)
+            .wait(|| Ok(()))
+            .unwrap();
         assert_eq!(waiter.join().unwrap(), ErrorKind::Closed);
     });
-    assert_eq!(owner.queue.drain(10), 1, "the completion is in the queue before the close ends");
+    assert_eq!(
+        owner.queue.drain(10),
+        1,
+        "the completion is in the queue before the close ends"
+    );
     assert_eq!(owner.only_kind(), ErrorKind::Closed);
 }
 
@@ -248,7 +285,9 @@ fn no_completion_runs_after_its_queue_was_closed() {
     let owner = Owner::new();
     let (_sender, op) = waiting(&scope, Kind::Read);
     let _ticket = owner.start(op);
-    Op::new(&scope, Kind::Read, async { Ok(1) }).try_start_queued(&owner.queue, owner.keep()).unwrap();
+    Op::new(&scope, Kind::Read, async { Ok(1) })
+        .try_start_queued(&owner.queue, owner.keep())
+        .unwrap();
     owner.queue.close();
     owner.queue.in_flight.wait();
     assert_eq!(owner.queue.drain(10), 0);
@@ -268,7 +307,11 @@ fn cancel_and_drain_runs_every_completion_on_this_thread() {
     owner.queue.cancel_and_drain();
     let results = owner.results.lock();
     assert_eq!(results.len(), 20);
-    assert!(results.iter().all(|result| result.as_ref().unwrap_err().kind() == ErrorKind::Canceled));
+    assert!(
+        results
+            .iter()
+            .all(|result| result.as_ref().unwrap_err().kind() == ErrorKind::Canceled)
+    );
 }
 
 #[test]
@@ -292,7 +335,10 @@ fn the_librarys_thread_runs_completions_until_it_is_ended() {
 
 #[test]
 fn a_node_serves_its_page_until_it_is_closed() {
-    let settings = Settings { admin: Some("127.0.0.1:0".to_owned()), ..Settings::default() };
+    let settings = Settings {
+        admin: Some("127.0.0.1:0".to_owned()),
+        ..Settings::default()
+    };
     let node = StoreHandle::open(settings).wait(|| Ok(())).unwrap();
     let page = node.page().unwrap();
     assert!(std::net::TcpStream::connect(&page).is_ok());

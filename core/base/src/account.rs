@@ -14,8 +14,8 @@ use super::env::Env;
 use super::error::{Error, ErrorKind, Result};
 use super::settings::Settings;
 pub use scope::{
-    Scope, attempt, check_room, hold, is_left_out, is_reader, is_repeated, is_turn_over, keep, page_bytes,
-    read_disk, turn, work,
+    Scope, attempt, check_room, hold, is_left_out, is_reader, is_repeated, is_turn_over, keep,
+    page_bytes, read_disk, turn, work,
 };
 
 mod scope;
@@ -100,7 +100,10 @@ impl Accounts {
             refused: AtomicU64::new(0),
             past_work: AtomicUsize::new(0),
         });
-        Arc::new(Self { shared, table: Mutex::default() })
+        Arc::new(Self {
+            shared,
+            table: Mutex::default(),
+        })
     }
 
     /// Returns the account of a client. Its size follows the client's present role.
@@ -108,10 +111,15 @@ impl Accounts {
     pub fn of(&self, principal: Principal) -> Arc<Account> {
         let mut table = self.table.lock();
         if table.accounts.len() >= table.prune_at {
-            table.accounts.retain(|_, account| Arc::strong_count(account) > 1);
+            table
+                .accounts
+                .retain(|_, account| Arc::strong_count(account) > 1);
             table.prune_at = 2 * table.accounts.len() + 64;
         }
-        let account = table.accounts.entry(principal.id).or_insert_with(|| self.create(principal.id));
+        let account = table
+            .accounts
+            .entry(principal.id)
+            .or_insert_with(|| self.create(principal.id));
         account.writes.store(principal.writes, Relaxed);
         Arc::clone(account)
     }
@@ -150,7 +158,11 @@ impl Accounts {
     #[must_use]
     pub fn work(&self) -> usize {
         let table = self.table.lock();
-        let current: usize = table.accounts.values().map(|account| account.work.load(Relaxed)).sum();
+        let current: usize = table
+            .accounts
+            .values()
+            .map(|account| account.work.load(Relaxed))
+            .sum();
         self.shared.past_work.load(Relaxed) + current
     }
 
@@ -203,10 +215,16 @@ impl Usage {
     fn has_room(&self, all: usize, purpose: Purpose, own: usize, more: usize) -> bool {
         let input = self.input.load(Relaxed);
         let results = self.results.load(Relaxed);
-        let most = if own + more > SMALL_BYTES { all - all / 16 } else { all };
+        let most = if own + more > SMALL_BYTES {
+            all - all / 16
+        } else {
+            all
+        };
         let fits = input + results + more <= most;
         match purpose {
-            Purpose::Input | Purpose::Request | Purpose::Connection => fits && input + more <= most / 2,
+            Purpose::Input | Purpose::Request | Purpose::Connection => {
+                fits && input + more <= most / 2
+            }
             // An operation that is alone always runs. Otherwise the largest record and its copy in a reply
             // would never fit beside the input.
             Purpose::Results => fits || results.saturating_sub(own) <= all / 16,
@@ -214,7 +232,11 @@ impl Usage {
     }
 
     fn counter(&self, purpose: Purpose) -> &AtomicUsize {
-        if purpose == Purpose::Results { &self.results } else { &self.input }
+        if purpose == Purpose::Results {
+            &self.results
+        } else {
+            &self.input
+        }
     }
 }
 
@@ -233,13 +255,20 @@ impl Account {
     /// The holder of this account.
     #[must_use]
     pub fn principal(&self) -> Principal {
-        Principal { id: self.id, writes: self.writes.load(Relaxed) }
+        Principal {
+            id: self.id,
+            writes: self.writes.load(Relaxed),
+        }
     }
 
     /// The size of this account in bytes.
     #[must_use]
     pub fn bytes_max(&self) -> usize {
-        if self.writes.load(Relaxed) { self.shared.writer_bytes } else { self.shared.reader_bytes }
+        if self.writes.load(Relaxed) {
+            self.shared.writer_bytes
+        } else {
+            self.shared.reader_bytes
+        }
     }
 
     /// Bytes that are charged now.
@@ -257,13 +286,21 @@ impl Account {
     /// Returns an empty charge for input: connections, requests and the state of sessions.
     #[must_use]
     pub fn input(self: &Arc<Self>) -> Charge {
-        Charge { account: Arc::clone(self), purpose: Purpose::Input, bytes: 0 }
+        Charge {
+            account: Arc::clone(self),
+            purpose: Purpose::Input,
+            bytes: 0,
+        }
     }
 
     /// Returns an empty charge for results.
     #[must_use]
     pub fn results(self: &Arc<Self>) -> Charge {
-        Charge { account: Arc::clone(self), purpose: Purpose::Results, bytes: 0 }
+        Charge {
+            account: Arc::clone(self),
+            purpose: Purpose::Results,
+            bytes: 0,
+        }
     }
 
     /// Returns an empty charge for the input of a request that counts towards `limits.client_requests`. `None`
@@ -272,7 +309,11 @@ impl Account {
     pub fn request(self: &Arc<Self>) -> Option<Charge> {
         // Count first, then check, so that two concurrent requests cannot both pass.
         let before = self.requests.fetch_add(1, Relaxed);
-        let charge = Charge { account: Arc::clone(self), purpose: Purpose::Request, bytes: 0 };
+        let charge = Charge {
+            account: Arc::clone(self),
+            purpose: Purpose::Request,
+            bytes: 0,
+        };
         if before >= self.shared.requests_max {
             self.shared.refused.fetch_add(1, Relaxed);
             return None;
@@ -286,10 +327,15 @@ impl Account {
     /// `Overloaded` if the account has no room, or as many connections as one address may have.
     pub fn connection(self: &Arc<Self>) -> Result<Charge> {
         let before = self.connections.fetch_add(1, Relaxed);
-        let mut charge = Charge { account: Arc::clone(self), purpose: Purpose::Connection, bytes: 0 };
+        let mut charge = Charge {
+            account: Arc::clone(self),
+            purpose: Purpose::Connection,
+            bytes: 0,
+        };
         if before >= self.shared.connections_max {
-            let text =
-                format!("this client has {before} connections (limits.connections_per_address): close some");
+            let text = format!(
+                "this client has {before} connections (limits.connections_per_address): close some"
+            );
             return Err(Error::new(ErrorKind::Overloaded, text));
         }
         charge.set(CONNECTION_BYTES).map(|()| charge)
@@ -381,7 +427,10 @@ impl Charge {
     /// allocated.
     #[must_use]
     pub fn try_set(&mut self, bytes: usize) -> bool {
-        let fits = bytes <= self.bytes || self.account.has_room(self.purpose, self.bytes, bytes - self.bytes);
+        let fits = bytes <= self.bytes
+            || self
+                .account
+                .has_room(self.purpose, self.bytes, bytes - self.bytes);
         if fits {
             self.force(bytes);
         }
@@ -406,9 +455,13 @@ impl Charge {
         let before = std::mem::replace(&mut self.bytes, bytes);
         for usage in [&self.account.usage, &self.account.shared.all] {
             if bytes > before {
-                usage.counter(self.purpose).fetch_add(bytes - before, Relaxed);
+                usage
+                    .counter(self.purpose)
+                    .fetch_add(bytes - before, Relaxed);
             } else if bytes < before {
-                usage.counter(self.purpose).fetch_sub(before - bytes, Relaxed);
+                usage
+                    .counter(self.purpose)
+                    .fetch_sub(before - bytes, Relaxed);
             }
         }
     }
@@ -417,7 +470,10 @@ impl Charge {
     #[must_use]
     pub fn attach(mut self, size: usize, bytes: Bytes) -> Bytes {
         self.force(size);
-        Bytes::from_owner(Charged { bytes, _charge: self })
+        Bytes::from_owner(Charged {
+            bytes,
+            _charge: self,
+        })
     }
 }
 

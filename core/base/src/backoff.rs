@@ -15,7 +15,10 @@ impl Backoff {
     /// A series from `first_ms` to `max_ms` milliseconds.
     #[must_use]
     pub const fn from_ms(first_ms: u64, max_ms: u64) -> Self {
-        Self { next: Duration::from_millis(first_ms), max: Duration::from_millis(max_ms) }
+        Self {
+            next: Duration::from_millis(first_ms),
+            max: Duration::from_millis(max_ms),
+        }
     }
 
     /// Returns the next pause.

@@ -15,7 +15,11 @@ const ALWAYS_MAPPED_BYTES: usize = 32 << 20;
 #[must_use]
 #[inline]
 pub fn with_capacity(bytes: usize) -> Vec<u8> {
-    if needs_mapping(bytes) { mapped(bytes) } else { Vec::with_capacity(bytes) }
+    if needs_mapping(bytes) {
+        mapped(bytes)
+    } else {
+        Vec::with_capacity(bytes)
+    }
 }
 
 /// Like `Vec::reserve`.

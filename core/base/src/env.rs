@@ -79,7 +79,8 @@ impl Deadline {
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
     #[inline]
     pub fn remaining(self) -> Duration {
-        self.passes.saturating_duration_since(tokio::time::Instant::now())
+        self.passes
+            .saturating_duration_since(tokio::time::Instant::now())
     }
 
     /// The time since the deadline was set, which is the age of the operation.
@@ -116,10 +117,12 @@ impl Deadline {
 
 /// Polls a future once with the waker of the current task.
 pub async fn poll_once<F: Future>(mut future: Pin<&mut F>) -> Option<F::Output> {
-    std::future::poll_fn(move |context: &mut Context<'_>| match future.as_mut().poll(context) {
-        Poll::Ready(value) => Poll::Ready(Some(value)),
-        Poll::Pending => Poll::Ready(None),
-    })
+    std::future::poll_fn(
+        move |context: &mut Context<'_>| match future.as_mut().poll(context) {
+            Poll::Ready(value) => Poll::Ready(Some(value)),
+            Poll::Pending => Poll::Ready(None),
+        },
+    )
     .await
 }
 
@@ -144,7 +147,9 @@ struct Inner {
 
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Inner").field("boot", &self.boot).finish_non_exhaustive()
+        f.debug_struct("Inner")
+            .field("boot", &self.boot)
+            .finish_non_exhaustive()
     }
 }
 
@@ -157,16 +162,29 @@ impl Env {
     pub fn system(handle: tokio::runtime::Handle) -> Result<Self> {
         let mut seed = [0; 8];
         getrandom::fill(&mut seed).map_err(|error| {
-            Error::new(ErrorKind::Io, format!("cannot get random numbers from the operating system: {error}"))
+            Error::new(
+                ErrorKind::Io,
+                format!("cannot get random numbers from the operating system: {error}"),
+            )
         })?;
-        Ok(Self::new(handle, Arc::new(SystemClock), u64::from_le_bytes(seed), boot_id().to_owned()))
+        Ok(Self::new(
+            handle,
+            Arc::new(SystemClock),
+            u64::from_le_bytes(seed),
+            boot_id().to_owned(),
+        ))
     }
 
     /// Creates an environment. On a single-threaded paused runtime, the seed determines everything. `boot`
     /// identifies the boot of the operating system, during which unsynced writes survive (empty: unknown).
     #[must_use]
     #[expect(clippy::disallowed_methods, reason = "this is the seam")]
-    pub fn new(handle: tokio::runtime::Handle, wall: Arc<dyn WallClock>, seed: u64, boot: String) -> Self {
+    pub fn new(
+        handle: tokio::runtime::Handle,
+        wall: Arc<dyn WallClock>,
+        seed: u64,
+        boot: String,
+    ) -> Self {
         let inner = Arc::new(Inner {
             random: Mutex::new(SmallRng::seed_from_u64(seed)),
             traces: AtomicU64::new(SmallRng::seed_from_u64(!seed).next_u64()),
@@ -184,7 +202,10 @@ impl Env {
     /// Returns the same environment with another wall clock.
     #[must_use]
     pub fn with_wall(&self, wall: Arc<dyn WallClock>) -> Self {
-        Self { wall, inner: Arc::clone(&self.inner) }
+        Self {
+            wall,
+            inner: Arc::clone(&self.inner),
+        }
     }
 
     /// Lets a new environment stand for another build of Ringkeep, to simulate upgrades.
@@ -210,8 +231,20 @@ impl Env {
                 self.0.stop();
             }
         }
-        let Inner { handle, boot, started, pause_switch, capabilities, .. } = &*self.inner;
-        let mut child = Self::new(handle.clone(), Arc::clone(&self.wall), self.random(), boot.clone());
+        let Inner {
+            handle,
+            boot,
+            started,
+            pause_switch,
+            capabilities,
+            ..
+        } = &*self.inner;
+        let mut child = Self::new(
+            handle.clone(),
+            Arc::clone(&self.wall),
+            self.random(),
+            boot.clone(),
+        );
         let inner = Arc::get_mut(&mut child.inner).expect("nobody else has the environment yet");
         inner.started = *started;
         inner.pause_switch = pause_switch.clone();
@@ -256,7 +289,9 @@ impl Env {
     #[must_use]
     #[inline]
     pub fn uptime(&self) -> Duration {
-        self.wall.uptime().unwrap_or_else(|| self.now().saturating_duration_since(self.inner.started))
+        self.wall
+            .uptime()
+            .unwrap_or_else(|| self.now().saturating_duration_since(self.inner.started))
     }
 
     /// `uptime` in milliseconds.
@@ -269,7 +304,10 @@ impl Env {
     #[must_use]
     #[inline]
     pub fn reading(&self) -> Reading {
-        Reading { wall: self.time(), uptime: self.uptime() }
+        Reading {
+            wall: self.time(),
+            uptime: self.uptime(),
+        }
     }
 
     /// Returns a deadline after this duration.
@@ -280,7 +318,10 @@ impl Env {
         // A century is longer than any useful deadline and fits every platform's clock.
         let after = after.min(Duration::from_secs(3_000_000_000));
         let made = tokio::time::Instant::now();
-        Deadline { passes: made + after, made }
+        Deadline {
+            passes: made + after,
+            made,
+        }
     }
 
     /// Monotonic time. Its origin is arbitrary and fixed for the life of the runtime's clock.
@@ -346,7 +387,10 @@ impl Env {
 
     /// Runs blocking work, such as disk access, on a separate thread. Returns `None` if the runtime ends. A
     /// simulation has no control over this work, but also no disk that needs it.
-    pub async fn aside<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    pub async fn aside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
         let (sender, receiver) = tokio::sync::oneshot::channel();
         self.spawn_blocking(Box::new(move || {
             let _caller_has_gone = sender.send(work());
@@ -355,7 +399,9 @@ impl Env {
     }
 
     fn spawn_blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        self.inner.tracker.spawn_blocking_on(work, &self.inner.handle);
+        self.inner
+            .tracker
+            .spawn_blocking_on(work, &self.inner.handle);
     }
 
     /// The runtime of all tasks. A thread must enter it before it polls an operation.
@@ -399,7 +445,9 @@ pub fn boot_id() -> &'static str {
     static ID: LazyLock<String> = LazyLock::new(|| {
         let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").or_else(|_| {
             // macOS has no such file.
-            let printed = Command::new("/usr/sbin/sysctl").args(["-n", "kern.bootsessionuuid"]).output()?;
+            let printed = Command::new("/usr/sbin/sysctl")
+                .args(["-n", "kern.bootsessionuuid"])
+                .output()?;
             String::from_utf8(printed.stdout).map_err(std::io::Error::other)
         });
         id.unwrap_or_default().trim().to_owned()

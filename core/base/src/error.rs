@@ -121,7 +121,10 @@ impl ErrorKind {
     /// Whether the same request may succeed later without manual intervention.
     #[must_use]
     pub fn retryable(self) -> bool {
-        matches!(self, Self::Timeout | Self::QuorumUnavailable | Self::Overloaded)
+        matches!(
+            self,
+            Self::Timeout | Self::QuorumUnavailable | Self::Overloaded
+        )
     }
 }
 
@@ -182,7 +185,10 @@ pub enum Detail {
 
 /// Formats the reasons of failed replicas for the end of a message.
 pub fn reasons(replicas: &BTreeMap<String, String>) -> String {
-    replicas.iter().map(|(node, reason)| format!("; {node}: {reason}")).collect()
+    replicas
+        .iter()
+        .map(|(node, reason)| format!("; {node}: {reason}"))
+        .collect()
 }
 
 /// An error. It also says whether a write may have been applied nevertheless.
@@ -236,7 +242,9 @@ impl Error {
     #[must_use]
     pub fn io(context: impl fmt::Display, source: std::io::Error) -> Self {
         let kind = match source.kind() {
-            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => ErrorKind::StorageFull,
+            std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => {
+                ErrorKind::StorageFull
+            }
             _ => ErrorKind::Io,
         };
         Self::new(kind, format!("{context}: {source}")).with_source(source)
@@ -344,7 +352,9 @@ impl Error {
 
     fn io_source(&self) -> Option<&std::io::Error> {
         let source = self.0.source.as_deref()?;
-        source.downcast_ref().or_else(|| source.downcast_ref::<Self>()?.io_source())
+        source
+            .downcast_ref()
+            .or_else(|| source.downcast_ref::<Self>()?.io_source())
     }
 
     /// Whether the same request may succeed later.
@@ -374,7 +384,10 @@ impl fmt::Debug for Error {
 
 impl StdError for Error {
     fn source(&self) -> Option<&(dyn StdError + 'static)> {
-        self.0.source.as_deref().map(|source| source as &(dyn StdError + 'static))
+        self.0
+            .source
+            .as_deref()
+            .map(|source| source as &(dyn StdError + 'static))
     }
 }
 
@@ -385,14 +398,20 @@ mod tests {
     #[test]
     fn a_panic_message_names_the_command_that_explains_the_error() {
         let error = Error::new(ErrorKind::Timeout, "late").during("put");
-        assert_eq!(format!("{error:?}"), "TIMEOUT(put: late; `ringkeep error TIMEOUT` says more)");
+        assert_eq!(
+            format!("{error:?}"),
+            "TIMEOUT(put: late; `ringkeep error TIMEOUT` says more)"
+        );
     }
 
     #[test]
     fn every_kind_is_explained_in_the_documentation() {
         let explained = include_str!("../../../docs/ERRORS.md");
         for kind in ErrorKind::ALL {
-            assert!(explained.contains(&format!("\n## {}\n", kind.code())), "{kind:?}");
+            assert!(
+                explained.contains(&format!("\n## {}\n", kind.code())),
+                "{kind:?}"
+            );
         }
     }
 }

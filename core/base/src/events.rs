@@ -117,7 +117,13 @@ impl Events {
         if kept.len() == EVENTS_MAX {
             kept.pop_front();
         }
-        kept.push_back(Event { number, unix_ms, kind, node, detail: detail.into() });
+        kept.push_back(Event {
+            number,
+            unix_ms,
+            kind,
+            node,
+            detail: detail.into(),
+        });
         // Under the lock, so that the numbers follow the order of the ring.
         self.last.replace(number);
     }
@@ -132,15 +138,24 @@ impl Events {
     #[must_use]
     pub fn after(&self, number: u64, max: usize) -> EventPage {
         let kept = self.kept.lock();
-        let events: Vec<Event> =
-            kept.iter().filter(|event| event.number > number).take(max).cloned().collect();
+        let events: Vec<Event> = kept
+            .iter()
+            .filter(|event| event.number > number)
+            .take(max)
+            .cloned()
+            .collect();
         let first = events.first().map_or(number + 1, |event| event.number);
-        EventPage { events, missed: first - number - 1 }
+        EventPage {
+            events,
+            missed: first - number - 1,
+        }
     }
 
     /// Waits until there is an event after `number`, or until `end` is called.
     pub async fn wait(&self, number: u64) {
-        self.last.wait(|last| (*last > number || self.has_ended()).then_some(())).await;
+        self.last
+            .wait(|last| (*last > number || self.has_ended()).then_some(()))
+            .await;
     }
 
     /// Ends all current and future waits.
@@ -167,7 +182,13 @@ mod tests {
             events.publish(5, EventKind::MemberUp, Some(NodeNumber(1)), detail);
         }
         let page = events.after(0, 2);
-        assert_eq!(page.events.iter().map(|event| event.detail.as_str()).collect::<Vec<_>>(), ["a", "b"]);
+        assert_eq!(
+            page.events
+                .iter()
+                .map(|event| event.detail.as_str())
+                .collect::<Vec<_>>(),
+            ["a", "b"]
+        );
         assert_eq!((events.after(2, 9).events.len(), page.missed), (1, 0));
         assert_eq!(events.after(3, 9), EventPage::default());
     }

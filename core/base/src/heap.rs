@@ -18,12 +18,17 @@ impl Trimmer {
         if !cfg!(all(target_os = "linux", target_env = "gnu")) {
             return None;
         }
-        Some(Self { step_bytes, lowest_bytes: anonymous_bytes()? })
+        Some(Self {
+            step_bytes,
+            lowest_bytes: anonymous_bytes()?,
+        })
     }
 
     /// Looks at the size of the process. May block for milliseconds.
     pub fn trim_if_grown(&mut self) {
-        let Some(bytes) = anonymous_bytes() else { return };
+        let Some(bytes) = anonymous_bytes() else {
+            return;
+        };
         self.lowest_bytes = self.lowest_bytes.min(bytes);
         if bytes - self.lowest_bytes >= self.step_bytes {
             #[cfg(all(target_os = "linux", target_env = "gnu"))]
@@ -35,13 +40,18 @@ impl Trimmer {
 
 fn anonymous_bytes() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"))?;
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kibibytes: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
     Some(kibibytes << 10)
 }
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[expect(unsafe_code, reason = "neither the standard library nor rustix has this function")]
+#[expect(
+    unsafe_code,
+    reason = "neither the standard library nor rustix has this function"
+)]
 mod glibc {
     // SAFETY: this is the signature in malloc_trim(3). Any thread may call it with any argument.
     unsafe extern "C" {
@@ -55,7 +65,9 @@ mod tests {
 
     #[test]
     fn free_blocks_between_used_ones_return_to_the_system() {
-        let Some(mut trimmer) = Trimmer::new(8 << 20) else { return };
+        let Some(mut trimmer) = Trimmer::new(8 << 20) else {
+            return;
+        };
         let blocks: Vec<_> = (0..4_096).map(|_| vec![1_u8; 64 << 10]).collect();
         let kept: Vec<_> = blocks.into_iter().rev().step_by(16).collect();
         let before = anonymous_bytes().unwrap();

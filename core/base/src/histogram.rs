@@ -20,7 +20,10 @@ pub struct Histogram {
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { counts: std::array::from_fn(|_| AtomicU64::new(0)), sum_ns: AtomicU64::new(0) }
+        Self {
+            counts: std::array::from_fn(|_| AtomicU64::new(0)),
+            sum_ns: AtomicU64::new(0),
+        }
     }
 }
 
@@ -39,7 +42,11 @@ impl Histogram {
     #[must_use]
     pub fn read(&self) -> Distribution {
         Distribution {
-            counts: self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect(),
+            counts: self
+                .counts
+                .iter()
+                .map(|count| count.load(Ordering::Relaxed))
+                .collect(),
             sum: Duration::from_nanos(self.sum_ns.load(Ordering::Relaxed)),
         }
     }
@@ -58,7 +65,11 @@ fn step_of(units: u64) -> usize {
 fn bound_of(step: usize) -> Duration {
     let doubling = step / FINE;
     let fine = (step % FINE) as u64;
-    let units = if doubling == 0 { fine + 1 } else { (FINE as u64 + fine + 1) << (doubling - 1) };
+    let units = if doubling == 0 {
+        fine + 1
+    } else {
+        (FINE as u64 + fine + 1) << (doubling - 1)
+    };
     Duration::from_nanos(units * UNIT_NS)
 }
 
@@ -75,7 +86,11 @@ impl Distribution {
     pub fn from_counts(counts: &[u64]) -> Self {
         let most = u64::MAX / STEPS as u64;
         Self {
-            counts: counts.iter().take(STEPS).map(|count| *count.min(&most)).collect(),
+            counts: counts
+                .iter()
+                .take(STEPS)
+                .map(|count| *count.min(&most))
+                .collect(),
             sum: Duration::ZERO,
         }
     }
@@ -102,8 +117,16 @@ impl Distribution {
     #[must_use]
     pub fn since(&self, earlier: &Self) -> Self {
         let before = earlier.counts.iter().copied().chain(std::iter::repeat(0));
-        let counts = self.counts.iter().zip(before).map(|(now, before)| now.saturating_sub(before)).collect();
-        Self { counts, sum: self.sum.saturating_sub(earlier.sum) }
+        let counts = self
+            .counts
+            .iter()
+            .zip(before)
+            .map(|(now, before)| now.saturating_sub(before))
+            .collect();
+        Self {
+            counts,
+            sum: self.sum.saturating_sub(earlier.sum),
+        }
     }
 
     /// The duration that a share (0 to 1) did not exceed, or `None` if the distribution is empty.
@@ -127,10 +150,13 @@ impl Distribution {
     /// The number of durations below each doubling of the resolution: buckets for monitoring systems.
     pub fn doublings(&self) -> impl Iterator<Item = (Duration, u64)> {
         let mut seen = 0;
-        self.counts.chunks(FINE).enumerate().map(move |(doubling, counts)| {
-            seen += counts.iter().sum::<u64>();
-            (bound_of(doubling * FINE + FINE - 1), seen)
-        })
+        self.counts
+            .chunks(FINE)
+            .enumerate()
+            .map(move |(doubling, counts)| {
+                seen += counts.iter().sum::<u64>();
+                (bound_of(doubling * FINE + FINE - 1), seen)
+            })
     }
 }
 
@@ -157,7 +183,10 @@ mod tests {
             histogram.note(Duration::from_micros(micros));
         }
         let read = histogram.read();
-        assert_eq!((read.count(), read.sum()), (1_000, Duration::from_micros(500_500)));
+        assert_eq!(
+            (read.count(), read.sum()),
+            (1_000, Duration::from_micros(500_500))
+        );
         for (share, exact) in [(0.5, 500.0), (0.99, 990.0), (0.999, 999.0), (1.0, 1_000.0)] {
             let found = read.quantile(share).unwrap().as_secs_f64() * 1e6;
             assert!((exact..=exact * 1.25).contains(&found), "{share}: {found}");
@@ -172,9 +201,16 @@ mod tests {
         histogram.note(Duration::from_millis(1));
         let since = histogram.read().since(&before);
         assert_eq!((since.count(), since.sum()), (1, Duration::from_millis(1)));
-        assert_eq!(histogram.read().since(&Distribution::default()), histogram.read());
+        assert_eq!(
+            histogram.read().since(&Distribution::default()),
+            histogram.read()
+        );
         let doublings: Vec<_> = histogram.read().doublings().collect();
-        assert!(doublings.windows(2).all(|pair| pair[0].0 * 2 == pair[1].0 && pair[0].1 <= pair[1].1));
+        assert!(
+            doublings
+                .windows(2)
+                .all(|pair| pair[0].0 * 2 == pair[1].0 && pair[0].1 <= pair[1].1)
+        );
         assert_eq!(doublings.last().map(|(_, seen)| *seen), Some(2));
     }
 }

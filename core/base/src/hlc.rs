@@ -43,7 +43,11 @@ impl Hlc {
     /// Creates a clock that starts above the lease of an earlier run, which may have used all of it.
     #[must_use]
     pub fn above(lease: Time) -> Self {
-        Self { last: AtomicU64::new(lease.0), origin: AtomicU64::new(0), lease: AtomicU64::new(lease.0) }
+        Self {
+            last: AtomicU64::new(lease.0),
+            origin: AtomicU64::new(0),
+            lease: AtomicU64::new(lease.0),
+        }
     }
 
     /// Issues a time above `floor` and all times issued or absorbed before, and not behind the wall clock.
@@ -58,7 +62,10 @@ impl Hlc {
             if next > self.lease.load(Ordering::Acquire) {
                 return Err(LeaseNeeded(Time(next)));
             }
-            match self.last.compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Acquire) {
+            match self
+                .last
+                .compare_exchange_weak(last, next, Ordering::AcqRel, Ordering::Acquire)
+            {
                 Ok(_) => return Ok(Time(next)),
                 Err(seen) => last = seen,
             }
@@ -71,13 +78,19 @@ impl Hlc {
     pub fn read(&self, now: Reading) -> Time {
         let origin = self.origin.load(Ordering::Acquire);
         let running = if origin == 0 { 0 } else { origin + now.slow() };
-        Time(now.wall.0.max(running).max(self.last.load(Ordering::Acquire)))
+        Time(
+            now.wall
+                .0
+                .max(running)
+                .max(self.last.load(Ordering::Acquire)),
+        )
     }
 
     /// Raises the clock to a time from a peer or a handle. The caller has checked it for clock skew.
     pub fn absorb(&self, heard: Time, now: Reading) {
         self.last.fetch_max(heard.0, Ordering::AcqRel);
-        self.origin.fetch_max(heard.0.saturating_sub(now.slow()), Ordering::AcqRel);
+        self.origin
+            .fetch_max(heard.0.saturating_sub(now.slow()), Ordering::AcqRel);
     }
 
     /// Raises the clock to a peer's time, unless that is more than `skew_max_ms` ahead of the wall clock.
@@ -104,15 +117,27 @@ mod tests {
     use super::*;
 
     fn at(unix_ms: u64) -> Reading {
-        Reading { wall: Time::from_unix_ms(unix_ms), uptime: Duration::ZERO }
+        Reading {
+            wall: Time::from_unix_ms(unix_ms),
+            uptime: Duration::ZERO,
+        }
     }
 
     #[test]
     fn a_clock_that_is_ahead_runs_slowly_until_the_wall_clock_has_caught_up() {
         let hlc = Hlc::above(Time(0));
         hlc.absorb(Time::from_unix_ms(8_000), at(1_000));
-        let after = |ms| hlc.read(Reading { uptime: Duration::from_millis(ms), ..at(1_000 + ms) }).unix_ms();
-        assert_eq!([after(800), after(8_000), after(9_000)], [8_100, 9_000, 10_000]);
+        let after = |ms| {
+            hlc.read(Reading {
+                uptime: Duration::from_millis(ms),
+                ..at(1_000 + ms)
+            })
+            .unix_ms()
+        };
+        assert_eq!(
+            [after(800), after(8_000), after(9_000)],
+            [8_100, 9_000, 10_000]
+        );
     }
 
     #[test]

@@ -106,7 +106,11 @@ pub struct Epoch {
 
 impl fmt::Display for Epoch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.era == 0 { write!(f, "{}", self.number) } else { write!(f, "{}.{}", self.era, self.number) }
+        if self.era == 0 {
+            write!(f, "{}", self.number)
+        } else {
+            write!(f, "{}.{}", self.era, self.number)
+        }
     }
 }
 

@@ -37,7 +37,10 @@ impl Latch {
             if self.is_set() {
                 return Poll::Ready(());
             }
-            if registered.as_ref().is_some_and(|waker| waker.will_wake(context.waker())) {
+            if registered
+                .as_ref()
+                .is_some_and(|waker| waker.will_wake(context.waker()))
+            {
                 return Poll::Pending;
             }
             registered = Some(context.waker().clone());
@@ -70,11 +73,20 @@ mod tests {
         let mut waiting = pin!(latch.wait());
         let waker = Waker::from(Arc::clone(&woken));
         for waker in [Waker::noop(), &waker, &waker] {
-            assert!(waiting.as_mut().poll(&mut Context::from_waker(waker)).is_pending());
+            assert!(
+                waiting
+                    .as_mut()
+                    .poll(&mut Context::from_waker(waker))
+                    .is_pending()
+            );
         }
         latch.set();
         assert!(woken.0.load(Ordering::SeqCst));
         assert!(waiting.poll(&mut Context::from_waker(&waker)).is_ready());
-        assert!(pin!(latch.wait()).poll(&mut Context::from_waker(&waker)).is_ready());
+        assert!(
+            pin!(latch.wait())
+                .poll(&mut Context::from_waker(&waker))
+                .is_ready()
+        );
     }
 }

@@ -40,7 +40,9 @@ pub use env::{Deadline, Env};
 pub use error::{Error, ErrorKind, Result};
 pub use events::{Event, EventKind, EventPage, Events};
 pub use histogram::{Distribution, Histogram};
-pub use ids::{Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
+pub use ids::{
+    Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId,
+};
 pub use refusals::Refusals;
 pub use settings::Settings;
 pub use settings_builder::SettingsBuilder;

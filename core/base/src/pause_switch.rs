@@ -38,7 +38,10 @@ impl PauseSwitch {
 
     /// Wraps a future of the process, so that it is not polled during a pause.
     pub fn hold<F: Future>(&self, future: F) -> impl Future<Output = F::Output> + use<F> {
-        Held { pause_switch: self.clone(), future: Box::pin(future) }
+        Held {
+            pause_switch: self.clone(),
+            future: Box::pin(future),
+        }
     }
 
     fn let_pass(&self, waker: &Waker) -> bool {
@@ -78,8 +81,13 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn timers_that_expire_during_a_pause_fire_when_it_ends() {
         let pause_switch = PauseSwitch::default();
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new())
-            .with_pause_switch(pause_switch.clone());
+        let env = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        )
+        .with_pause_switch(pause_switch.clone());
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         for seconds in [1, 2] {
             let env = env.clone();

@@ -44,7 +44,9 @@ mod tests {
     #[test]
     fn every_refusal_is_counted_but_few_are_logged() {
         let refusals = Refusals::default();
-        let logged = (0..100).filter(|_| refusals.note("gossip_foreign", "of another cluster")).count();
+        let logged = (0..100)
+            .filter(|_| refusals.note("gossip_foreign", "of another cluster"))
+            .count();
         assert_eq!((logged, refusals.counts()["gossip_foreign"]), (7, 100));
     }
 }

@@ -34,7 +34,14 @@ impl<T: Clone> Reread<T> {
     /// The error of `read`.
     pub fn new(files: Vec<PathBuf>, read: impl FnOnce() -> Result<T>) -> Result<Self> {
         let seen = seen(&files);
-        Ok(Self { files, last: Mutex::new(Last { seen, value: read()?, failure: None }) })
+        Ok(Self {
+            files,
+            last: Mutex::new(Last {
+                seen,
+                value: read()?,
+                failure: None,
+            }),
+        })
     }
 
     /// Returns the current value. If the changed files are unusable, logs an error and keeps the old value.
@@ -44,11 +51,21 @@ impl<T: Clone> Reread<T> {
         let seen = seen(&self.files);
         if last.seen != seen {
             match read() {
-                Ok(value) => *last = Last { seen, value, failure: None },
+                Ok(value) => {
+                    *last = Last {
+                        seen,
+                        value,
+                        failure: None,
+                    }
+                }
                 Err(error) if last.failure.as_deref() == Some(error.message()) => {}
                 Err(error) => {
                     let reason = error.message();
-                    tracing::error!(what, reason, "cannot load the changed files; the old ones stay in use");
+                    tracing::error!(
+                        what,
+                        reason,
+                        "cannot load the changed files; the old ones stay in use"
+                    );
                     last.failure = Some(reason.to_owned());
                 }
             }
@@ -81,6 +98,10 @@ mod tests {
         let failure = || Error::io("tokens", std::io::Error::from_raw_os_error(24));
         assert_eq!(tokens.current("tokens", || Err(failure())), "valid");
         assert_eq!(tokens.current("tokens", || Ok("revoked")), "revoked");
-        assert_eq!(tokens.current("tokens", || Err(failure())), "revoked", "the file has not changed since");
+        assert_eq!(
+            tokens.current("tokens", || Err(failure())),
+            "revoked",
+            "the file has not changed since"
+        );
     }
 }

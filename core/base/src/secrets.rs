@@ -58,11 +58,13 @@ fn ends_word(letter: char) -> bool {
 /// Finds the value of `token=` or `secret=`. It may contain an unescaped `&`, so the options after it count, too.
 fn token_option(text: &str) -> Option<Range<usize>> {
     let is_secret = |name: &str| name.ends_with("token") || name.ends_with("secret");
-    text.match_indices('=').filter(|(at, _)| text.get(..*at).is_some_and(is_secret)).find_map(|(at, _)| {
-        let start = at + 1;
-        let length = text.get(start..)?.split(ends_word).next()?.len();
-        (length > 0).then_some(start..start + length)
-    })
+    text.match_indices('=')
+        .filter(|(at, _)| text.get(..*at).is_some_and(is_secret))
+        .find_map(|(at, _)| {
+            let start = at + 1;
+            let length = text.get(start..)?.split(ends_word).next()?.len();
+            (length > 0).then_some(start..start + length)
+        })
 }
 
 /// Finds the user and the password in `scheme://user:password@host` or `user:password@host`.
@@ -73,7 +75,9 @@ fn credentials(text: &str) -> Option<Range<usize>> {
         let start = first - text.get(..first)?.rsplit(ends_word).next()?.len();
         let word = text.get(start..)?.split(ends_word).next()?;
         let (before, _) = word.rsplit_once('@')?;
-        let secret = before.split_once(":/").map_or(before, |(_, rest)| rest.trim_start_matches('/'));
+        let secret = before
+            .split_once(":/")
+            .map_or(before, |(_, rest)| rest.trim_start_matches('/'));
         if before.contains(':') && !secret.is_empty() {
             let end = start + before.len();
             return Some(end - secret.len()..end);
@@ -86,25 +90,37 @@ fn credentials(text: &str) -> Option<Range<usize>> {
 fn base64(text: &str) -> Option<Range<usize>> {
     let is_mixed = |run: &[u8]| {
         let kinds = [u8::is_ascii_uppercase, u8::is_ascii_lowercase];
-        kinds.iter().all(|kind| run.iter().filter(|byte| kind(byte)).count() * 6 >= run.len())
+        kinds
+            .iter()
+            .all(|kind| run.iter().filter(|byte| kind(byte)).count() * 6 >= run.len())
     };
-    long_run(text, |byte| byte.is_ascii_alphanumeric() || b"+/=\\\r\n".contains(byte), is_mixed)
+    long_run(
+        text,
+        |byte| byte.is_ascii_alphanumeric() || b"+/=\\\r\n".contains(byte),
+        is_mixed,
+    )
 }
 
 fn hexadecimal(text: &str) -> Option<Range<usize>> {
     long_run(text, u8::is_ascii_hexdigit, |_| true)
 }
 
-fn long_run(text: &str, belongs: impl Fn(&u8) -> bool, fits: impl Fn(&[u8]) -> bool) -> Option<Range<usize>> {
+fn long_run(
+    text: &str,
+    belongs: impl Fn(&u8) -> bool,
+    fits: impl Fn(&[u8]) -> bool,
+) -> Option<Range<usize>> {
     if text.len() < ENCODED_MIN {
         return None;
     }
     let mut start = 0;
-    text.as_bytes().split(|byte| !belongs(byte)).find_map(|run| {
-        let range = start..start + run.len();
-        start = range.end + 1;
-        (run.len() >= ENCODED_MIN && fits(run)).then_some(range)
-    })
+    text.as_bytes()
+        .split(|byte| !belongs(byte))
+        .find_map(|run| {
+            let range = start..start + run.len();
+            start = range.end + 1;
+            (run.len() >= ENCODED_MIN && fits(run)).then_some(range)
+        })
 }
 
 #[cfg(test)]
@@ -123,9 +139,18 @@ mod tests {
             (key.replace('\n', "\\n"), HIDDEN),
             (format!("{LINE}\nrest=="), HIDDEN),
             (token.clone(), HIDDEN),
-            (format!("{token}:7400 {LINE} {token}"), "<hidden>:7400 <hidden> <hidden>"),
-            ("ringkeep://a?token=half&rest".to_owned(), "ringkeep://a?token=<hidden>"),
-            ("ringkeep://a?secret=x&token=y".to_owned(), "ringkeep://a?secret=<hidden>"),
+            (
+                format!("{token}:7400 {LINE} {token}"),
+                "<hidden>:7400 <hidden> <hidden>",
+            ),
+            (
+                "ringkeep://a?token=half&rest".to_owned(),
+                "ringkeep://a?token=<hidden>",
+            ),
+            (
+                "ringkeep://a?secret=x&token=y".to_owned(),
+                "ringkeep://a?secret=<hidden>",
+            ),
             ("redis://:wörd@a:1".to_owned(), "redis://<hidden>@a:1"),
             ("ada:w@rd@a:1".to_owned(), "<hidden>@a:1"),
         ] {
@@ -134,7 +159,10 @@ mod tests {
             assert_eq!(redact(error.message()), error.message());
             assert!(check_public("location", &secret).is_err());
         }
-        assert_eq!(redact("option -----BEGIN KEY----- cut off"), "option <hidden>");
+        assert_eq!(
+            redact("option -----BEGIN KEY----- cut off"),
+            "option <hidden>"
+        );
     }
 
     #[test]

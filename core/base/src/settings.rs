@@ -42,7 +42,9 @@ pub enum Durability {
 }
 
 /// The consistency of a bucket. It cannot change later.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// Linearizable: each operation takes effect at one moment. It fails if no majority of the key's owners
@@ -189,7 +191,9 @@ impl Settings {
     pub fn groups(&self) -> Vec<Group> {
         let mut general = self.describe("");
         // The groups describe themselves.
-        general.settings.retain(|setting| !setting.value.is_object());
+        general
+            .settings
+            .retain(|setting| !setting.value.is_object());
         vec![
             general,
             self.tls.describe("tls"),
@@ -240,7 +244,11 @@ impl Settings {
     /// `InvalidArgument` with all errors.
     pub fn validate(&self) -> Result<()> {
         let faults = self.faults();
-        if faults.is_empty() { Ok(()) } else { Err(Error::invalid(faults.join("; "))) }
+        if faults.is_empty() {
+            Ok(())
+        } else {
+            Err(Error::invalid(faults.join("; ")))
+        }
     }
 
     /// All errors in the values and their combinations.
@@ -250,24 +258,48 @@ impl Settings {
         self.check_network(&mut faults);
         self.check_encryption(&mut faults);
         let texts = [
-            self.path.as_deref().map_or(Ok(()), |path| check_path("path", path)),
-            check_public("cluster_name", self.cluster_name.as_deref().unwrap_or_default()),
+            self.path
+                .as_deref()
+                .map_or(Ok(()), |path| check_path("path", path)),
+            check_public(
+                "cluster_name",
+                self.cluster_name.as_deref().unwrap_or_default(),
+            ),
             check_public("location", &self.location),
         ];
-        faults.extend(texts.into_iter().filter_map(Result::err).map(|error| error.message().to_owned()));
+        faults.extend(
+            texts
+                .into_iter()
+                .filter_map(Result::err)
+                .map(|error| error.message().to_owned()),
+        );
         faults
     }
 
     fn check_ranges(&self, faults: &mut Vec<String>) {
-        faults.extend(self.groups().iter().flat_map(|group| &group.settings).filter_map(Setting::fault));
+        faults.extend(
+            self.groups()
+                .iter()
+                .flat_map(|group| &group.settings)
+                .filter_map(Setting::fault),
+        );
         if (1..1 << 20).contains(&self.memory_bytes) {
-            faults.push(format!("memory_bytes={} is less than 1 MiB: give it in bytes", self.memory_bytes));
+            faults.push(format!(
+                "memory_bytes={} is less than 1 MiB: give it in bytes",
+                self.memory_bytes
+            ));
         }
         if !self.partitions.is_power_of_two() {
-            faults.push(format!("partitions={} is not a power of two", self.partitions));
+            faults.push(format!(
+                "partitions={} is not a power of two",
+                self.partitions
+            ));
         }
         if !(self.capacity > 0.0 && self.capacity <= 1_000.0) {
-            faults.push(format!("capacity={} is not above 0 and at most 1000", self.capacity));
+            faults.push(format!(
+                "capacity={} is not above 0 and at most 1000",
+                self.capacity
+            ));
         }
     }
 
@@ -289,10 +321,14 @@ impl Settings {
                 faults.push(format!("seeds: {}", error.message()));
             }
         }
-        if let Some(address) =
-            self.advertise.as_ref().or(self.listen.as_ref().filter(|_| self.seeds.is_empty()))
+        if let Some(address) = self
+            .advertise
+            .as_ref()
+            .or(self.listen.as_ref().filter(|_| self.seeds.is_empty()))
             && let Ok((host, port)) = parse_address(address)
-            && (host.parse::<IpAddr>().is_ok_and(|address| address.is_unspecified())
+            && (host
+                .parse::<IpAddr>()
+                .is_ok_and(|address| address.is_unspecified())
                 || (port == 0 && self.advertise.is_some()))
         {
             faults.push(format!(
@@ -302,20 +338,26 @@ impl Settings {
         if let Some(name) = &self.cluster_name
             && !(1..=CLUSTER_NAME_BYTES_MAX).contains(&name.len())
         {
-            faults.push(format!("cluster_name has {} bytes, not 1 to {CLUSTER_NAME_BYTES_MAX}", name.len()));
+            faults.push(format!(
+                "cluster_name has {} bytes, not 1 to {CLUSTER_NAME_BYTES_MAX}",
+                name.len()
+            ));
         }
         if self.location.len() > 256 || self.location.split('/').count() > 8 {
             faults.push("location is longer than 256 bytes or 8 parts".to_owned());
         }
         if self.listen.is_none() && !self.seeds.is_empty() {
-            faults.push("seeds need listen: the other nodes must be able to reach this one".to_owned());
+            faults.push(
+                "seeds need listen: the other nodes must be able to reach this one".to_owned(),
+            );
         }
         if self.attach && self.path.is_none() {
             faults.push("attach needs a path: the directory that the processes share".to_owned());
         }
         if self.create && !self.seeds.is_empty() {
             faults.push(
-                "create starts a new cluster and seeds join an existing one: set only one of them".to_owned(),
+                "create starts a new cluster and seeds join an existing one: set only one of them"
+                    .to_owned(),
             );
         }
         if self.replace.is_some() && self.seeds.is_empty() {
@@ -325,11 +367,23 @@ impl Settings {
 
     fn check_encryption(&self, faults: &mut Vec<String>) {
         for (name, address, secured, remedy) in [
-            ("listen", &self.listen, self.has_tls(), "set secret to encrypt, or set insecure"),
+            (
+                "listen",
+                &self.listen,
+                self.has_tls(),
+                "set secret to encrypt, or set insecure",
+            ),
             ("admin", &self.admin, false, "set insecure"),
-            ("redis", &self.redis.listen, self.redis.tls, "set redis.tls, or set insecure"),
+            (
+                "redis",
+                &self.redis.listen,
+                self.redis.tls,
+                "set redis.tls, or set insecure",
+            ),
         ] {
-            if let Some((host, _)) = address.as_deref().and_then(|address| parse_address(address).ok())
+            if let Some((host, _)) = address
+                .as_deref()
+                .and_then(|address| parse_address(address).ok())
                 && !self.insecure
                 && !secured
                 && !is_loopback(&host)
@@ -378,13 +432,20 @@ pub fn parse_pairs(text: &str) -> Result<Vec<(String, String)>> {
     for pair in text.split('&').filter(|pair| !pair.is_empty()) {
         let (name, value) = pair.split_once('=').ok_or_else(|| {
             // A token with an unescaped `&` is split. The rest is secret, too, so do not show it.
-            let secret = pairs.iter().find(|(known, _)| known == "token" || known == "secret");
-            let shown = secret.map_or_else(|| format!("{pair:?}"), |(name, _)| format!("after the {name}"));
+            let secret = pairs
+                .iter()
+                .find(|(known, _)| known == "token" || known == "secret");
+            let shown = secret.map_or_else(
+                || format!("{pair:?}"),
+                |(name, _)| format!("after the {name}"),
+            );
             Error::invalid(format!("option {shown} has no '=': write NAME=VALUE"))
         })?;
         let name = decode(name, &|| "the name of an option".to_owned())?;
         if pairs.iter().any(|(known, _)| *known == name) {
-            return Err(Error::invalid(format!("option {name:?} is given twice: remove one")));
+            return Err(Error::invalid(format!(
+                "option {name:?} is given twice: remove one"
+            )));
         }
         let value = decode(value, &|| format!("the value of option {name:?}"))?;
         pairs.push((name, value));
@@ -400,13 +461,17 @@ pub(super) fn coerce(field: &Value, text: &str) -> Result<Value, &'static str> {
             "0" | "false" | "no" => Ok(Value::Bool(false)),
             _ => Err("0, 1, true or false"),
         },
-        Value::Number(number) if number.is_u64() => {
-            text.parse::<u64>().map(Value::from).map_err(|_| "a whole number")
-        }
+        Value::Number(number) if number.is_u64() => text
+            .parse::<u64>()
+            .map(Value::from)
+            .map_err(|_| "a whole number"),
         Value::Number(_) => text.parse::<f64>().map(Value::from).map_err(|_| "a number"),
-        Value::Array(_) => {
-            Ok(text.split(',').map(str::trim).filter(|s| !s.is_empty()).map(Value::from).collect())
-        }
+        Value::Array(_) => Ok(text
+            .split(',')
+            .map(str::trim)
+            .filter(|s| !s.is_empty())
+            .map(Value::from)
+            .collect()),
         _ => Ok(Value::from(text)),
     }
 }

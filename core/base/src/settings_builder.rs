@@ -21,7 +21,11 @@ impl Default for SettingsBuilder {
             Ok(Value::Object(known)) => known,
             _ => Map::new(),
         };
-        Self { known, values: Map::new(), faults: Vec::new() }
+        Self {
+            known,
+            values: Map::new(),
+            faults: Vec::new(),
+        }
     }
 }
 
@@ -30,7 +34,10 @@ impl SettingsBuilder {
     #[must_use]
     pub fn names(&self) -> Vec<String> {
         let members = |(name, value): (&String, &Value)| match value {
-            Value::Object(members) => members.keys().map(|member| format!("{name}.{member}")).collect(),
+            Value::Object(members) => members
+                .keys()
+                .map(|member| format!("{name}.{member}"))
+                .collect(),
             _ => vec![name.clone()],
         };
         self.known.iter().flat_map(members).collect()
@@ -38,7 +45,9 @@ impl SettingsBuilder {
 
     /// Sets a value from text, converted to the setting's type. `place` names the source in error messages.
     pub fn set_text(&mut self, place: &str, name: &str, text: &str) {
-        let Some(field) = self.field(name) else { return self.fault(place, unknown_name(name)) };
+        let Some(field) = self.field(name) else {
+            return self.fault(place, unknown_name(name));
+        };
         match coerce(field, text) {
             Ok(value) => self.set(place, name, value),
             Err(expected) => self.fault(place, format!("{name}={text:?} is not {expected}")),
@@ -48,7 +57,10 @@ impl SettingsBuilder {
     /// Sets a setting outside the groups, unless a source has set it.
     pub fn set_default(&mut self, name: &str, text: &str) {
         let is_set = match name.split_once('.') {
-            Some((group, member)) => self.values.get(group).is_some_and(|group| group.get(member).is_some()),
+            Some((group, member)) => self
+                .values
+                .get(group)
+                .is_some_and(|group| group.get(member).is_some()),
             None => self.values.contains_key(name),
         };
         if !is_set {
@@ -58,7 +70,9 @@ impl SettingsBuilder {
 
     /// Sets a value. The value of a group, such as `tls`, is an object. Its other members stay unchanged.
     pub fn set(&mut self, place: &str, name: &str, value: Value) {
-        let Some(field) = self.field(name) else { return self.fault(place, unknown_name(name)) };
+        let Some(field) = self.field(name) else {
+            return self.fault(place, unknown_name(name));
+        };
         if field.is_object() {
             return self.set_group(place, name, value);
         }
@@ -81,7 +95,10 @@ impl SettingsBuilder {
                     self.set(place, &format!("{group}.{member}"), value);
                 }
             }
-            _ => self.fault(place, format!("{group} is a group of settings: set {group}.NAME")),
+            _ => self.fault(
+                place,
+                format!("{group} is a group of settings: set {group}.NAME"),
+            ),
         }
     }
 
@@ -106,7 +123,10 @@ impl SettingsBuilder {
         match toml::from_str::<Map<String, Value>>(text) {
             Ok(values) => self.set_all(place, values),
             Err(error) => {
-                let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+                let before = error
+                    .span()
+                    .and_then(|span| text.get(..span.start))
+                    .unwrap_or_default();
                 let line = before.split('\n').count();
                 // The complete error would quote the line, which may contain a secret.
                 self.fault(place, format!("line {line}: {}", error.message()));
@@ -158,7 +178,11 @@ impl SettingsBuilder {
         if self.faults.is_empty() {
             return Ok(settings);
         }
-        Err(self.faults.iter().map(|fault| redact(fault).into_owned()).collect())
+        Err(self
+            .faults
+            .iter()
+            .map(|fault| redact(fault).into_owned())
+            .collect())
     }
 }
 
@@ -168,7 +192,9 @@ fn insert(settings: &mut Map<String, Value>, name: &str, value: Value) {
         settings.insert(name.to_owned(), value);
         return;
     };
-    let group = settings.entry(group).or_insert_with(|| Value::Object(Map::new()));
+    let group = settings
+        .entry(group)
+        .or_insert_with(|| Value::Object(Map::new()));
     if let Value::Object(members) = group {
         members.insert(member.to_owned(), value);
     }
@@ -191,7 +217,11 @@ mod tests {
     #[test]
     fn the_members_of_a_group_are_set_one_by_one() {
         let mut builder = SettingsBuilder::default();
-        builder.set("file", "tls", serde_json::json!({"cert": "old", "key": "k"}));
+        builder.set(
+            "file",
+            "tls",
+            serde_json::json!({"cert": "old", "key": "k"}),
+        );
         builder.set_text("environment", "tls.cert", "new");
         builder.set_text("environment", "tls.ca", "a");
         assert!(builder.names().contains(&"tls.ca".to_owned()));
@@ -205,11 +235,26 @@ mod tests {
         let mut builder = SettingsBuilder::default();
         builder.set("f.toml", "tls", Value::from("cert.pem"));
         builder.set("f.toml", "tls", serde_json::json!({}));
-        builder.set("f.toml", "tls", serde_json::json!({"colour": "red", "ca": 5}));
+        builder.set(
+            "f.toml",
+            "tls",
+            serde_json::json!({"colour": "red", "ca": 5}),
+        );
         let faults = builder.checked().unwrap_err();
-        let begins = ["f.toml: tls is a group", "f.toml: tls needs", "f.toml: tls.ca:", "f.toml: unknown"];
+        let begins = [
+            "f.toml: tls is a group",
+            "f.toml: tls needs",
+            "f.toml: tls.ca:",
+            "f.toml: unknown",
+        ];
         assert_eq!(faults.len(), begins.len(), "{faults:?}");
-        assert!(faults.iter().zip(begins).all(|(fault, begin)| fault.starts_with(begin)), "{faults:?}");
+        assert!(
+            faults
+                .iter()
+                .zip(begins)
+                .all(|(fault, begin)| fault.starts_with(begin)),
+            "{faults:?}"
+        );
     }
 
     #[test]
@@ -220,9 +265,20 @@ mod tests {
         builder.set_text("RINGKEEP_CREATE", "create", "maybe");
         builder.set_text("--partitions", "partitions", "100");
         let faults = builder.checked().unwrap_err();
-        let begins = ["f.toml: unknown", "f.toml: n:", "RINGKEEP_CREATE: create=", "partitions=100"];
+        let begins = [
+            "f.toml: unknown",
+            "f.toml: n:",
+            "RINGKEEP_CREATE: create=",
+            "partitions=100",
+        ];
         assert_eq!(faults.len(), begins.len(), "{faults:?}");
-        assert!(faults.iter().zip(begins).all(|(fault, begin)| fault.starts_with(begin)), "{faults:?}");
+        assert!(
+            faults
+                .iter()
+                .zip(begins)
+                .all(|(fault, begin)| fault.starts_with(begin)),
+            "{faults:?}"
+        );
     }
 
     #[test]

@@ -93,15 +93,25 @@ impl Condvar {
     /// Releases the lock until a notification.
     pub fn wait<'a, T>(&self, guard: MutexGuard<'a, T>) -> MutexGuard<'a, T> {
         self.waiters.fetch_add(1, Ordering::SeqCst);
-        let guard = self.inner.wait(guard).unwrap_or_else(PoisonError::into_inner);
+        let guard = self
+            .inner
+            .wait(guard)
+            .unwrap_or_else(PoisonError::into_inner);
         self.waiters.fetch_sub(1, Ordering::SeqCst);
         guard
     }
 
     /// Like `wait`, for at most this time. Also returns whether that is over.
-    pub fn wait_for<'a, T>(&self, guard: MutexGuard<'a, T>, time: Duration) -> (MutexGuard<'a, T>, bool) {
+    pub fn wait_for<'a, T>(
+        &self,
+        guard: MutexGuard<'a, T>,
+        time: Duration,
+    ) -> (MutexGuard<'a, T>, bool) {
         self.waiters.fetch_add(1, Ordering::SeqCst);
-        let (guard, ended) = self.inner.wait_timeout(guard, time).unwrap_or_else(PoisonError::into_inner);
+        let (guard, ended) = self
+            .inner
+            .wait_timeout(guard, time)
+            .unwrap_or_else(PoisonError::into_inner);
         self.waiters.fetch_sub(1, Ordering::SeqCst);
         (guard, ended.timed_out())
     }
@@ -114,8 +124,10 @@ impl Condvar {
         time: Duration,
     ) -> MutexGuard<'a, T> {
         self.waiters.fetch_add(1, Ordering::SeqCst);
-        let (guard, _) =
-            self.inner.wait_timeout_while(guard, time, holds).unwrap_or_else(PoisonError::into_inner);
+        let (guard, _) = self
+            .inner
+            .wait_timeout_while(guard, time, holds)
+            .unwrap_or_else(PoisonError::into_inner);
         self.waiters.fetch_sub(1, Ordering::SeqCst);
         guard
     }

@@ -87,7 +87,11 @@ impl Throttle {
             worked: Duration::ZERO,
             samples: VecDeque::new(),
         };
-        Self { env, requests: AtomicU64::new(0), state: Mutex::new(state) }
+        Self {
+            env,
+            requests: AtomicU64::new(0),
+            state: Mutex::new(state),
+        }
     }
 
     /// Counts a request that background work must not delay.
@@ -104,7 +108,10 @@ impl Throttle {
     pub fn adjust(&self, latencies: Distribution) {
         let mut state = self.state.lock();
         let recent = latencies.since(&state.latencies);
-        let Some(p99) = recent.quantile(0.99).filter(|_| recent.count() >= REQUESTS_MIN) else {
+        let Some(p99) = recent
+            .quantile(0.99)
+            .filter(|_| recent.count() >= REQUESTS_MIN)
+        else {
             // Only a few requests can be delayed, so a slow pace is not worth it.
             state.factor = state.factor.min(FACTOR_FIRST);
             return;
@@ -145,7 +152,11 @@ impl Throttle {
     #[must_use]
     pub fn rest_of_thread(&self, took: Duration) -> Duration {
         let mut state = self.state.lock();
-        let factor = if self.look(&mut state, self.env.now()) { 0.0 } else { state.factor };
+        let factor = if self.look(&mut state, self.env.now()) {
+            0.0
+        } else {
+            state.factor
+        };
         took.mul_f64(factor).min(REST_MAX)
     }
 
@@ -199,7 +210,13 @@ mod tests {
     }
 
     /// Simulates some seconds with 200 requests each. If `works` is set, background work runs as well.
-    fn serve(throttle: &Throttle, histogram: &Histogram, seconds: u32, latency_us: u64, works: bool) {
+    fn serve(
+        throttle: &Throttle,
+        histogram: &Histogram,
+        seconds: u32,
+        latency_us: u64,
+        works: bool,
+    ) {
         for _ in 0..seconds {
             (0..200).for_each(|_| histogram.note(Duration::from_micros(latency_us)));
             let now = throttle.env.now();
@@ -231,7 +248,10 @@ mod tests {
         let throttle = throttle();
         let now = throttle.env.now();
         throttle.note_request();
-        assert_eq!(throttle.spend(now, now + Duration::from_micros(3)), UNIT_MIN * 4);
+        assert_eq!(
+            throttle.spend(now, now + Duration::from_micros(3)),
+            UNIT_MIN * 4
+        );
     }
 
     #[tokio::test]
@@ -242,7 +262,10 @@ mod tests {
         assert_eq!(throttle.spend(began, later), Duration::ZERO);
         throttle.note_request();
         assert_eq!(throttle.spend(began, later), UNIT * 4);
-        assert_eq!(throttle.spend(later + IDLE_AFTER - UNIT, later + IDLE_AFTER), Duration::ZERO);
+        assert_eq!(
+            throttle.spend(later + IDLE_AFTER - UNIT, later + IDLE_AFTER),
+            Duration::ZERO
+        );
     }
 
     #[tokio::test]

@@ -25,13 +25,19 @@ impl TrustedClock {
     /// Creates a clock that shows the system clock of this environment.
     #[must_use]
     pub fn new(system: &Env) -> Arc<Self> {
-        Arc::new(Self { system: system.clone(), origin: AtomicU64::new(0) })
+        Arc::new(Self {
+            system: system.clone(),
+            origin: AtomicU64::new(0),
+        })
     }
 
     /// Sets the cluster's time. With `None`, this clock shows the system clock, and each of its jumps at once.
     pub fn follow(&self, time: Option<Time>) {
         let uptime = Time::from_duration(self.system.uptime());
-        self.origin.store(time.map_or(0, |time| time.0.wrapping_sub(uptime.0)), Ordering::Release);
+        self.origin.store(
+            time.map_or(0, |time| time.0.wrapping_sub(uptime.0)),
+            Ordering::Release,
+        );
     }
 
     /// The system clock, even if it is wrong.
@@ -52,7 +58,11 @@ impl WallClock for TrustedClock {
         let system = self.system.time();
         let agrees = system.unix_ms().abs_diff(cluster.unix_ms()) <= TOLERANCE_MS;
         planted!(JumpsBelieved => return system);
-        if agrees || origin == 0 { system } else { cluster }
+        if agrees || origin == 0 {
+            system
+        } else {
+            cluster
+        }
     }
 
     fn uptime(&self) -> Option<Duration> {
@@ -77,12 +87,20 @@ mod tests {
     async fn a_jump_is_ignored_until_the_cluster_agrees() {
         for jumped_ms in [9_000_000, 100_000] {
             let set = Arc::new(Set(AtomicU64::new(1_000_000)));
-            let env = Env::new(tokio::runtime::Handle::current(), Arc::clone(&set) as _, 1, String::new());
+            let env = Env::new(
+                tokio::runtime::Handle::current(),
+                Arc::clone(&set) as _,
+                1,
+                String::new(),
+            );
             let clock = TrustedClock::new(&env);
             clock.follow(Some(env.time()));
             set.0.store(jumped_ms, Ordering::Relaxed);
             env.sleep(Duration::from_secs(5)).await;
-            assert_eq!((clock.unix_ms(), clock.system().unix_ms()), (1_005_000, jumped_ms));
+            assert_eq!(
+                (clock.unix_ms(), clock.system().unix_ms()),
+                (1_005_000, jumped_ms)
+            );
             clock.follow(Some(Time::from_unix_ms(jumped_ms + 20)));
             assert_eq!(clock.unix_ms(), jumped_ms);
         }

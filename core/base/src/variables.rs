@@ -14,8 +14,16 @@ const PREFIX: &str = "RINGKEEP_";
 /// Variables that are no settings of a node. `ringkeep lock` sets `FENCE` for its command.
 const OTHERS: [&str; 4] = ["connect", "token", "config", "fence"];
 /// Variables of Ringkeep's own tests, which the processes that they start inherit.
-const TESTS: [&str; 8] =
-    ["attacks", "flips", "kills", "lifecycle_times", "measure", "megabytes", "rounds", "steps"];
+const TESTS: [&str; 8] = [
+    "attacks",
+    "flips",
+    "kills",
+    "lifecycle_times",
+    "measure",
+    "megabytes",
+    "rounds",
+    "steps",
+];
 /// The least Jaro similarity of a suggestion, as for the options of the program.
 const SIMILARITY_MIN: f64 = 0.7;
 
@@ -26,8 +34,9 @@ pub struct Variables(BTreeMap<String, OsString>);
 impl Variables {
     /// Copies the variables of Ringkeep from an environment, such as `std::env::vars_os()`.
     pub fn new(all: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>) -> Self {
-        let all =
-            all.into_iter().map(|(name, value)| (name.into().to_string_lossy().into_owned(), value.into()));
+        let all = all
+            .into_iter()
+            .map(|(name, value)| (name.into().to_string_lossy().into_owned(), value.into()));
         Self(all.filter(|(name, _)| name.starts_with(PREFIX)).collect())
     }
 
@@ -45,13 +54,18 @@ impl Variables {
 
     /// Sets the settings that have a variable, and records a fault for each wrong variable.
     pub fn apply(&self, builder: &mut SettingsBuilder) {
-        let settings: BTreeMap<_, _> =
-            builder.names().into_iter().map(|name| (Self::name(&name), name)).collect_map();
+        let settings: BTreeMap<_, _> = builder
+            .names()
+            .into_iter()
+            .map(|name| (Self::name(&name), name))
+            .collect_map();
         let others = OTHERS.map(Self::name);
         let tests = TESTS.map(Self::name);
         for (variable, value) in &self.0 {
             match (settings.get(variable), value.to_str()) {
-                (_, None) => builder.fault(variable, "the value is not UTF-8: set it again as text"),
+                (_, None) => {
+                    builder.fault(variable, "the value is not UTF-8: set it again as text")
+                }
                 (Some(name), Some(text)) => builder.set_text(variable, name, text),
                 _ if others.contains(variable) || tests.contains(variable) => {}
                 (None, Some(text)) if is_service_link(variable, text) => {}
@@ -76,7 +90,10 @@ impl Variables {
         if let Some(file) = self.get("config") {
             match std::fs::read_to_string(file) {
                 Ok(text) => builder.set_toml(file, &text),
-                Err(error) => builder.fault(&Self::name("config"), format!("cannot read {file}: {error}")),
+                Err(error) => builder.fault(
+                    &Self::name("config"),
+                    format!("cannot read {file}: {error}"),
+                ),
             }
         }
         self.apply(&mut builder);
@@ -95,14 +112,18 @@ impl Variables {
             // Kubernetes, ECS and gunicorn all wait 30 seconds by default.
             builder.set_default("timeouts.close_ms", "25000");
         }
-        builder.checked().map_err(|faults| Error::invalid(faults.join("; ")))
+        builder
+            .checked()
+            .map_err(|faults| Error::invalid(faults.join("; ")))
     }
 }
 
 /// Whether Kubernetes has set this variable for a service whose name begins with `ringkeep`.
 fn is_service_link(variable: &str, value: &str) -> bool {
-    let has_port_number =
-        variable.split("_PORT_").skip(1).any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
+    let has_port_number = variable
+        .split("_PORT_")
+        .skip(1)
+        .any(|rest| rest.starts_with(|c: char| c.is_ascii_digit()));
     variable.ends_with("_SERVICE_HOST")
         || variable.contains("_SERVICE_PORT")
         || has_port_number
@@ -112,7 +133,10 @@ fn is_service_link(variable: &str, value: &str) -> bool {
 fn unknown<'a>(variable: &str, known: impl Iterator<Item = &'a String>) -> String {
     let stem = |name: &str| name.strip_prefix(PREFIX).unwrap_or(name).to_uppercase();
     let similar = known.map(|name| (strsim::jaro(&stem(variable), &stem(name)), name));
-    match similar.max_by(|a, b| a.0.total_cmp(&b.0)).filter(|(similarity, _)| *similarity > SIMILARITY_MIN) {
+    match similar
+        .max_by(|a, b| a.0.total_cmp(&b.0))
+        .filter(|(similarity, _)| *similarity > SIMILARITY_MIN)
+    {
         Some((_, name)) => format!("unknown variable. Did you mean {name}?"),
         None => "unknown variable. `ringkeep settings` lists all settings".to_owned(),
     }
@@ -130,29 +154,65 @@ mod tests {
 
     #[test]
     fn without_variables_a_node_is_alone_and_shares_its_directory() {
-        assert_eq!(settings(None, &[("HOME", "x")]).unwrap(), Settings::default());
-        let shared = Settings { path: Some("data".into()), attach: true, ..Settings::default() };
+        assert_eq!(
+            settings(None, &[("HOME", "x")]).unwrap(),
+            Settings::default()
+        );
+        let shared = Settings {
+            path: Some("data".into()),
+            attach: true,
+            ..Settings::default()
+        };
         assert_eq!(settings(Some("data"), &[]).unwrap(), shared);
-        assert_eq!(settings(Some("other"), &[("RINGKEEP_PATH", "data")]).unwrap(), shared);
-        assert!(!settings(Some("data"), &[("RINGKEEP_ATTACH", "false")]).unwrap().attach);
-        assert!(settings(Some(""), &[]).unwrap_err().message().contains("the path is empty"));
+        assert_eq!(
+            settings(Some("other"), &[("RINGKEEP_PATH", "data")]).unwrap(),
+            shared
+        );
+        assert!(
+            !settings(Some("data"), &[("RINGKEEP_ATTACH", "false")])
+                .unwrap()
+                .attach
+        );
+        assert!(
+            settings(Some(""), &[])
+                .unwrap_err()
+                .message()
+                .contains("the path is empty")
+        );
     }
 
     #[test]
     fn with_seeds_a_node_listens_for_other_machines_and_needs_a_secret() {
         let secret = "0123456789abcdef".repeat(2);
         let mut variables = vec![("RINGKEEP_SEEDS", "app.internal:7400")];
-        assert!(settings(None, &variables).unwrap_err().message().contains("set secret"));
+        assert!(
+            settings(None, &variables)
+                .unwrap_err()
+                .message()
+                .contains("set secret")
+        );
         variables.push(("RINGKEEP_SECRET", &secret));
-        assert_eq!(settings(None, &variables).unwrap().listen.unwrap(), "0.0.0.0:7400");
+        assert_eq!(
+            settings(None, &variables).unwrap().listen.unwrap(),
+            "0.0.0.0:7400"
+        );
         variables.push(("RINGKEEP_LISTEN", "[::]:7400"));
-        assert_eq!(settings(None, &variables).unwrap().listen.unwrap(), "[::]:7400");
+        assert_eq!(
+            settings(None, &variables).unwrap().listen.unwrap(),
+            "[::]:7400"
+        );
     }
 
     #[test]
     fn an_ephemeral_node_has_more_time_to_close_unless_that_is_set() {
-        let mut variables = vec![("RINGKEEP_EPHEMERAL", "true"), ("RINGKEEP_TIMEOUTS_PEER_MS", "900")];
-        assert_eq!(settings(None, &variables).unwrap().timeouts.close_ms, 25_000);
+        let mut variables = vec![
+            ("RINGKEEP_EPHEMERAL", "true"),
+            ("RINGKEEP_TIMEOUTS_PEER_MS", "900"),
+        ];
+        assert_eq!(
+            settings(None, &variables).unwrap().timeouts.close_ms,
+            25_000
+        );
         variables.push(("RINGKEEP_TIMEOUTS_CLOSE_MS", "5000"));
         assert_eq!(settings(None, &variables).unwrap().timeouts.close_ms, 5_000);
     }
@@ -161,9 +221,15 @@ mod tests {
     fn variables_override_the_settings_file() {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("ringkeep.toml");
-        let variables = [("RINGKEEP_CONFIG", file.to_str().unwrap()), ("RINGKEEP_TIMEOUTS_PEER_MS", "7")];
+        let variables = [
+            ("RINGKEEP_CONFIG", file.to_str().unwrap()),
+            ("RINGKEEP_TIMEOUTS_PEER_MS", "7"),
+        ];
         assert!(
-            settings(None, &variables).unwrap_err().message().starts_with("RINGKEEP_CONFIG: cannot read")
+            settings(None, &variables)
+                .unwrap_err()
+                .message()
+                .starts_with("RINGKEEP_CONFIG: cannot read")
         );
         std::fs::write(&file, "n = 5\ntimeouts.peer_ms = 6").unwrap();
         let settings = settings(None, &variables).unwrap();
@@ -182,9 +248,13 @@ mod tests {
             ("RINGKEEP_", "`ringkeep settings` lists all settings"),
         ] {
             let error = settings(None, &[(variable, "7400")]).unwrap_err();
-            assert_eq!(error.message(), format!("{variable}: unknown variable. {advice}"));
+            assert_eq!(
+                error.message(),
+                format!("{variable}: unknown variable. {advice}")
+            );
         }
-        let error = Variables::new([("RINGKEEP_SEEDS", OsString::from_vec(vec![0xff]))]).node_settings(None);
+        let error = Variables::new([("RINGKEEP_SEEDS", OsString::from_vec(vec![0xff]))])
+            .node_settings(None);
         assert_eq!(
             error.unwrap_err().message(),
             "RINGKEEP_SEEDS: the value is not UTF-8: set it again as text"

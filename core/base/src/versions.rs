@@ -17,7 +17,10 @@ pub struct Capabilities {
 
 impl Capabilities {
     /// The capabilities of this release with all Cargo features.
-    pub const ALL: Self = Self { versions: VersionRange::SUPPORTED, redis: true };
+    pub const ALL: Self = Self {
+        versions: VersionRange::SUPPORTED,
+        redis: true,
+    };
 }
 
 /// The versions that a side supports. It can speak them, and read data that was stored or forwarded in them.
@@ -50,7 +53,9 @@ impl VersionRange {
         }
         Err(Error::new(
             ErrorKind::VersionMismatch,
-            format!("this side supports versions {self}, the other side {theirs}: upgrade the older one"),
+            format!(
+                "this side supports versions {self}, the other side {theirs}: upgrade the older one"
+            ),
         ))
     }
 }

@@ -14,7 +14,10 @@ pub struct Watched<T> {
 impl<T> Watched<T> {
     /// Creates a value without waiters.
     pub fn new(value: T) -> Self {
-        Self { value: Mutex::new(value), changed: Notify::new() }
+        Self {
+            value: Mutex::new(value),
+            changed: Notify::new(),
+        }
     }
 
     /// Reads the value. `look` runs under the lock, so it must be short and must not use this object.
@@ -79,7 +82,9 @@ mod tests {
         // All of them wait before the value changes.
         tokio::task::yield_now().await;
         assert_eq!(watched.replace(1), 0);
-        let order = woken.wait(|woken| (woken.len() == 32).then(|| woken.clone())).await;
+        let order = woken
+            .wait(|woken| (woken.len() == 32).then(|| woken.clone()))
+            .await;
         assert_eq!(order, (0..32).collect::<Vec<_>>());
     }
 
@@ -87,7 +92,10 @@ mod tests {
     async fn a_change_before_the_wait_is_not_missed() {
         let watched = Watched::new(1);
         watched.change(|value| *value += 1);
-        assert_eq!(watched.wait(|value| (*value == 2).then_some(*value)).await, 2);
+        assert_eq!(
+            watched.wait(|value| (*value == 2).then_some(*value)).await,
+            2
+        );
         assert_eq!(watched.get(), 2);
     }
 }

@@ -71,7 +71,8 @@ pub fn open(
             its context",
         ));
     }
-    CausalContext::decode(seen).map_err(|error| Error::invalid(format!("context: {}", error.message())))
+    CausalContext::decode(seen)
+        .map_err(|error| Error::invalid(format!("context: {}", error.message())))
 }
 
 /// SipHash-2-4 with 128 bits over cluster, bucket, the key's length, the key, and the context's bytes.
@@ -96,13 +97,19 @@ mod tests {
     const CLUSTER: ClusterId = ClusterId([5; 16]);
 
     fn context() -> CausalContext {
-        CausalContext { clock: [dot(1, 5), dot(2, 9)].into_iter().collect(), write: Some(dot(1, 7)) }
+        CausalContext {
+            clock: [dot(1, 5), dot(2, 9)].into_iter().collect(),
+            write: Some(dot(1, 7)),
+        }
     }
 
     #[test]
     fn a_token_opens_where_it_was_sealed_and_nowhere_else() {
         let token = seal(&SECRET, CLUSTER, BucketId(1), b"key", &context());
-        assert_eq!(open(&SECRET, CLUSTER, BucketId(1), b"key", &token).unwrap(), context());
+        assert_eq!(
+            open(&SECRET, CLUSTER, BucketId(1), b"key", &token).unwrap(),
+            context()
+        );
         let elsewhere = [
             open(&ContextKey([4; 16]), CLUSTER, BucketId(1), b"key", &token),
             open(&SECRET, ClusterId([6; 16]), BucketId(1), b"key", &token),
@@ -122,7 +129,11 @@ mod tests {
             let mut forged = token.to_vec();
             forged[at] ^= 1;
             let refused = open(&SECRET, CLUSTER, BucketId(1), b"key", &forged);
-            assert_eq!(refused.unwrap_err().kind(), ErrorKind::InvalidArgument, "byte {at}");
+            assert_eq!(
+                refused.unwrap_err().kind(),
+                ErrorKind::InvalidArgument,
+                "byte {at}"
+            );
         }
         for length in 0..token.len() {
             assert!(open(&SECRET, CLUSTER, BucketId(1), b"key", &token[..length]).is_err());

@@ -21,8 +21,10 @@ impl<'a> Cursor<'a> {
     }
 
     fn take<const N: usize>(&mut self, what: &str) -> Result<[u8; N]> {
-        let (head, rest) =
-            self.rest.split_first_chunk::<N>().ok_or_else(|| short(what, N, self.rest.len()))?;
+        let (head, rest) = self
+            .rest
+            .split_first_chunk::<N>()
+            .ok_or_else(|| short(what, N, self.rest.len()))?;
         self.rest = rest;
         Ok(*head)
     }
@@ -48,7 +50,9 @@ impl<'a> Cursor<'a> {
             value |= part << shift;
             if byte & 0x80 == 0 {
                 if byte == 0 && shift > 0 {
-                    return Err(Error::corrupt(format!("{what} is not in its shortest form")));
+                    return Err(Error::corrupt(format!(
+                        "{what} is not in its shortest form"
+                    )));
                 }
                 return usize::try_from(value)
                     .map_err(|_| Error::corrupt(format!("{what}={value} is too large")));
@@ -86,7 +90,10 @@ pub(super) fn varint_len(value: usize) -> usize {
 
 /// Appends a varint. The callers' limits keep counts and lengths far below 32 bits.
 pub(super) fn put_varint(out: &mut Vec<u8>, mut value: usize) {
-    debug_assert!(u32::try_from(value).is_ok(), "counts and lengths fit 32 bits: {value}");
+    debug_assert!(
+        u32::try_from(value).is_ok(),
+        "counts and lengths fit 32 bits: {value}"
+    );
     while value >= 0x80 {
         out.push(u8::try_from(value & 0x7f).unwrap_or_default() | 0x80);
         value >>= 7;
@@ -116,7 +123,12 @@ mod tests {
 
     #[test]
     fn padded_and_overlong_varints_are_refused() {
-        for bad in [&[0x80, 0][..], &[0xff, 0xff, 0xff, 0xff, 0x10], &[0xff; 6], &[0x80]] {
+        for bad in [
+            &[0x80, 0][..],
+            &[0xff, 0xff, 0xff, 0xff, 0x10],
+            &[0xff; 6],
+            &[0x80],
+        ] {
             assert!(Cursor::new(bad).varint("x").is_err(), "{bad:?}");
         }
     }

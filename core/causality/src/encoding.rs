@@ -44,7 +44,9 @@ pub fn encode_into(record: &Record, out: &mut Vec<u8>) {
 /// Length of the output of `encode`, in bytes.
 #[must_use]
 pub fn encoded_len(record: &Record) -> usize {
-    let payloads: usize = values(record).map(|value| varint_len(value.len()) + value.len()).sum();
+    let payloads: usize = values(record)
+        .map(|value| varint_len(value.len()) + value.len())
+        .sum();
     1 + header_len(record) + payloads
 }
 
@@ -59,8 +61,16 @@ pub fn decode(bytes: &Bytes) -> Result<Record> {
     let mut siblings = Siblings::with_capacity(count);
     read_siblings(&mut cursor, &clock, count, |dot, kind, expires| {
         // The value lengths follow the last header, so a second pass fills in the values.
-        let payload = if kind & KIND_VALUE == 0 { Payload::Tombstone } else { Payload::Value(Bytes::new()) };
-        siblings.push(Sibling { dot, payload, expires });
+        let payload = if kind & KIND_VALUE == 0 {
+            Payload::Tombstone
+        } else {
+            Payload::Value(Bytes::new())
+        };
+        siblings.push(Sibling {
+            dot,
+            payload,
+            expires,
+        });
     })?;
     let mut lengths: SmallVec<[usize; 4]> = SmallVec::new();
     let mut total: usize = 0;
@@ -72,7 +82,10 @@ pub fn decode(bytes: &Bytes) -> Result<Record> {
         }
     }
     if total != cursor.remaining() {
-        return Err(Error::corrupt(format!("values of {total} bytes, {} are left", cursor.remaining())));
+        return Err(Error::corrupt(format!(
+            "values of {total} bytes, {} are left",
+            cursor.remaining()
+        )));
     }
     let mut at = bytes.len() - total;
     let mut lengths = lengths.into_iter();
@@ -124,12 +137,20 @@ pub fn merge(stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged> {
     let Some(stored) = stored else {
         let winner = new.winner().map(|winner| winner.dot);
         let siblings = new.values();
-        return Ok(Merged { changed: Some(incoming.clone()), winner, siblings });
+        return Ok(Merged {
+            changed: Some(incoming.clone()),
+            winner,
+            siblings,
+        });
     };
     let old = decode(stored)?;
     let (changed, result) = if new.contains(&old) {
         // Both contain each other only if they are equal.
-        if old.contains(&new) { (None, old) } else { (Some(incoming.clone()), new) }
+        if old.contains(&new) {
+            (None, old)
+        } else {
+            (Some(incoming.clone()), new)
+        }
     } else if old.contains(&new) {
         (None, old)
     } else {
@@ -137,7 +158,11 @@ pub fn merge(stored: Option<&Bytes>, incoming: &Bytes) -> Result<Merged> {
         (Some(encode(&both)), both)
     };
     let winner = result.winner().map(|winner| winner.dot);
-    Ok(Merged { changed, winner, siblings: result.values() })
+    Ok(Merged {
+        changed,
+        winner,
+        siblings: result.values(),
+    })
 }
 
 /// Hash of a record: 128-bit xxh3 over its header, without the version byte.
@@ -148,21 +173,29 @@ pub(super) fn hash(record: &Record) -> RecordHash {
 }
 
 fn values(record: &Record) -> impl Iterator<Item = &Bytes> {
-    record.siblings.iter().filter_map(|sibling| match &sibling.payload {
-        Payload::Value(value) => Some(value),
-        Payload::Tombstone => None,
-    })
+    record
+        .siblings
+        .iter()
+        .filter_map(|sibling| match &sibling.payload {
+            Payload::Value(value) => Some(value),
+            Payload::Tombstone => None,
+        })
 }
 
 fn place(record: &Record, sibling: &Sibling) -> usize {
-    record.clock.index_of(sibling.dot.actor).expect("a record's clock covers its siblings")
+    record
+        .clock
+        .index_of(sibling.dot.actor)
+        .expect("a record's clock covers its siblings")
 }
 
 fn header_len(record: &Record) -> usize {
     let siblings: usize = record
         .siblings
         .iter()
-        .map(|sibling| varint_len(place(record, sibling)) + if sibling.expires.is_some() { 17 } else { 9 })
+        .map(|sibling| {
+            varint_len(place(record, sibling)) + if sibling.expires.is_some() { 17 } else { 9 }
+        })
         .sum();
     let entries = record.clock.len();
     let count = record.siblings.len();
@@ -198,7 +231,9 @@ fn read_header(bytes: &[u8]) -> Result<(&[u8], Option<Dot>)> {
     let (clock, count) = read_clock(&mut cursor)?;
     let mut winner = None;
     read_siblings(&mut cursor, &clock, count, |dot, _, _| winner = Some(dot))?;
-    let header = bytes.get(1..bytes.len() - cursor.remaining()).unwrap_or_default();
+    let header = bytes
+        .get(1..bytes.len() - cursor.remaining())
+        .unwrap_or_default();
     Ok((header, winner))
 }
 
@@ -206,14 +241,21 @@ fn read_header(bytes: &[u8]) -> Result<(&[u8], Option<Dot>)> {
 fn read_clock(cursor: &mut Cursor<'_>) -> Result<(Clock, usize)> {
     let version = cursor.u8("record version")?;
     if version != VERSION {
-        return Err(Error::corrupt(format!("record version {version} is not {VERSION}")));
+        return Err(Error::corrupt(format!(
+            "record version {version} is not {VERSION}"
+        )));
     }
     let entries = cursor.varint("clock entries")?;
     let count = cursor.varint("siblings")?;
     let clock = Clock::read(cursor, entries)?;
-    if count.checked_mul(SIBLING_LEN_MIN).is_none_or(|needed| needed > cursor.remaining()) {
+    if count
+        .checked_mul(SIBLING_LEN_MIN)
+        .is_none_or(|needed| needed > cursor.remaining())
+    {
         let left = cursor.remaining();
-        return Err(Error::corrupt(format!("{count} siblings do not fit the {left} bytes that are left")));
+        return Err(Error::corrupt(format!(
+            "{count} siblings do not fit the {left} bytes that are left"
+        )));
     }
     Ok((clock, count))
 }
@@ -233,17 +275,28 @@ fn read_siblings(
         }
         let time = cursor.time("sibling time")?;
         let Some((actor, covered)) = clock.entry_at(place) else {
-            return Err(Error::corrupt(format!("sibling actor {place} of {} clock entries", clock.len())));
+            return Err(Error::corrupt(format!(
+                "sibling actor {place} of {} clock entries",
+                clock.len()
+            )));
         };
         let dot = Dot { time, actor };
         if covered < time {
-            return Err(Error::corrupt(format!("the clock covers {actor} to {covered}, not to {time}")));
+            return Err(Error::corrupt(format!(
+                "the clock covers {actor} to {covered}, not to {time}"
+            )));
         }
         if last.is_some_and(|last| last >= dot) {
-            return Err(Error::corrupt(format!("sibling {actor}@{time} is out of order")));
+            return Err(Error::corrupt(format!(
+                "sibling {actor}@{time} is out of order"
+            )));
         }
         last = Some(dot);
-        let expires = if kind & KIND_EXPIRES == 0 { None } else { Some(cursor.u64("sibling expiry")?) };
+        let expires = if kind & KIND_EXPIRES == 0 {
+            None
+        } else {
+            Some(cursor.u64("sibling expiry")?)
+        };
         visit(dot, kind, expires);
     }
     Ok(())

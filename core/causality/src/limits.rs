@@ -25,7 +25,8 @@ impl Limits {
         }
         let live = result.live(now_ms).count();
         let bytes = result.byte_len();
-        if live <= usize::try_from(self.siblings_max).unwrap_or(usize::MAX) && bytes <= self.record_bytes_max
+        if live <= usize::try_from(self.siblings_max).unwrap_or(usize::MAX)
+            && bytes <= self.record_bytes_max
         {
             return Ok(());
         }
@@ -34,8 +35,11 @@ impl Limits {
                 merge the siblings, and put with the context",
             self.siblings_max, self.record_bytes_max
         );
-        Err(Error::new(ErrorKind::TooManySiblings, message)
-            .with_detail(Detail::TooManySiblings { limit: self.siblings_max }))
+        Err(
+            Error::new(ErrorKind::TooManySiblings, message).with_detail(Detail::TooManySiblings {
+                limit: self.siblings_max,
+            }),
+        )
     }
 }
 
@@ -45,7 +49,10 @@ mod tests {
     use crate::Clock;
     use crate::siblings::tests::{dot, value};
 
-    const LIMITS: Limits = Limits { siblings_max: 2, record_bytes_max: 200 };
+    const LIMITS: Limits = Limits {
+        siblings_max: 2,
+        record_bytes_max: 200,
+    };
 
     #[test]
     fn a_put_past_the_sibling_limit_is_refused_and_a_resolution_is_not() {
@@ -60,20 +67,32 @@ mod tests {
 
     #[test]
     fn tombstones_count_for_nothing() {
-        let tombstone = |time| Sibling { dot: dot(1, time), payload: Payload::Tombstone, expires: None };
+        let tombstone = |time| Sibling {
+            dot: dot(1, time),
+            payload: Payload::Tombstone,
+            expires: None,
+        };
         let mut record = Record::first(value(1, 1)).put(&Clock::new(), value(1, 2));
         for time in 3..40 {
             record = record.put(&Clock::new(), tombstone(time));
             assert!(LIMITS.admit(&record, &tombstone(time), 0).is_ok());
         }
-        let roomy = Limits { record_bytes_max: 10_000, ..LIMITS };
+        let roomy = Limits {
+            record_bytes_max: 10_000,
+            ..LIMITS
+        };
         assert!(roomy.admit(&record, &value(1, 2), 0).is_ok());
     }
 
     #[test]
     fn a_put_past_the_bytes_limit_is_refused() {
-        let big = Sibling { payload: Payload::Value(vec![0; 300].into()), ..value(1, 1) };
-        let error = LIMITS.admit(&Record::first(big.clone()), &big, 0).unwrap_err();
+        let big = Sibling {
+            payload: Payload::Value(vec![0; 300].into()),
+            ..value(1, 1)
+        };
+        let error = LIMITS
+            .admit(&Record::first(big.clone()), &big, 0)
+            .unwrap_err();
         assert!(error.message().contains("at most 200"), "{error}");
     }
 }

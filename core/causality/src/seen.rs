@@ -22,14 +22,18 @@ impl CausalContext {
     /// The greatest time in the clock and the write.
     #[must_use]
     pub fn greatest(&self) -> Time {
-        self.clock.greatest().max(self.write.map_or(Time(0), |write| write.time))
+        self.clock
+            .greatest()
+            .max(self.write.map_or(Time(0), |write| write.time))
     }
 
     /// Encodes the context for messages and context tokens.
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let clock = self.clock.encode();
-        let Some(Dot { actor, time }) = self.write else { return clock };
+        let Some(Dot { actor, time }) = self.write else {
+            return clock;
+        };
         let mut out = clock.to_vec();
         put_entry(&mut out, actor, time);
         Bytes::from(out)
@@ -69,13 +73,23 @@ mod tests {
     fn a_context_round_trips_and_damage_is_refused() {
         let clock: Clock = [dot(1, 5), dot(2, 3)].into_iter().collect();
         for write in [None, Some(dot(2, 9))] {
-            let context = CausalContext { clock: clock.clone(), write };
+            let context = CausalContext {
+                clock: clock.clone(),
+                write,
+            };
             let bytes = context.encode();
             assert_eq!(CausalContext::decode(&bytes).unwrap(), context);
             for bad in [&bytes[..bytes.len() - 1], &[&bytes[..], &[0]].concat()] {
                 assert!(CausalContext::decode(bad).is_err(), "{bad:?}");
             }
         }
-        assert_eq!(CausalContext { clock, write: Some(dot(7, 11)) }.greatest(), Time(11));
+        assert_eq!(
+            CausalContext {
+                clock,
+                write: Some(dot(7, 11))
+            }
+            .greatest(),
+            Time(11)
+        );
     }
 }

@@ -21,7 +21,11 @@ pub enum Collect {
 /// bucket shows only the winner. `now_ms` decides which values have expired.
 #[must_use]
 pub fn collectable(record: &Record, lww: bool, now_ms: u64) -> Option<Collect> {
-    let shows = if lww { record.shown(now_ms).is_some() } else { record.live(now_ms).next().is_some() };
+    let shows = if lww {
+        record.shown(now_ms).is_some()
+    } else {
+        record.live(now_ms).next().is_some()
+    };
     if !shows {
         return Some(Collect::Remove);
     }
@@ -40,7 +44,11 @@ pub fn due_ms(record: &Record) -> Option<u64> {
     {
         return Some(0);
     }
-    record.siblings.iter().filter_map(|sibling| sibling.expires).min()
+    record
+        .siblings
+        .iter()
+        .filter_map(|sibling| sibling.expires)
+        .min()
 }
 
 #[cfg(test)]
@@ -50,11 +58,18 @@ mod tests {
     use crate::{Payload, Sibling};
 
     fn tombstone(node: u32, time: u64) -> Sibling {
-        Sibling { dot: dot(node, time), payload: Payload::Tombstone, expires: None }
+        Sibling {
+            dot: dot(node, time),
+            payload: Payload::Tombstone,
+            expires: None,
+        }
     }
 
     fn until(node: u32, time: u64, expires: u64) -> Sibling {
-        Sibling { expires: Some(expires), ..value(node, time) }
+        Sibling {
+            expires: Some(expires),
+            ..value(node, time)
+        }
     }
 
     fn siblings(all: &[Sibling]) -> Record {
@@ -65,18 +80,37 @@ mod tests {
     #[test]
     fn only_records_without_a_visible_value_are_collectable() {
         let cases = [
-            (siblings(&[tombstone(1, 5)]), Some(Collect::Remove), Some(Collect::Remove)),
+            (
+                siblings(&[tombstone(1, 5)]),
+                Some(Collect::Remove),
+                Some(Collect::Remove),
+            ),
             (siblings(&[value(1, 5)]), None, None),
             // The winner is dead, but a `siblings` bucket still shows the other value.
-            (siblings(&[value(1, 5), tombstone(2, 6)]), Some(Collect::Remove), None),
+            (
+                siblings(&[value(1, 5), tombstone(2, 6)]),
+                Some(Collect::Remove),
+                None,
+            ),
             (siblings(&[tombstone(1, 5), value(2, 6)]), None, None),
-            (siblings(&[tombstone(1, 5), until(2, 6, 100)]), Some(Collect::Remove), Some(Collect::Remove)),
+            (
+                siblings(&[tombstone(1, 5), until(2, 6, 100)]),
+                Some(Collect::Remove),
+                Some(Collect::Remove),
+            ),
             (siblings(&[tombstone(1, 5), until(2, 6, 101)]), None, None),
-            (Record::default(), Some(Collect::Remove), Some(Collect::Remove)),
+            (
+                Record::default(),
+                Some(Collect::Remove),
+                Some(Collect::Remove),
+            ),
         ];
         for (record, lww, all) in cases {
             assert_eq!(
-                (collectable(&record, true, 100), collectable(&record, false, 100)),
+                (
+                    collectable(&record, true, 100),
+                    collectable(&record, false, 100)
+                ),
                 (lww, all),
                 "{record:?}"
             );
@@ -89,18 +123,34 @@ mod tests {
         for node in 2..=8 {
             record = record.replace(value(node, u64::from(node)));
         }
-        assert_eq!((collectable(&record, true, 0), due_ms(&record)), (None, None));
+        assert_eq!(
+            (collectable(&record, true, 0), due_ms(&record)),
+            (None, None)
+        );
         let long = record.replace(value(9, 9));
-        assert_eq!((collectable(&long, true, 0), due_ms(&long)), (Some(Collect::Truncate), Some(0)));
+        assert_eq!(
+            (collectable(&long, true, 0), due_ms(&long)),
+            (Some(Collect::Truncate), Some(0))
+        );
         assert_eq!(collectable(&truncate_settled(&long), true, 0), None);
         let crowd: Vec<_> = (1..=20).map(|node| value(node, 5)).collect();
-        assert_eq!(collectable(&siblings(&crowd), false, 0), None, "every clock entry has a sibling");
+        assert_eq!(
+            collectable(&siblings(&crowd), false, 0),
+            None,
+            "every clock entry has a sibling"
+        );
     }
 
     #[test]
     fn a_record_is_due_when_the_first_of_its_siblings_may_be_dead() {
         assert_eq!(due_ms(&siblings(&[value(1, 5)])), None);
-        assert_eq!(due_ms(&siblings(&[value(1, 5), until(2, 6, 70), until(3, 6, 60)])), Some(60));
-        assert_eq!(due_ms(&siblings(&[until(2, 6, 70), tombstone(3, 7)])), Some(0));
+        assert_eq!(
+            due_ms(&siblings(&[value(1, 5), until(2, 6, 70), until(3, 6, 60)])),
+            Some(60)
+        );
+        assert_eq!(
+            due_ms(&siblings(&[until(2, 6, 70), tombstone(3, 7)])),
+            Some(0)
+        );
     }
 }

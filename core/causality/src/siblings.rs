@@ -43,7 +43,9 @@ impl Sibling {
     #[must_use]
     pub fn value(&self, now_ms: u64) -> Option<&Bytes> {
         match &self.payload {
-            Payload::Value(value) if self.expires.is_none_or(|expires| now_ms < expires) => Some(value),
+            Payload::Value(value) if self.expires.is_none_or(|expires| now_ms < expires) => {
+                Some(value)
+            }
             _ => None,
         }
     }
@@ -119,10 +121,18 @@ impl Record {
     pub fn put(&self, context: &Clock, sibling: Sibling) -> Self {
         let mut clock = self.clock.clone();
         clock.join(context);
-        debug_assert!(!clock.covers(sibling.dot), "{:?} was issued before: {clock:?}", sibling.dot);
+        debug_assert!(
+            !clock.covers(sibling.dot),
+            "{:?} was issued before: {clock:?}",
+            sibling.dot
+        );
         clock.observe(sibling.dot);
-        let mut siblings: Siblings =
-            self.siblings.iter().filter(|old| !context.covers(old.dot)).cloned().collect();
+        let mut siblings: Siblings = self
+            .siblings
+            .iter()
+            .filter(|old| !context.covers(old.dot))
+            .cloned()
+            .collect();
         let at = siblings.partition_point(|old| old.dot < sibling.dot);
         siblings.insert(at, sibling);
         Self { clock, siblings }
@@ -141,7 +151,9 @@ impl Record {
     /// `write` is a delete, older tombstones. Otherwise they would pile up in keys that are written often.
     #[must_use]
     pub fn tidied(mut self, write: Dot, expired_ms: u64) -> Self {
-        let deletes = self.sibling(write).is_some_and(|sibling| sibling.payload == Payload::Tombstone);
+        let deletes = self
+            .sibling(write)
+            .is_some_and(|sibling| sibling.payload == Payload::Tombstone);
         self.siblings.retain(|sibling| {
             let idle = deletes && sibling.payload == Payload::Tombstone;
             let expired = sibling.expires.is_some_and(|expires| expires <= expired_ms);
@@ -168,7 +180,10 @@ impl Record {
     /// The number of values, live or expired. Tombstones do not count.
     #[must_use]
     pub fn values(&self) -> usize {
-        self.siblings.iter().filter(|sibling| matches!(sibling.payload, Payload::Value(_))).count()
+        self.siblings
+            .iter()
+            .filter(|sibling| matches!(sibling.payload, Payload::Value(_)))
+            .count()
     }
 
     /// The sibling with the greatest dot (time, then actor).
@@ -185,7 +200,9 @@ impl Record {
 
     /// The values that have not expired, sorted by dot.
     pub fn live(&self, now_ms: u64) -> impl Iterator<Item = &Sibling> {
-        self.siblings.iter().filter(move |sibling| sibling.is_live(now_ms))
+        self.siblings
+            .iter()
+            .filter(move |sibling| sibling.is_live(now_ms))
     }
 
     /// The sibling that this write created, if it is still here.
@@ -198,10 +215,9 @@ impl Record {
     #[must_use]
     pub fn contains(&self, other: &Self) -> bool {
         self.clock.dominates(&other.clock)
-            && self
-                .siblings
-                .iter()
-                .all(|sibling| !other.clock.covers(sibling.dot) || other.sibling(sibling.dot).is_some())
+            && self.siblings.iter().all(|sibling| {
+                !other.clock.covers(sibling.dot) || other.sibling(sibling.dot).is_some()
+            })
     }
 
     /// Hash of clock, dots, kinds and expiry times. It omits payloads, because a dot identifies its payload.
@@ -223,16 +239,26 @@ pub(super) mod tests {
     use ringkeep_base::{Actor, CopyNumber, NodeNumber, Time};
 
     pub(crate) fn actor(node: u32) -> Actor {
-        Actor { node: NodeNumber(node), copy: CopyNumber(7) }
+        Actor {
+            node: NodeNumber(node),
+            copy: CopyNumber(7),
+        }
     }
 
     pub(crate) fn dot(node: u32, time: u64) -> Dot {
-        Dot { time: Time(time), actor: actor(node) }
+        Dot {
+            time: Time(time),
+            actor: actor(node),
+        }
     }
 
     pub(crate) fn value(node: u32, time: u64) -> Sibling {
         let payload = Payload::Value(Bytes::from(format!("{node}@{time}")));
-        Sibling { dot: dot(node, time), payload, expires: None }
+        Sibling {
+            dot: dot(node, time),
+            payload,
+            expires: None,
+        }
     }
 
     fn dots(record: &Record) -> Vec<Dot> {
@@ -285,8 +311,15 @@ pub(super) mod tests {
         let record = Record::first(value(1, 5)).put(&Clock::new(), late);
         assert_eq!(record.shown(999).map(|shown| shown.dot), Some(dot(2, 9)));
         assert_eq!(record.shown(1_000), None);
-        assert_eq!(record.live(1_000).map(|live| live.dot).collect::<Vec<_>>(), [dot(1, 5)]);
-        let tombstone = Sibling { dot: dot(3, 10), payload: Payload::Tombstone, expires: None };
+        assert_eq!(
+            record.live(1_000).map(|live| live.dot).collect::<Vec<_>>(),
+            [dot(1, 5)]
+        );
+        let tombstone = Sibling {
+            dot: dot(3, 10),
+            payload: Payload::Tombstone,
+            expires: None,
+        };
         let deleted = record.replace(tombstone);
         assert_eq!((deleted.shown(0), deleted.live(0).count()), (None, 0));
     }

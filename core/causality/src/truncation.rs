@@ -9,7 +9,10 @@ use super::version::Clock;
 #[must_use]
 pub fn truncate_settled(record: &Record) -> Record {
     let clock: Clock = record.siblings.iter().map(|sibling| sibling.dot).collect();
-    Record { clock, siblings: record.siblings.clone() }
+    Record {
+        clock,
+        siblings: record.siblings.clone(),
+    }
 }
 
 /// Drops the oldest clock entries of actors without a sibling, until at most `entries_max` are left or none
@@ -31,8 +34,12 @@ pub fn truncate_forced(mut record: Record, entries_max: usize) -> Record {
     idle.sort_unstable();
     idle.truncate(excess);
     // This drops exactly the excess, because pairs of time and actor are unique.
-    let Some(&last) = idle.last() else { return record };
-    record.clock.retain(|actor, time| held.get(actor).is_some() || (time, actor) > last);
+    let Some(&last) = idle.last() else {
+        return record;
+    };
+    record
+        .clock
+        .retain(|actor, time| held.get(actor).is_some() || (time, actor) > last);
     record
 }
 
@@ -53,7 +60,10 @@ mod tests {
     #[test]
     fn a_settled_record_keeps_its_siblings_and_only_their_entries() {
         let cut = truncate_settled(&long());
-        assert_eq!(cut.clock.iter().collect::<Vec<_>>(), [(actor(20), Time(20))]);
+        assert_eq!(
+            cut.clock.iter().collect::<Vec<_>>(),
+            [(actor(20), Time(20))]
+        );
         assert_eq!(cut.siblings, long().siblings);
         assert_eq!(cut.merge(&long()), long());
     }

@@ -21,7 +21,9 @@ pub struct Clock {
 
 impl fmt::Debug for Clock {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.iter().map(|(actor, time)| (actor.to_string(), time.0))).finish()
+        f.debug_map()
+            .entries(self.iter().map(|(actor, time)| (actor.to_string(), time.0)))
+            .finish()
     }
 }
 
@@ -45,7 +47,10 @@ impl Clock {
     /// The time up to which this actor's writes are covered.
     #[must_use]
     pub fn get(&self, actor: Actor) -> Option<Time> {
-        self.find(actor).ok().and_then(|at| self.entries.get(at)).map(|&(_, time)| time)
+        self.find(actor)
+            .ok()
+            .and_then(|at| self.entries.get(at))
+            .map(|&(_, time)| time)
     }
 
     /// Whether this write is covered.
@@ -86,7 +91,10 @@ impl Clock {
     /// Whether this clock covers everything that the other one covers.
     #[must_use]
     pub fn dominates(&self, other: &Self) -> bool {
-        self.len() >= other.len() && pairs(&self.entries, &other.entries, |_, left, right| right <= left)
+        self.len() >= other.len()
+            && pairs(&self.entries, &other.entries, |_, left, right| {
+                right <= left
+            })
     }
 
     /// The number of entries.
@@ -155,7 +163,9 @@ impl Clock {
     pub(super) fn read_versioned(cursor: &mut Cursor<'_>) -> Result<Self> {
         let version = cursor.u8("clock version")?;
         if version != VERSION {
-            return Err(Error::corrupt(format!("clock version {version} is not {VERSION}")));
+            return Err(Error::corrupt(format!(
+                "clock version {version} is not {VERSION}"
+            )));
         }
         let count = cursor.varint("clock entries")?;
         Self::read(cursor, count)
@@ -163,7 +173,10 @@ impl Clock {
 
     /// Reads `count` entries. Checks the count against the input before it allocates.
     pub(super) fn read(cursor: &mut Cursor<'_>, count: usize) -> Result<Self> {
-        if count.checked_mul(ENTRY_LEN).is_none_or(|needed| needed > cursor.remaining()) {
+        if count
+            .checked_mul(ENTRY_LEN)
+            .is_none_or(|needed| needed > cursor.remaining())
+        {
             return Err(Error::corrupt(format!(
                 "{count} clock entries do not fit the {} bytes that are left",
                 cursor.remaining()
@@ -174,7 +187,9 @@ impl Clock {
         for _ in 0..count {
             let (actor, time) = cursor.entry()?;
             if last.is_some_and(|last| last >= actor) {
-                return Err(Error::corrupt(format!("clock entry {actor} is out of order")));
+                return Err(Error::corrupt(format!(
+                    "clock entry {actor} is out of order"
+                )));
             }
             last = Some(actor);
             entries.push((actor, time));
@@ -185,7 +200,9 @@ impl Clock {
     fn find(&self, actor: Actor) -> Result<usize, usize> {
         // Most clocks have a few entries, for which a linear scan beats a binary search.
         if self.entries.len() > 16 {
-            return self.entries.binary_search_by(|(known, _)| known.cmp(&actor));
+            return self
+                .entries
+                .binary_search_by(|(known, _)| known.cmp(&actor));
         }
         for (at, (known, _)) in self.entries.iter().enumerate() {
             match known.cmp(&actor) {
@@ -215,8 +232,14 @@ fn pairs(
         };
         let from_left = if order.is_le() { left.next() } else { None };
         let from_right = if order.is_ge() { right.next() } else { None };
-        let Some(&(actor, _)) = from_left.or(from_right) else { return true };
-        if !visit(actor, from_left.map(|&(_, time)| time), from_right.map(|&(_, time)| time)) {
+        let Some(&(actor, _)) = from_left.or(from_right) else {
+            return true;
+        };
+        if !visit(
+            actor,
+            from_left.map(|&(_, time)| time),
+            from_right.map(|&(_, time)| time),
+        ) {
             return false;
         }
     }
@@ -241,7 +264,14 @@ mod tests {
         let mut clock: Clock = [dot(1, 5), dot(2, 3)].into_iter().collect();
         clock.join(&[dot(2, 9), dot(4, 1)].into_iter().collect());
         let entries: Vec<_> = clock.iter().collect();
-        assert_eq!(entries, [(actor(1), Time(5)), (actor(2), Time(9)), (actor(4), Time(1))]);
+        assert_eq!(
+            entries,
+            [
+                (actor(1), Time(5)),
+                (actor(2), Time(9)),
+                (actor(4), Time(1))
+            ]
+        );
     }
 
     #[test]
@@ -255,7 +285,10 @@ mod tests {
 
     #[test]
     fn long_clocks_are_found_by_bisection() {
-        let clock: Clock = (1..=100).rev().map(|node| dot(node, u64::from(node))).collect();
+        let clock: Clock = (1..=100)
+            .rev()
+            .map(|node| dot(node, u64::from(node)))
+            .collect();
         assert_eq!(clock.len(), 100);
         assert!((1..=100).all(|node| clock.get(actor(node)) == Some(Time(u64::from(node)))));
         assert_eq!(clock.get(actor(101)), None);

@@ -51,7 +51,11 @@ static EMPTY: Bytes = Bytes::new();
 impl Command {
     /// A call of this command whose new values expire as the bucket says.
     pub fn call(self, arguments: impl IntoIterator<Item = Bytes>) -> Call {
-        Call { command: self, arguments: arguments.into_iter().collect(), expiry: Expiry::Bucket }
+        Call {
+            command: self,
+            arguments: arguments.into_iter().collect(),
+            expiry: Expiry::Bucket,
+        }
     }
 }
 
@@ -63,7 +67,10 @@ impl Call {
 
     /// Writes a value.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>, expiry: Expiry) -> Self {
-        Self { expiry, ..Command::Set.call([key.into(), value.into()]) }
+        Self {
+            expiry,
+            ..Command::Set.call([key.into(), value.into()])
+        }
     }
 
     /// Deletes a key.
@@ -85,8 +92,14 @@ impl Call {
     #[must_use]
     pub fn sparing_collections(self) -> Self {
         match self.command {
-            Command::Set => Self { command: Command::Put, ..self },
-            Command::Del => Self { command: Command::Delete, ..self },
+            Command::Set => Self {
+                command: Command::Put,
+                ..self
+            },
+            Command::Del => Self {
+                command: Command::Delete,
+                ..self
+            },
             _ => self,
         }
     }
@@ -153,9 +166,13 @@ impl Call {
     #[must_use]
     pub fn reads_inner_records(&self) -> bool {
         use Command::{Claim, DeadJobs, Extend, Finish, Push, QueueStats, RateLimit, Revive};
-        matches!(self.command, RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive)
-            || matches!(self.command, Command::ExtensionRead | Command::ExtensionWrite | Command::Merge)
-            || self.command == Command::DeleteQueue
+        matches!(
+            self.command,
+            RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive
+        ) || matches!(
+            self.command,
+            Command::ExtensionRead | Command::ExtensionWrite | Command::Merge
+        ) || self.command == Command::DeleteQueue
     }
 
     /// Whether the command may wait at the leader, so that its duration says nothing.
@@ -177,11 +194,16 @@ impl Call {
     pub fn validate(&self, key_bytes_max: usize) -> Result<()> {
         let Spec { name, arity, .. } = self.command.spec();
         if !takes(*arity, self.arguments.len() + 1) {
-            return Err(Error::invalid(format!("wrong number of arguments for '{name}' command")));
+            return Err(Error::invalid(format!(
+                "wrong number of arguments for '{name}' command"
+            )));
         }
         let is_allowed = |key: &Bytes| {
             use Command::{Acquire, Collect, Merge, Release, Renew, Restore};
-            matches!(self.command, Restore | Merge | Acquire | Renew | Release | Collect) && is_inner_key(key)
+            matches!(
+                self.command,
+                Restore | Merge | Acquire | Renew | Release | Collect
+            ) && is_inner_key(key)
         };
         for key in self.keys() {
             if !is_allowed(key) {
@@ -194,7 +216,9 @@ impl Call {
     /// The expiry of a value that replaces a changed one.
     #[must_use]
     pub fn expiry_after(&self, before: Option<&FoundValue>) -> Expiry {
-        before.map_or(self.expiry, |before| before.expires.map_or(Expiry::Never, Expiry::AtMs))
+        before.map_or(self.expiry, |before| {
+            before.expires.map_or(Expiry::Never, Expiry::AtMs)
+        })
     }
 
     /// One call for each key of a command on several keys.
@@ -204,7 +228,9 @@ impl Call {
             Command::MSet => (Command::Set, 2),
             command => (command, 1),
         };
-        self.arguments.chunks(length).map(move |arguments| command.call(arguments.iter().cloned()))
+        self.arguments
+            .chunks(length)
+            .map(move |arguments| command.call(arguments.iter().cloned()))
     }
 }
 
@@ -221,10 +247,12 @@ pub fn is_inner_key(key: &[u8]) -> bool {
 #[inline]
 pub fn check_key(key: &[u8], bytes_max: usize) -> Result<()> {
     match key.len() {
-        0 => Err(Error::invalid("the key is empty: give it at least one byte")),
-        bytes if bytes > bytes_max => {
-            Err(Error::invalid(format!("the key has {bytes} bytes, more than {bytes_max}")))
-        }
+        0 => Err(Error::invalid(
+            "the key is empty: give it at least one byte",
+        )),
+        bytes if bytes > bytes_max => Err(Error::invalid(format!(
+            "the key has {bytes} bytes, more than {bytes_max}"
+        ))),
         _ if inner::is_inner(key) => Err(Error::invalid(
             "keys that begin with 17 bytes 0xFF are reserved for Ringkeep: use another key",
         )),
@@ -239,22 +267,29 @@ pub fn check_key(key: &[u8], bytes_max: usize) -> Result<()> {
 #[inline]
 pub fn check_value(value: &[u8], bytes_max: usize) -> Result<()> {
     if value.len() > bytes_max {
-        return Err(Error::invalid(format!("the value has {} bytes, more than {bytes_max}", value.len())));
+        return Err(Error::invalid(format!(
+            "the value has {} bytes, more than {bytes_max}",
+            value.len()
+        )));
     }
     Ok(())
 }
 
 /// The rights that these commands need together.
 pub fn rights<'a>(calls: impl IntoIterator<Item = &'a Call>) -> Rights {
-    calls.into_iter().map(|call| call.command.spec().rights).max().unwrap_or(Rights::Read)
+    calls
+        .into_iter()
+        .map(|call| call.command.spec().rights)
+        .max()
+        .unwrap_or(Rights::Read)
 }
 
 /// Parses an integer as Redis does: no plus sign, spaces or leading zeros.
 #[must_use]
 pub fn number(text: &[u8]) -> Option<i64> {
     // Do not read a long value, because a transaction could do so many thousand times.
-    let is_plain =
-        text.len() <= NUMBER_BYTES_MAX && !matches!(text, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]);
+    let is_plain = text.len() <= NUMBER_BYTES_MAX
+        && !matches!(text, [b'+', ..] | [b'0', _, ..] | [b'-', b'0', ..]);
     if !is_plain {
         return None;
     }

@@ -72,9 +72,15 @@ impl Type {
     /// The type with this number.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
-        [Self::Hash, Self::List, Self::Set, Self::SortedSet, Self::Stream]
-            .into_iter()
-            .find(|kind| *kind as u8 == code)
+        [
+            Self::Hash,
+            Self::List,
+            Self::Set,
+            Self::SortedSet,
+            Self::Stream,
+        ]
+        .into_iter()
+        .find(|kind| *kind as u8 == code)
     }
 
     /// Begins a head. The caller appends its contents, which have about this many bytes.
@@ -112,7 +118,13 @@ pub fn split_head(head: &Bytes) -> Option<(Option<Pages>, Bytes)> {
     let (id, rest) = rest.split_first_chunk()?;
     let (length, rest) = rest.split_first_chunk()?;
     let (name, rest) = rest.split_at_checked(usize::from(u16::from_be_bytes(*length)))?;
-    Some((Some(Pages { id: u64::from_be_bytes(*id), name: head.slice_ref(name) }), head.slice_ref(rest)))
+    Some((
+        Some(Pages {
+            id: u64::from_be_bytes(*id),
+            name: head.slice_ref(name),
+        }),
+        head.slice_ref(rest),
+    ))
 }
 
 impl Pages {
@@ -139,9 +151,17 @@ impl Pages {
     /// # Errors
     /// `InvalidArgument` if the key is malformed.
     pub fn of_record(key: &Bytes) -> Result<(Self, u64)> {
-        let name =
-            inner::name(key).ok_or_else(|| Error::invalid("the key is not that of an inner record"))?;
-        suffix(key).map(|[id, number]| (Self { id, name: key.slice_ref(name) }, number))
+        let name = inner::name(key)
+            .ok_or_else(|| Error::invalid("the key is not that of an inner record"))?;
+        suffix(key).map(|[id, number]| {
+            (
+                Self {
+                    id,
+                    name: key.slice_ref(name),
+                },
+                number,
+            )
+        })
     }
 
     /// The key of a page. Numbers begin at 1.
@@ -164,8 +184,18 @@ impl Pages {
     ///
     /// # Errors
     /// Those of the view.
-    pub fn put_anchor(&self, view: &mut dyn View, number: u64, due_ms: u64, owner: &[u8]) -> Result<()> {
-        view.put(&self.anchor(number)?, anchor_value(due_ms, owner), Expiry::Never)
+    pub fn put_anchor(
+        &self,
+        view: &mut dyn View,
+        number: u64,
+        due_ms: u64,
+        owner: &[u8],
+    ) -> Result<()> {
+        view.put(
+            &self.anchor(number)?,
+            anchor_value(due_ms, owner),
+            Expiry::Never,
+        )
     }
 
     /// Lets the leader free all pages soon.

@@ -37,9 +37,13 @@ impl Decimal {
         let part = part.get(..PLACES_READ).unwrap_or(part);
         let mut units = 0_i128;
         for digit in whole.bytes().chain(part.bytes()) {
-            units = units.checked_mul(10)?.checked_add(i128::from(digit - b'0'))?;
+            units = units
+                .checked_mul(10)?
+                .checked_add(i128::from(digit - b'0'))?;
         }
-        let shift = exponent.saturating_add(PLACES).saturating_sub(i32::try_from(part.len()).ok()?);
+        let shift = exponent
+            .saturating_add(PLACES)
+            .saturating_sub(i32::try_from(part.len()).ok()?);
         let power = 10_i128.checked_pow(shift.unsigned_abs());
         let units = match power {
             _ if units == 0 => 0,
@@ -48,7 +52,11 @@ impl Decimal {
             None if shift < 0 => 0,
             power => units.checked_mul(power?)?,
         };
-        Some(Self(if number.starts_with('-') { -units } else { units }))
+        Some(Self(if number.starts_with('-') {
+            -units
+        } else {
+            units
+        }))
     }
 
     /// Adds a number. Returns `None` if the sum is out of range.
@@ -94,18 +102,27 @@ mod tests {
             ("3.141592653589793238", "0", "3.14159265358979324"),
             ("0e999999999", "9007199254740993", "9007199254740993"),
         ] {
-            assert_eq!(sum(one, other).as_deref(), Some(expected), "{one} + {other}");
+            assert_eq!(
+                sum(one, other).as_deref(),
+                Some(expected),
+                "{one} + {other}"
+            );
         }
     }
 
     #[test]
     fn other_text_and_huge_numbers_are_refused() {
-        for text in
-            ["", "-", ".", "x", "1x", " 1", "1 ", "1e", "e1", "1.2.3", "nan", "inf", "0x10", "--1", "1e22"]
-        {
+        for text in [
+            "", "-", ".", "x", "1x", " 1", "1 ", "1e", "e1", "1.2.3", "nan", "inf", "0x10", "--1",
+            "1e22",
+        ] {
             assert_eq!(Decimal::parse(text.as_bytes()), None, "{text:?}");
         }
-        assert_eq!(Decimal::parse(&[b'0'; TEXT_BYTES_MAX + 1]), None, "reading a long value takes time");
+        assert_eq!(
+            Decimal::parse(&[b'0'; TEXT_BYTES_MAX + 1]),
+            None,
+            "reading a long value takes time"
+        );
         assert_eq!(sum("1e21", "1e21"), None, "the sum is out of range");
     }
 }

@@ -46,7 +46,11 @@ fn invalid_expiry(name: &str) -> Reply {
 }
 
 /// Returns a number about a key's expiry time; -2 if the key does not exist, -1 if it never expires.
-fn report_expiry(view: &mut dyn View, call: &Call, tell: fn(expires: u64, now: u64) -> u64) -> Done {
+fn report_expiry(
+    view: &mut dyn View,
+    call: &Call,
+    tell: fn(expires: u64, now: u64) -> u64,
+) -> Done {
     Ok(match view.get(call.key())?.map(|found| found.expires) {
         None => Reply::Integer(-2),
         Some(None) => Reply::Integer(-1),
@@ -55,7 +59,9 @@ fn report_expiry(view: &mut dyn View, call: &Call, tell: fn(expires: u64, now: u
 }
 
 pub(crate) fn ttl(view: &mut dyn View, call: &Call) -> Done {
-    report_expiry(view, call, |expires, now| (expires.saturating_sub(now) + 500) / 1_000)
+    report_expiry(view, call, |expires, now| {
+        (expires.saturating_sub(now) + 500) / 1_000
+    })
 }
 
 pub(crate) fn pttl(view: &mut dyn View, call: &Call) -> Done {
@@ -95,10 +101,14 @@ impl Condition {
             }
         }
         if found.without && (found.with || found.later || found.sooner) {
-            return Err(Reply::error("NX and XX, GT or LT options at the same time are not compatible"));
+            return Err(Reply::error(
+                "NX and XX, GT or LT options at the same time are not compatible",
+            ));
         }
         if found.later && found.sooner {
-            return Err(Reply::error("GT and LT options at the same time are not compatible"));
+            return Err(Reply::error(
+                "GT and LT options at the same time are not compatible",
+            ));
         }
         Ok(found)
     }
@@ -119,13 +129,16 @@ pub(crate) fn expire(view: &mut dyn View, call: &Call) -> Done {
     let condition = Condition::parse(call.options(2))?;
     let count = number(call.argument(1)).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
     let unit_ms = if name.starts_with('p') { 1 } else { 1_000 };
-    let expiry = expiry_of(count, unit_ms, name.ends_with("at"), now).ok_or_else(|| invalid_expiry(name))?;
+    let expiry =
+        expiry_of(count, unit_ms, name.ends_with("at"), now).ok_or_else(|| invalid_expiry(name))?;
     let at = match expiry {
         Expiry::AtMs(at) => at,
         Expiry::AfterMs(ttl_ms) => now.saturating_add(ttl_ms),
         _ => now,
     };
-    change(view, call.key(), expiry, |before| condition.holds(before, at))
+    change(view, call.key(), expiry, |before| {
+        condition.holds(before, at)
+    })
 }
 
 pub(crate) fn persist(view: &mut dyn View, call: &Call) -> Done {
@@ -138,7 +151,12 @@ pub(crate) fn refresh(view: &mut dyn View, call: &Call) -> Done {
 }
 
 /// Changes the expiry of a value if its present one fulfils a condition. Replies 1 if it did, otherwise 0.
-fn change(view: &mut dyn View, key: &Bytes, expiry: Expiry, holds: impl Fn(Option<u64>) -> bool) -> Done {
+fn change(
+    view: &mut dyn View,
+    key: &Bytes,
+    expiry: Expiry,
+    holds: impl Fn(Option<u64>) -> bool,
+) -> Done {
     let Some(found) = view.get(key)?.filter(|found| holds(found.expires)) else {
         return Ok(Reply::Integer(0));
     };
@@ -153,7 +171,10 @@ fn change(view: &mut dyn View, key: &Bytes, expiry: Expiry, holds: impl Fn(Optio
 
 /// `GETEX`: returns the value and optionally changes its expiry.
 pub(crate) fn getex(view: &mut dyn View, call: &Call) -> Done {
-    let expiry = match (call.argument(1).to_ascii_uppercase().as_slice(), call.options(2)) {
+    let expiry = match (
+        call.argument(1).to_ascii_uppercase().as_slice(),
+        call.options(2),
+    ) {
         (b"", []) if call.arguments.len() == 1 => Expiry::Keep,
         (b"PERSIST", []) => Expiry::Never,
         (unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT"), rest) if rest.len() < 2 => {
@@ -161,7 +182,9 @@ pub(crate) fn getex(view: &mut dyn View, call: &Call) -> Done {
         }
         _ => return Err(Reply::error("syntax error").into()),
     };
-    let Some(found) = get_string(view, call.key())? else { return Ok(Reply::Null) };
+    let Some(found) = get_string(view, call.key())? else {
+        return Ok(Reply::Null);
+    };
     if expiry != Expiry::Keep && (expiry != Expiry::Never || found.expires.is_some()) {
         put_string(view, call.key(), found.value.clone(), expiry)?;
     }

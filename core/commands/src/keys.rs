@@ -24,7 +24,10 @@ pub(crate) fn del(view: &mut dyn View, call: &Call) -> Done {
 /// The second argument has a version. The reply is 1 if the key still had it, and was deleted.
 pub(crate) fn evict(view: &mut dyn View, call: &Call) -> Done {
     let [version] = unpack(call.argument(1))?;
-    let Some(found) = view.get(call.key())?.filter(|found| found.version.0 == version) else {
+    let Some(found) = view
+        .get(call.key())?
+        .filter(|found| found.version.0 == version)
+    else {
         return Ok(Reply::Integer(0));
     };
     release_pages(view, &found.value)?;
@@ -43,7 +46,10 @@ pub(crate) fn exists(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn type_of(view: &mut dyn View, call: &Call) -> Done {
-    Ok(Reply::simple(view.get(call.key())?.map_or("none", |found| type_name(&found.value))))
+    Ok(Reply::simple(
+        view.get(call.key())?
+            .map_or("none", |found| type_name(&found.value)),
+    ))
 }
 
 pub(crate) fn get_any(view: &mut dyn View, call: &Call) -> Done {
@@ -63,7 +69,11 @@ pub(crate) fn check(view: &mut dyn View, call: &Call) -> Done {
             number(version).and_then(|version| u64::try_from(version).ok()) == Some(found.version.0)
         }
     };
-    if holds { Ok(Reply::Ok) } else { Err(Stop::Refused(found)) }
+    if holds {
+        Ok(Reply::Ok)
+    } else {
+        Err(Stop::Refused(found))
+    }
 }
 
 pub(crate) fn checkpoint(view: &mut dyn View, call: &Call) -> Done {
@@ -79,7 +89,16 @@ pub(crate) fn restore(view: &mut dyn View, call: &Call) -> Done {
 /// Unless the record belongs to a queue, the reply is 1 if the key has the value of the backup afterwards.
 pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();
-    if [Inner::Queue, Inner::Job, Inner::Timer, Inner::Lease, Inner::Dead].iter().any(|kind| kind.has(key)) {
+    if [
+        Inner::Queue,
+        Inner::Job,
+        Inner::Timer,
+        Inner::Lease,
+        Inner::Dead,
+    ]
+    .iter()
+    .any(|kind| kind.has(key))
+    {
         return super::queues::merge(view, call);
     }
     match view.get(key)? {

@@ -22,18 +22,22 @@ mod table;
 mod view;
 
 pub use call::{
-    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value, is_inner_key, number,
-    rights,
+    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Expected, check_key, check_value,
+    is_inner_key, number, rights,
 };
 pub use decimal::Decimal;
 pub use lines::{Demand, GRACE_MS, Lines, POLL_MS, RESERVATION_MS_MAX, Ticket};
 pub use locks::{LOCK_MARK, PERMITS_MAX};
 pub use packed::{Inner, frees_space, pack, unpack};
 pub use queues::{Ending, check_delay};
-pub use reply::{Done, NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, Stop, TOO_LONG};
+pub use reply::{
+    Done, NOT_AN_INTEGER, OVERFLOW, Outcome, REPLIES_TOO_LARGE, Replies, Reply, Stop, TOO_LONG,
+};
 pub use strings::{get_string, put_string};
 pub use table::{Command, Keys, Rights, Spec, takes};
-pub use view::{COLOCATED_KEYS_MAX, Expiry, Extension, FoundValue, KEYS_MAX, ShardRules, View, needs_leader};
+pub use view::{
+    COLOCATED_KEYS_MAX, Expiry, Extension, FoundValue, KEYS_MAX, ShardRules, View, needs_leader,
+};
 
 use ringkeep_base::error::Result;
 
@@ -60,5 +64,8 @@ pub fn execute(
         reserve(&reply)?;
         replies.push(reply);
     }
-    Ok(Outcome::Done { version: None, replies })
+    Ok(Outcome::Done {
+        version: None,
+        replies,
+    })
 }

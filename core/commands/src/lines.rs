@@ -60,7 +60,11 @@ impl Ticket {
     /// # Errors
     /// `InvalidArgument` for other bytes.
     pub fn unpack(bytes: &[u8]) -> Result<Self> {
-        unpack(bytes).map(|[arrival, session, waiter]| Self { arrival, session, waiter })
+        unpack(bytes).map(|[arrival, session, waiter]| Self {
+            arrival,
+            session,
+            waiter,
+        })
     }
 }
 
@@ -136,7 +140,9 @@ pub struct Lines {
 }
 
 fn charge(bytes: usize) -> Result<Option<Charge>> {
-    let Some(scope) = Scope::current() else { return Ok(None) };
+    let Some(scope) = Scope::current() else {
+        return Ok(None);
+    };
     let mut charge = scope.account().input();
     charge.set(bytes).map(|()| Some(charge))
 }
@@ -157,7 +163,10 @@ impl Lines {
     }
 
     fn place(&self, ticket: Ticket) -> Option<&Place> {
-        self.sessions.get(&ticket.session)?.places.get(&ticket.waiter)
+        self.sessions
+            .get(&ticket.session)?
+            .places
+            .get(&ticket.waiter)
     }
 
     /// Notes the demand of a waiter, until it joins again.
@@ -177,15 +186,24 @@ impl Lines {
 
     /// The ticket with its time of arrival. A newcomer comes last.
     fn complete(&self, ticket: Ticket) -> Ticket {
-        let arrival = if ticket.arrival == 0 { u64::MAX } else { ticket.arrival };
-        self.place(ticket).map_or(Ticket { arrival, ..ticket }, |place| place.ticket)
+        let arrival = if ticket.arrival == 0 {
+            u64::MAX
+        } else {
+            ticket.arrival
+        };
+        self.place(ticket)
+            .map_or(Ticket { arrival, ..ticket }, |place| place.ticket)
     }
 
     /// The waiters that have arrived before this one.
     pub fn ahead(&self, topic: &[u8], ticket: Ticket) -> impl Iterator<Item = Ticket> {
         let ticket = self.complete(ticket);
         self.lines.get(topic).into_iter().flat_map(move |line| {
-            line.awake.range(..ticket).map(|(ticket, _)| ticket).chain(line.asleep.range(..ticket)).copied()
+            line.awake
+                .range(..ticket)
+                .map(|(ticket, _)| ticket)
+                .chain(line.asleep.range(..ticket))
+                .copied()
         })
     }
 
@@ -194,14 +212,23 @@ impl Lines {
     ///
     /// # Errors
     /// `Overloaded` if the account of the client has no room.
-    pub fn join(&mut self, topic: &[u8], ticket: Ticket, waits: bool, unix_ms: u64) -> Result<Reply> {
+    pub fn join(
+        &mut self,
+        topic: &[u8],
+        ticket: Ticket,
+        waits: bool,
+        unix_ms: u64,
+    ) -> Result<Reply> {
         let mut ticket = self.complete(ticket);
         if !waits {
             self.remove(ticket);
             return Ok(Reply::Null);
         }
         if ticket.arrival == u64::MAX {
-            ticket.arrival = self.last_arrival.saturating_add(1).max(unix_ms.saturating_mul(1_000));
+            ticket.arrival = self
+                .last_arrival
+                .saturating_add(1)
+                .max(unix_ms.saturating_mul(1_000));
         }
         // A later leader continues after the arrivals of an earlier one, unless they lie absurdly far ahead.
         let plausible = unix_ms.saturating_add(86_400_000).saturating_mul(1_000);
@@ -211,7 +238,10 @@ impl Lines {
         let place = Place {
             topic: Bytes::copy_from_slice(topic),
             ticket,
-            demand: Demand { at_right: false, count: 1 },
+            demand: Demand {
+                at_right: false,
+                count: 1,
+            },
             _charge: charge(ENTRY_BYTES + topic.len())?,
         };
         let topic = place.topic.clone();
@@ -243,8 +273,11 @@ impl Lines {
 
     /// Removes a waiter from its line. Returns the topic if it had a signal, which another waiter may need now.
     pub fn remove(&mut self, ticket: Ticket) -> Option<Bytes> {
-        let Place { topic, ticket, .. } =
-            self.sessions.get_mut(&ticket.session)?.places.remove(&ticket.waiter)?;
+        let Place { topic, ticket, .. } = self
+            .sessions
+            .get_mut(&ticket.session)?
+            .places
+            .remove(&ticket.waiter)?;
         let line = self.lines.get_mut(&topic)?;
         line.asleep.remove(&ticket);
         let grace_end_ms = line.awake.remove(&ticket);
@@ -270,8 +303,12 @@ impl Lines {
     /// Signals the first waiter that sleeps.
     pub(crate) fn signal(&mut self, topic: &[u8]) {
         let end_ms = self.now_ms + GRACE_MS;
-        let Some(line) = self.lines.get_mut(topic) else { return };
-        let Some(ticket) = line.asleep.pop_first() else { return };
+        let Some(line) = self.lines.get_mut(topic) else {
+            return;
+        };
+        let Some(ticket) = line.asleep.pop_first() else {
+            return;
+        };
         line.awake.insert(ticket, end_ms);
         self.send(ticket);
     }
@@ -292,7 +329,11 @@ impl Lines {
 
     /// Signals all waiters that sleep.
     pub fn signal_all(&mut self, topic: &[u8]) {
-        while self.lines.get(topic).is_some_and(|line| !line.asleep.is_empty()) {
+        while self
+            .lines
+            .get(topic)
+            .is_some_and(|line| !line.asleep.is_empty())
+        {
             self.signal(topic);
         }
     }
@@ -300,7 +341,9 @@ impl Lines {
     /// Makes sure that this many of the first waiters have a signal.
     pub fn signal_first(&mut self, topic: &[u8], count: usize) {
         let is_due = |line: &Line| {
-            line.asleep.first().is_some_and(|first| line.awake.range(..first).take(count).count() < count)
+            line.asleep
+                .first()
+                .is_some_and(|first| line.awake.range(..first).take(count).count() < count)
         };
         while self.lines.get(topic).is_some_and(is_due) {
             self.signal(topic);
@@ -310,7 +353,9 @@ impl Lines {
     /// Signals the first waiter after this time, unless an earlier alarm is set. That waiter sets the next one.
     pub(crate) fn set_alarm(&mut self, topic: &[u8], after_ms: u64) {
         let at_ms = self.now_ms.saturating_add(after_ms);
-        let Some(line) = self.lines.get_mut(topic) else { return };
+        let Some(line) = self.lines.get_mut(topic) else {
+            return;
+        };
         if line.alarm_ms.is_some_and(|alarm_ms| alarm_ms <= at_ms) {
             return;
         }
@@ -322,7 +367,10 @@ impl Lines {
     }
 
     fn set_timer(&mut self, at_ms: u64, timer: Timer) {
-        if self.timers.first().is_none_or(|(first_ms, _)| at_ms < *first_ms)
+        if self
+            .timers
+            .first()
+            .is_none_or(|(first_ms, _)| at_ms < *first_ms)
             && let Some(waker) = self.ticker.take()
         {
             waker.wake();
@@ -332,7 +380,11 @@ impl Lines {
 
     /// Handles the timers that are due. Returns the time of the next one. `None` if nobody waits any more.
     pub fn tick(&mut self) -> Option<u64> {
-        while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= self.now_ms) {
+        while self
+            .timers
+            .first()
+            .is_some_and(|(at_ms, _)| *at_ms <= self.now_ms)
+        {
             let (_, timer) = self.timers.pop_first()?;
             match timer {
                 Timer::Alarm(topic) => {
@@ -364,18 +416,33 @@ impl Lines {
 
     /// Finds all dead stores within one grace. Processes often end together, and each would delay the others again.
     fn probe(&mut self) {
-        let is_due =
-            |(_, session): &(&u64, &Session)| !session.places.is_empty() && session.signals.is_empty();
-        let sessions: Vec<_> = self.sessions.iter().filter(is_due).map(|(id, _)| *id).collect();
+        let is_due = |(_, session): &(&u64, &Session)| {
+            !session.places.is_empty() && session.signals.is_empty()
+        };
+        let sessions: Vec<_> = self
+            .sessions
+            .iter()
+            .filter(is_due)
+            .map(|(id, _)| *id)
+            .collect();
         for session in sessions {
-            self.send(Ticket { arrival: 0, session, waiter: PROBE });
+            self.send(Ticket {
+                arrival: 0,
+                session,
+                waiter: PROBE,
+            });
         }
     }
 
     fn close(&mut self, id: u64) {
-        let Some(session) = self.sessions.get(&id) else { return };
+        let Some(session) = self.sessions.get(&id) else {
+            return;
+        };
         let tickets: Vec<_> = session.places.values().map(|place| place.ticket).collect();
-        let signaled: Vec<_> = tickets.into_iter().filter_map(|ticket| self.remove(ticket)).collect();
+        let signaled: Vec<_> = tickets
+            .into_iter()
+            .filter_map(|ticket| self.remove(ticket))
+            .collect();
         if let Some(waker) = self.sessions.remove(&id).and_then(|session| session.poll) {
             waker.wake();
         }
@@ -386,7 +453,11 @@ impl Lines {
 
     /// Ready once a timer is due before this time.
     pub fn poll_timers(&mut self, at_ms: u64, context: &Context<'_>) -> Poll<()> {
-        if self.timers.first().is_some_and(|(first_ms, _)| *first_ms < at_ms) {
+        if self
+            .timers
+            .first()
+            .is_some_and(|(first_ms, _)| *first_ms < at_ms)
+        {
             return Poll::Ready(());
         }
         self.ticker = Some(context.waker().clone());
@@ -395,7 +466,10 @@ impl Lines {
 
     /// Ready once the command `Poll` with this argument has something to report.
     pub fn poll_signals(&mut self, argument: &[u8], context: &Context<'_>) -> Poll<()> {
-        match unpack(argument).ok().and_then(|numbers| self.confirm(numbers)) {
+        match unpack(argument)
+            .ok()
+            .and_then(|numbers| self.confirm(numbers))
+        {
             Some((session, true)) if session.signals.is_empty() => {
                 session.poll = Some(context.waker().clone());
                 Poll::Pending
@@ -419,10 +493,18 @@ impl Lines {
     /// The end of the reservation that keeps these commands from running now, if there is one.
     pub fn reserved_until(&mut self, calls: &[Call]) -> Option<u64> {
         let now_ms = self.now_ms;
-        self.reservations.retain(|_, reservation| reservation.end_ms > now_ms);
-        let first = calls.first().filter(|call| call.command == Command::Reserve);
-        let own = first.and_then(|call| unpack(call.argument(1)).ok()).map(|[owner, _]| owner);
-        let keys = calls.iter().filter(|call| call.writes()).flat_map(Call::keys);
+        self.reservations
+            .retain(|_, reservation| reservation.end_ms > now_ms);
+        let first = calls
+            .first()
+            .filter(|call| call.command == Command::Reserve);
+        let own = first
+            .and_then(|call| unpack(call.argument(1)).ok())
+            .map(|[owner, _]| owner);
+        let keys = calls
+            .iter()
+            .filter(|call| call.writes())
+            .flat_map(Call::keys);
         let reservations = keys.filter_map(|key| self.reservations.get(key));
         let others = reservations.filter(|reservation| Some(reservation.owner) != own);
         others.map(|reservation| reservation.end_ms).max()
@@ -447,8 +529,14 @@ impl Lines {
 /// The leadership has ended, so everybody has to ask the next leader.
 impl Drop for Lines {
     fn drop(&mut self) {
-        let polls = self.sessions.values_mut().filter_map(|session| session.poll.take());
-        for waker in polls.chain(self.ticker.take()).chain(self.writers.drain(..)) {
+        let polls = self
+            .sessions
+            .values_mut()
+            .filter_map(|session| session.poll.take());
+        for waker in polls
+            .chain(self.ticker.take())
+            .chain(self.writers.drain(..))
+        {
             waker.wake();
         }
     }
@@ -462,7 +550,12 @@ pub(crate) fn poll(view: &mut dyn View, call: &Call) -> Done {
         return Ok(Reply::Bulk(pack([0, 0])));
     };
     let signals = session.signals.iter().copied().take(SIGNALS_MAX);
-    let numbers = [session.incarnation, session.confirmed + signals.len() as u64].into_iter().chain(signals);
+    let numbers = [
+        session.incarnation,
+        session.confirmed + signals.len() as u64,
+    ]
+    .into_iter()
+    .chain(signals);
     Ok(Reply::Bulk(numbers.flat_map(u64::to_be_bytes).collect()))
 }
 
@@ -477,8 +570,15 @@ pub(crate) fn reserve(view: &mut dyn View, call: &Call) -> Done {
     let lines = view.lines()?;
     if time_ms > 0 && lines.reservations.len() < RESERVATIONS_MAX {
         let end_ms = lines.now_ms + time_ms.min(RESERVATION_MS_MAX);
-        lines.reservations.insert(Bytes::copy_from_slice(call.key()), Reservation { owner, end_ms });
-    } else if lines.reservations.get(call.key()).is_some_and(|reservation| reservation.owner == owner) {
+        lines.reservations.insert(
+            Bytes::copy_from_slice(call.key()),
+            Reservation { owner, end_ms },
+        );
+    } else if lines
+        .reservations
+        .get(call.key())
+        .is_some_and(|reservation| reservation.owner == owner)
+    {
         lines.reservations.remove(call.key());
     }
     for waker in lines.writers.drain(..) {
@@ -495,7 +595,11 @@ mod tests {
     fn waiting(sessions: &[u64]) -> (Lines, Vec<Ticket>) {
         let mut lines = Lines::new(7);
         let join = |(session, waiter): (&u64, u64)| {
-            let ticket = Ticket { arrival: 0, session: *session, waiter };
+            let ticket = Ticket {
+                arrival: 0,
+                session: *session,
+                waiter,
+            };
             lines.join(b"lock", ticket, true, 5).unwrap();
             lines.complete(ticket)
         };
@@ -504,7 +608,11 @@ mod tests {
     }
 
     fn awake(lines: &Lines) -> Vec<u64> {
-        lines.lines[&b"lock"[..]].awake.keys().map(|ticket| ticket.waiter).collect()
+        lines.lines[&b"lock"[..]]
+            .awake
+            .keys()
+            .map(|ticket| ticket.waiter)
+            .collect()
     }
 
     #[test]
@@ -544,7 +652,11 @@ mod tests {
     fn a_new_leader_restores_the_order_and_puts_newcomers_last_whatever_its_clock_says() {
         let (_, tickets) = waiting(&[1, 2]);
         let mut lines = Lines::new(99);
-        let newcomer = Ticket { arrival: 0, session: 3, waiter: 2 };
+        let newcomer = Ticket {
+            arrival: 0,
+            session: 3,
+            waiter: 2,
+        };
         for ticket in [tickets[1], newcomer, tickets[0]] {
             lines.join(b"lock", ticket, true, 1).unwrap();
         }
@@ -560,6 +672,9 @@ mod tests {
         lines.leave(tickets[0]);
         assert_eq!(awake(&lines), [1]);
         lines.now_ms = SESSION_MS;
-        assert_eq!((lines.tick(), lines.is_empty(), lines.lines.len()), (None, true, 0));
+        assert_eq!(
+            (lines.tick(), lines.is_empty(), lines.lines.len()),
+            (None, true, 0)
+        );
     }
 }

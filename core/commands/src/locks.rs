@@ -36,9 +36,16 @@ struct Permits {
 impl Permits {
     fn load(view: &mut dyn View, key: &Bytes, count: u64) -> Result<Self> {
         if !(1..=u64::from(PERMITS_MAX)).contains(&count) {
-            return Err(Error::invalid(format!("permits={count} is not between 1 and {PERMITS_MAX}")));
+            return Err(Error::invalid(format!(
+                "permits={count} is not between 1 and {PERMITS_MAX}"
+            )));
         }
-        let mut permits = Self { records: Vec::new(), count, width: 1, width_expires_ms: 0 };
+        let mut permits = Self {
+            records: Vec::new(),
+            count,
+            width: 1,
+            width_expires_ms: 0,
+        };
         // A longer key cannot be that of a semaphore.
         if let Ok(width_key) = Inner::Permit.key(key, [0])
             && let Some(found) = view.get(&width_key)?
@@ -47,7 +54,11 @@ impl Permits {
             permits.width_expires_ms = found.expires.unwrap_or(0);
         }
         for number in 0..permits.width.clamp(count, PERMITS_MAX.into()) {
-            let key = if number == 0 { key.clone() } else { Inner::Permit.key(key, [number])? };
+            let key = if number == 0 {
+                key.clone()
+            } else {
+                Inner::Permit.key(key, [number])?
+            };
             let found = view.get(&key)?;
             permits.records.push((key, found));
         }
@@ -59,25 +70,42 @@ impl Permits {
     }
 
     fn free(&self) -> usize {
-        usize::try_from(self.count).unwrap_or(0).saturating_sub(self.taken().count())
+        usize::try_from(self.count)
+            .unwrap_or(0)
+            .saturating_sub(self.taken().count())
     }
 
     /// Gives a permit to the holder of a call, and lets the width cover it.
     fn store(&self, view: &mut dyn View, permit: &Bytes, call: &Call) -> Result<()> {
         view.put(permit, call.argument(1).clone(), call.expiry)?;
-        let needed_ms = view.now_ms().saturating_add(ttl_ms(call)).saturating_add(WIDTH_MARGIN_MS);
+        let needed_ms = view
+            .now_ms()
+            .saturating_add(ttl_ms(call))
+            .saturating_add(WIDTH_MARGIN_MS);
         if permit == call.key() || self.width >= self.count && self.width_expires_ms >= needed_ms {
             return Ok(());
         }
-        let last_taken = self.records.iter().rposition(|(_, found)| found.is_some()).unwrap_or(0);
+        let last_taken = self
+            .records
+            .iter()
+            .rposition(|(_, found)| found.is_some())
+            .unwrap_or(0);
         let width = self.count.max(last_taken as u64 + 1);
-        let expiry = Expiry::AtMs(needed_ms.saturating_add(WIDTH_MARGIN_MS).max(self.width_expires_ms));
+        let expiry = Expiry::AtMs(
+            needed_ms
+                .saturating_add(WIDTH_MARGIN_MS)
+                .max(self.width_expires_ms),
+        );
         view.put(&Inner::Permit.key(call.key(), [0])?, pack([width]), expiry)
     }
 }
 
 fn ttl_ms(call: &Call) -> u64 {
-    if let Expiry::ElapsedMs(ttl_ms) = call.expiry { ttl_ms } else { 0 }
+    if let Expiry::ElapsedMs(ttl_ms) = call.expiry {
+        ttl_ms
+    } else {
+        0
+    }
 }
 
 /// Refuses the transaction if the holder already has a permit, or if the key has another value. Otherwise the reply
@@ -87,7 +115,11 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();
     let ticket = Ticket::unpack(call.argument(3))?;
     let [count, waits] = unpack(call.argument(2))?;
-    let computed = if Inner::Computing.has(key) { inner::name(key) } else { None };
+    let computed = if Inner::Computing.has(key) {
+        inner::name(key)
+    } else {
+        None
+    };
     if let Some(name) = computed
         && view.get(&key.slice_ref(name))?.is_some()
     {
@@ -95,8 +127,9 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
         return Ok(Reply::Array(vec![Reply::Null, Reply::Null]));
     }
     let permits = Permits::load(view, key, count)?;
-    let is_obstacle =
-        |found: &&FoundValue| found.value == call.argument(1) || !found.value.starts_with(LOCK_MARK);
+    let is_obstacle = |found: &&FoundValue| {
+        found.value == call.argument(1) || !found.value.starts_with(LOCK_MARK)
+    };
     if let Some(found) = permits.taken().find(is_obstacle) {
         view.lines()?.remove(ticket);
         return Err(Stop::Refused(Some(found.clone())));
@@ -120,9 +153,19 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     };
     let lines = view.lines()?;
     lines.signal_first(key, free);
-    let end_ms = permits.taken().filter_map(|found| found.expires).min().unwrap_or(u64::MAX);
+    let end_ms = permits
+        .taken()
+        .filter_map(|found| found.expires)
+        .min()
+        .unwrap_or(u64::MAX);
     // A clock that has gone back must not postpone the next look by more than the ttl.
-    lines.set_alarm(key, end_ms.saturating_sub(now_ms).min(ttl_ms(call)).max(RECHECK_MS));
+    lines.set_alarm(
+        key,
+        end_ms
+            .saturating_sub(now_ms)
+            .min(ttl_ms(call))
+            .max(RECHECK_MS),
+    );
     Ok(reply)
 }
 
@@ -131,9 +174,14 @@ fn own_permit(view: &mut dyn View, call: &Call) -> Result<(Bytes, Permits), Stop
     let [count, version] = unpack(call.argument(2))?;
     let permits = Permits::load(view, call.key(), count)?;
     let is_own = |found: &FoundValue| found.value == call.argument(1);
-    let own = permits.records.iter().find(|(_, found)| found.as_ref().is_some_and(is_own));
+    let own = permits
+        .records
+        .iter()
+        .find(|(_, found)| found.as_ref().is_some_and(is_own));
     match own.or(permits.records.first()).cloned().unwrap_or_default() {
-        (permit, Some(found)) if is_own(&found) && found.version.0 == version => Ok((permit, permits)),
+        (permit, Some(found)) if is_own(&found) && found.version.0 == version => {
+            Ok((permit, permits))
+        }
         (_, found) => Err(Stop::Refused(found)),
     }
 }
@@ -160,7 +208,10 @@ pub(crate) fn release(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn fill(view: &mut dyn View, call: &Call) -> Done {
     let is_absent = view.get(call.key())?.is_none();
     let lock = Inner::Computing.key(call.key(), [])?;
-    if view.get(&lock)?.is_some_and(|found| found.value == call.argument(2)) {
+    if view
+        .get(&lock)?
+        .is_some_and(|found| found.value == call.argument(2))
+    {
         view.delete(&lock)?;
         if is_absent {
             put_string(view, call.key(), call.argument(1).clone(), call.expiry)?;

@@ -19,7 +19,10 @@ pub fn unpack<const N: usize>(bytes: &[u8]) -> Result<[u64; N]> {
     let (numbers, rest) = bytes.as_chunks::<8>();
     match <[[u8; 8]; N]>::try_from(numbers) {
         Ok(numbers) if rest.is_empty() => Ok(numbers.map(u64::from_be_bytes)),
-        _ => Err(Error::invalid(format!("{N} packed numbers were expected, not {} bytes", bytes.len()))),
+        _ => Err(Error::invalid(format!(
+            "{N} packed numbers were expected, not {} bytes",
+            bytes.len()
+        ))),
     }
 }
 
@@ -57,10 +60,17 @@ impl Inner {
     /// # Errors
     /// `InvalidArgument` if the name is too long.
     pub fn key<const N: usize>(self, name: &[u8], suffix: [u64; N]) -> Result<Bytes> {
-        let key = inner::key(self as u8, name, suffix.map(u64::to_be_bytes).as_flattened());
+        let key = inner::key(
+            self as u8,
+            name,
+            suffix.map(u64::to_be_bytes).as_flattened(),
+        );
         key.map(Bytes::from).ok_or_else(|| {
             let most = inner::NAME_BYTES_MAX;
-            Error::invalid(format!("the name has {} bytes, more than {most}: shorten it", name.len()))
+            Error::invalid(format!(
+                "the name has {} bytes, more than {most}: shorten it",
+                name.len()
+            ))
         })
     }
 
@@ -82,12 +92,21 @@ impl Inner {
 /// few small records with which a queue hands out a job, a collection releases its pages, or a cache counts.
 #[must_use]
 pub fn frees_space(key: &[u8], is_delete: bool) -> bool {
-    const KINDS: [Inner; 6] =
-        [Inner::Queue, Inner::Timer, Inner::Lease, Inner::Dead, Inner::Anchor, Inner::Usage];
+    const KINDS: [Inner; 6] = [
+        Inner::Queue,
+        Inner::Timer,
+        Inner::Lease,
+        Inner::Dead,
+        Inner::Anchor,
+        Inner::Usage,
+    ];
     is_delete || inner::is_inner(key) && KINDS.iter().any(|kind| kind.has(key))
 }
 
 /// The numbers at the end of an inner key.
 pub(crate) fn suffix<const N: usize>(key: &[u8]) -> Result<[u64; N]> {
-    unpack(key.get(key.len().saturating_sub(8 * N)..).unwrap_or_default())
+    unpack(
+        key.get(key.len().saturating_sub(8 * N)..)
+            .unwrap_or_default(),
+    )
 }

@@ -108,11 +108,36 @@ impl<'a> Queue<'a> {
     fn named(view: &'a mut dyn View, name: &'a Bytes) -> Result<Self> {
         let wall_ms = view.now_ms();
         let key = Inner::Queue.key(name, [])?;
-        let [written, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead, settled @ ..] =
-            match view.get(&key)? {
-                Some(found) => unpack::<13>(&found.value)?,
-                None => [0, 0, view.random()? >> 2, wall_ms, 0, wall_ms, 0, 0, 0, 0, 0, 0, 0],
-            };
+        let [
+            written,
+            offset_ms,
+            serial,
+            due,
+            number,
+            floor,
+            fresh,
+            timers,
+            claimed,
+            dead,
+            settled @ ..,
+        ] = match view.get(&key)? {
+            Some(found) => unpack::<13>(&found.value)?,
+            None => [
+                0,
+                0,
+                view.random()? >> 2,
+                wall_ms,
+                0,
+                wall_ms,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+                0,
+            ],
+        };
         let now = wall_ms.saturating_add(offset_ms).max(written);
         let head = [due, number];
         let has_new_offset = now - wall_ms != offset_ms;
@@ -136,12 +161,32 @@ impl<'a> Queue<'a> {
     }
 
     fn store(&mut self) -> Result<()> {
-        let Self { now, offset_ms, serial, head: [due, number], fresh, timers, claimed, dead, .. } = *self;
+        let Self {
+            now,
+            offset_ms,
+            serial,
+            head: [due, number],
+            fresh,
+            timers,
+            claimed,
+            dead,
+            ..
+        } = *self;
         let floor = if timers == 0 { now } else { self.floor };
         let is_empty = fresh == 0 && timers == 0 && dead == 0;
-        let expiry = if is_empty { Expiry::AfterMs(EMPTY_MS) } else { Expiry::Never };
-        let numbers = pack([now, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead]);
-        self.view.put(&self.key, [numbers, pack(self.settled)].concat().into(), expiry)
+        let expiry = if is_empty {
+            Expiry::AfterMs(EMPTY_MS)
+        } else {
+            Expiry::Never
+        };
+        let numbers = pack([
+            now, offset_ms, serial, due, number, floor, fresh, timers, claimed, dead,
+        ]);
+        self.view.put(
+            &self.key,
+            [numbers, pack(self.settled)].concat().into(),
+            expiry,
+        )
     }
 
     /// The time after a delay.
@@ -160,15 +205,29 @@ impl<'a> Queue<'a> {
     }
 
     /// The first records of a kind after an id, with their ids.
-    fn following(&mut self, kind: Inner, [due, number]: Id, limit: usize) -> Result<Vec<(Id, Bytes)>> {
+    fn following(
+        &mut self,
+        kind: Inner,
+        [due, number]: Id,
+        limit: usize,
+    ) -> Result<Vec<(Id, Bytes)>> {
         let from = kind.key(self.name, [due, number.saturating_add(1)])?;
-        let found = self.view.range(&from, &kind.key(self.name, [u64::MAX])?, limit)?;
-        found.into_iter().map(|(key, found)| Ok((suffix(&key)?, found.value))).collect()
+        let found = self
+            .view
+            .range(&from, &kind.key(self.name, [u64::MAX])?, limit)?;
+        found
+            .into_iter()
+            .map(|(key, found)| Ok((suffix(&key)?, found.value)))
+            .collect()
     }
 
     /// The first job after the head.
     fn first_fresh(&mut self) -> Result<Option<(Id, Bytes)>> {
-        if self.fresh == 0 { Ok(None) } else { Ok(self.following(Inner::Job, self.head, 1)?.pop()) }
+        if self.fresh == 0 {
+            Ok(None)
+        } else {
+            Ok(self.following(Inner::Job, self.head, 1)?.pop())
+        }
     }
 
     fn due_timers(&mut self) -> Result<Vec<Timer>> {
@@ -185,21 +244,44 @@ impl<'a> Queue<'a> {
         let decode = |(key, found): (Bytes, FoundValue)| {
             let [at, due, number] = suffix(&key)?;
             let [attempts, attempts_max, stops] = unpack(&found.value)?;
-            Ok(Timer { at, id: [due, number], attempts, attempts_max, stops })
+            Ok(Timer {
+                at,
+                id: [due, number],
+                attempts,
+                attempts_max,
+                stops,
+            })
         };
-        self.view.range(&from, &to, TIMERS_MAX)?.into_iter().map(decode).collect()
+        self.view
+            .range(&from, &to, TIMERS_MAX)?
+            .into_iter()
+            .map(decode)
+            .collect()
     }
 
     fn timer_key(&self, at: u64, [due, number]: Id) -> Result<Bytes> {
         Inner::Timer.key(self.name, [at, due, number])
     }
 
-    fn set_timer(&mut self, Timer { at, id, attempts, attempts_max, stops }: Timer) -> Result<()> {
+    fn set_timer(
+        &mut self,
+        Timer {
+            at,
+            id,
+            attempts,
+            attempts_max,
+            stops,
+        }: Timer,
+    ) -> Result<()> {
         self.timers = self.timers.saturating_add(1);
         if attempts_max > 0 {
             self.claimed = self.claimed.saturating_add(1);
         }
-        self.view.put(&self.timer_key(at, id)?, pack([attempts, attempts_max, stops]), Expiry::Never)
+        self.view.put(
+            &self.timer_key(at, id)?,
+            pack([attempts, attempts_max, stops]),
+            Expiry::Never,
+        )
     }
 
     fn clear_timer(&mut self, timer: Timer) -> Result<()> {
@@ -216,7 +298,11 @@ impl<'a> Queue<'a> {
             return Ok(false);
         }
         self.dead = self.dead.saturating_add(1);
-        self.view.put(&Inner::Dead.key(self.name, timer.id)?, pack([timer.attempts]), Expiry::Never)?;
+        self.view.put(
+            &Inner::Dead.key(self.name, timer.id)?,
+            pack([timer.attempts]),
+            Expiry::Never,
+        )?;
         Ok(true)
     }
 
@@ -226,13 +312,21 @@ impl<'a> Queue<'a> {
         let lease_key = Inner::Lease.key(self.name, timer.id)?;
         let lease = self.view.get(&lease_key)?;
         planted!(ClaimsIgnoreLeases => let lease = None::<FoundValue>);
-        let Some(lease) = lease else { return Ok(!self.bury(timer)?) };
+        let Some(lease) = lease else {
+            return Ok(!self.bury(timer)?);
+        };
         // The worker has renewed its lease. That does not move the timer.
         let [holder, _, lease_ms] = unpack(&lease.value)?;
-        let left_ms = lease.expires.unwrap_or(0).saturating_sub(self.view.now_ms());
-        let at = self.now.saturating_add(left_ms.max(RECHECK_MS).min(lease_ms).max(1));
+        let left_ms = lease
+            .expires
+            .unwrap_or(0)
+            .saturating_sub(self.view.now_ms());
+        let at = self
+            .now
+            .saturating_add(left_ms.max(RECHECK_MS).min(lease_ms).max(1));
         self.set_timer(Timer { at, ..timer })?;
-        self.view.put(&lease_key, pack([holder, at, lease_ms]), Expiry::Keep)?;
+        self.view
+            .put(&lease_key, pack([holder, at, lease_ms]), Expiry::Keep)?;
         Ok(false)
     }
 
@@ -245,10 +339,20 @@ impl<'a> Queue<'a> {
         let [at, due, number] = self.settled;
         let first = [at, due, number.saturating_add(1)].max([self.floor, 0, 0]);
         let timers = self.timers_between(first, self.now)?;
-        let Some(&Timer { at, id: [due, number], .. }) = timers.last() else { return Ok(true) };
+        let Some(&Timer {
+            at,
+            id: [due, number],
+            ..
+        }) = timers.last()
+        else {
+            return Ok(true);
+        };
         for timer in &timers {
             if timer.attempts_max > 0 && self.fire(*timer)? {
-                self.set_timer(Timer { attempts_max: 0, ..*timer })?;
+                self.set_timer(Timer {
+                    attempts_max: 0,
+                    ..*timer
+                })?;
             }
         }
         self.settled = [at, due, number];
@@ -279,11 +383,29 @@ impl<'a> Queue<'a> {
         let [due, number, holder] = unpack(call.argument(1))?;
         let id = [due, number];
         let key = Inner::Lease.key(self.name, [due, number])?;
-        let lease = self.view.get(&key)?.map(|found| unpack(&found.value)).transpose()?;
-        let [_, at, _] = lease.filter(|[other, _, _]| *other == holder).ok_or(Stop::Refused(None))?;
-        let timer = self.view.get(&self.timer_key(at, id)?)?.ok_or(Stop::Refused(None))?;
+        let lease = self
+            .view
+            .get(&key)?
+            .map(|found| unpack(&found.value))
+            .transpose()?;
+        let [_, at, _] = lease
+            .filter(|[other, _, _]| *other == holder)
+            .ok_or(Stop::Refused(None))?;
+        let timer = self
+            .view
+            .get(&self.timer_key(at, id)?)?
+            .ok_or(Stop::Refused(None))?;
         let [attempts, attempts_max, stops] = unpack(&timer.value)?;
-        Ok((key, Timer { at, id, attempts, attempts_max, stops }))
+        Ok((
+            key,
+            Timer {
+                at,
+                id,
+                attempts,
+                attempts_max,
+                stops,
+            },
+        ))
     }
 }
 
@@ -295,7 +417,11 @@ pub(crate) fn push(view: &mut dyn View, call: &Call) -> Done {
     queue.fresh = queue.fresh.saturating_add(1);
     let due = queue.after(delay_ms)?;
     let id = [due, queue.serial];
-    queue.view.put(&Inner::Job.key(queue.name, id)?, call.argument(1).clone(), Expiry::Never)?;
+    queue.view.put(
+        &Inner::Job.key(queue.name, id)?,
+        call.argument(1).clone(),
+        Expiry::Never,
+    )?;
     queue.store()?;
     queue.announce(due)?;
     Ok(Reply::Bulk(pack(id)))
@@ -320,20 +446,42 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
             Some((id @ [due, _], value)) if due <= queue.now => {
                 queue.head = id;
                 queue.fresh -= 1;
-                job = Some((Timer { at: due, id, attempts: 0, attempts_max: 0, stops: 0 }, value));
+                job = Some((
+                    Timer {
+                        at: due,
+                        id,
+                        attempts: 0,
+                        attempts_max: 0,
+                        stops: 0,
+                    },
+                    value,
+                ));
             }
             Some(([due, _], _)) => next = due,
             None => {}
         }
     }
-    let Some((Timer { id: id @ [due, number], attempts, stops, .. }, value)) = job else {
+    let Some((
+        Timer {
+            id: id @ [due, number],
+            attempts,
+            stops,
+            ..
+        },
+        value,
+    )) = job
+    else {
         if is_changed {
             queue.store()?;
         }
         if is_unfinished {
             return Ok(Reply::Null);
         }
-        let next = if queue.timers > 0 { next.min(queue.after(RECHECK_MS)?) } else { next };
+        let next = if queue.timers > 0 {
+            next.min(queue.after(RECHECK_MS)?)
+        } else {
+            next
+        };
         let unix_ms = queue.view.now_ms();
         let lines = queue.view.lines()?;
         let place = lines.join(&queue.key, ticket, waits != 0, unix_ms)?;
@@ -342,7 +490,13 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     };
     let at = queue.now.saturating_add(lease_ms.max(1));
     let attempts = attempts.saturating_add(1);
-    queue.set_timer(Timer { at, id, attempts, attempts_max: attempts_max.max(1), stops })?;
+    queue.set_timer(Timer {
+        at,
+        id,
+        attempts,
+        attempts_max: attempts_max.max(1),
+        stops,
+    })?;
     queue.view.put(
         &Inner::Lease.key(queue.name, id)?,
         pack([holder, at, lease_ms]),
@@ -356,7 +510,10 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
         lines.signal_first(&queue.key, 1);
     }
     lines.set_alarm(&queue.key, lease_ms.min(RECHECK_MS));
-    Ok(Reply::Array(vec![Reply::Bulk(pack([due, number, attempts])), Reply::Bulk(value)]))
+    Ok(Reply::Array(vec![
+        Reply::Bulk(pack([due, number, attempts])),
+        Reply::Bulk(value),
+    ]))
 }
 
 pub(crate) fn extend(view: &mut dyn View, call: &Call) -> Done {
@@ -380,9 +537,23 @@ pub(crate) fn finish(view: &mut dyn View, call: &Call) -> Done {
     if ending == Ending::Done as u64 {
         queue.view.delete(&Inner::Job.key(queue.name, timer.id)?)?;
     } else if !is_attempt || !queue.bury(timer)? {
-        let attempts = if is_attempt { timer.attempts } else { timer.attempts.saturating_sub(1) };
-        let stops = if is_stop { timer.stops + 1 } else { timer.stops };
-        queue.set_timer(Timer { at, attempts, attempts_max: 0, stops, ..timer })?;
+        let attempts = if is_attempt {
+            timer.attempts
+        } else {
+            timer.attempts.saturating_sub(1)
+        };
+        let stops = if is_stop {
+            timer.stops + 1
+        } else {
+            timer.stops
+        };
+        queue.set_timer(Timer {
+            at,
+            attempts,
+            attempts_max: 0,
+            stops,
+            ..timer
+        })?;
         queue.announce(at)?;
     }
     queue.store()?;
@@ -396,10 +567,25 @@ pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
         return Ok(Reply::Null);
     }
     let first_fresh = queue.first_fresh()?.map_or(u64::MAX, |([due, _], _)| due);
-    let oldest = queue.due_timers()?.iter().map(|timer| timer.id[0]).fold(first_fresh, u64::min);
-    let Queue { fresh, timers, claimed, dead, .. } = queue;
+    let oldest = queue
+        .due_timers()?
+        .iter()
+        .map(|timer| timer.id[0])
+        .fold(first_fresh, u64::min);
+    let Queue {
+        fresh,
+        timers,
+        claimed,
+        dead,
+        ..
+    } = queue;
     let waiting = fresh.saturating_add(timers).saturating_sub(claimed);
-    Ok(Reply::Bulk(pack([waiting, claimed, dead, queue.now.saturating_sub(oldest)])))
+    Ok(Reply::Bulk(pack([
+        waiting,
+        claimed,
+        dead,
+        queue.now.saturating_sub(oldest),
+    ])))
 }
 
 /// The second argument has the id after which to begin, and a limit. The reply has two items for each job, as that of
@@ -407,8 +593,14 @@ pub(crate) fn stats(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn dead_jobs(view: &mut dyn View, call: &Call) -> Done {
     let [due, number, limit] = unpack(call.argument(1))?;
     let mut queue = Queue::load(view, call)?;
-    let Some(limit) = usize::try_from(limit).ok().filter(|limit| (1..=DEAD_JOBS_MAX).contains(limit)) else {
-        return Err(Error::invalid(format!("limit={limit} is not between 1 and {DEAD_JOBS_MAX}")).into());
+    let Some(limit) = usize::try_from(limit)
+        .ok()
+        .filter(|limit| (1..=DEAD_JOBS_MAX).contains(limit))
+    else {
+        return Err(Error::invalid(format!(
+            "limit={limit} is not between 1 and {DEAD_JOBS_MAX}"
+        ))
+        .into());
     };
     if !queue.settle()? {
         return Ok(Reply::Null);
@@ -445,7 +637,13 @@ pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
     if again == 0 {
         queue.view.delete(&Inner::Job.key(queue.name, id)?)?;
     } else {
-        queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0, stops: 0 })?;
+        queue.set_timer(Timer {
+            at: queue.now,
+            id,
+            attempts: 0,
+            attempts_max: 0,
+            stops: 0,
+        })?;
         queue.announce(queue.now)?;
     }
     queue.store()?;
@@ -463,7 +661,9 @@ pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
     while deleted < DELETED_MAX && bytes < DELETED_BYTES_MAX {
         let id = if let Some(timer) = timers.pop() {
             queue.clear_timer(timer)?;
-            queue.view.delete(&Inner::Lease.key(queue.name, timer.id)?)?;
+            queue
+                .view
+                .delete(&Inner::Lease.key(queue.name, timer.id)?)?;
             timer.id
         } else if let Some((id, _)) = dead.pop() {
             queue.dead = queue.dead.saturating_sub(1);
@@ -497,7 +697,9 @@ pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
     if !Inner::Job.has(key) && !Inner::Dead.has(key) {
         return Ok(Reply::Ok);
     }
-    let Some(name) = inner::name(key) else { return Ok(Reply::Ok) };
+    let Some(name) = inner::name(key) else {
+        return Ok(Reply::Ok);
+    };
     let name = key.slice_ref(name);
     let mut queue = Queue::named(view, &name)?;
     let [due, mut number] = suffix(key)?;
@@ -516,13 +718,23 @@ pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
             return Ok(Reply::Ok);
         }
         queue.dead = queue.dead.saturating_add(1);
-        queue.view.put(&Inner::Dead.key(&name, id)?, value.clone(), Expiry::Never)?;
+        queue
+            .view
+            .put(&Inner::Dead.key(&name, id)?, value.clone(), Expiry::Never)?;
     } else {
-        queue.view.put(&Inner::Job.key(&name, id)?, value.clone(), Expiry::Never)?;
+        queue
+            .view
+            .put(&Inner::Job.key(&name, id)?, value.clone(), Expiry::Never)?;
         if id > queue.head {
             queue.fresh = queue.fresh.saturating_add(1);
         } else if !is_dead {
-            queue.set_timer(Timer { at: queue.now, id, attempts: 0, attempts_max: 0, stops: 0 })?;
+            queue.set_timer(Timer {
+                at: queue.now,
+                id,
+                attempts: 0,
+                attempts_max: 0,
+                stops: 0,
+            })?;
         }
         queue.announce(due)?;
     }

@@ -19,11 +19,16 @@ const EXPIRY_STEP_MS: u64 = 10_000;
 pub(crate) fn rate_limit(view: &mut dyn View, call: &Call) -> Done {
     let [limit, period_ms, cost] = unpack(call.argument(1))?;
     let fault = if !(1..=PERIOD_MS_MAX).contains(&period_ms) {
-        Some(format!("per={period_ms} ms is not between 1 ms and 366 days"))
+        Some(format!(
+            "per={period_ms} ms is not between 1 ms and 366 days"
+        ))
     } else if !(1..=period_ms * NANOS_PER_MS).contains(&limit) {
-        Some(format!("limit={limit} is not between 1 and one for each nanosecond"))
+        Some(format!(
+            "limit={limit} is not between 1 and one for each nanosecond"
+        ))
     } else {
-        (cost > limit).then(|| format!("cost={cost} exceeds limit={limit}, so no call would be allowed"))
+        (cost > limit)
+            .then(|| format!("cost={cost} exceeds limit={limit}, so no call would be allowed"))
     };
     if let Some(text) = fault {
         return Err(Error::invalid(text).into());
@@ -31,7 +36,9 @@ pub(crate) fn rate_limit(view: &mut dyn View, call: &Call) -> Done {
     // Limits with different periods count apart, so one key can have a limit for each second and one for each day.
     let key = Inner::Rate.key(call.key(), [period_ms])?;
     let now = view.now_ms().saturating_mul(NANOS_PER_MS);
-    let [full, stored_limit] = view.get(&key)?.map_or(Ok([now, limit]), |found| unpack(&found.value))?;
+    let [full, stored_limit] = view
+        .get(&key)?
+        .map_or(Ok([now, limit]), |found| unpack(&found.value))?;
     let rate = Rate::new(limit, period_ms);
     let stored_rate = Rate::new(stored_limit, period_ms);
     // The debt exceeds the burst only if the clock has gone back. That must not refuse calls until it has caught up.
@@ -53,7 +60,11 @@ pub(crate) fn rate_limit(view: &mut dyn View, call: &Call) -> Done {
     }
     let remaining = rate.burst.saturating_sub(after) / rate.interval;
     let retry = rate.convert(wanted.saturating_sub(rate.burst), stored_rate);
-    Ok(Reply::Bulk(pack([allowed.into(), saturated(remaining), saturated(retry).div_ceil(NANOS_PER_MS)])))
+    Ok(Reply::Bulk(pack([
+        allowed.into(),
+        saturated(remaining),
+        saturated(retry).div_ceil(NANOS_PER_MS),
+    ])))
 }
 
 /// The nanoseconds that one call counts for, and that the whole limit does.
@@ -66,7 +77,10 @@ struct Rate {
 impl Rate {
     fn new(limit: u64, period_ms: u64) -> Self {
         let interval = u128::from((period_ms * NANOS_PER_MS).div_ceil(limit.max(1)));
-        Self { interval, burst: interval * u128::from(limit) }
+        Self {
+            interval,
+            burst: interval * u128::from(limit),
+        }
     }
 
     /// The time that as many calls count for at another rate.

@@ -153,7 +153,12 @@ impl Reply {
     /// Creates a map with text keys.
     #[must_use]
     pub fn map<const N: usize>(entries: [(&'static str, Self); N]) -> Self {
-        Self::Map(entries.into_iter().map(|(name, value)| (Self::bulk(name), value)).collect())
+        Self::Map(
+            entries
+                .into_iter()
+                .map(|(name, value)| (Self::bulk(name), value))
+                .collect(),
+        )
     }
 
     /// The bytes of a bulk string or a stored value.
@@ -168,7 +173,11 @@ impl Reply {
     /// The stored value, if this reply is one.
     #[must_use]
     pub fn into_found(self) -> Option<FoundValue> {
-        if let Self::Value(found) = self { Some(found) } else { None }
+        if let Self::Value(found) = self {
+            Some(found)
+        } else {
+            None
+        }
     }
 
     /// The size of the reply in memory, in bytes. Its encodings are never longer.
@@ -179,10 +188,13 @@ impl Reply {
                 Self::Bulk(value) | Self::Value(FoundValue { value, .. }) => value.len(),
                 Self::Simple(text) => text.len(),
                 Self::Error(text) | Self::Text(text) | Self::Double(text) => text.len(),
-                Self::Array(replies) | Self::Set(replies) => replies.iter().map(Self::byte_len).sum(),
-                Self::Map(entries) => {
-                    entries.iter().map(|(name, value)| name.byte_len() + value.byte_len()).sum()
+                Self::Array(replies) | Self::Set(replies) => {
+                    replies.iter().map(Self::byte_len).sum()
                 }
+                Self::Map(entries) => entries
+                    .iter()
+                    .map(|(name, value)| name.byte_len() + value.byte_len())
+                    .sum(),
                 Self::Ok | Self::Integer(_) | Self::Null | Self::NullArray => 0,
             }
     }
@@ -213,7 +225,11 @@ impl From<Error> for Reply {
             ErrorKind::InvalidArgument => "ERR",
             kind => kind.code(),
         };
-        let maybe = if error.maybe_applied() { " (it may have been applied)" } else { "" };
+        let maybe = if error.maybe_applied() {
+            " (it may have been applied)"
+        } else {
+            ""
+        };
         Self::Error(format!("{code} {}{maybe}", error.message()))
     }
 }
@@ -232,6 +248,10 @@ impl Outcome {
     /// The value that the last command has read.
     #[must_use]
     pub fn into_found(self) -> Option<FoundValue> {
-        if let Self::Done { mut replies, .. } = self { replies.pop()?.into_found() } else { None }
+        if let Self::Done { mut replies, .. } = self {
+            replies.pop()?.into_found()
+        } else {
+            None
+        }
     }
 }

@@ -26,11 +26,22 @@ pub fn get_string(view: &mut dyn View, key: &Bytes) -> Result<Option<FoundValue>
 ///
 /// # Errors
 /// `InvalidArgument` if the string would look like a collection, and the errors of the view.
-pub fn put_string(view: &mut dyn View, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<(), Error> {
+pub fn put_string(
+    view: &mut dyn View,
+    key: &Bytes,
+    value: Bytes,
+    expiry: Expiry,
+) -> Result<(), Error> {
     if is_collection(&value) {
-        return Err(Error::invalid("the value begins with the mark of Ringkeep's collections: encode it"));
+        return Err(Error::invalid(
+            "the value begins with the mark of Ringkeep's collections: encode it",
+        ));
     }
-    if expiry == Expiry::AfterMs(0) { view.delete(key) } else { view.put(key, value, expiry) }
+    if expiry == Expiry::AfterMs(0) {
+        view.delete(key)
+    } else {
+        view.put(key, value, expiry)
+    }
 }
 
 fn integer(text: &[u8]) -> Result<i64, Reply> {
@@ -46,19 +57,25 @@ pub(crate) fn get(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn mget(view: &mut dyn View, call: &Call) -> Done {
-    let string = |found: Option<FoundValue>| Reply::found(found.filter(|found| !is_collection(&found.value)));
+    let string = |found: Option<FoundValue>| {
+        Reply::found(found.filter(|found| !is_collection(&found.value)))
+    };
     let values = call.keys().map(|key| view.get(key).map(string));
     Ok(Reply::Array(values.collect::<Result<_, _>>()?))
 }
 
 pub(crate) fn strlen(view: &mut dyn View, call: &Call) -> Done {
-    Ok(Reply::count(bytes_of(get_string(view, call.key())?.as_ref()).len()))
+    Ok(Reply::count(
+        bytes_of(get_string(view, call.key())?.as_ref()).len(),
+    ))
 }
 
 pub(crate) fn getrange(view: &mut dyn View, call: &Call) -> Done {
     let from = integer(call.argument(1))?;
     let to = integer(call.argument(2))?;
-    let value = get_string(view, call.key())?.map(|found| found.value).unwrap_or_default();
+    let value = get_string(view, call.key())?
+        .map(|found| found.value)
+        .unwrap_or_default();
     // A slice would keep the whole value in memory.
     Ok(Reply::Bulk(Bytes::copy_from_slice(&part(&value, from, to))))
 }
@@ -69,7 +86,13 @@ fn part(value: &Bytes, from: i64, to: i64) -> Bytes {
     if from < 0 && to < 0 && from > to {
         return Bytes::new();
     }
-    let place = |place: i64| if place < 0 { (length + place).max(0) } else { place };
+    let place = |place: i64| {
+        if place < 0 {
+            (length + place).max(0)
+        } else {
+            place
+        }
+    };
     let from = place(from);
     let to = place(to).min(length - 1);
     match (usize::try_from(from), usize::try_from(to)) {
@@ -87,7 +110,9 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
     while let Some(option) = options.next() {
         match option.to_ascii_uppercase().as_slice() {
             b"GET" => get = true,
-            b"KEEPTTL" if expiry.is_none_or(|expiry| expiry == Expiry::Keep) => expiry = Some(Expiry::Keep),
+            b"KEEPTTL" if expiry.is_none_or(|expiry| expiry == Expiry::Keep) => {
+                expiry = Some(Expiry::Keep)
+            }
             b"NX" if present != Some(true) => present = Some(false),
             b"XX" if present != Some(false) => present = Some(true),
             unit @ (b"EX" | b"PX" | b"EXAT" | b"PXAT") if expiry.is_none() => {
@@ -103,7 +128,12 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
     };
     let holds = present.is_none_or(|present| present == before.is_some());
     if holds {
-        put_string(view, call.key(), call.argument(1).clone(), expiry.unwrap_or(call.expiry))?;
+        put_string(
+            view,
+            call.key(),
+            call.argument(1).clone(),
+            expiry.unwrap_or(call.expiry),
+        )?;
     }
     Ok(match (get, holds) {
         (true, _) => Reply::found(before),
@@ -114,16 +144,32 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
 
 /// `Put` and `Delete`.
 pub(crate) fn replace(view: &mut dyn View, call: &Call) -> Done {
-    if view.get(call.key())?.is_some_and(|found| is_collection(&found.value)) {
+    if view
+        .get(call.key())?
+        .is_some_and(|found| is_collection(&found.value))
+    {
         return Err(Error::invalid(NOT_A_STRING).into());
     }
-    if call.command == Command::Put { set(view, call) } else { super::keys::del(view, call) }
+    if call.command == Command::Put {
+        set(view, call)
+    } else {
+        super::keys::del(view, call)
+    }
 }
 
 /// `SETEX` and `PSETEX`.
 pub(crate) fn setex(view: &mut dyn View, call: &Call) -> Done {
-    let unit: &[u8] = if call.command == Command::PSetEx { b"PX" } else { b"EX" };
-    let expiry = parse_ttl(unit, call.arguments.get(1), view.now_ms(), call.command.spec().name)?;
+    let unit: &[u8] = if call.command == Command::PSetEx {
+        b"PX"
+    } else {
+        b"EX"
+    };
+    let expiry = parse_ttl(
+        unit,
+        call.arguments.get(1),
+        view.now_ms(),
+        call.command.spec().name,
+    )?;
     put_string(view, call.key(), call.argument(2).clone(), expiry)?;
     Ok(Reply::Ok)
 }
@@ -137,7 +183,9 @@ pub(crate) fn setnx(view: &mut dyn View, call: &Call) -> Done {
 }
 
 pub(crate) fn mset(view: &mut dyn View, call: &Call) -> Done {
-    let (pairs, []) = call.arguments.as_chunks() else { return Err(Reply::wrong_arity("mset").into()) };
+    let (pairs, []) = call.arguments.as_chunks() else {
+        return Err(Reply::wrong_arity("mset").into());
+    };
     for [key, value] in pairs {
         put_string(view, key, value.clone(), call.expiry)?;
     }
@@ -167,13 +215,18 @@ pub(crate) fn append(view: &mut dyn View, call: &Call) -> Done {
     if length > view.value_bytes_max() {
         return Err(Reply::error(TOO_LONG).into());
     }
-    put_string(view, call.key(), parts.concat().into(), call.expiry_after(before.as_ref()))?;
+    put_string(
+        view,
+        call.key(),
+        parts.concat().into(),
+        call.expiry_after(before.as_ref()),
+    )?;
     Ok(Reply::count(length))
 }
 
 pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
-    let offset =
-        usize::try_from(integer(call.argument(1))?).map_err(|_| Reply::error("offset is out of range"))?;
+    let offset = usize::try_from(integer(call.argument(1))?)
+        .map_err(|_| Reply::error("offset is out of range"))?;
     let before = get_string(view, call.key())?;
     let part = call.argument(2);
     let value = bytes_of(before.as_ref());
@@ -190,7 +243,12 @@ pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
         place.copy_from_slice(part);
     }
     let length = bytes.len();
-    put_string(view, call.key(), bytes.into(), call.expiry_after(before.as_ref()))?;
+    put_string(
+        view,
+        call.key(),
+        bytes.into(),
+        call.expiry_after(before.as_ref()),
+    )?;
     Ok(Reply::count(length))
 }
 
@@ -198,25 +256,44 @@ pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
 pub(crate) fn incr(view: &mut dyn View, call: &Call) -> Done {
     let mut by = call.arguments.get(1).map_or(Ok(1), |by| integer(by))?;
     if matches!(call.command, Command::Decr | Command::DecrBy) {
-        by = by.checked_neg().ok_or_else(|| Reply::error("decrement would overflow"))?;
+        by = by
+            .checked_neg()
+            .ok_or_else(|| Reply::error("decrement would overflow"))?;
     }
     let before = get_string(view, call.key())?;
-    let number = before.as_ref().map_or(Ok(0), |found| integer(&found.value))?;
-    let sum = number.checked_add(by).ok_or_else(|| Reply::error(OVERFLOW))?;
-    put_string(view, call.key(), sum.to_string().into(), call.expiry_after(before.as_ref()))?;
+    let number = before
+        .as_ref()
+        .map_or(Ok(0), |found| integer(&found.value))?;
+    let sum = number
+        .checked_add(by)
+        .ok_or_else(|| Reply::error(OVERFLOW))?;
+    put_string(
+        view,
+        call.key(),
+        sum.to_string().into(),
+        call.expiry_after(before.as_ref()),
+    )?;
     Ok(Reply::Integer(sum))
 }
 
 pub(crate) fn incrbyfloat(view: &mut dyn View, call: &Call) -> Done {
-    let decimal =
-        |text: &[u8]| Decimal::parse(text).ok_or_else(|| Reply::error("value is not a valid float"));
+    let decimal = |text: &[u8]| {
+        Decimal::parse(text).ok_or_else(|| Reply::error("value is not a valid float"))
+    };
     let before = get_string(view, call.key())?;
-    let number = before.as_ref().map_or(Ok(Decimal::default()), |found| decimal(&found.value))?;
+    let number = before
+        .as_ref()
+        .map_or(Ok(Decimal::default()), |found| decimal(&found.value))?;
     let sum = number
         .checked_add(decimal(call.argument(1))?)
         .ok_or_else(|| Reply::error("increment would produce NaN or Infinity"))?;
     let text = Bytes::from(sum.to_string());
-    put_string(view, call.key(), text.clone(), call.expiry_after(before.as_ref()))?;
+    put_string(
+        view,
+        call.key(),
+        text.clone(),
+        call.expiry_after(before.as_ref()),
+    )?;
     Ok(Reply::Bulk(text))
 }
 

@@ -71,14 +71,22 @@ pub enum Rights {
 #[must_use]
 pub fn takes(arity: i64, arguments: usize) -> bool {
     let arguments = i64::try_from(arguments).unwrap_or(i64::MAX);
-    if arity < 0 { arguments >= -arity } else { arguments == arity }
+    if arity < 0 {
+        arguments >= -arity
+    } else {
+        arguments == arity
+    }
 }
 
 impl Keys {
     /// Selects the keys among the arguments of a command, which do not include its name.
     pub fn among(self, arguments: &[Bytes]) -> impl Iterator<Item = &Bytes> {
-        let count =
-            |at: usize| arguments.get(at).and_then(|text| usize::try_from(number(text)?).ok()).unwrap_or(0);
+        let count = |at: usize| {
+            arguments
+                .get(at)
+                .and_then(|text| usize::try_from(number(text)?).ok())
+                .unwrap_or(0)
+        };
         let (from, most, step) = match self {
             Self::None | Self::Everything => (0, 0, 1),
             Self::First => (0, 1, 1),
@@ -90,12 +98,20 @@ impl Keys {
             Self::Counted => (1, count(0), 1),
             Self::LaterCounted | Self::FirstAndCounted => (2, count(1), 1),
             Self::Streams => {
-                let word = arguments.iter().position(|word| word.eq_ignore_ascii_case(b"streams"));
+                let word = arguments
+                    .iter()
+                    .position(|word| word.eq_ignore_ascii_case(b"streams"));
                 word.map_or((0, 0, 1), |at| (at + 1, (arguments.len() - at - 1) / 2, 1))
             }
         };
-        let first = if self == Self::FirstAndCounted { arguments.first() } else { None };
-        first.into_iter().chain(arguments.iter().skip(from).step_by(step).take(most))
+        let first = if self == Self::FirstAndCounted {
+            arguments.first()
+        } else {
+            None
+        };
+        first
+            .into_iter()
+            .chain(arguments.iter().skip(from).step_by(step).take(most))
     }
 }
 

@@ -61,7 +61,12 @@ pub trait View {
     ///
     /// # Errors
     /// The same as for `get`. Only the view of a leader has ranges.
-    fn range(&mut self, _from: &Bytes, _to: &Bytes, _limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
+    fn range(
+        &mut self,
+        _from: &Bytes,
+        _to: &Bytes,
+        _limit: usize,
+    ) -> Result<Vec<(Bytes, FoundValue)>> {
         Err(needs_leader())
     }
 

@@ -29,7 +29,12 @@ impl RequestChecks {
         rejections: Arc<Rejections>,
         throttle: Arc<Throttle>,
     ) -> Self {
-        Self { settings, topology, rejections, throttle }
+        Self {
+            settings,
+            topology,
+            rejections,
+            throttle,
+        }
     }
 
     /// The topology, if a request for a partition may be served under it. The error is the response to send.
@@ -48,7 +53,10 @@ impl RequestChecks {
         if route.trace != TraceId::default() {
             self.throttle.note_request();
         }
-        let topology = self.topology.current().ok_or_else(|| Response::Failed(no_cluster()))?;
+        let topology = self
+            .topology
+            .current()
+            .ok_or_else(|| Response::Failed(no_cluster()))?;
         if u32::from(route.partition.0) >= topology.partitions {
             let text = format!("partition {} of {}", route.partition, topology.partitions);
             self.rejections.report("unknown_partition", None, &text);
@@ -67,7 +75,9 @@ impl RequestChecks {
         };
         changed
             .is_some_and(|changed| epoch < changed)
-            .then_some(Response::StaleEpoch { epoch: topology.epoch })
+            .then_some(Response::StaleEpoch {
+                epoch: topology.epoch,
+            })
     }
 
     /// Checks the length of a key.
@@ -112,7 +122,11 @@ pub fn check_kind(bucket: &BucketSettings, kind: Kind) -> Result<()> {
     if bucket.kind == kind {
         return Ok(());
     }
-    let (is, needs) = if kind == Kind::Strong { ("eventual", "a strong") } else { ("strong", "an eventual") };
+    let (is, needs) = if kind == Kind::Strong {
+        ("eventual", "a strong")
+    } else {
+        ("strong", "an eventual")
+    };
     Err(Error::invalid(format!(
         "the bucket {:?} is {is}; this request needs {needs} bucket. Open the bucket again, or use another \
         one",
@@ -121,10 +135,20 @@ pub fn check_kind(bucket: &BucketSettings, kind: Kind) -> Result<()> {
 }
 
 /// The bucket of a request, if the sender knows its current rules. The error is the response to send.
-pub fn bucket_for(topology: &Topology, route: Route, kind: Kind) -> Result<&BucketSettings, Response> {
+pub fn bucket_for(
+    topology: &Topology,
+    route: Route,
+    kind: Kind,
+) -> Result<&BucketSettings, Response> {
     match topology.buckets.get(&route.bucket) {
-        Some(bucket) if route.epoch < bucket.changed => Err(Response::StaleEpoch { epoch: topology.epoch }),
-        Some(bucket) => check_kind(bucket, kind).map(|()| bucket).map_err(Response::Failed),
-        None => Err(Response::NotOwner { epoch: topology.epoch }),
+        Some(bucket) if route.epoch < bucket.changed => Err(Response::StaleEpoch {
+            epoch: topology.epoch,
+        }),
+        Some(bucket) => check_kind(bucket, kind)
+            .map(|()| bucket)
+            .map_err(Response::Failed),
+        None => Err(Response::NotOwner {
+            epoch: topology.epoch,
+        }),
     }
 }

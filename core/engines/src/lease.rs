@@ -39,7 +39,10 @@ impl Lease {
             None => Ok(Time(0)),
             Some(bytes) => {
                 let bytes: [u8; 8] = bytes.as_ref().try_into().map_err(|_| {
-                    Error::corrupt(format!("the clock's lease has {} bytes instead of 8", bytes.len()))
+                    Error::corrupt(format!(
+                        "the clock's lease has {} bytes instead of 8",
+                        bytes.len()
+                    ))
                 })?;
                 Ok(Time(u64::from_be_bytes(bytes)))
             }
@@ -49,7 +52,12 @@ impl Lease {
     /// Creates a lease that is kept `ahead` of the wall clock.
     #[must_use]
     pub fn new(engine: Arc<dyn Engine>, hlc: Arc<Hlc>, env: Env, ahead: Duration) -> Self {
-        Self { engine, hlc, env, ahead }
+        Self {
+            engine,
+            hlc,
+            env,
+            ahead,
+        }
     }
 
     /// The wall clock's time after a duration.
@@ -69,7 +77,10 @@ impl Lease {
         let least = Time::from_unix_ms(past.unix_ms().saturating_add(STEP_MS)).max(past.next());
         let lease = least.max(self.wall_after(self.ahead));
         let mut batch = Batch::new();
-        batch.put(meta_key(NAME), Bytes::copy_from_slice(&lease.0.to_be_bytes()));
+        batch.put(
+            meta_key(NAME),
+            Bytes::copy_from_slice(&lease.0.to_be_bytes()),
+        );
         let lsn = self.engine.apply(batch)?;
         self.engine.synced(lsn).await?;
         self.hlc.extend(lease);
@@ -97,7 +108,11 @@ impl Lease {
             // ahead.
             let passed = instant.saturating_duration_since(last_instant);
             let moved = Duration::from_millis(clock_ms.saturating_sub(last_clock_ms));
-            let pace = if moved <= passed * 2 { moved * 2 } else { Duration::ZERO };
+            let pace = if moved <= passed * 2 {
+                moved * 2
+            } else {
+                Duration::ZERO
+            };
             // A pause of the process makes `moved` large. A restart would then begin far in the future.
             let pace = u64::try_from(pace.min(self.ahead).as_millis()).unwrap_or(u64::MAX);
             let next = Time::from_unix_ms(clock_ms.saturating_add(pace));
@@ -137,7 +152,12 @@ mod tests {
     async fn start(disk: &MemoryDisk, env: &Env) -> (Arc<dyn Engine>, Arc<Hlc>) {
         let engine: Arc<dyn Engine> = Arc::new(MemoryEngine::open(disk, Durability::Sync).unwrap());
         let hlc = Arc::new(Hlc::above(Lease::load(engine.as_ref()).unwrap()));
-        let lease = Arc::new(Lease::new(Arc::clone(&engine), Arc::clone(&hlc), env.clone(), AHEAD));
+        let lease = Arc::new(Lease::new(
+            Arc::clone(&engine),
+            Arc::clone(&hlc),
+            env.clone(),
+            AHEAD,
+        ));
         lease.extend(hlc.read(env.reading()).next()).await.unwrap();
         env.spawn(lease.keep());
         (engine, hlc)
@@ -160,14 +180,20 @@ mod tests {
                 let at = turn % disks.len();
                 nodes[at].0.close().unwrap();
                 nodes[at] = start(&disks[at], &env).await;
-                let ahead =
-                    Lease::new(Arc::clone(&nodes[at].0), Arc::clone(&nodes[at].1), env.clone(), AHEAD);
+                let ahead = Lease::new(
+                    Arc::clone(&nodes[at].0),
+                    Arc::clone(&nodes[at].1),
+                    env.clone(),
+                    AHEAD,
+                );
                 ahead.extend(last.next()).await.unwrap();
                 let minted = nodes[at].1.mint(env.reading(), last).unwrap();
                 assert!(minted > last);
                 last = minted;
                 // The other nodes learn this time.
-                nodes.iter().for_each(|(_, hlc)| hlc.absorb(minted, env.reading()));
+                nodes
+                    .iter()
+                    .for_each(|(_, hlc)| hlc.absorb(minted, env.reading()));
                 env.sleep(Duration::from_millis(pause)).await;
             }
             let ahead = last.unix_ms().saturating_sub(env.unix_ms());

@@ -32,7 +32,11 @@ pub trait BucketEngine: Send + Sync {
     fn start(self: Arc<Self>, topologies: &Topologies);
 
     /// Stores what must be on disk before the node acts on the `next` topology.
-    fn prepare<'a>(&'a self, current: &'a Topology, next: &'a Topology) -> BoxFuture<'a, Result<()>>;
+    fn prepare<'a>(
+        &'a self,
+        current: &'a Topology,
+        next: &'a Topology,
+    ) -> BoxFuture<'a, Result<()>>;
 
     /// Adds this node's progress with the moves of partitions to a report.
     fn report(&self, report: &mut Report);

@@ -20,14 +20,19 @@ impl Rejections {
     /// Starts with no rejections.
     #[must_use]
     pub fn new(env: Env, events: Arc<Events>) -> Self {
-        Self { env, events, counts: Refusals::default() }
+        Self {
+            env,
+            events,
+            counts: Refusals::default(),
+        }
     }
 
     /// Counts a rejection. Only some are published as events, to avoid a flood.
     pub fn report(&self, what: &'static str, node: Option<NodeNumber>, reason: &str) {
         if self.counts.note(what, reason) {
             let detail = format!("{what}: {reason}");
-            self.events.publish(self.env.unix_ms(), EventKind::Refused, node, detail);
+            self.events
+                .publish(self.env.unix_ms(), EventKind::Refused, node, detail);
         }
     }
 

@@ -99,12 +99,23 @@ impl Sessions {
 
     /// Names changed keys to their watchers. Call it once a read through the cluster would wait for the change or
     /// see it, and before this node confirms it. Values with `version` or a later one include the change.
-    pub fn changed<'a>(&self, bucket: BucketId, version: Time, keys: impl IntoIterator<Item = &'a [u8]>) {
+    pub fn changed<'a>(
+        &self,
+        bucket: BucketId,
+        version: Time,
+        keys: impl IntoIterator<Item = &'a [u8]>,
+    ) {
         if self.watched.load(Ordering::SeqCst) == 0 {
             return;
         }
         let mut buckets = self.buckets.lock();
-        let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return };
+        let Some(BucketSessions {
+            followers,
+            sessions,
+        }) = buckets.get_mut(&bucket)
+        else {
+            return;
+        };
         for key in keys.into_iter().filter(|key| !is_inner(key)) {
             followers.visit(false, key, |id| {
                 if let Some(session) = sessions.get_mut(id) {
@@ -133,12 +144,20 @@ impl Sessions {
         let bytes = message.value.len();
         let most = self.part_bytes_max.min(MESSAGE_BYTES_MAX);
         if bytes > most {
-            let text = format!("the message has {bytes} bytes, more than {most}: raise limits.frame_bytes");
+            let text = format!(
+                "the message has {bytes} bytes, more than {most}: raise limits.frame_bytes"
+            );
             return Err(Error::invalid(text));
         }
         let mut buckets = self.buckets.lock();
         self.has_published.store(true, Ordering::Relaxed);
-        let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return Ok(()) };
+        let Some(BucketSessions {
+            followers,
+            sessions,
+        }) = buckets.get_mut(&bucket)
+        else {
+            return Ok(());
+        };
         // A slice would keep the buffer of its connection in memory.
         let copy = std::cell::LazyCell::new(|| Published {
             channel: Bytes::copy_from_slice(&message.channel),
@@ -161,9 +180,18 @@ impl Sessions {
         let buckets = self.buckets.lock();
         let now = self.env.now();
         let mut count = 0_u32;
-        let Some(BucketSessions { followers, sessions }) = buckets.get(&bucket) else { return 0 };
-        let is_alive =
-            |session: &Session| session.polled.is_some_and(|at| now.saturating_duration_since(at) < WAIT_MAX);
+        let Some(BucketSessions {
+            followers,
+            sessions,
+        }) = buckets.get(&bucket)
+        else {
+            return 0;
+        };
+        let is_alive = |session: &Session| {
+            session
+                .polled
+                .is_some_and(|at| now.saturating_duration_since(at) < WAIT_MAX)
+        };
         followers.visit_topics(true, channel, |prefix, ids| {
             let topic = Topic {
                 is_channel: true,
@@ -199,10 +227,22 @@ impl Sessions {
         let mut buckets = self.buckets.lock();
         let sessions = &mut buckets.entry(bucket).or_default().sessions;
         if sessions.contains_key(&id) {
-            return Err(Error::invalid(format!("session {session} exists: choose another number")));
+            return Err(Error::invalid(format!(
+                "session {session} exists: choose another number"
+            )));
         }
-        let page = FeedPage { began_late: self.has_published.load(Ordering::Relaxed), ..FeedPage::default() };
-        sessions.insert(id, Session { page, charge, ..Session::default() });
+        let page = FeedPage {
+            began_late: self.has_published.load(Ordering::Relaxed),
+            ..FeedPage::default()
+        };
+        sessions.insert(
+            id,
+            Session {
+                page,
+                charge,
+                ..Session::default()
+            },
+        );
         let sessions = Arc::clone(self);
         self.env.spawn(async move {
             sessions.env.sleep(IDLE_MAX).await;
@@ -216,11 +256,23 @@ impl Sessions {
     /// Ends a session unless it was polled since the last call. Returns whether it goes on.
     fn keep(&self, bucket: BucketId, id: SessionId) -> bool {
         let mut buckets = self.buckets.lock();
-        let Some(BucketSessions { followers, sessions }) = buckets.get_mut(&bucket) else { return false };
-        if sessions.get_mut(&id).is_some_and(|session| std::mem::take(&mut session.was_polled)) {
+        let Some(BucketSessions {
+            followers,
+            sessions,
+        }) = buckets.get_mut(&bucket)
+        else {
+            return false;
+        };
+        if sessions
+            .get_mut(&id)
+            .is_some_and(|session| std::mem::take(&mut session.was_polled))
+        {
             return true;
         }
-        let topics = sessions.remove(&id).map(|session| session.topics).unwrap_or_default();
+        let topics = sessions
+            .remove(&id)
+            .map(|session| session.topics)
+            .unwrap_or_default();
         for topic in topics.into_keys() {
             followers.remove(&topic, &id);
             if !topic.is_channel {
@@ -246,7 +298,10 @@ impl Sessions {
     ) -> Result<()> {
         let id = id_of(session);
         let mut buckets = self.buckets.lock();
-        let BucketSessions { followers, sessions } = buckets.get_mut(&bucket).ok_or_else(ended)?;
+        let BucketSessions {
+            followers,
+            sessions,
+        } = buckets.get_mut(&bucket).ok_or_else(ended)?;
         let session = sessions.get_mut(&id).ok_or_else(ended)?;
         for (topic, listeners) in topics {
             let bytes = TOPIC_BYTES + topic.name.len();
@@ -261,7 +316,10 @@ impl Sessions {
                 if let Some(charge) = &mut session.charge {
                     charge.set(total_bytes)?;
                 }
-                let topic = Topic { name: Bytes::copy_from_slice(&topic.name), ..*topic };
+                let topic = Topic {
+                    name: Bytes::copy_from_slice(&topic.name),
+                    ..*topic
+                };
                 followers.add(&topic, id);
                 session.topics.insert(topic, *listeners);
                 session.topic_bytes += bytes;
@@ -305,7 +363,10 @@ impl Sessions {
         let notified = news.notified();
         if !self.with(bucket, id, |session| session.has_news)? {
             if self.is_closed.load(Ordering::SeqCst) {
-                return Err(Error::new(ErrorKind::QuorumUnavailable, "the member is closing"));
+                return Err(Error::new(
+                    ErrorKind::QuorumUnavailable,
+                    "the member is closing",
+                ));
             }
             tokio::select! {
                 biased;
@@ -318,7 +379,12 @@ impl Sessions {
         self.with(bucket, id, |session| session.take_page(began, waited))
     }
 
-    fn with<T>(&self, bucket: BucketId, id: SessionId, act: impl FnOnce(&mut Session) -> T) -> Result<T> {
+    fn with<T>(
+        &self,
+        bucket: BucketId,
+        id: SessionId,
+        act: impl FnOnce(&mut Session) -> T,
+    ) -> Result<T> {
         let mut buckets = self.buckets.lock();
         let bucket = buckets.get_mut(&bucket).ok_or_else(ended)?;
         let session = bucket.sessions.get_mut(&id).ok_or_else(ended)?;
@@ -328,8 +394,12 @@ impl Sessions {
 
     /// Waits until subscribers have fetched all messages. The caller limits the time.
     pub async fn drained(&self) {
-        let has_messages =
-            |bucket: &BucketSessions| bucket.sessions.values().any(|session| !session.messages.is_empty());
+        let has_messages = |bucket: &BucketSessions| {
+            bucket
+                .sessions
+                .values()
+                .any(|session| !session.messages.is_empty())
+        };
         while self.buckets.lock().values().any(has_messages) {
             self.env.sleep(DRAIN_INTERVAL).await;
         }
@@ -434,7 +504,8 @@ impl Session {
             ..FeedPage::default()
         };
         let mut page = std::mem::replace(&mut self.page, next);
-        page.waited_ms = u32::try_from(now.saturating_duration_since(began).as_millis()).unwrap_or(0);
+        page.waited_ms =
+            u32::try_from(now.saturating_duration_since(began).as_millis()).unwrap_or(0);
         page.keys = std::mem::take(&mut self.keys).into_iter().collect();
         let kept_bytes = self.message_bytes.saturating_sub(PAGE_MESSAGE_BYTES);
         while self.message_bytes > kept_bytes
@@ -454,19 +525,32 @@ impl Session {
 /// Makes room for a message in the account of a session. Those that are furthest behind give way, so that the
 /// sessions of closed or paused stores cost the others nothing.
 fn make_room(sessions: &mut BTreeMap<SessionId, Session>, id: SessionId, bytes: usize) {
-    while sessions.get(&id).is_some_and(|session| !session.is_stalled && !session.has_room(bytes)) {
+    while sessions
+        .get(&id)
+        .is_some_and(|session| !session.is_stalled && !session.has_room(bytes))
+    {
         let (client, _) = id;
-        let same_client = sessions.range_mut((client, 0)..=(client, u64::MAX)).map(|(_, session)| session);
+        let same_client = sessions
+            .range_mut((client, 0)..=(client, u64::MAX))
+            .map(|(_, session)| session);
         let behind = same_client.filter(|session| session.message_bytes > 0);
-        let Some(session) = behind.max_by_key(|session| session.message_bytes) else { return };
+        let Some(session) = behind.max_by_key(|session| session.message_bytes) else {
+            return;
+        };
         session.stall();
     }
 }
 
 fn id_of(session: u64) -> SessionId {
-    (Scope::current().map(|scope| scope.account().principal().id), session)
+    (
+        Scope::current().map(|scope| scope.account().principal().id),
+        session,
+    )
 }
 
 fn ended() -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, "the session has ended: open another one")
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "the session has ended: open another one",
+    )
 }

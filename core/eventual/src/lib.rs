@@ -18,8 +18,8 @@ use bytes::Bytes;
 
 use coordinator::Coordinator;
 use repair::{
-    AntiEntropy, Collector, CrossDcReplicator, Drain, Exchange, GcParticipant, Handoff, HandoffScheduler,
-    Quarantine, Rebalance, StrongDamageHandler, Sweep,
+    AntiEntropy, Collector, CrossDcReplicator, Drain, Exchange, GcParticipant, Handoff,
+    HandoffScheduler, Quarantine, Rebalance, StrongDamageHandler, Sweep,
 };
 use replica::{HintLimits, Hints, Limits, Replica};
 use ringkeep_base::CollectMap;
@@ -119,16 +119,47 @@ impl Eventual {
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
     pub async fn open(deps: EventualDeps, topology: &Topology) -> Result<Arc<Self>> {
-        let EventualDeps { env, settings, engine, hlc, lease, peers, source, events, throttle, .. } = deps;
+        let EventualDeps {
+            env,
+            settings,
+            engine,
+            hlc,
+            lease,
+            peers,
+            source,
+            events,
+            throttle,
+            ..
+        } = deps;
         let opening = engine.opening();
-        let hints =
-            Hints::load(Arc::clone(&engine), HintLimits::of(&settings), env.clone(), Arc::clone(&events))?;
-        let mut replica =
-            Replica::open(engine, env.clone(), hlc, deps.number, topology.partitions, Limits::of(&settings))?;
+        let hints = Hints::load(
+            Arc::clone(&engine),
+            HintLimits::of(&settings),
+            env.clone(),
+            Arc::clone(&events),
+        )?;
+        let mut replica = Replica::open(
+            engine,
+            env.clone(),
+            hlc,
+            deps.number,
+            topology.partitions,
+            Limits::of(&settings),
+        )?;
         replica.sessions = Some(deps.sessions);
         let replica = Arc::new(replica);
         let hints = Arc::new(hints);
-        let context = Context { env, settings, replica, hints, lease, peers, source, events, throttle };
+        let context = Context {
+            env,
+            settings,
+            replica,
+            hints,
+            lease,
+            peers,
+            source,
+            events,
+            throttle,
+        };
         if opening.may_have_forgotten() {
             context.renew(topology, opening.may_have_lost()).await?;
         }
@@ -138,7 +169,12 @@ impl Eventual {
         let exchange = Exchange::new(context.clone());
         let handoff = Handoff::new(context.clone());
         let cross_dc = CrossDcReplicator::new(context.clone());
-        let scheduler = Arc::new(HandoffScheduler::new(context.clone(), exchange.clone(), handoff, cross_dc));
+        let scheduler = Arc::new(HandoffScheduler::new(
+            context.clone(),
+            exchange.clone(),
+            handoff,
+            cross_dc,
+        ));
         scheduler.note_all()?;
         let gc_participant = Arc::new(GcParticipant::new(context.clone()));
         Ok(Arc::new(Self {
@@ -156,7 +192,11 @@ impl Eventual {
             )),
             collector: Arc::new(Collector::new(context.clone(), Arc::clone(&gc_participant))),
             rebalance: Arc::new(Rebalance::new(context.clone(), exchange.clone())),
-            quarantine: Arc::new(Quarantine::new(context.clone(), Arc::clone(&scheduler), deps.on_damage)),
+            quarantine: Arc::new(Quarantine::new(
+                context.clone(),
+                Arc::clone(&scheduler),
+                deps.on_damage,
+            )),
             service: ReplicaService {
                 context: context.clone(),
                 checks: deps.checks,
@@ -182,12 +222,20 @@ impl Eventual {
     #[must_use]
     pub fn behind(&self, topology: &Topology) -> BTreeMap<NodeNumber, u64> {
         let local_dc = topology.data_centre_of(self.replica.number());
-        let is_near =
-            |node: &NodeNumber| !topology.is_removed(*node) && topology.data_centre_of(*node) == local_dc;
-        let missed =
-            |node| (node, self.context.hints.missed_by(node) + self.replica.fallbacks().pending_for(node));
+        let is_near = |node: &NodeNumber| {
+            !topology.is_removed(*node) && topology.data_centre_of(*node) == local_dc
+        };
+        let missed = |node| {
+            (
+                node,
+                self.context.hints.missed_by(node) + self.replica.fallbacks().pending_for(node),
+            )
+        };
         let local_members = topology.members.keys().copied().filter(is_near);
-        local_members.map(missed).filter(|(_, count)| *count > 0).collect_map()
+        local_members
+            .map(missed)
+            .filter(|(_, count)| *count > 0)
+            .collect_map()
     }
 }
 
@@ -205,7 +253,11 @@ impl BucketEngine for Eventual {
         env.spawn(Arc::clone(&self.collector).run());
     }
 
-    fn prepare<'a>(&'a self, current: &'a Topology, next: &'a Topology) -> BoxFuture<'a, Result<()>> {
+    fn prepare<'a>(
+        &'a self,
+        current: &'a Topology,
+        next: &'a Topology,
+    ) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             if next.gave_up(current) {
                 // This node acted on epochs that the new era discarded. Its copies count again once they were
@@ -223,7 +275,10 @@ impl BucketEngine for Eventual {
 
     fn recovering(&self) -> BTreeSet<PartitionId> {
         let copies = self.replica.copies().all().into_iter();
-        copies.filter(|(_, copy)| copy.recovering).map(|(partition, _)| partition).collect()
+        copies
+            .filter(|(_, copy)| copy.recovering)
+            .map(|(partition, _)| partition)
+            .collect()
     }
 
     /// Copies that recover or move, keys that only some owners have collected, hints, and fallback copies, once
@@ -235,7 +290,12 @@ impl BucketEngine for Eventual {
     }
 
     fn metrics(&self) -> Vec<(&'static str, u64)> {
-        let Self { replica, scheduler, collector, .. } = self;
+        let Self {
+            replica,
+            scheduler,
+            collector,
+            ..
+        } = self;
         let hints = self.context.hints.stats();
         let fallbacks = replica.fallbacks();
         let exchanged = scheduler.exchanged();
@@ -297,7 +357,11 @@ impl Context {
     async fn renew(&self, topology: &Topology, lost: bool) -> Result<()> {
         let me = self.replica.number();
         let engine = self.replica.engine();
-        let owned = || topology.partition_ids().filter(move |partition| topology.owns_any(me, *partition));
+        let owned = || {
+            topology
+                .partition_ids()
+                .filter(move |partition| topology.owns_any(me, *partition))
+        };
         while let Err(refusal) = self.replica.renew_copies(owned(), lost) {
             self.lease.extend(refusal.lease()?).await?;
         }
@@ -307,8 +371,13 @@ impl Context {
     /// Marks all copies as recovering if this node has become an owner while it was down. Call it before the node
     /// serves under this topology.
     async fn renew_if_skipped(&self, topology: &Topology) -> Result<()> {
-        let skipped = topology.members.get(&self.replica.number()).map(|member| member.skipped);
-        let Some(skipped) = skipped.filter(|epoch| *epoch != Epoch::default()) else { return Ok(()) };
+        let skipped = topology
+            .members
+            .get(&self.replica.number())
+            .map(|member| member.skipped);
+        let Some(skipped) = skipped.filter(|epoch| *epoch != Epoch::default()) else {
+            return Ok(());
+        };
         let engine = self.replica.engine();
         let skipped = Bytes::from(skipped.to_string());
         if engine.get(&meta_key(SKIPPED))?.as_ref() != Some(&skipped) {
@@ -323,11 +392,20 @@ impl Context {
     /// Whether a scan must not use this node's copies, because one may have lost writes. A new owner's copies
     /// can be used: the present owners list what is missing.
     fn may_lack_writes(&self, bucket: BucketId) -> bool {
-        let Some(topology) = self.source.current() else { return true };
-        let Some(settings) = topology.buckets.get(&bucket) else { return true };
-        let newcomer =
-            |partition| topology.replica_set(partition, settings).is_newcomer(self.replica.number());
+        let Some(topology) = self.source.current() else {
+            return true;
+        };
+        let Some(settings) = topology.buckets.get(&bucket) else {
+            return true;
+        };
+        let newcomer = |partition| {
+            topology
+                .replica_set(partition, settings)
+                .is_newcomer(self.replica.number())
+        };
         let copies = self.replica.copies().all();
-        copies.iter().any(|(partition, copy)| copy.recovering && !newcomer(*partition))
+        copies
+            .iter()
+            .any(|(partition, copy)| copy.recovering && !newcomer(*partition))
     }
 }

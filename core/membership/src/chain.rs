@@ -12,7 +12,9 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
 use ringkeep_base::versions::Capabilities;
 use ringkeep_ring::turnover::Turnover;
-use ringkeep_ring::{BucketChanges, BucketSettings, Departure, Location, Member, MoveStep, Topology};
+use ringkeep_ring::{
+    BucketChanges, BucketSettings, Departure, Location, Member, MoveStep, Topology,
+};
 
 /// Identifies one Paxos instance.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -89,7 +91,9 @@ impl TopologyChange {
             Self::Remove(id) => {
                 topology.departure(id) == Some(Departure::Removed) || topology.has_departed(id)
             }
-            Self::Join(member) | Self::Replace(member, _) => topology.departure(&member.id).is_some(),
+            Self::Join(member) | Self::Replace(member, _) => {
+                topology.departure(&member.id).is_some()
+            }
             _ => false,
         };
         match self {
@@ -111,7 +115,9 @@ impl TopologyChange {
     /// `InvalidArgument` or `NoSuchBucket` if the topology does not permit the change. `VersionMismatch` if a
     /// member does not support a required version.
     pub fn apply(&self, topology: &Topology) -> Result<Option<Topology>> {
-        Ok(self.made_to(topology)?.map(|next| next.with_common_version().with_newcomers_placed()))
+        Ok(self
+            .made_to(topology)?
+            .map(|next| next.with_common_version().with_newcomers_placed()))
     }
 
     fn made_to(&self, topology: &Topology) -> Result<Option<Topology>> {
@@ -140,10 +146,15 @@ impl TopologyChange {
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
             Self::Restoring(backups, _) if topology.restoring == *backups => Ok(None),
-            Self::Restoring(backups, floor) => Ok(Some(topology.next().with_restoring(*backups, *floor))),
+            Self::Restoring(backups, floor) => {
+                Ok(Some(topology.next().with_restoring(*backups, *floor)))
+            }
             Self::Alter(id, capacity, location) => {
-                let next = topology.next().with_altered(id, *capacity, location.clone())?;
-                let same = next.members == topology.members && next.relocating == topology.relocating;
+                let next = topology
+                    .next()
+                    .with_altered(id, *capacity, location.clone())?;
+                let same =
+                    next.members == topology.members && next.relocating == topology.relocating;
                 Ok((!same).then_some(next))
             }
             Self::Upgrade(id, capabilities) => {
@@ -198,7 +209,9 @@ impl Founders {
         let mut addresses = seeds.to_vec();
         addresses.sort();
         addresses.dedup();
-        let me = addresses.iter().position(|address| own.contains(&address.as_str()))?;
+        let me = addresses
+            .iter()
+            .position(|address| own.contains(&address.as_str()))?;
         Some(Self { addresses, me })
     }
 
@@ -223,7 +236,10 @@ impl Founders {
 
 impl Decree {
     fn first(seeds: &str) -> Self {
-        Self { cluster: ClusterId(xxh3_128(seeds.as_bytes()).to_be_bytes()), epoch: FIRST }
+        Self {
+            cluster: ClusterId(xxh3_128(seeds.as_bytes()).to_be_bytes()),
+            epoch: FIRST,
+        }
     }
 
     /// The decree of the first epoch, if the seeds are names that stand for all nodes. It does not depend on their
@@ -264,15 +280,27 @@ impl Chain {
         let (cluster, rest) = head.split_first_chunk::<16>().ok_or_else(fault)?;
         let (era, number) = rest.split_first_chunk::<4>().ok_or_else(fault)?;
         let number: [u8; 8] = number.try_into().map_err(|_| fault())?;
-        let epoch = Epoch { era: u32::from_be_bytes(*era), number: u64::from_be_bytes(number) };
-        let decree = Decree { cluster: ClusterId(*cluster), epoch };
-        Ok(Self { decree: Some(decree), acceptor: Acceptor::decode(&bytes.slice(28..))? })
+        let epoch = Epoch {
+            era: u32::from_be_bytes(*era),
+            number: u64::from_be_bytes(number),
+        };
+        let decree = Decree {
+            cluster: ClusterId(*cluster),
+            epoch,
+        };
+        Ok(Self {
+            decree: Some(decree),
+            acceptor: Acceptor::decode(&bytes.slice(28..))?,
+        })
     }
 
     /// Encodes the state for the disk. It must be stored before the reply that it belongs to is sent.
     #[must_use]
     pub fn acceptor_entry(&self) -> Bytes {
-        let decree = self.decree.unwrap_or(Decree { cluster: ClusterId::default(), epoch: Epoch::default() });
+        let decree = self.decree.unwrap_or(Decree {
+            cluster: ClusterId::default(),
+            epoch: Epoch::default(),
+        });
         let acceptor = self.acceptor.encode();
         let mut out = Vec::with_capacity(28 + acceptor.len());
         out.extend_from_slice(&decree.cluster.0);
@@ -336,14 +364,23 @@ pub fn admit(
     if decree.epoch <= topology.epoch {
         return Err(Refusal::Behind);
     }
-    let next = Epoch { number: topology.epoch.number + 1, ..topology.epoch };
+    let next = Epoch {
+        number: topology.epoch.number + 1,
+        ..topology.epoch
+    };
     if decree.epoch != next {
-        return Err(Refusal::Ahead(Epoch { number: decree.epoch.number.saturating_sub(1), ..decree.epoch }));
+        return Err(Refusal::Ahead(Epoch {
+            number: decree.epoch.number.saturating_sub(1),
+            ..decree.epoch
+        }));
     }
     if me.is_some_and(|me| topology.voters.contains(&me)) {
         Ok(())
     } else {
-        Err(Refusal::Error(Error::invalid(format!("this node is not a voter at epoch {}", topology.epoch))))
+        Err(Refusal::Error(Error::invalid(format!(
+            "this node is not a voter at epoch {}",
+            topology.epoch
+        ))))
     }
 }
 
@@ -354,7 +391,12 @@ mod tests {
 
     #[test]
     fn founders_agree_if_their_seed_lists_differ_in_order() {
-        let list = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
+        let list = |names: &[&str]| {
+            names
+                .iter()
+                .map(|name| (*name).to_owned())
+                .collect::<Vec<_>>()
+        };
         let first = Founders::of(&list(&["b:1", "a:1", "c:1"]), &["a:1"]).unwrap();
         let second = Founders::of(&list(&["c:1", "b:1", "a:1"]), &["x:1", "c:1"]).unwrap();
         assert_eq!(first.decree(), second.decree());
@@ -363,12 +405,19 @@ mod tests {
     }
 
     fn supporting(least: u8, most: u8) -> Capabilities {
-        Capabilities { versions: ringkeep_base::VersionRange { least, most }, ..Capabilities::ALL }
+        Capabilities {
+            versions: ringkeep_base::VersionRange { least, most },
+            ..Capabilities::ALL
+        }
     }
 
     fn member(id: &str, most: u8) -> Member {
         let location = Location::parse("").unwrap();
-        Member { location, capabilities: supporting(1, most), ..Member::named(id) }
+        Member {
+            location,
+            capabilities: supporting(1, most),
+            ..Member::named(id)
+        }
     }
 
     fn founded(members: Vec<Member>) -> Topology {
@@ -380,7 +429,10 @@ mod tests {
     fn a_change_made_twice_is_made_once() {
         let mut topology = founded(vec![member("a", 2)]);
         let bucket = BucketSettings::eventual("other", Replicas::Count(3));
-        for change in [TopologyChange::CreateBucket(bucket), TopologyChange::Join(member("b", 2))] {
+        for change in [
+            TopologyChange::CreateBucket(bucket),
+            TopologyChange::Join(member("b", 2)),
+        ] {
             let next = change.apply(&topology).unwrap().unwrap();
             assert_eq!(next.epoch.number, topology.epoch.number + 1);
             assert_eq!(change.apply(&next).unwrap(), None);
@@ -405,10 +457,20 @@ mod tests {
         assert_eq!(apply(upgrade("b", 2)), Ok(1));
         assert_eq!(apply(TopologyChange::Join(member("d", 1))), Ok(1));
         assert_eq!(apply(upgrade("d", 2)), Ok(1));
-        assert_eq!(apply(TopologyChange::Remove("c".to_owned())), Ok(2), "a removed member does not return");
+        assert_eq!(
+            apply(TopologyChange::Remove("c".to_owned())),
+            Ok(2),
+            "a removed member does not return"
+        );
         assert_eq!(apply(upgrade("a", 1)), Err(ErrorKind::VersionMismatch));
-        assert_eq!(apply(TopologyChange::Join(member("e", 1))), Err(ErrorKind::VersionMismatch));
-        let later = Member { capabilities: supporting(3, 4), ..member("f", 2) };
+        assert_eq!(
+            apply(TopologyChange::Join(member("e", 1))),
+            Err(ErrorKind::VersionMismatch)
+        );
+        let later = Member {
+            capabilities: supporting(3, 4),
+            ..member("f", 2)
+        };
         assert_eq!(
             apply(TopologyChange::Join(later)),
             Err(ErrorKind::VersionMismatch),
@@ -418,23 +480,44 @@ mod tests {
 
     #[test]
     fn the_acceptor_entry_survives_the_disk_and_a_new_decree_starts_afresh() {
-        let decree = Decree { cluster: ClusterId([7; 16]), epoch: Epoch { era: 1, number: 9 } };
-        let ballot = Ballot { round: 3, node: NodeNumber(2) };
+        let decree = Decree {
+            cluster: ClusterId([7; 16]),
+            epoch: Epoch { era: 1, number: 9 },
+        };
+        let ballot = Ballot {
+            round: 3,
+            node: NodeNumber(2),
+        };
         let mut chain = Chain::default();
         chain.prepare(decree, ballot);
         chain.accept(decree, ballot, Bytes::from("value"));
         let mut back = Chain::decode(&chain.acceptor_entry()).unwrap();
-        let later = Ballot { round: 4, node: NodeNumber(1) };
-        assert_eq!(back.prepare(decree, later).accepted.map(|vote| vote.value), Some(Bytes::from("value")));
-        let next = Decree { epoch: Epoch { era: 1, number: 10 }, ..decree };
+        let later = Ballot {
+            round: 4,
+            node: NodeNumber(1),
+        };
+        assert_eq!(
+            back.prepare(decree, later).accepted.map(|vote| vote.value),
+            Some(Bytes::from("value"))
+        );
+        let next = Decree {
+            epoch: Epoch { era: 1, number: 10 },
+            ..decree
+        };
         assert_eq!(back.prepare(next, ballot).accepted, None);
         assert!(Chain::decode(&Bytes::from("short")).is_err());
     }
 
     #[test]
     fn a_node_without_a_topology_takes_part_only_in_its_own_founding() {
-        let founding = Decree { cluster: ClusterId([1; 16]), epoch: FIRST };
-        let other = Decree { cluster: ClusterId([2; 16]), ..founding };
+        let founding = Decree {
+            cluster: ClusterId([1; 16]),
+            epoch: FIRST,
+        };
+        let other = Decree {
+            cluster: ClusterId([2; 16]),
+            ..founding
+        };
         assert!(admit(founding, None, None, Some(founding)).is_ok());
         assert!(admit(other, None, None, Some(founding)).is_err());
         assert!(admit(founding, None, None, None).is_err());

@@ -21,7 +21,13 @@ struct PeerReading {
 impl Clocks {
     /// Records a peer's clock, and this node's uptime at the same moment.
     pub fn hear(&mut self, node: NodeNumber, theirs_ms: u64, uptime_ms: u64) {
-        self.readings.insert(node, PeerReading { theirs_ms, uptime_ms });
+        self.readings.insert(
+            node,
+            PeerReading {
+                theirs_ms,
+                uptime_ms,
+            },
+        );
     }
 
     /// Forgets the clocks of the nodes for which `keep` is false.
@@ -41,10 +47,20 @@ impl Clocks {
     /// is the one that is nearer to `expected_ms`.
     #[must_use]
     pub fn median_ms(&self, own_ms: u64, expected_ms: u64, uptime_ms: u64) -> u64 {
-        let mut sorted: Vec<u64> = self.at(uptime_ms).map(|(_, ms)| ms).chain([own_ms]).collect();
+        let mut sorted: Vec<u64> = self
+            .at(uptime_ms)
+            .map(|(_, ms)| ms)
+            .chain([own_ms])
+            .collect();
         sorted.sort_unstable();
-        let middle = sorted.get((sorted.len() - 1) / 2..=sorted.len() / 2).unwrap_or_default();
-        middle.iter().copied().min_by_key(|ms| ms.abs_diff(expected_ms)).unwrap_or(own_ms)
+        let middle = sorted
+            .get((sorted.len() - 1) / 2..=sorted.len() / 2)
+            .unwrap_or_default();
+        middle
+            .iter()
+            .copied()
+            .min_by_key(|ms| ms.abs_diff(expected_ms))
+            .unwrap_or(own_ms)
     }
 }
 

@@ -24,7 +24,10 @@ impl Ballot {
     /// Returns a ballot of this node above `other`.
     #[must_use]
     pub fn above(other: Self, node: NodeNumber) -> Self {
-        Self { round: other.round.saturating_add(1), node }
+        Self {
+            round: other.round.saturating_add(1),
+            node,
+        }
     }
 }
 
@@ -57,7 +60,10 @@ impl Acceptor {
     /// Handles a prepare: promises to ignore lower ballots, unless a higher one was promised already.
     pub fn prepare(&mut self, ballot: Ballot) -> Promise {
         self.promised = self.promised.max(ballot);
-        Promise { promised: self.promised, accepted: self.accepted.clone() }
+        Promise {
+            promised: self.promised,
+            accepted: self.accepted.clone(),
+        }
     }
 
     /// Handles an accept: takes the value unless a higher ballot was promised. Returns the promised ballot.
@@ -87,20 +93,34 @@ impl Acceptor {
     /// # Errors
     /// `Corruption` for damaged bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self> {
-        let fault = || Error::corrupt(format!("an acceptor's state of {} bytes is damaged", bytes.len()));
+        let fault = || {
+            Error::corrupt(format!(
+                "an acceptor's state of {} bytes is damaged",
+                bytes.len()
+            ))
+        };
         let mut rest = bytes.clone();
         if rest.try_get_u8().map_err(|_| fault())? != 1 {
             return Err(fault());
         }
         let promised = get_ballot(&mut rest).ok_or_else(fault)?;
         if rest.is_empty() {
-            return Ok(Self { promised, accepted: None });
+            return Ok(Self {
+                promised,
+                accepted: None,
+            });
         }
         let ballot = get_ballot(&mut rest).ok_or_else(fault)?;
         if ballot > promised || rest.len() > VALUE_BYTES_MAX {
             return Err(fault());
         }
-        Ok(Self { promised, accepted: Some(Vote { ballot, value: rest }) })
+        Ok(Self {
+            promised,
+            accepted: Some(Vote {
+                ballot,
+                value: rest,
+            }),
+        })
     }
 }
 
@@ -149,7 +169,14 @@ impl Proposer {
     /// Like `new`, with another quorum than a majority. The caller ensures that any two quorums intersect.
     #[must_use]
     pub fn needing(ballot: Ballot, quorum: usize, value: Bytes) -> Self {
-        Self { ballot, quorum, value, promises: BTreeMap::new(), accepting: false, accepted: BTreeMap::new() }
+        Self {
+            ballot,
+            quorum,
+            value,
+            promises: BTreeMap::new(),
+            accepting: false,
+            accepted: BTreeMap::new(),
+        }
     }
 
     /// The ballot of this attempt.
@@ -171,7 +198,11 @@ impl Proposer {
             return Step::Wait;
         }
         self.accepting = true;
-        let greatest = self.promises.values().flatten().max_by_key(|vote| vote.ballot);
+        let greatest = self
+            .promises
+            .values()
+            .flatten()
+            .max_by_key(|vote| vote.ballot);
         if let Some(vote) = greatest {
             self.value = vote.value.clone();
         }
@@ -187,7 +218,11 @@ impl Proposer {
             return Step::Wait;
         }
         self.accepted.insert(from, ());
-        if self.accepted.len() >= self.quorum { Step::Decided(self.value.clone()) } else { Step::Wait }
+        if self.accepted.len() >= self.quorum {
+            Step::Decided(self.value.clone())
+        } else {
+            Step::Wait
+        }
     }
 }
 
@@ -196,7 +231,10 @@ mod tests {
     use super::*;
 
     fn ballot(round: u64, node: u32) -> Ballot {
-        Ballot { round, node: NodeNumber(node) }
+        Ballot {
+            round,
+            node: NodeNumber(node),
+        }
     }
 
     #[test]
@@ -207,13 +245,25 @@ mod tests {
             let promise = acceptor.prepare(first.ballot());
             let _step = first.take_promise(NodeNumber(number), promise);
         }
-        assert_eq!(acceptors[0].accept(first.ballot(), Bytes::from("a")), first.ballot());
+        assert_eq!(
+            acceptors[0].accept(first.ballot(), Bytes::from("a")),
+            first.ballot()
+        );
         let mut second = Proposer::new(ballot(2, 2), 3, Bytes::from("b"));
-        assert_eq!(second.take_promise(NodeNumber(3), acceptors[2].prepare(second.ballot())), Step::Wait);
+        assert_eq!(
+            second.take_promise(NodeNumber(3), acceptors[2].prepare(second.ballot())),
+            Step::Wait
+        );
         let step = second.take_promise(NodeNumber(1), acceptors[0].prepare(second.ballot()));
         assert_eq!(step, Step::Accept(Bytes::from("a")));
-        assert_eq!(acceptors[1].accept(first.ballot(), Bytes::from("a")), first.ballot());
-        assert_eq!(first.take_accepted(NodeNumber(1), ballot(2, 2)), Step::Outbid(ballot(2, 2)));
+        assert_eq!(
+            acceptors[1].accept(first.ballot(), Bytes::from("a")),
+            first.ballot()
+        );
+        assert_eq!(
+            first.take_accepted(NodeNumber(1), ballot(2, 2)),
+            Step::Outbid(ballot(2, 2))
+        );
     }
 
     #[test]
@@ -226,7 +276,10 @@ mod tests {
         let bytes = acceptor.encode();
         assert_eq!(Acceptor::decode(&bytes).unwrap(), acceptor);
         for cut in 0..20 {
-            assert!(Acceptor::decode(&bytes.slice(..cut)).is_err() || cut == 13, "{cut}");
+            assert!(
+                Acceptor::decode(&bytes.slice(..cut)).is_err() || cut == 13,
+                "{cut}"
+            );
         }
     }
 }

@@ -87,12 +87,18 @@ impl Detector {
     /// Records a newer heartbeat.
     pub fn beat(&mut self, now: Instant) {
         // One long silence must not distort the average.
-        let interval = now.saturating_duration_since(self.last).min(self.timing.interval * 40);
+        let interval = now
+            .saturating_duration_since(self.last)
+            .min(self.timing.interval * 40);
         // The first interval, and one that ends a suspicion, count for at most twice the average.
-        let usual =
-            self.intervals.iter().sum::<Duration>() / u32::try_from(self.intervals.len()).unwrap_or(1).max(1);
+        let usual = self.intervals.iter().sum::<Duration>()
+            / u32::try_from(self.intervals.len()).unwrap_or(1).max(1);
         let unusual = !self.heard || self.suspects(now);
-        let interval = if unusual { interval.min(usual * 2) } else { interval };
+        let interval = if unusual {
+            interval.min(usual * 2)
+        } else {
+            interval
+        };
         self.last = now;
         self.asked = None;
         self.heard = true;
@@ -146,14 +152,17 @@ impl Detector {
         if !self.heard {
             // In a large cluster the first heartbeat may take long, so its absence is no silence.
             let settling = self.timing.interval * ROUNDS_TO_SETTLE;
-            let forgot = self.denied_membership && now.saturating_duration_since(self.last) > settling;
+            let forgot =
+                self.denied_membership && now.saturating_duration_since(self.last) > settling;
             return forgot || self.unanswered >= UNANSWERED_MIN;
         }
         let silence = now.saturating_duration_since(self.last);
         // In a large cluster, heartbeats arrive through others at random times. So silence alone proves nothing:
         // the member must also have had time to answer this node.
         let ignored_for = |rounds| {
-            self.asked.is_some_and(|at| now.saturating_duration_since(at) >= self.timing.interval * rounds)
+            self.asked.is_some_and(|at| {
+                now.saturating_duration_since(at) >= self.timing.interval * rounds
+            })
         };
         (silence > self.suspect_after && ignored_for(2))
             || (self.unanswered >= UNANSWERED_MIN
@@ -163,7 +172,9 @@ impl Detector {
     /// Whether this node should ask the member directly: its heartbeat is late, or the last request failed.
     #[must_use]
     pub fn is_overdue(&self, now: Instant) -> bool {
-        self.heard && (self.unanswered > 0 || now.saturating_duration_since(self.last) > self.overdue_after)
+        self.heard
+            && (self.unanswered > 0
+                || now.saturating_duration_since(self.last) > self.overdue_after)
     }
 
     /// Derives the limits of silence from the latest intervals, which are assumed to be normally distributed.
@@ -171,13 +182,18 @@ impl Detector {
         let count = f64::from(u32::try_from(self.intervals.len()).unwrap_or(u32::MAX)).max(1.0);
         let seconds = |duration: &Duration| duration.as_secs_f64();
         let mean = self.intervals.iter().map(seconds).sum::<f64>() / count;
-        let variance =
-            self.intervals.iter().map(|interval| (seconds(interval) - mean).powi(2)).sum::<f64>() / count;
+        let variance = self
+            .intervals
+            .iter()
+            .map(|interval| (seconds(interval) - mean).powi(2))
+            .sum::<f64>()
+            / count;
         let interval = self.timing.interval.as_secs_f64();
         // Even after regular heartbeats, the first late one is no failure. A scheduler may delay it by half
         // an interval, and two rounds may miss a member by chance.
         let deviation = variance.sqrt().max(interval / 2.0).max(mean / 4.0);
-        let after = |deviations| Duration::from_secs_f64(mean + interval * 2.0 + deviation * deviations);
+        let after =
+            |deviations| Duration::from_secs_f64(mean + interval * 2.0 + deviation * deviations);
         self.overdue_after = after(DEVIATIONS_OVERDUE);
         self.suspect_after = after(DEVIATIONS_SUSPECT);
     }
@@ -203,7 +219,10 @@ mod tests {
             detector.beat(now);
             assert!(!detector.suspects(now));
         }
-        assert!(!detector.suspects(now + INTERVAL * 8), "this node has not asked it");
+        assert!(
+            !detector.suspects(now + INTERVAL * 8),
+            "this node has not asked it"
+        );
         detector.ask(now + INTERVAL);
         assert!(!detector.suspects(now + INTERVAL * 4));
         assert!(detector.suspects(now + INTERVAL * 8));
@@ -231,7 +250,10 @@ mod tests {
         detector.see(Evidence::Refused);
         assert!(detector.suspects(now));
         detector.beat(now);
-        assert!(detector.suspects(now), "a single heartbeat may have been sent before the refusal");
+        assert!(
+            detector.suspects(now),
+            "a single heartbeat may have been sent before the refusal"
+        );
         detector.see(Evidence::Answered);
         assert!(!detector.suspects(now));
     }

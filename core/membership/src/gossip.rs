@@ -48,7 +48,9 @@ fn doublings(members: usize) -> usize {
 /// Digests per message: two for each doubling of the cluster beyond two members, and at least two.
 pub(super) fn digests_max(members: usize) -> usize {
     let quarter_of_square = members.saturating_mul(members) / 4;
-    quarter_of_square.checked_ilog2().map_or(2, |entries| entries.max(2) as usize)
+    quarter_of_square
+        .checked_ilog2()
+        .map_or(2, |entries| entries.max(2) as usize)
 }
 
 /// Expected number of rounds between two heartbeats of a neighbour, received directly or through others.
@@ -61,7 +63,10 @@ pub(super) fn heard_every(members: usize, neighbours: usize) -> u32 {
 impl Members {
     /// Creates the first message of an exchange. `random` returns a number below its argument.
     pub fn syn(&mut self, random: impl FnMut(u64) -> u64) -> Syn {
-        Syn { own: self.own.clone(), digests: self.sample(random) }
+        Syn {
+            own: self.own.clone(),
+            digests: self.sample(random),
+        }
     }
 
     /// Answers a `Syn`. Invalid entries go to `refuse` and change nothing.
@@ -79,7 +84,12 @@ impl Members {
         }
         let mut digests = self.sample(random);
         digests.retain(|digest| digest.number != from);
-        Ack { own: self.own.clone(), states, wanted, digests }
+        Ack {
+            own: self.own.clone(),
+            states,
+            wanted,
+            digests,
+        }
     }
 
     /// Handles an `Ack`. Returns the states that the replying node lacks.
@@ -97,7 +107,11 @@ impl Members {
         self.take_states(ack.states, now, refuse);
         let included: BTreeSet<_> = states.iter().map(|state| state.number).collect();
         let wanted: BTreeSet<_> = ack.wanted.into_iter().collect();
-        states.extend(wanted.difference(&included).filter_map(|node| self.state(*node).cloned()));
+        states.extend(
+            wanted
+                .difference(&included)
+                .filter_map(|node| self.state(*node).cloned()),
+        );
         states
     }
 
@@ -130,7 +144,10 @@ impl Members {
         let mut wanted = Vec::new();
         let mut named = BTreeSet::new();
         for digest in digests {
-            if digest.number == self.own.number || digest.number == from || !named.insert(digest.number) {
+            if digest.number == self.own.number
+                || digest.number == from
+                || !named.insert(digest.number)
+            {
                 continue;
             }
             if digest.start == 0 {
@@ -175,12 +192,27 @@ impl Members {
         let start = usize::try_from(random(self.numbers.len().max(1) as u64)).unwrap_or(0);
         let (before, after) = self.numbers.split_at_checked(start).unwrap_or_default();
         let news = || news.iter().map(|(_, node)| node);
-        let others = after.iter().chain(before).filter(|node| news().all(|told| told != *node));
-        let mut digests: Vec<_> =
-            news().chain(others).filter_map(|node| self.digest(*node)).take(most).collect();
+        let others = after
+            .iter()
+            .chain(before)
+            .filter(|node| news().all(|told| told != *node));
+        let mut digests: Vec<_> = news()
+            .chain(others)
+            .filter_map(|node| self.digest(*node))
+            .take(most)
+            .collect();
         let first = after.first().copied().unwrap_or_default();
-        let unheard = self.unheard.range(first..).chain(self.unheard.range(..first)).take(UNHEARD_MAX);
-        digests.extend(unheard.map(|node| Digest { number: *node, start: 0, heartbeat: 0, version: 0 }));
+        let unheard = self
+            .unheard
+            .range(first..)
+            .chain(self.unheard.range(..first))
+            .take(UNHEARD_MAX);
+        digests.extend(unheard.map(|node| Digest {
+            number: *node,
+            start: 0,
+            heartbeat: 0,
+            version: 0,
+        }));
         digests
     }
 
@@ -188,7 +220,16 @@ impl Members {
         let entry = self.entries.get(&node)?;
         let state = entry.state.as_ref()?;
         // A state from an earlier start has no version in the current one.
-        let version = if state.start == entry.start { state.version } else { 0 };
-        Some(Digest { number: node, start: entry.start, heartbeat: entry.heartbeat, version })
+        let version = if state.start == entry.start {
+            state.version
+        } else {
+            0
+        };
+        Some(Digest {
+            number: node,
+            start: entry.start,
+            heartbeat: entry.heartbeat,
+            version,
+        })
     }
 }

@@ -163,7 +163,11 @@ impl Members {
         {
             // Dated back, so that gossip about a later start is believed.
             let long_ago = now.checked_sub(Duration::from_secs(3_600)).unwrap_or(now);
-            entry.direct.get_or_insert(MemberReport { start, heartbeat: 0, at: long_ago });
+            entry.direct.get_or_insert(MemberReport {
+                start,
+                heartbeat: 0,
+                at: long_ago,
+            });
             entry.start = entry.start.max(start);
         }
     }
@@ -176,15 +180,26 @@ impl Members {
         if !state.is_sound() {
             return Err(Refused::Unsound);
         }
-        let entry = self.entries.get_mut(&state.number).ok_or(Refused::Stranger)?;
-        if entry.direct.is_some_and(|report| state.start < report.start) {
+        let entry = self
+            .entries
+            .get_mut(&state.number)
+            .ok_or(Refused::Stranger)?;
+        if entry
+            .direct
+            .is_some_and(|report| state.start < report.start)
+        {
             return Err(Refused::OldStart);
         }
-        entry.direct = Some(MemberReport { start: state.start, heartbeat: state.heartbeat, at: now });
+        entry.direct = Some(MemberReport {
+            start: state.start,
+            heartbeat: state.heartbeat,
+            at: now,
+        });
         // The member's own report overrides higher claims of others, unless they are just a little ahead.
         let version = entry.state.as_ref().map_or(0, |known| known.version);
         let beyond = entry.start == state.start
-            && (entry.heartbeat > state.heartbeat + OVERTAKEN_MAX || version > state.version + OVERTAKEN_MAX);
+            && (entry.heartbeat > state.heartbeat + OVERTAKEN_MAX
+                || version > state.version + OVERTAKEN_MAX);
         if entry.start > state.start || beyond {
             entry.start = state.start;
             entry.heartbeat = 0;
@@ -205,7 +220,11 @@ impl Members {
             return Err(Refused::Unsound);
         }
         self.reach(state.digest(), now)?;
-        if self.entries.get(&state.number).is_some_and(|entry| entry.start == state.start) {
+        if self
+            .entries
+            .get(&state.number)
+            .is_some_and(|entry| entry.start == state.start)
+        {
             self.store(state);
         }
         Ok(())
@@ -235,7 +254,10 @@ impl Members {
             let rounds = u64::try_from(passed).unwrap_or(u64::MAX);
             // Allows for nodes that gossip faster than their interval because they have news.
             if digest.heartbeat
-                > report.heartbeat.saturating_add(rounds.saturating_mul(8)).saturating_add(1_024)
+                > report
+                    .heartbeat
+                    .saturating_add(rounds.saturating_mul(8))
+                    .saturating_add(1_024)
             {
                 return Err(Refused::Unsound);
             }
@@ -245,8 +267,8 @@ impl Members {
         {
             // This node probes a member to check such a start number. But a suspect that is not a neighbour may
             // have a new address, which only its new state contains. So that state is accepted.
-            let may_have_moved =
-                self.watch.suspects.contains(&digest.number) && !self.neighbours().contains(&digest.number);
+            let may_have_moved = self.watch.suspects.contains(&digest.number)
+                && !self.neighbours().contains(&digest.number);
             if digest.start - start > STARTS_AHEAD_MAX && !may_have_moved {
                 self.watch.to_probe.insert(digest.number);
                 return Err(Refused::ForgedStart);
@@ -258,14 +280,20 @@ impl Members {
         }
         // In a large cluster, a heartbeat may have travelled for many rounds. It must not end a suspicion.
         let is_large = self.neighbours().len() < self.numbers.len();
-        self.advance(digest, !is_large || !self.watch.suspects.contains(&digest.number), now);
+        self.advance(
+            digest,
+            !is_large || !self.watch.suspects.contains(&digest.number),
+            now,
+        );
         Ok(())
     }
 
     /// Records a heartbeat if it is newer. If `shows_life` is set, it also counts in a neighbour's failure detector.
     fn advance(&mut self, digest: Digest, shows_life: bool, now: Instant) {
         let node = digest.number;
-        let Some(entry) = self.entries.get_mut(&node) else { return };
+        let Some(entry) = self.entries.get_mut(&node) else {
+            return;
+        };
         if (digest.start, digest.heartbeat) <= (entry.start, entry.heartbeat) {
             return;
         }
@@ -278,7 +306,9 @@ impl Members {
         }
         entry.start = digest.start;
         entry.heartbeat = digest.heartbeat;
-        let Some(detector) = self.watch.detectors.get_mut(&node) else { return };
+        let Some(detector) = self.watch.detectors.get_mut(&node) else {
+            return;
+        };
         if has_restarted {
             detector.excuse(now);
         }
@@ -327,12 +357,16 @@ impl Members {
     /// The state of another member, if it was heard.
     #[must_use]
     pub fn state(&self, node: NodeNumber) -> Option<&GossipState> {
-        self.entries.get(&node).and_then(|entry| entry.state.as_ref())
+        self.entries
+            .get(&node)
+            .and_then(|entry| entry.state.as_ref())
     }
 
     /// The states of all other members that were heard.
     pub fn states(&self) -> impl Iterator<Item = &GossipState> {
-        self.entries.values().filter_map(|entry| entry.state.as_ref())
+        self.entries
+            .values()
+            .filter_map(|entry| entry.state.as_ref())
     }
 
     /// Starts a gossip round: raises the heartbeat and updates this node's state.
@@ -346,7 +380,8 @@ impl Members {
     ) {
         self.own.heartbeat += 1;
         let own = &mut self.own;
-        let same = own.recovering == recovering && own.problems == problems && own.address == address;
+        let same =
+            own.recovering == recovering && own.problems == problems && own.address == address;
         // No news: every member changes them at the same time or often.
         own.epoch = epoch;
         own.load = load;
@@ -393,7 +428,9 @@ mod tests {
     }
 
     fn three(now: Instant) -> Members {
-        let timing = Timing { interval: Duration::from_millis(500) };
+        let timing = Timing {
+            interval: Duration::from_millis(500),
+        };
         let mut members = Members::new(state(1, 1, 1, "a:1"), timing);
         members.admit(Epoch::default(), [1, 2, 3].map(NodeNumber).into_iter(), now);
         members
@@ -404,10 +441,20 @@ mod tests {
         let now = Instant::now();
         let mut members = three(now);
         members.hear(state(2, 1, 5, "b:1"), now).unwrap();
-        members.admit(Epoch { era: 0, number: 1 }, [1, 3].map(NodeNumber).into_iter(), now);
+        members.admit(
+            Epoch { era: 0, number: 1 },
+            [1, 3].map(NodeNumber).into_iter(),
+            now,
+        );
         assert_eq!(members.state(OTHER), None);
-        assert_eq!(members.hear(state(2, 1, 6, "b:1"), now), Err(Refused::Stranger));
-        assert_eq!(members.hear_of(state(2, 9, 6, "b:1"), now), Err(Refused::Stranger));
+        assert_eq!(
+            members.hear(state(2, 1, 6, "b:1"), now),
+            Err(Refused::Stranger)
+        );
+        assert_eq!(
+            members.hear_of(state(2, 9, 6, "b:1"), now),
+            Err(Refused::Stranger)
+        );
         assert_eq!(members.state(OTHER), None);
     }
 
@@ -422,9 +469,19 @@ mod tests {
         members.hear(state(2, 2, 1, "elsewhere:1"), now).unwrap();
         members.judge(now);
         assert_eq!(members.member_state(OTHER), MemberState::Up);
-        assert_eq!(members.state(OTHER).map(|state| state.address.as_str()), Some("elsewhere:1"));
-        assert!(members.take_changes().contains(&(OTHER, MemberStateChange::Restarted)));
-        assert_eq!(members.hear(state(2, 1, 901, "b:1"), now), Err(Refused::OldStart));
+        assert_eq!(
+            members.state(OTHER).map(|state| state.address.as_str()),
+            Some("elsewhere:1")
+        );
+        assert!(
+            members
+                .take_changes()
+                .contains(&(OTHER, MemberStateChange::Restarted))
+        );
+        assert_eq!(
+            members.hear(state(2, 1, 901, "b:1"), now),
+            Err(Refused::OldStart)
+        );
         members.hear_of(state(2, 1, 902, "b:1"), now).unwrap();
         assert_eq!(members.state(OTHER).map(|state| state.start), Some(2));
     }
@@ -434,7 +491,10 @@ mod tests {
         let mut now = Instant::now();
         let mut members = three(now);
         members.hear(state(2, 1, 5, "b:1"), now).unwrap();
-        assert_eq!(members.hear_of(state(2, 1_000, 1, "c:1"), now), Err(Refused::ForgedStart));
+        assert_eq!(
+            members.hear_of(state(2, 1_000, 1, "c:1"), now),
+            Err(Refused::ForgedStart)
+        );
         // The member itself has just reported start 1.
         members.hear_of(state(2, 2, 1, "c:1"), now).unwrap();
         assert_eq!(members.state(OTHER).map(|state| state.start), Some(1));
@@ -442,7 +502,10 @@ mod tests {
         members.hear_of(state(2, 2, 1, "c:1"), now).unwrap();
         assert_eq!(members.state(OTHER).map(|state| state.start), Some(2));
         members.hear(state(2, 1, 6, "b:1"), now).unwrap();
-        assert_eq!(members.state(OTHER).map(|state| state.address.as_str()), Some("b:1"));
+        assert_eq!(
+            members.state(OTHER).map(|state| state.address.as_str()),
+            Some("b:1")
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -454,15 +517,24 @@ mod tests {
         let restless = NodeNumber(51);
         members.recall(steady, 1, now);
         members.recall(restless, 1, now);
-        members.hear_of(state(50, 1, 5_000_000, "s:1"), now).unwrap();
+        members
+            .hear_of(state(50, 1, 5_000_000, "s:1"), now)
+            .unwrap();
         assert_eq!(members.member_state(steady), MemberState::Up);
 
-        assert_eq!(members.hear_of(state(51, 20, 1, "new:1"), now), Err(Refused::ForgedStart));
+        assert_eq!(
+            members.hear_of(state(51, 20, 1, "new:1"), now),
+            Err(Refused::ForgedStart)
+        );
         assert!(members.peers(now, |_| 0).contains(&restless));
         members.see(restless, Evidence::Refused, now);
         members.judge(now);
         members.hear_of(state(51, 20, 1, "new:1"), now).unwrap();
-        assert!(members.take_addresses().contains(&(restless, "new:1".to_owned())));
+        assert!(
+            members
+                .take_addresses()
+                .contains(&(restless, "new:1".to_owned()))
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -486,11 +558,20 @@ mod tests {
     async fn a_forged_heartbeat_or_version_does_not_silence_a_member() {
         let now = Instant::now();
         let mut members = three(now);
-        let far = GossipState { version: 1 << 60, ..state(2, 1, 900, "false:1") };
+        let far = GossipState {
+            version: 1 << 60,
+            ..state(2, 1, 900, "false:1")
+        };
         members.hear_of(far, now).unwrap();
         members.hear(state(2, 1, 5, "b:1"), now).unwrap();
-        assert_eq!(members.state(OTHER).map(|state| state.address.as_str()), Some("b:1"));
-        assert_eq!(members.hear_of(state(2, 1, 1 << 60, "false:1"), now), Err(Refused::Unsound));
+        assert_eq!(
+            members.state(OTHER).map(|state| state.address.as_str()),
+            Some("b:1")
+        );
+        assert_eq!(
+            members.hear_of(state(2, 1, 1 << 60, "false:1"), now),
+            Err(Refused::Unsound)
+        );
         members.hear(state(2, 1, 6, "b:1"), now).unwrap();
         assert_eq!(members.state(OTHER).map(|state| state.heartbeat), Some(6));
     }

@@ -12,12 +12,20 @@ const ENTRIES_MAX: usize = SUSPECTS_MAX;
 ///
 /// # Errors
 /// `InvalidArgument` if a list is too long.
-pub fn check_lists<'a>(lengths: &[usize], states: impl IntoIterator<Item = &'a proto::State>) -> Result<()> {
+pub fn check_lists<'a>(
+    lengths: &[usize],
+    states: impl IntoIterator<Item = &'a proto::State>,
+) -> Result<()> {
     let suspects = states.into_iter().map(|state| state.suspects.len());
-    match lengths.iter().copied().chain(suspects).find(|length| *length > ENTRIES_MAX) {
-        Some(length) => {
-            Err(Error::invalid(format!("gossip with a list of {length} entries, more than {ENTRIES_MAX}")))
-        }
+    match lengths
+        .iter()
+        .copied()
+        .chain(suspects)
+        .find(|length| *length > ENTRIES_MAX)
+    {
+        Some(length) => Err(Error::invalid(format!(
+            "gossip with a list of {length} entries, more than {ENTRIES_MAX}"
+        ))),
         None => Ok(()),
     }
 }
@@ -34,7 +42,11 @@ impl From<GossipState> for proto::State {
             load: state.load,
             redis: state.redis,
             release: state.release,
-            recovering: state.recovering.into_iter().map(|partition| partition.0.into()).collect(),
+            recovering: state
+                .recovering
+                .into_iter()
+                .map(|partition| partition.0.into())
+                .collect(),
             problems: state.problems,
             suspects: state.suspects.into_iter().map(|node| node.0).collect(),
             now: state.now.0,
@@ -71,14 +83,34 @@ fn partition(number: u32) -> Option<PartitionId> {
 
 impl From<Digest> for proto::Digest {
     fn from(digest: Digest) -> Self {
-        let Digest { number, start, heartbeat, version } = digest;
-        Self { number: number.0, start, heartbeat, version }
+        let Digest {
+            number,
+            start,
+            heartbeat,
+            version,
+        } = digest;
+        Self {
+            number: number.0,
+            start,
+            heartbeat,
+            version,
+        }
     }
 }
 
 impl From<proto::Digest> for Digest {
     fn from(digest: proto::Digest) -> Self {
-        let proto::Digest { number, start, heartbeat, version } = digest;
-        Self { number: NodeNumber(number), start, heartbeat, version }
+        let proto::Digest {
+            number,
+            start,
+            heartbeat,
+            version,
+        } = digest;
+        Self {
+            number: NodeNumber(number),
+            start,
+            heartbeat,
+            version,
+        }
     }
 }

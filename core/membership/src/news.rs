@@ -27,12 +27,17 @@ impl Members {
     /// Returns the members whose state has changed since the last call, with their addresses.
     pub fn take_addresses(&mut self) -> Vec<(NodeNumber, String)> {
         let changed = std::mem::take(&mut self.news.changed);
-        changed.into_iter().filter_map(|node| Some((node, self.state(node)?.address.clone()))).collect()
+        changed
+            .into_iter()
+            .filter_map(|node| Some((node, self.state(node)?.address.clone())))
+            .collect()
     }
 
     /// Stores the state of another member if it is newer.
     pub(super) fn store(&mut self, state: GossipState) {
-        let Some(entry) = self.entries.get_mut(&state.number) else { return };
+        let Some(entry) = self.entries.get_mut(&state.number) else {
+            return;
+        };
         match &mut entry.state {
             Some(known) if (known.start, known.version) >= (state.start, state.version) => {
                 if (known.start, known.heartbeat) < (state.start, state.heartbeat) {
@@ -48,11 +53,14 @@ impl Members {
                 let before = known.as_ref().map_or(&none, |known| &known.suspects);
                 self.news.is_unjudged |= known.is_none() || *before != state.suspects;
                 // The sender has begun or ceased to suspect some members. Probe them, unless this node agrees.
-                let disagrees =
-                    |of: &&NodeNumber| state.suspects.contains(of) != self.watch.suspects.contains(of);
+                let disagrees = |of: &&NodeNumber| {
+                    state.suspects.contains(of) != self.watch.suspects.contains(of)
+                };
                 let is_member = |of: &&NodeNumber| self.numbers.binary_search(of).is_ok();
-                let doubted =
-                    before.symmetric_difference(&state.suspects).filter(is_member).filter(disagrees);
+                let doubted = before
+                    .symmetric_difference(&state.suspects)
+                    .filter(is_member)
+                    .filter(disagrees);
                 self.watch.to_probe.extend(doubted);
                 if state.suspects.is_empty() {
                     self.accusers.remove(&node);

@@ -54,8 +54,19 @@ impl GossipState {
     /// The digest of this state.
     #[must_use]
     pub fn digest(&self) -> Digest {
-        let Self { number, start, heartbeat, version, .. } = *self;
-        Digest { number, start, heartbeat, version }
+        let Self {
+            number,
+            start,
+            heartbeat,
+            version,
+            ..
+        } = *self;
+        Digest {
+            number,
+            start,
+            heartbeat,
+            version,
+        }
     }
 
     /// Whether every field is within its limit.
@@ -66,7 +77,10 @@ impl GossipState {
             && self.release.len() <= RELEASE_BYTES_MAX
             && self.suspects.len() <= SUSPECTS_MAX
             && self.problems.len() <= PROBLEMS_MAX
-            && self.problems.iter().all(|problem| problem.len() <= PROBLEM_BYTES_MAX)
+            && self
+                .problems
+                .iter()
+                .all(|problem| problem.len() <= PROBLEM_BYTES_MAX)
             && self.now < Time::LIMIT
             && self.heartbeat < u64::MAX / 2
             && self.version < u64::MAX / 2

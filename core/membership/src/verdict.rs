@@ -22,7 +22,8 @@ pub fn down<'a>(
     if suspects.is_empty() {
         return BTreeSet::new();
     }
-    let mut accusers: BTreeMap<NodeNumber, usize> = suspects.iter().map(|node| (*node, 1)).collect_map();
+    let mut accusers: BTreeMap<NodeNumber, usize> =
+        suspects.iter().map(|node| (*node, 1)).collect_map();
     for (_, accused) in accusations.filter(|(node, _)| !suspects.contains(node)) {
         for node in accused {
             if let Some(count) = accusers.get_mut(node) {
@@ -31,7 +32,11 @@ pub fn down<'a>(
         }
     }
     let needed = ACCUSERS.min(1 + others.saturating_sub(suspects.len()));
-    accusers.into_iter().filter(|(_, count)| *count >= needed).map(|(node, _)| node).collect()
+    accusers
+        .into_iter()
+        .filter(|(_, count)| *count >= needed)
+        .map(|(node, _)| node)
+        .collect()
 }
 
 #[cfg(test)]
@@ -44,16 +49,31 @@ mod tests {
 
     /// Returns the members that node 1 of `size` considers down, given the suspects of each node.
     fn judged(size: u32, suspects: &[(u32, &[u32])]) -> BTreeSet<NodeNumber> {
-        let of = |node: u32| suspects.iter().find(|(who, _)| *who == node).map_or(&[][..], |(_, whom)| whom);
-        let sets: BTreeMap<_, _> = (2..=size).map(|node| (NodeNumber(node), set(of(node)))).collect();
-        down(&set(of(1)), sets.len(), sets.iter().map(|(node, set)| (*node, set)))
+        let of = |node: u32| {
+            suspects
+                .iter()
+                .find(|(who, _)| *who == node)
+                .map_or(&[][..], |(_, whom)| whom)
+        };
+        let sets: BTreeMap<_, _> = (2..=size)
+            .map(|node| (NodeNumber(node), set(of(node))))
+            .collect();
+        down(
+            &set(of(1)),
+            sets.len(),
+            sets.iter().map(|(node, set)| (*node, set)),
+        )
     }
 
     #[test]
     fn a_member_that_others_reach_is_not_down() {
         assert_eq!(judged(3, &[(1, &[2])]), set(&[]));
         assert_eq!(judged(5, &[(1, &[2]), (3, &[2])]), set(&[]));
-        assert_eq!(judged(5, &[(2, &[3]), (4, &[3]), (5, &[3])]), set(&[]), "this node reaches the member");
+        assert_eq!(
+            judged(5, &[(2, &[3]), (4, &[3]), (5, &[3])]),
+            set(&[]),
+            "this node reaches the member"
+        );
     }
 
     #[test]
@@ -67,7 +87,10 @@ mod tests {
     fn two_nodes_and_minorities_judge_by_themselves() {
         assert_eq!(judged(2, &[(1, &[2])]), set(&[2]));
         assert_eq!(judged(5, &[(1, &[2, 3, 4, 5])]), set(&[2, 3, 4, 5]));
-        assert_eq!(judged(5, &[(1, &[3, 4, 5]), (2, &[3, 4, 5])]), set(&[3, 4, 5]));
+        assert_eq!(
+            judged(5, &[(1, &[3, 4, 5]), (2, &[3, 4, 5])]),
+            set(&[3, 4, 5])
+        );
     }
 
     #[test]

@@ -36,7 +36,10 @@ pub(super) struct Watchlist {
 impl Watchlist {
     /// Whether this node suspects a third of its neighbours.
     fn is_cut_off(&self) -> bool {
-        let suspected = self.neighbours.iter().filter(|node| self.suspects.contains(node));
+        let suspected = self
+            .neighbours
+            .iter()
+            .filter(|node| self.suspects.contains(node));
         !self.suspects.is_empty() && suspected.count() * 3 >= self.neighbours.len()
     }
 }
@@ -49,7 +52,13 @@ fn neighbours(me: NodeNumber, others: &[NodeNumber]) -> BTreeSet<NodeNumber> {
         let distance = (steps + 1).min(others.len() - steps);
         distance <= NEIGHBOUR_DISTANCE || distance.is_power_of_two()
     };
-    after.iter().chain(before).enumerate().filter(is_neighbour).map(|(_, node)| *node).collect()
+    after
+        .iter()
+        .chain(before)
+        .enumerate()
+        .filter(is_neighbour)
+        .map(|(_, node)| *node)
+        .collect()
 }
 
 impl Members {
@@ -57,14 +66,17 @@ impl Members {
     pub(super) fn choose_neighbours(&mut self, now: Instant) {
         let watch = &mut self.watch;
         let entries = &self.entries;
-        let before = std::mem::replace(&mut watch.neighbours, neighbours(self.own.number, &self.numbers));
+        let before = std::mem::replace(
+            &mut watch.neighbours,
+            neighbours(self.own.number, &self.numbers),
+        );
         for set in [&mut watch.suspects, &mut watch.down, &mut watch.to_probe] {
             set.retain(|node| entries.contains_key(node));
         }
         let stays = |node: &NodeNumber| watch.neighbours.contains(node) || !before.contains(node);
-        watch
-            .detectors
-            .retain(|node, _| watch.suspects.contains(node) || entries.contains_key(node) && stays(node));
+        watch.detectors.retain(|node, _| {
+            watch.suspects.contains(node) || entries.contains_key(node) && stays(node)
+        });
         let rounds = heard_every(self.numbers.len() + 1, watch.neighbours.len());
         for node in self.watch.neighbours.clone() {
             self.start_watching(node, self.timing.interval * rounds, now);
@@ -91,7 +103,8 @@ impl Members {
 
     /// Records the result of a request to a member.
     pub fn see(&mut self, node: NodeNumber, evidence: Evidence, now: Instant) {
-        self.news.is_unjudged |= evidence != Evidence::Answered || self.watch.suspects.contains(&node);
+        self.news.is_unjudged |=
+            evidence != Evidence::Answered || self.watch.suspects.contains(&node);
         if evidence == Evidence::Answered && !self.watch.neighbours.contains(&node) {
             self.watch.detectors.remove(&node);
         } else if let Some(detector) = self.start_watching(node, self.timing.interval, now) {
@@ -104,17 +117,27 @@ impl Members {
     pub fn judge(&mut self, now: Instant) -> bool {
         let watch = &mut self.watch;
         self.news.is_unjudged = false;
-        let paused = watch.judged.replace(now).map(|judged| now.saturating_duration_since(judged));
+        let paused = watch
+            .judged
+            .replace(now)
+            .map(|judged| now.saturating_duration_since(judged));
         if paused.is_some_and(|paused| paused > self.timing.interval * PAUSE_ROUNDS) {
             for detector in watch.detectors.values_mut() {
                 detector.excuse(now);
             }
         }
-        let suspects = watch.detectors.iter().filter(|(_, detector)| detector.suspects(now));
+        let suspects = watch
+            .detectors
+            .iter()
+            .filter(|(_, detector)| detector.suspects(now));
         let suspects: BTreeSet<NodeNumber> = suspects.map(|(node, _)| *node).collect();
         let accusations =
             |node: &NodeNumber| Some((*node, &self.entries.get(node)?.state.as_ref()?.suspects));
-        let down = verdict::down(&suspects, self.entries.len(), self.accusers.iter().filter_map(accusations));
+        let down = verdict::down(
+            &suspects,
+            self.entries.len(),
+            self.accusers.iter().filter_map(accusations),
+        );
         for node in suspects.union(&watch.suspects) {
             let change = match (watch.suspects.contains(node), suspects.contains(node)) {
                 _ if down.contains(node) && !watch.down.contains(node) => MemberStateChange::Down,
@@ -139,7 +162,11 @@ impl Members {
         let mut accused = &watch.suspects & &watch.neighbours;
         if watch.is_cut_off() {
             if !accused.is_subset(&self.own.suspects) {
-                watch.to_probe.extend(self.numbers.iter().filter(|node| !watch.detectors.contains_key(node)));
+                watch.to_probe.extend(
+                    self.numbers
+                        .iter()
+                        .filter(|node| !watch.detectors.contains_key(node)),
+                );
             }
             accused.clone_from(&watch.suspects);
         }
@@ -163,7 +190,9 @@ impl Members {
         });
         // Limited, because a faulty member could accuse everybody.
         let most = FANOUT.max(digests_max(self.entries.len() + 1));
-        let asked: BTreeSet<_> = std::iter::from_fn(|| watch.to_probe.pop_first()).take(most).collect();
+        let asked: BTreeSet<_> = std::iter::from_fn(|| watch.to_probe.pop_first())
+            .take(most)
+            .collect();
         for node in &asked {
             self.start_watching(*node, self.timing.interval, now);
         }
@@ -192,7 +221,11 @@ impl Members {
         // A node that is cut off may reach only members that are not its neighbours.
         let mut unwatched = Vec::new();
         if watch.is_cut_off() {
-            unwatched.extend(self.numbers.iter().filter(|node| !watch.detectors.contains_key(node)));
+            unwatched.extend(
+                self.numbers
+                    .iter()
+                    .filter(|node| !watch.detectors.contains_key(node)),
+            );
         }
         if !suspected.is_empty() {
             chosen.push(draw(&mut suspected));
@@ -214,7 +247,10 @@ mod tests {
     use super::*;
 
     fn of(me: u32, size: u32) -> BTreeSet<NodeNumber> {
-        let others: Vec<_> = (1..=size).filter(|node| *node != me).map(NodeNumber).collect();
+        let others: Vec<_> = (1..=size)
+            .filter(|node| *node != me)
+            .map(NodeNumber)
+            .collect();
         neighbours(NodeNumber(me), &others)
     }
 
@@ -224,7 +260,11 @@ mod tests {
             for me in (1..=size).step_by(7) {
                 let neighbours = of(me, size);
                 assert_eq!(neighbours.len(), count, "n{me} of {size}");
-                assert!(neighbours.iter().all(|other| of(other.0, size).contains(&NodeNumber(me))));
+                assert!(
+                    neighbours
+                        .iter()
+                        .all(|other| of(other.0, size).contains(&NodeNumber(me)))
+                );
             }
         }
     }

@@ -17,9 +17,9 @@ use ringkeep_causality::Payload;
 use ringkeep_commands::FoundValue;
 use ringkeep_commands::{Outcome, Reply};
 use ringkeep_peers::{
-    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults, WriteRequest,
-    Written, cancel_job, find_job,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
+    JobWatch, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults,
+    WriteRequest, Written, cancel_job, find_job,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Control, Readiness, Status};
@@ -55,7 +55,11 @@ impl NodeCore {
 
 impl Backend for NodeCore {
     fn topology(&self) -> Option<Arc<Topology>> {
-        if self.serving.get().is_some() { self.topology.newest() } else { None }
+        if self.serving.get().is_some() {
+            self.topology.newest()
+        } else {
+            None
+        }
     }
 
     fn read_now(
@@ -68,20 +72,35 @@ impl Backend for NodeCore {
         self.read_here(topology, bucket, key, caller)
     }
 
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
+    fn transact(
+        self: Arc<Self>,
+        request: TransactRequest,
+    ) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             // A long poll is neither measured nor awaited by `close`.
             let guard = Some(self.gate.enter()?).filter(|_| !request.is_long_poll());
-            let mut ended = account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
+            let mut ended =
+                account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
             if guard.is_none() {
                 return ended;
             }
             let took = request.deadline.age();
             for (index, Transaction { calls, .. }) in request.transactions.iter().enumerate() {
-                let done = ended.as_mut().ok().and_then(|results| results.0.get_mut(index)?.as_mut().ok());
+                let done = ended
+                    .as_mut()
+                    .ok()
+                    .and_then(|results| results.0.get_mut(index)?.as_mut().ok());
                 // Commands that only share a transaction count one by one. An empty one only finds the leader.
-                for calls in calls.chunks(if request.has_independent_calls { 1 } else { usize::MAX }) {
-                    self.latencies.note(super::requests::operation(calls.iter()), took, done.is_some());
+                for calls in calls.chunks(if request.has_independent_calls {
+                    1
+                } else {
+                    usize::MAX
+                }) {
+                    self.latencies.note(
+                        super::requests::operation(calls.iter()),
+                        took,
+                        done.is_some(),
+                    );
                 }
                 if let Some(done) = done {
                     keep_outcome(&mut done.outcome);
@@ -91,11 +110,17 @@ impl Backend for NodeCore {
         })
     }
 
-    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
+    fn read(
+        self: Arc<Self>,
+        request: ReadRequest,
+    ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let read = account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
-            let (mut record, now) = self.latencies.record(Operation::Read, request.deadline, read)?;
+            let read =
+                account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
+            let (mut record, now) =
+                self.latencies
+                    .record(Operation::Read, request.deadline, read)?;
             if let Some(record) = &mut record {
                 account::keep(record.len(), record);
             }
@@ -109,11 +134,16 @@ impl Backend for NodeCore {
             let write = || self.write_anywhere(&request, false);
             let refusal = match account::attempt(request.deadline, write).await {
                 Err(error) if is_own_disk(&error) => error,
-                ended => return self.latencies.record(Operation::of(&request), request.deadline, ended),
+                ended => {
+                    return self
+                        .latencies
+                        .record(Operation::of(&request), request.deadline, ended);
+                }
             };
             planted!(FullDiskRefuses => return Err(refusal));
             let written = self.write_elsewhere(&request, refusal).await;
-            self.latencies.record(Operation::of(&request), request.deadline, written)
+            self.latencies
+                .record(Operation::of(&request), request.deadline, written)
         })
     }
 
@@ -127,7 +157,8 @@ impl Backend for NodeCore {
             if let Ok(page) = &mut scanned {
                 keep_page(page);
             }
-            self.latencies.record(Operation::Scan, request.deadline, scanned)
+            self.latencies
+                .record(Operation::Scan, request.deadline, scanned)
         })
     }
 
@@ -153,15 +184,19 @@ impl Control for NodeCore {
         if !self.settings.ephemeral {
             return self.ready();
         }
-        Box::pin(
-            async move { self.wait_until(STARTED_INTERVAL, || self.health.check_started(readiness)).await },
-        )
+        Box::pin(async move {
+            self.wait_until(STARTED_INTERVAL, || self.health.check_started(readiness))
+                .await
+        })
     }
 
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             self.gate.joined().await?;
-            self.wait_until(READY_INTERVAL, || std::future::ready(self.health.check_ready())).await
+            self.wait_until(READY_INTERVAL, || {
+                std::future::ready(self.health.check_ready())
+            })
+            .await
         })
     }
 
@@ -179,7 +214,10 @@ impl Control for NodeCore {
         })
     }
 
-    fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
+    fn explain(
+        self: Arc<Self>,
+        request: ExplainRequest,
+    ) -> BoxFuture<'static, Result<Explanation>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             account::attempt(request.deadline, || self.explain_now(&request)).await
@@ -202,11 +240,17 @@ impl Control for NodeCore {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             self.gate.joined().await?;
-            self.administration.start(THIS_PROCESS, operation, deadline).await
+            self.administration
+                .start(THIS_PROCESS, operation, deadline)
+                .await
         })
     }
 
-    fn watch_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+    fn watch_job(
+        self: Arc<Self>,
+        id: JobId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<JobWatch>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             if self.topology.number() == Some(id.node) {
@@ -216,11 +260,18 @@ impl Control for NodeCore {
         })
     }
 
-    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+    fn cancel_job(
+        self: Arc<Self>,
+        id: JobId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             if self.topology.number() == Some(id.node) {
-                return self.administration.cancel(&THIS_PROCESS, id.number).map(drop);
+                return self
+                    .administration
+                    .cancel(&THIS_PROCESS, id.number)
+                    .map(drop);
             }
             cancel_job(&self.peers, id, deadline).await
         })
@@ -251,8 +302,12 @@ fn keep_outcome(outcome: &mut Outcome) {
         }
     };
     match outcome {
-        Outcome::Done { replies, .. } => replies.iter_mut().for_each(|reply| reply.for_each_mut(&mut keep)),
-        Outcome::Refused { found: Some(found), .. } => account::keep(found.value.len(), &mut found.value),
+        Outcome::Done { replies, .. } => replies
+            .iter_mut()
+            .for_each(|reply| reply.for_each_mut(&mut keep)),
+        Outcome::Refused {
+            found: Some(found), ..
+        } => account::keep(found.value.len(), &mut found.value),
         _ => {}
     }
 }
@@ -299,6 +354,8 @@ fn keep_page(page: &mut Scanned) {
 
 /// Whether a write failed because this node's disk is full, broken or damaged, before anything was stored.
 fn is_own_disk(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::Io | ErrorKind::Corruption)
-        && !error.maybe_applied()
+    matches!(
+        error.kind(),
+        ErrorKind::StorageFull | ErrorKind::Io | ErrorKind::Corruption
+    ) && !error.maybe_applied()
 }

@@ -26,7 +26,9 @@ impl Node {
         Box::pin(async move {
             let core = self.core();
             let deadline = core.env.deadline(core.settings.timeout());
-            core.agreement.propose(&TopologyChange::UseRedis, deadline).await?;
+            core.agreement
+                .propose(&TopologyChange::UseRedis, deadline)
+                .await?;
             Ok(())
         })
     }
@@ -39,18 +41,29 @@ impl Node {
     /// The Redis gateways of members that are not down, in the order of member numbers.
     #[must_use]
     pub fn gateways(&self) -> Vec<Gateway> {
-        let Some(topology) = self.core().topology.current() else { return Vec::new() };
+        let Some(topology) = self.core().topology.current() else {
+            return Vec::new();
+        };
         let mut known: Vec<(NodeNumber, String)> = Vec::new();
         self.core().topology.with_members(|members| {
             let down = members.down();
             let own = members.own();
-            let all = members.states().filter(|state| !down.contains(&state.number)).chain([own]);
-            known = all.map(|state| (state.number, state.redis.clone())).collect();
+            let all = members
+                .states()
+                .filter(|state| !down.contains(&state.number))
+                .chain([own]);
+            known = all
+                .map(|state| (state.number, state.redis.clone()))
+                .collect();
         });
         known.retain(|(_, address)| !address.is_empty());
         known.sort_unstable();
-        let gateway =
-            |(number, address)| Some(Gateway { id: topology.members.get(&number)?.id.clone(), address });
+        let gateway = |(number, address)| {
+            Some(Gateway {
+                id: topology.members.get(&number)?.id.clone(),
+                address,
+            })
+        };
         known.into_iter().filter_map(gateway).collect()
     }
 }

@@ -78,7 +78,11 @@ impl Node {
     /// `Io` for the port.
     #[must_use]
     pub fn open(settings: Settings, env: Env) -> BoxFuture<'static, Result<Self>> {
-        Box::pin(async move { lifecycle::open(settings, env).await.map_err(|error| error.during("open")) })
+        Box::pin(async move {
+            lifecycle::open(settings, env)
+                .await
+                .map_err(|error| error.during("open"))
+        })
     }
 
     /// Opens a node with the given parts.
@@ -88,7 +92,11 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn open_with(parts: NodeParts) -> BoxFuture<'static, Result<Self>> {
-        Box::pin(async move { lifecycle::open_with(parts).await.map_err(|error| error.during("open")) })
+        Box::pin(async move {
+            lifecycle::open_with(parts)
+                .await
+                .map_err(|error| error.during("open"))
+        })
     }
 
     /// Opens the engine that the settings describe, for use in `NodeParts`.
@@ -136,7 +144,9 @@ impl Node {
     #[doc(hidden)]
     #[must_use]
     pub fn writes_in_flight(&self) -> usize {
-        self.core().serving().map_or(0, |serving| serving.eventual.coordinator.writes_in_flight())
+        self.core()
+            .serving()
+            .map_or(0, |serving| serving.eventual.coordinator.writes_in_flight())
     }
 
     /// Compares this node's copies with those of all other owners now. Returns what was exchanged.
@@ -145,7 +155,14 @@ impl Node {
     /// The error of the first failed comparison.
     #[doc(hidden)]
     pub fn repair_now(&self) -> BoxFuture<'_, Result<ringkeep_eventual::repair::Exchanged>> {
-        Box::pin(async move { self.core().serving()?.eventual.anti_entropy.repair_now().await })
+        Box::pin(async move {
+            self.core()
+                .serving()?
+                .eventual
+                .anti_entropy
+                .repair_now()
+                .await
+        })
     }
 
     /// Verifies the Merkle trees of this node's copies against their records. Returns the differences.
@@ -166,7 +183,10 @@ impl Node {
     pub fn leftover_copies(&self) -> Result<Option<usize>> {
         let core = self.core();
         let replica = &core.serving()?.eventual.replica;
-        let topology = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+        let topology = core
+            .topology
+            .current()
+            .ok_or_else(ringkeep_peers::no_cluster)?;
         let leftovers = replica.copies().all().into_iter().map(|(partition, _)| {
             let leftovers = replica.leftover_buckets(&topology, partition)?;
             Some(usize::from(!leftovers.is_empty()))
@@ -177,7 +197,9 @@ impl Node {
     /// Counts the members that are not up, and those of them that are down. Much cheaper than `status`.
     #[doc(hidden)]
     pub fn members_absent_and_down(&self) -> Option<(usize, usize)> {
-        self.core().topology.with_members(|members| (members.absent().len(), members.down().len()))
+        self.core()
+            .topology
+            .with_members(|members| (members.absent().len(), members.down().len()))
     }
 
     /// The storage engine.
@@ -255,7 +277,9 @@ pub(crate) struct NodeCore {
 
 impl std::fmt::Debug for NodeCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("NodeCore").field("id", &self.identity.id).finish_non_exhaustive()
+        f.debug_struct("NodeCore")
+            .field("id", &self.identity.id)
+            .finish_non_exhaustive()
     }
 }
 
@@ -264,7 +288,8 @@ impl NodeCore {
     async fn serve_at_socket(self: &Arc<Self>, path: &str) -> Result<()> {
         let limits = Limits::of(&self.settings);
         let listener = LocalTransport::new(&self.env, limits).listen(path).await?;
-        self.shutdown.keep(serve(&self.env, listener, Service::of(self), limits));
+        self.shutdown
+            .keep(serve(&self.env, listener, Service::of(self), limits));
         Ok(())
     }
 

@@ -45,7 +45,8 @@ impl Circuit {
     pub(super) fn begin(&self, now: u64) {
         if self.under_way.fetch_add(1, Ordering::Relaxed) == 0 {
             let before = self.given_up_after.load(Ordering::Relaxed);
-            self.silent_since.store(now.saturating_sub(before), Ordering::Relaxed);
+            self.silent_since
+                .store(now.saturating_sub(before), Ordering::Relaxed);
         }
     }
 
@@ -74,8 +75,14 @@ impl Circuit {
         self.under_way.fetch_sub(1, Ordering::Relaxed);
         // Requests that fail together count as one failure.
         if self.open_until.load(Ordering::Relaxed) <= now {
-            let failures = self.failures.fetch_add(1, Ordering::Relaxed).min(DOUBLINGS_MAX);
-            self.open_until.store(now.saturating_add(nanos(OPEN_TIME) << failures), Ordering::Relaxed);
+            let failures = self
+                .failures
+                .fetch_add(1, Ordering::Relaxed)
+                .min(DOUBLINGS_MAX);
+            self.open_until.store(
+                now.saturating_add(nanos(OPEN_TIME) << failures),
+                Ordering::Relaxed,
+            );
         }
     }
 
@@ -102,8 +109,14 @@ impl Circuit {
 
     /// Records a write with unknown outcome. The member may answer but not reach other owners.
     pub(super) fn lost_write(&self, now: u64) {
-        let lost = self.lost_writes.fetch_add(1, Ordering::Relaxed).min(LOST_DOUBLINGS_MAX);
-        self.writes_elsewhere_until.store(now.saturating_add(nanos(OPEN_TIME) << lost), Ordering::Relaxed);
+        let lost = self
+            .lost_writes
+            .fetch_add(1, Ordering::Relaxed)
+            .min(LOST_DOUBLINGS_MAX);
+        self.writes_elsewhere_until.store(
+            now.saturating_add(nanos(OPEN_TIME) << lost),
+            Ordering::Relaxed,
+        );
     }
 
     /// Records a successfully coordinated write.
@@ -123,7 +136,11 @@ impl Circuit {
     pub(super) fn is_probed(&self, now: u64) -> bool {
         let at = self.probe_at.load(Ordering::Relaxed);
         let next = now.saturating_add(nanos(OPEN_TIME));
-        let claim = || self.probe_at.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed).is_ok();
+        let claim = || {
+            self.probe_at
+                .compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+        };
         at <= now && claim()
     }
 
@@ -138,7 +155,11 @@ impl Circuit {
     }
 
     fn silence(&self) -> u64 {
-        nanos(SILENCE_MIN).max(self.usual.load(Ordering::Relaxed).saturating_mul(SILENCE_TIMES))
+        nanos(SILENCE_MIN).max(
+            self.usual
+                .load(Ordering::Relaxed)
+                .saturating_mul(SILENCE_TIMES),
+        )
     }
 
     /// Whether other members should be asked first.
@@ -262,7 +283,9 @@ mod tests {
             assert!(circuit.is_doubted());
             assert_eq!(circuit.is_open(began + 101 * MS), turn == 2, "after {turn}");
         }
-        assert!(circuit.is_probed(0) && !circuit.is_probed(499 * MS) && circuit.is_probed(500 * MS));
+        assert!(
+            circuit.is_probed(0) && !circuit.is_probed(499 * MS) && circuit.is_probed(500 * MS)
+        );
         circuit.begin(40_000 * MS);
         circuit.answered(40_001 * MS, None);
         assert!(!circuit.is_doubted() && !circuit.is_open(40_002 * MS));
@@ -275,10 +298,17 @@ mod tests {
         for number in 0..50_000_u64 {
             circuit.begin(0);
             // Latencies of 1 to 10 ms, evenly distributed. One request in a thousand takes a second.
-            let took = if number % 1_000 == 7 { 1_000 * MS } else { (1 + number * 7_919 % 1_000 / 111) * MS };
+            let took = if number % 1_000 == 7 {
+                1_000 * MS
+            } else {
+                (1 + number * 7_919 % 1_000 / 111) * MS
+            };
             circuit.answered(took, Some(0));
         }
         let hedge = circuit.hedge();
-        assert!(hedge >= Duration::from_millis(9) && hedge <= Duration::from_millis(16), "{hedge:?}");
+        assert!(
+            hedge >= Duration::from_millis(9) && hedge <= Duration::from_millis(16),
+            "{hedge:?}"
+        );
     }
 }

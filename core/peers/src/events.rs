@@ -77,7 +77,10 @@ impl EventsPage {
             self.events.insert(0, note("events_missed", detail));
         }
         if !request.source.is_empty() && request.source != self.source {
-            let detail = format!("event numbers restart: events now come from {}", self.source);
+            let detail = format!(
+                "event numbers restart: events now come from {}",
+                self.source
+            );
             self.events.insert(0, note("source_changed", detail));
         }
         self
@@ -98,8 +101,20 @@ impl From<&EventsRequest> for proto::FetchEvents {
 
 impl From<proto::FetchEvents> for EventsRequest {
     fn from(fetch: proto::FetchEvents) -> Self {
-        let proto::FetchEvents { after, max, wait_ms, source, since_ms } = fetch;
-        Self { after, max, wait_ms, source, since_ms }
+        let proto::FetchEvents {
+            after,
+            max,
+            wait_ms,
+            source,
+            since_ms,
+        } = fetch;
+        Self {
+            after,
+            max,
+            wait_ms,
+            source,
+            since_ms,
+        }
     }
 }
 
@@ -128,7 +143,9 @@ impl TryFrom<proto::EventsReply> for EventsPage {
 
     fn try_from(reply: proto::EventsReply) -> Result<Self> {
         if reply.events.len() > PAGE_MAX as usize {
-            return Err(Error::invalid(format!("a page of more than {PAGE_MAX} events")));
+            return Err(Error::invalid(format!(
+                "a page of more than {PAGE_MAX} events"
+            )));
         }
         let event = |event: proto::ClusterEvent| ClusterEvent {
             number: event.number,
@@ -149,7 +166,9 @@ impl TryFrom<proto::EventsReply> for EventsPage {
 }
 
 fn clipped(mut text: String) -> String {
-    let end = (0..=DETAIL_BYTES_MAX.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+    let end = (0..=DETAIL_BYTES_MAX.min(text.len()))
+        .rev()
+        .find(|end| text.is_char_boundary(*end));
     text.truncate(end.unwrap_or_default());
     text
 }
@@ -167,12 +186,21 @@ mod tests {
             node_number: Some(1),
             detail: "d".to_owned(),
         };
-        EventsPage { events: vec![event], last: 4, missed: 2, source: "a/1".to_owned(), time_ms: 9 }
+        EventsPage {
+            events: vec![event],
+            last: 4,
+            missed: 2,
+            source: "a/1".to_owned(),
+            time_ms: 9,
+        }
     }
 
     #[test]
     fn a_page_travels_whole_and_long_details_are_cut_at_a_character() {
-        assert_eq!(EventsPage::try_from(proto::EventsReply::from(page())).unwrap(), page());
+        assert_eq!(
+            EventsPage::try_from(proto::EventsReply::from(page())).unwrap(),
+            page()
+        );
         let mut long = page();
         long.events[0].detail = "é".repeat(DETAIL_BYTES_MAX);
         let cut = EventsPage::try_from(proto::EventsReply::from(long)).unwrap();
@@ -187,11 +215,39 @@ mod tests {
     #[test]
     fn a_reader_is_told_of_a_new_source_and_of_what_it_missed() {
         let kinds = |source: &str, page: EventsPage| -> Vec<String> {
-            let request = EventsRequest { source: source.to_owned(), ..EventsRequest::default() };
-            page.with_notes(&request).events.into_iter().map(|event| event.kind).collect()
+            let request = EventsRequest {
+                source: source.to_owned(),
+                ..EventsRequest::default()
+            };
+            page.with_notes(&request)
+                .events
+                .into_iter()
+                .map(|event| event.kind)
+                .collect()
         };
-        assert_eq!(kinds("b/1", page()), ["source_changed", "events_missed", "member_up"]);
-        assert_eq!(kinds("a/1", EventsPage { missed: 0, ..page() }), ["member_up"]);
-        assert_eq!(kinds("", EventsPage { missed: 0, ..page() }), ["member_up"]);
+        assert_eq!(
+            kinds("b/1", page()),
+            ["source_changed", "events_missed", "member_up"]
+        );
+        assert_eq!(
+            kinds(
+                "a/1",
+                EventsPage {
+                    missed: 0,
+                    ..page()
+                }
+            ),
+            ["member_up"]
+        );
+        assert_eq!(
+            kinds(
+                "",
+                EventsPage {
+                    missed: 0,
+                    ..page()
+                }
+            ),
+            ["member_up"]
+        );
     }
 }

@@ -147,7 +147,9 @@ impl TryFrom<proto::ExplainReply> for Explanation {
 
     fn try_from(reply: proto::ExplainReply) -> Result<Self> {
         if reply.replicas.len().max(reply.reads.len()) > ROWS_MAX {
-            return Err(Error::invalid(format!("an explanation with more than {ROWS_MAX} rows")));
+            return Err(Error::invalid(format!(
+                "an explanation with more than {ROWS_MAX} rows"
+            )));
         }
         let replica = |replica: proto::ReplicaReply| ReplicaInfo {
             id: replica.id,

@@ -35,7 +35,10 @@ impl Failures {
     fn add(&mut self, node: NodeNumber, error: Error) {
         let name = format!("n{node}");
         let reason = error.message();
-        let reason = reason.strip_prefix(&name).and_then(|rest| rest.strip_prefix(": ")).unwrap_or(reason);
+        let reason = reason
+            .strip_prefix(&name)
+            .and_then(|rest| rest.strip_prefix(": "))
+            .unwrap_or(reason);
         self.members.insert(name, reason.to_owned());
         if matches!(error.detail(), Detail::Quorum { .. }) {
             self.coordinated = Some(error.clone());
@@ -45,8 +48,13 @@ impl Failures {
 
     /// Returns the error for the caller.
     pub(super) fn into_error(self) -> Error {
-        let Some(last) = self.last else { return Error::new(ErrorKind::Timeout, "the deadline passed") };
-        if !matches!(last.kind(), ErrorKind::QuorumUnavailable | ErrorKind::Timeout) {
+        let Some(last) = self.last else {
+            return Error::new(ErrorKind::Timeout, "the deadline passed");
+        };
+        if !matches!(
+            last.kind(),
+            ErrorKind::QuorumUnavailable | ErrorKind::Timeout
+        ) {
             return last;
         }
         let maybe_applied = last.maybe_applied();
@@ -75,30 +83,66 @@ mod tests {
     #[test]
     fn the_error_of_a_coordinator_goes_before_that_of_an_unreachable_member() {
         let replicas = BTreeMap::from([("n2".to_owned(), "refused".to_owned())]);
-        let detail = Detail::Quorum { needed: 2, received: 1, replicas };
+        let detail = Detail::Quorum {
+            needed: 2,
+            received: 1,
+            replicas,
+        };
         let mut failures = Failures::default();
-        failures.add(NodeNumber(1), failed(ErrorKind::QuorumUnavailable, "r=2 needs 2").with_detail(detail));
-        failures.add(NodeNumber(2), failed(ErrorKind::QuorumUnavailable, "n2: refused"));
+        failures.add(
+            NodeNumber(1),
+            failed(ErrorKind::QuorumUnavailable, "r=2 needs 2").with_detail(detail),
+        );
+        failures.add(
+            NodeNumber(2),
+            failed(ErrorKind::QuorumUnavailable, "n2: refused"),
+        );
         let error = failures.into_error();
-        assert!(matches!(error.detail(), Detail::Quorum { needed: 2, received: 1, .. }), "{error:?}");
+        assert!(
+            matches!(
+                error.detail(),
+                Detail::Quorum {
+                    needed: 2,
+                    received: 1,
+                    ..
+                }
+            ),
+            "{error:?}"
+        );
     }
 
     #[test]
     fn every_member_that_was_not_reached_is_named_with_its_reason() {
         let mut failures = Failures::default();
-        failures.add(NodeNumber(1), failed(ErrorKind::QuorumUnavailable, "n1: refused"));
-        failures.add(NodeNumber(2), failed(ErrorKind::Timeout, "n2: too slow").maybe_applied_if(true));
+        failures.add(
+            NodeNumber(1),
+            failed(ErrorKind::QuorumUnavailable, "n1: refused"),
+        );
+        failures.add(
+            NodeNumber(2),
+            failed(ErrorKind::Timeout, "n2: too slow").maybe_applied_if(true),
+        );
         let error = failures.into_error();
-        assert!(error.message().contains("; n1: refused; n2: too slow. Check the members"), "{error}");
+        assert!(
+            error
+                .message()
+                .contains("; n1: refused; n2: too slow. Check the members"),
+            "{error}"
+        );
         assert!(error.maybe_applied() && error.kind() == ErrorKind::Timeout);
-        let Detail::Quorum { replicas, .. } = error.detail() else { panic!("{error:?}") };
+        let Detail::Quorum { replicas, .. } = error.detail() else {
+            panic!("{error:?}")
+        };
         assert_eq!(replicas.get("n2").map(String::as_str), Some("too slow"));
     }
 
     #[test]
     fn a_refusal_stays_what_it_is() {
         let mut failures = Failures::default();
-        failures.add(NodeNumber(1), failed(ErrorKind::QuorumUnavailable, "n1: refused"));
+        failures.add(
+            NodeNumber(1),
+            failed(ErrorKind::QuorumUnavailable, "n1: refused"),
+        );
         failures.add(NodeNumber(2), failed(ErrorKind::Overloaded, "n2: full"));
         assert_eq!(failures.into_error().kind(), ErrorKind::Overloaded);
     }

@@ -23,14 +23,19 @@ pub struct Followers<T> {
 
 impl<T> Default for Followers<T> {
     fn default() -> Self {
-        Self { topics: BTreeMap::new() }
+        Self {
+            topics: BTreeMap::new(),
+        }
     }
 }
 
 impl<T: Ord> Followers<T> {
     /// Adds a follower. Returns how many the topic has now.
     pub fn add(&mut self, topic: &Topic, follower: T) -> usize {
-        let names = self.topics.entry((topic.is_channel, topic.is_prefix)).or_default();
+        let names = self
+            .topics
+            .entry((topic.is_channel, topic.is_prefix))
+            .or_default();
         let followers = names.entry(topic.name.clone()).or_default();
         followers.insert(follower);
         followers.len()
@@ -38,8 +43,12 @@ impl<T: Ord> Followers<T> {
 
     /// Removes a follower. Returns how many the topic has now.
     pub fn remove(&mut self, topic: &Topic, follower: &T) -> usize {
-        let Some(names) = self.topics.get_mut(&(topic.is_channel, topic.is_prefix)) else { return 0 };
-        let Some(followers) = names.get_mut(&topic.name) else { return 0 };
+        let Some(names) = self.topics.get_mut(&(topic.is_channel, topic.is_prefix)) else {
+            return 0;
+        };
+        let Some(followers) = names.get_mut(&topic.name) else {
+            return 0;
+        };
         followers.remove(follower);
         let left = followers.len();
         if left == 0 {
@@ -50,7 +59,9 @@ impl<T: Ord> Followers<T> {
 
     /// Visits the followers of each topic that includes a key or a channel.
     pub fn visit(&self, is_channel: bool, name: &[u8], mut visit: impl FnMut(&T)) {
-        self.visit_topics(is_channel, name, |_, followers| followers.iter().for_each(&mut visit));
+        self.visit_topics(is_channel, name, |_, followers| {
+            followers.iter().for_each(&mut visit)
+        });
     }
 
     /// Visits each topic that includes a key or a channel: its prefix if it is one, and its followers.
@@ -60,20 +71,33 @@ impl<T: Ord> Followers<T> {
         name: &[u8],
         mut visit: impl FnMut(Option<&Bytes>, &BTreeSet<T>),
     ) {
-        let exact = self.topics.get(&(is_channel, false)).and_then(|names| names.get(name));
+        let exact = self
+            .topics
+            .get(&(is_channel, false))
+            .and_then(|names| names.get(name));
         if let Some(followers) = exact {
             visit(None, followers);
         }
-        let Some(prefixes) = self.topics.get(&(is_channel, true)) else { return };
+        let Some(prefixes) = self.topics.get(&(is_channel, true)) else {
+            return;
+        };
         // All further prefixes of the name are at or before `bound`.
         let mut bound = Some(name);
         while let Some((prefix, followers)) = bound.and_then(|bound| {
-            prefixes.range::<[u8], _>((Bound::Unbounded, Bound::Included(bound))).next_back()
+            prefixes
+                .range::<[u8], _>((Bound::Unbounded, Bound::Included(bound)))
+                .next_back()
         }) {
-            let common = prefix.iter().zip(name).take_while(|(one, other)| one == other).count();
+            let common = prefix
+                .iter()
+                .zip(name)
+                .take_while(|(one, other)| one == other)
+                .count();
             if common == prefix.len() {
                 visit(Some(prefix), followers);
-                bound = common.checked_sub(1).and_then(|shorter| name.get(..shorter));
+                bound = common
+                    .checked_sub(1)
+                    .and_then(|shorter| name.get(..shorter));
             } else {
                 bound = name.get(..common);
             }
@@ -89,9 +113,19 @@ impl Peers {
     pub async fn feed(&self, request: FeedRequest, deadline: Deadline) -> Result<FeedPage> {
         let member = request.member;
         let known = self.address(request.member);
-        let unknown = || Error::new(ErrorKind::Io, format!("the address of n{member} is not known"));
+        let unknown = || {
+            Error::new(
+                ErrorKind::Io,
+                format!("the address of n{member} is not known"),
+            )
+        };
         let address = self.relay().or(known.as_deref()).ok_or_else(unknown)?;
-        match self.pool().call(address, &Request::Feed(request), deadline).await?.into_result()? {
+        match self
+            .pool()
+            .call(address, &Request::Feed(request), deadline)
+            .await?
+            .into_result()?
+        {
             Response::Fed(page) => Ok(page),
             other => Err(unexpected(&other)),
         }
@@ -113,15 +147,24 @@ mod tests {
         let mut followers = Followers::default();
         assert!((0..32).all(|index| followers.add(&topic(index), index) == 1));
         assert_eq!(followers.add(&topic(9), 99), 2);
-        assert_eq!([99, 9, 9].map(|follower| followers.remove(&topic(9), &follower)), [1, 0, 0]);
+        assert_eq!(
+            [99, 9, 9].map(|follower| followers.remove(&topic(9), &follower)),
+            [1, 0, 0]
+        );
         for name in names.into_iter().chain(["aaa", "abc", "c"]) {
             let mut found = Vec::new();
             followers.visit(false, name.as_bytes(), |index| found.push(*index));
             found.sort_unstable();
-            let includes = |Topic { is_channel, is_prefix, name: own }: Topic| {
+            let includes = |Topic {
+                                is_channel,
+                                is_prefix,
+                                name: own,
+                            }: Topic| {
                 !is_channel && (own == name || is_prefix && name.as_bytes().starts_with(&own))
             };
-            let expected: Vec<_> = (0..32).filter(|index| *index != 9 && includes(topic(*index))).collect();
+            let expected: Vec<_> = (0..32)
+                .filter(|index| *index != 9 && includes(topic(*index)))
+                .collect();
             assert_eq!(found, expected, "{name}");
         }
     }

@@ -45,12 +45,20 @@ impl FromStr for JobId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
-        let fault =
-            || Error::invalid(format!("{text:?} is not the name of a job, such as n2/00ff00ff00ff00ff"));
-        let (node, number) =
-            text.strip_prefix('n').and_then(|rest| rest.split_once('/')).ok_or_else(fault)?;
+        let fault = || {
+            Error::invalid(format!(
+                "{text:?} is not the name of a job, such as n2/00ff00ff00ff00ff"
+            ))
+        };
+        let (node, number) = text
+            .strip_prefix('n')
+            .and_then(|rest| rest.split_once('/'))
+            .ok_or_else(fault)?;
         let node = NodeNumber(node.parse().map_err(|_| fault())?);
-        Ok(Self { node, number: u64::from_str_radix(number, 16).map_err(|_| fault())? })
+        Ok(Self {
+            node,
+            number: u64::from_str_radix(number, 16).map_err(|_| fault())?,
+        })
     }
 }
 
@@ -81,7 +89,10 @@ impl From<JobReport> for proto::JobReply {
             progress: report.progress,
             detail: clipped(report.detail),
             done: matches!(report.outcome, Some(Ok(()))),
-            error: report.outcome.and_then(Result::err).map(|error| (&error).into()),
+            error: report
+                .outcome
+                .and_then(Result::err)
+                .map(|error| (&error).into()),
             topology: None,
         }
     }
@@ -92,10 +103,16 @@ impl TryFrom<proto::JobReply> for JobReport {
 
     fn try_from(reply: proto::JobReply) -> Result<Self> {
         if !(0.0..=1.0).contains(&reply.progress) {
-            return Err(Error::invalid(format!("a job's progress of {}", reply.progress)));
+            return Err(Error::invalid(format!(
+                "a job's progress of {}",
+                reply.progress
+            )));
         }
         Ok(Self {
-            id: JobId { node: NodeNumber(reply.node), number: reply.id },
+            id: JobId {
+                node: NodeNumber(reply.node),
+                number: reply.id,
+            },
             kind: clipped(reply.kind),
             progress: reply.progress,
             detail: clipped(reply.detail),
@@ -108,7 +125,9 @@ impl TryFrom<proto::JobReply> for JobReport {
 }
 
 fn clipped(mut text: String) -> String {
-    let end = (0..=TEXT_BYTES_MAX.min(text.len())).rev().find(|end| text.is_char_boundary(*end));
+    let end = (0..=TEXT_BYTES_MAX.min(text.len()))
+        .rev()
+        .find(|end| text.is_char_boundary(*end));
     text.truncate(end.unwrap_or_default());
     text
 }
@@ -117,8 +136,15 @@ fn clipped(mut text: String) -> String {
 ///
 /// # Errors
 /// The member's error reply, and as for `Peers::call`.
-pub async fn ask_member(peers: &Peers, node: NodeNumber, kind: Kind, deadline: Deadline) -> Result<Kind> {
-    let reply = peers.call(node, Request::Control(control::encode(kind)), deadline).await;
+pub async fn ask_member(
+    peers: &Peers,
+    node: NodeNumber,
+    kind: Kind,
+    deadline: Deadline,
+) -> Result<Kind> {
+    let reply = peers
+        .call(node, Request::Control(control::encode(kind)), deadline)
+        .await;
     match reply.and_then(Response::into_result)? {
         Response::Control(bytes) => control::accept_reply(control::decode(&bytes)?),
         _ => Err(control::unexpected_reply("a control message")),
@@ -153,7 +179,12 @@ pub fn job_report(kind: Kind) -> Result<JobReport> {
 ///
 /// # Errors
 /// The same as for `ask_about_job`.
-pub async fn find_job(env: &Env, peers: &Arc<Peers>, id: JobId, deadline: Deadline) -> Result<JobWatch> {
+pub async fn find_job(
+    env: &Env,
+    peers: &Arc<Peers>,
+    id: JobId,
+    deadline: Deadline,
+) -> Result<JobWatch> {
     let status = Kind::JobStatus(proto::JobStatus { id: id.number });
     let report = ask_about_job(peers, id.node, status, deadline).await;
     let report = report.map_err(|error| error.maybe_applied_if(false))?;
@@ -166,7 +197,9 @@ pub async fn find_job(env: &Env, peers: &Arc<Peers>, id: JobId, deadline: Deadli
 /// The same as for `ask_about_job`.
 pub async fn cancel_job(peers: &Peers, id: JobId, deadline: Deadline) -> Result<()> {
     let cancel = Kind::CancelJob(proto::CancelJob { id: id.number });
-    ask_about_job(peers, id.node, cancel, deadline).await.map(drop)
+    ask_about_job(peers, id.node, cancel, deadline)
+        .await
+        .map(drop)
 }
 
 /// Polls a job at another member, starting from its first report, until it ends or the watch is dropped.
@@ -215,13 +248,25 @@ mod tests {
     use super::*;
 
     fn report(outcome: Option<Result<()>>) -> JobReport {
-        let id = JobId { node: NodeNumber(3), number: 0xff };
-        JobReport { id, kind: "repair".to_owned(), progress: 0.5, detail: "half".to_owned(), outcome }
+        let id = JobId {
+            node: NodeNumber(3),
+            number: 0xff,
+        };
+        JobReport {
+            id,
+            kind: "repair".to_owned(),
+            progress: 0.5,
+            detail: "half".to_owned(),
+            outcome,
+        }
     }
 
     #[test]
     fn a_job_has_a_name_that_can_be_read_back() {
-        let id = JobId { node: NodeNumber(3), number: 0xff };
+        let id = JobId {
+            node: NodeNumber(3),
+            number: 0xff,
+        };
         assert_eq!(id.to_string(), "n3/00000000000000ff");
         assert_eq!(id.to_string().parse::<JobId>().unwrap(), id);
         for bad in ["", "n3", "3/ff", "n/ff", "n3/xyz", "n3/fffffffffffffffff"] {
@@ -231,7 +276,8 @@ mod tests {
 
     #[test]
     fn a_report_travels_with_its_outcome_and_an_absurd_one_is_refused() {
-        let travelled = |outcome| JobReport::try_from(proto::JobReply::from(report(outcome))).unwrap();
+        let travelled =
+            |outcome| JobReport::try_from(proto::JobReply::from(report(outcome))).unwrap();
         assert!(travelled(None).outcome.is_none());
         assert!(matches!(travelled(Some(Ok(()))).outcome, Some(Ok(()))));
         let canceled = travelled(Some(Err(Error::new(ErrorKind::Canceled, "by hand"))));
@@ -239,10 +285,16 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::Canceled);
         assert_eq!((canceled.id, canceled.progress), (report(None).id, 0.5));
         for progress in [-0.1, 1.1, f64::NAN] {
-            let reply = proto::JobReply { progress, ..report(None).into() };
+            let reply = proto::JobReply {
+                progress,
+                ..report(None).into()
+            };
             assert!(JobReport::try_from(reply).is_err(), "{progress}");
         }
-        let long = JobReport { detail: "é".repeat(TEXT_BYTES_MAX), ..report(None) };
+        let long = JobReport {
+            detail: "é".repeat(TEXT_BYTES_MAX),
+            ..report(None)
+        };
         assert_eq!(proto::JobReply::from(long).detail.len(), TEXT_BYTES_MAX);
     }
 }

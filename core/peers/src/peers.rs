@@ -46,7 +46,8 @@ impl HealthObservation {
 }
 
 fn is_no_member(error: &Error) -> bool {
-    std::error::Error::source(error).is_some_and(|source| source.downcast_ref::<NoMember>().is_some())
+    std::error::Error::source(error)
+        .is_some_and(|source| source.downcast_ref::<NoMember>().is_some())
 }
 
 /// Callback for health changes that requests reveal.
@@ -113,8 +114,14 @@ impl Peers {
     /// Creates a set of members that are all reached through one relay, which forwards each request.
     #[must_use]
     pub fn through(env: Env, pool: Arc<Pool>, address: &str) -> Self {
-        let relay = Some(Member { address: address.into(), circuit: Arc::default() });
-        Self { relay, ..Self::new(env, pool) }
+        let relay = Some(Member {
+            address: address.into(),
+            circuit: Arc::default(),
+        });
+        Self {
+            relay,
+            ..Self::new(env, pool)
+        }
     }
 
     /// Returns the address of the relay, if there is one.
@@ -137,10 +144,17 @@ impl Peers {
 
     /// Sets a member's address.
     pub fn locate(&self, node: NodeNumber, address: &str) {
-        let known = self.members.read().get(&node).is_some_and(|known| *known.address == *address);
+        let known = self
+            .members
+            .read()
+            .get(&node)
+            .is_some_and(|known| *known.address == *address);
         if !known && !address.is_empty() {
             // A new address starts with a clean health record.
-            let member = Member { address: address.into(), circuit: Arc::default() };
+            let member = Member {
+                address: address.into(),
+                circuit: Arc::default(),
+            };
             self.members.write().insert(node, member);
             self.address_changes.fetch_add(1, Ordering::Release);
         }
@@ -152,7 +166,8 @@ impl Peers {
         let before = members.len();
         members.retain(|node, _| keeps(*node));
         let forgotten = before - members.len();
-        self.address_changes.fetch_add(forgotten as u64, Ordering::Release);
+        self.address_changes
+            .fetch_add(forgotten as u64, Ordering::Release);
         self.inbound.write().retain(|node, _| keeps(*node));
     }
 
@@ -165,14 +180,20 @@ impl Peers {
     /// Returns a member's address if it is known.
     #[must_use]
     pub fn address(&self, node: NodeNumber) -> Option<Arc<str>> {
-        self.members.read().get(&node).map(|member| Arc::clone(&member.address))
+        self.members
+            .read()
+            .get(&node)
+            .map(|member| Arc::clone(&member.address))
     }
 
     /// Returns all known addresses.
     #[must_use]
     pub fn addresses(&self) -> Vec<(NodeNumber, Arc<str>)> {
         let members = self.members.read();
-        members.iter().map(|(node, member)| (*node, Arc::clone(&member.address))).collect()
+        members
+            .iter()
+            .map(|(node, member)| (*node, Arc::clone(&member.address)))
+            .collect()
     }
 
     /// Sets which members are down: suspected by this node and by enough others.
@@ -202,7 +223,11 @@ impl Peers {
     #[must_use]
     pub fn avoided(&self, node: NodeNumber) -> bool {
         self.relay.is_none()
-            && self.members.read().get(&node).is_some_and(|member| member.circuit.is_open(self.nanos()))
+            && self
+                .members
+                .read()
+                .get(&node)
+                .is_some_and(|member| member.circuit.is_open(self.nanos()))
     }
 
     /// Whether a write sent to this member may get lost: its last request failed or was abandoned, or it lost
@@ -240,8 +265,9 @@ impl Peers {
 
     /// Finds out which of these members answer, so that `reaches` is up to date.
     pub(super) async fn check(&self, nodes: impl Iterator<Item = NodeNumber>, deadline: Deadline) {
-        let probes: Vec<_> =
-            nodes.map(|node| self.probe(node, PROBE_TIMEOUT.min(deadline.remaining()))).collect();
+        let probes: Vec<_> = nodes
+            .map(|node| self.probe(node, PROBE_TIMEOUT.min(deadline.remaining())))
+            .collect();
         for probe in probes {
             let _ended = probe.await;
         }
@@ -249,11 +275,22 @@ impl Peers {
 
     /// Sends a small request. Its answer shows that the member runs. The receiver completes when it has ended.
     fn probe(&self, node: NodeNumber, timeout: Duration) -> oneshot::Receiver<()> {
-        let everything = Epoch { era: u32::MAX, number: u64::MAX };
-        let probe = FetchTopology { cluster: Bytes::new(), have: Some(everything.into()) };
+        let everything = Epoch {
+            era: u32::MAX,
+            number: u64::MAX,
+        };
+        let probe = FetchTopology {
+            cluster: Bytes::new(),
+            have: Some(everything.into()),
+        };
         let probe = Request::Control(control::encode(Kind::FetchTopology(probe)));
         let (sender, ended) = oneshot::channel();
-        self.submit(node, probe, self.env.deadline(timeout), Box::new(move |_| drop(sender)));
+        self.submit(
+            node,
+            probe,
+            self.env.deadline(timeout),
+            Box::new(move |_| drop(sender)),
+        );
         ended
     }
 
@@ -264,33 +301,58 @@ impl Peers {
             return NEVER;
         }
         let members = self.members.read();
-        let usual = nodes.iter().filter_map(|node| members.get(node)).map(|member| member.circuit.hedge());
+        let usual = nodes
+            .iter()
+            .filter_map(|node| members.get(node))
+            .map(|member| member.circuit.hedge());
         usual.max().unwrap_or(INITIAL_LATENCY)
     }
 
     /// The member that receives requests to this one: the relay if there is one, else itself.
     fn member(&self, node: NodeNumber) -> Option<Member> {
-        self.relay.clone().or_else(|| self.members.read().get(&node).cloned())
+        self.relay
+            .clone()
+            .or_else(|| self.members.read().get(&node).cloned())
     }
 
     fn nanos(&self) -> u64 {
-        u64::try_from(self.env.now().saturating_duration_since(self.origin).as_nanos()).unwrap_or(u64::MAX)
+        u64::try_from(
+            self.env
+                .now()
+                .saturating_duration_since(self.origin)
+                .as_nanos(),
+        )
+        .unwrap_or(u64::MAX)
     }
 
     /// Sends a request to a member and waits for the reply.
     ///
     /// # Errors
     /// `Timeout`, `Overloaded`, `Closed` or `Io`, with `maybe_applied` once the request was sent.
-    pub async fn call(&self, node: NodeNumber, request: Request, deadline: Deadline) -> Result<Response> {
+    pub async fn call(
+        &self,
+        node: NodeNumber,
+        request: Request,
+        deadline: Deadline,
+    ) -> Result<Response> {
         let (sender, reply) = oneshot::channel();
-        self.submit(node, request, deadline, Box::new(move |result| drop(sender.send(result))));
-        reply.await.unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
+        self.submit(
+            node,
+            request,
+            deadline,
+            Box::new(move |result| drop(sender.send(result))),
+        );
+        reply
+            .await
+            .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
     }
 
     /// Remembers a connection that a member has opened, if this node cannot reach the member itself.
     pub fn note_inbound(&self, node: NodeNumber, connection: &Arc<Connection>) {
         if !self.reaches(node) {
-            self.inbound.write().insert(node, Arc::downgrade(connection));
+            self.inbound
+                .write()
+                .insert(node, Arc::downgrade(connection));
         }
     }
 
@@ -305,38 +367,60 @@ impl Peers {
         deadline: Deadline,
     ) -> Result<Response> {
         let inbound = self.inbound.read().get(&node).and_then(Weak::upgrade);
-        let Some(inbound) = inbound.filter(|inbound| inbound.is_open() && !self.reaches(node)) else {
+        let Some(inbound) = inbound.filter(|inbound| inbound.is_open() && !self.reaches(node))
+        else {
             return self.call(node, request, deadline).await;
         };
-        inbound.call(&request, deadline).await.inspect_err(|_| drop(self.inbound.write().remove(&node)))
+        inbound
+            .call(&request, deadline)
+            .await
+            .inspect_err(|_| drop(self.inbound.write().remove(&node)))
     }
 
     /// Sends a request to a member. `done` runs exactly once: with the reply, or with an error, which comes at
     /// the deadline at the latest. Another member at its address is an error, too.
     pub fn submit(&self, node: NodeNumber, request: Request, deadline: Deadline, done: Done) {
         let Some(Member { address, circuit }) = self.member(node) else {
-            return done(Err(Error::new(ErrorKind::Io, format!("the address of n{node} is not known"))));
+            return done(Err(Error::new(
+                ErrorKind::Io,
+                format!("the address of n{node} is not known"),
+            )));
         };
         let done = self.watched(node, circuit, &request, done);
-        let meant = if self.relay.is_some() { None } else { Some(node) };
+        let meant = if self.relay.is_some() {
+            None
+        } else {
+            Some(node)
+        };
         // A new connection calls back on another task.
         let scope = Scope::current();
         self.pool.connect(&address, deadline, move |connected| {
             match connected.and_then(|connection| checked(connection, meant)) {
-                Ok(connection) => Scope::enter(scope, || connection.submit(&request, deadline, done)),
+                Ok(connection) => {
+                    Scope::enter(scope, || connection.submit(&request, deadline, done))
+                }
                 Err(error) => done(Err(error)),
             }
         });
     }
 
     /// Lets the result of a request update the health of its member, before it goes to `done`.
-    fn watched(&self, node: NodeNumber, circuit: Arc<Circuit>, request: &Request, done: Done) -> Done {
+    fn watched(
+        &self,
+        node: NodeNumber,
+        circuit: Arc<Circuit>,
+        request: &Request,
+        done: Done,
+    ) -> Done {
         let env = self.env.clone();
         let origin = self.origin;
         let began = self.nanos();
         circuit.begin(began);
         // The duration of control messages and shipments depends on the work, so it is no latency sample.
-        let measured = if matches!(request, Request::Control(_) | Request::Ship(_) | Request::Ingest(_)) {
+        let measured = if matches!(
+            request,
+            Request::Control(_) | Request::Ship(_) | Request::Ingest(_)
+        ) {
             None
         } else {
             Some(began)
@@ -353,8 +437,10 @@ impl Peers {
             match &result {
                 // The request was not sent for a local reason, which says nothing about the member.
                 Err(error)
-                    if matches!(error.kind(), ErrorKind::Overloaded | ErrorKind::InvalidArgument)
-                        && !is_no_member(error) =>
+                    if matches!(
+                        error.kind(),
+                        ErrorKind::Overloaded | ErrorKind::InvalidArgument
+                    ) && !is_no_member(error) =>
                 {
                     circuit.withdrawn();
                 }
@@ -405,7 +491,9 @@ impl Peers {
 
     /// Waits until a member answers nothing any more, not even a probe. A request to it must be in flight.
     async fn silence(&self, node: NodeNumber) {
-        let Some(Member { address, circuit }) = self.member(node) else { return };
+        let Some(Member { address, circuit }) = self.member(node) else {
+            return;
+        };
         loop {
             let began = self.nanos();
             self.env.sleep(PROBE_AFTER).await;
@@ -425,7 +513,9 @@ impl Peers {
 /// Returns the connection if the expected member is at its other end.
 fn checked(connection: Arc<Connection>, meant: Option<NodeNumber>) -> Result<Arc<Connection>> {
     let there = connection.hello().number;
-    let Some(meant) = meant.filter(|meant| there != Some(*meant)) else { return Ok(connection) };
+    let Some(meant) = meant.filter(|meant| there != Some(*meant)) else {
+        return Ok(connection);
+    };
     // Redial if the peer had no member number yet, or if a newer member has taken over the address. Keep the
     // connection if the peer is newer than `meant`, since requests to the current member can use it.
     if there.is_none_or(|there| there < meant) {
@@ -434,10 +524,14 @@ fn checked(connection: Arc<Connection>, meant: Option<NodeNumber>) -> Result<Arc
     Err(match there {
         Some(number) => {
             let source = std::io::Error::from(std::io::ErrorKind::ConnectionRefused);
-            Error::new(ErrorKind::Io, format!("another member answers at its address: n{number}"))
-                .with_source(source)
+            Error::new(
+                ErrorKind::Io,
+                format!("another member answers at its address: n{number}"),
+            )
+            .with_source(source)
         }
-        None => Error::new(ErrorKind::Io, "the process at its address is not a member").with_source(NoMember),
+        None => Error::new(ErrorKind::Io, "the process at its address is not a member")
+            .with_source(NoMember),
     })
 }
 
@@ -463,12 +557,24 @@ mod tests {
 
     /// A member at an address that never answers.
     fn unreachable_member() -> (Env, Peers) {
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let env = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         let introduce = Arc::new(|| Hello::client(1));
         let check = Arc::new(|_: &Hello| Ok(()));
         let limits = Limits::default();
-        let pool =
-            Pool::new(env.clone(), Arc::new(Nowhere), introduce, check, None, limits, Duration::from_secs(9));
+        let pool = Pool::new(
+            env.clone(),
+            Arc::new(Nowhere),
+            introduce,
+            check,
+            None,
+            limits,
+            Duration::from_secs(9),
+        );
         let peers = Peers::new(env.clone(), pool);
         peers.locate(NodeNumber(1), "n1:7400");
         (env, peers)
@@ -479,9 +585,18 @@ mod tests {
         let (env, peers) = unreachable_member();
         let deadline = env.deadline(Duration::from_secs(1));
         let request = Request::Control(Bytes::from_static(b"x"));
-        let error = peers.call(NodeNumber(1), request, deadline).await.unwrap_err();
-        assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Timeout, false));
-        assert!(deadline.age() < Duration::from_secs(2), "it waited for the dial");
+        let error = peers
+            .call(NodeNumber(1), request, deadline)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (error.kind(), error.maybe_applied()),
+            (ErrorKind::Timeout, false)
+        );
+        assert!(
+            deadline.age() < Duration::from_secs(2),
+            "it waited for the dial"
+        );
     }
 
     #[tokio::test(start_paused = true)]

@@ -61,7 +61,9 @@ impl Slot {
 
 impl fmt::Debug for Pool {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Pool").field("transport", &self.transport).finish_non_exhaustive()
+        f.debug_struct("Pool")
+            .field("transport", &self.transport)
+            .finish_non_exhaustive()
     }
 }
 
@@ -91,7 +93,17 @@ impl Pool {
     ) -> Arc<Self> {
         let slots = Mutex::new(BTreeMap::new());
         let lost = Arc::default();
-        Arc::new(Self { env, transport, introduce, check, handler, limits, connect_timeout, slots, lost })
+        Arc::new(Self {
+            env,
+            transport,
+            introduce,
+            check,
+            handler,
+            limits,
+            connect_timeout,
+            slots,
+            lost,
+        })
     }
 
     /// Whether this pool belongs to a client, which has no handler for requests.
@@ -125,7 +137,14 @@ impl Pool {
             drop(slots);
             let pool = Arc::clone(self);
             let address = address.to_owned();
-            self.env.spawn(Dial { pool, address, result: Err(closed()) }.run());
+            self.env.spawn(
+                Dial {
+                    pool,
+                    address,
+                    result: Err(closed()),
+                }
+                .run(),
+            );
         }
     }
 
@@ -133,10 +152,19 @@ impl Pool {
     ///
     /// # Errors
     /// The error of the dial, `Timeout`, `Overloaded` or `Closed`.
-    pub async fn connection(self: &Arc<Self>, address: &str, deadline: Deadline) -> Result<Arc<Connection>> {
+    pub async fn connection(
+        self: &Arc<Self>,
+        address: &str,
+        deadline: Deadline,
+    ) -> Result<Arc<Connection>> {
         let (sender, connected) = oneshot::channel();
-        self.connect(address, deadline, |connection| drop(sender.send(connection)));
-        deadline.limit(connected).await?.unwrap_or_else(|_| Err(closed()))
+        self.connect(address, deadline, |connection| {
+            drop(sender.send(connection))
+        });
+        deadline
+            .limit(connected)
+            .await?
+            .unwrap_or_else(|_| Err(closed()))
     }
 
     /// Returns the addresses for which a seed stands now. Empty if the name is unknown, `None` after the deadline.
@@ -146,8 +174,12 @@ impl Pool {
 
     /// Returns what to dial for a seed: its addresses if it has several, else the seed itself.
     pub async fn expand(&self, seed: &str) -> Vec<String> {
-        let found = self.resolve(seed, self.env.deadline(self.connect_timeout)).await;
-        found.filter(|found| found.len() > 1).unwrap_or_else(|| vec![seed.to_owned()])
+        let found = self
+            .resolve(seed, self.env.deadline(self.connect_timeout))
+            .await;
+        found
+            .filter(|found| found.len() > 1)
+            .unwrap_or_else(|| vec![seed.to_owned()])
     }
 
     /// Sends a request to an address and waits for the reply.
@@ -168,13 +200,24 @@ impl Pool {
     /// Whether there is an open connection to an address.
     #[must_use]
     pub fn is_open(&self, address: &str) -> bool {
-        self.slots.lock().get(address).and_then(Slot::connection).is_some()
+        self.slots
+            .lock()
+            .get(address)
+            .and_then(Slot::connection)
+            .is_some()
     }
 
     /// Returns the peer's hello from the open connection to an address.
     #[must_use]
     pub fn hello(&self, address: &str) -> Option<Hello> {
-        Some(self.slots.lock().get(address)?.connection()?.hello().clone())
+        Some(
+            self.slots
+                .lock()
+                .get(address)?
+                .connection()?
+                .hello()
+                .clone(),
+        )
     }
 
     /// Checks that the open connections to these addresses lead to one cluster.
@@ -191,7 +234,10 @@ impl Pool {
         if clusters.len() <= 1 {
             return Ok(());
         }
-        let names: Vec<_> = clusters.iter().map(|(id, at)| format!("{id} at {}", at.join(", "))).collect();
+        let names: Vec<_> = clusters
+            .iter()
+            .map(|(id, at)| format!("{id} at {}", at.join(", ")))
+            .collect();
         let text = format!(
             "the addresses lead to different clusters: {}. Correct them, and give each cluster its own secret",
             names.join(" and ")
@@ -218,7 +264,9 @@ impl Pool {
             if let Some(open) = slot.open {
                 open.close();
             }
-            slot.waiting.into_iter().for_each(|(_, then)| then(Err(closed())));
+            slot.waiting
+                .into_iter()
+                .for_each(|(_, then)| then(Err(closed())));
         }
     }
 
@@ -253,7 +301,10 @@ impl Pool {
                     Err(error)
                 }
             }),
-            Err(_) => Err(Error::new(ErrorKind::Timeout, format!("{address} did not answer in time"))),
+            Err(_) => Err(Error::new(
+                ErrorKind::Timeout,
+                format!("{address} did not answer in time"),
+            )),
         };
         if let Ok(connection) = &opened {
             self.watch(address.to_owned(), Arc::clone(connection));
@@ -262,7 +313,11 @@ impl Pool {
         opened.map_err(|error| {
             let error = error.maybe_applied_if(false);
             // The peer rejected the handshake.
-            if error.kind() == ErrorKind::InvalidArgument { error.with_source(NoMember) } else { error }
+            if error.kind() == ErrorKind::InvalidArgument {
+                error.with_source(NoMember)
+            } else {
+                error
+            }
         })
     }
 
@@ -270,7 +325,10 @@ impl Pool {
     fn expire(&self, address: &str) {
         let mut late = Vec::new();
         if let Some(slot) = self.slots.lock().get_mut(address) {
-            late.extend(slot.waiting.extract_if(.., |(deadline, _)| deadline.passed()));
+            late.extend(
+                slot.waiting
+                    .extract_if(.., |(deadline, _)| deadline.passed()),
+            );
         }
         for (_, then) in late {
             then(Err(Error::new(ErrorKind::Timeout, "the deadline passed")));
@@ -306,13 +364,17 @@ impl Drop for Dial {
         let waiting = {
             let mut slots = self.pool.slots.lock();
             // Members come and go with their addresses.
-            slots.retain(|_, slot| slot.dialing || slot.open.as_ref().is_some_and(|open| open.is_open()));
+            slots.retain(|_, slot| {
+                slot.dialing || slot.open.as_ref().is_some_and(|open| open.is_open())
+            });
             let slot = slots.entry(std::mem::take(&mut self.address)).or_default();
             slot.dialing = false;
             slot.open = self.result.as_ref().ok().cloned();
             std::mem::take(&mut slot.waiting)
         };
-        waiting.into_iter().for_each(|(_, then)| then(self.result.clone()));
+        waiting
+            .into_iter()
+            .for_each(|(_, then)| then(self.result.clone()));
     }
 }
 

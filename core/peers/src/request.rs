@@ -77,12 +77,30 @@ impl KeyRequest for ReadRequest {
     const REPEATABLE: bool = true;
 
     fn target(&self) -> KeyTarget<'_> {
-        let Self { bucket, ref key, sloppy, deadline, trace, .. } = *self;
-        KeyTarget { bucket, key, sloppy, deadline, trace }
+        let Self {
+            bucket,
+            ref key,
+            sloppy,
+            deadline,
+            trace,
+            ..
+        } = *self;
+        KeyTarget {
+            bucket,
+            key,
+            sloppy,
+            deadline,
+            trace,
+        }
     }
 
     fn message(&self, route: Route, timeout_ms: u32) -> Request {
-        Request::Read { route, key: self.key.clone(), need: self.need, timeout_ms }
+        Request::Read {
+            route,
+            key: self.key.clone(),
+            need: self.need,
+            timeout_ms,
+        }
     }
 
     fn answer(response: Response) -> Result<Self::Answer> {
@@ -127,8 +145,21 @@ impl KeyRequest for WriteRequest {
     const REPEATABLE: bool = false;
 
     fn target(&self) -> KeyTarget<'_> {
-        let Self { bucket, ref key, sloppy, deadline, trace, .. } = *self;
-        KeyTarget { bucket, key, sloppy, deadline, trace }
+        let Self {
+            bucket,
+            ref key,
+            sloppy,
+            deadline,
+            trace,
+            ..
+        } = *self;
+        KeyTarget {
+            bucket,
+            key,
+            sloppy,
+            deadline,
+            trace,
+        }
     }
 
     fn message(&self, route: Route, timeout_ms: u32) -> Request {
@@ -146,7 +177,13 @@ impl KeyRequest for WriteRequest {
 
     fn answer(response: Response) -> Result<Written> {
         match response {
-            Response::Written { dot, seen, owners, fallbacks, now } => Ok(Written {
+            Response::Written {
+                dot,
+                seen,
+                owners,
+                fallbacks,
+                now,
+            } => Ok(Written {
                 dot,
                 seen: Clock::decode(&seen)?,
                 owners: owners.into(),

@@ -33,13 +33,25 @@ pub enum Naming {
 /// Returns the name of a request: five hexadecimal numbers, at most 68 characters.
 pub(super) fn name(request: &TransactRequest, transaction: &Transaction) -> String {
     let Transaction { id, seen, .. } = *transaction;
-    let RequestId { client, slot, number, .. } = id;
-    format!("{client:x}-{slot:x}-{number:x}-{:x}-{:x}", seen.0, checksum(request, transaction))
+    let RequestId {
+        client,
+        slot,
+        number,
+        ..
+    } = id;
+    format!(
+        "{client:x}-{slot:x}-{number:x}-{:x}-{:x}",
+        seen.0,
+        checksum(request, transaction)
+    )
 }
 
 /// Returns the partition in the name of a replaceable request.
 pub(super) fn partition(name: &str) -> PartitionId {
-    let last = name.rsplit('-').next().and_then(|number| u64::from_str_radix(number, 16).ok());
+    let last = name
+        .rsplit('-')
+        .next()
+        .and_then(|number| u64::from_str_radix(number, 16).ok());
     // `restore` refuses other names.
     PartitionId(u16::try_from(last.unwrap_or_default() & PARTITION).unwrap_or_default())
 }
@@ -49,26 +61,56 @@ pub(super) fn partition(name: &str) -> PartitionId {
 ///
 /// # Errors
 /// `InvalidArgument` for the name of another request, or a damaged one.
-pub(super) fn restore(name: &str, request: &TransactRequest, transaction: &mut Transaction) -> Result<()> {
-    let numbers: Option<Vec<u64>> = name.split('-').map(|part| u64::from_str_radix(part, 16).ok()).collect();
+pub(super) fn restore(
+    name: &str,
+    request: &TransactRequest,
+    transaction: &mut Transaction,
+) -> Result<()> {
+    let numbers: Option<Vec<u64>> = name
+        .split('-')
+        .map(|part| u64::from_str_radix(part, 16).ok())
+        .collect();
     if let Some([client, slot, number, seen, sum]) = numbers.as_deref()
         && let (Ok(slot), Ok(number)) = (u32::try_from(*slot), u32::try_from(*number))
     {
-        transaction.id = RequestId { token: 0, client: *client, slot, number };
+        transaction.id = RequestId {
+            token: 0,
+            client: *client,
+            slot,
+            number,
+        };
         transaction.seen = Time(*seen);
         // A cancellation has no key. The read that follows it has.
-        let is_cancellation = transaction.calls.iter().any(|call| call.command == Command::Cancel);
-        let unknown = if is_cancellation && request.naming == Naming::Key { KEY } else { 0 };
+        let is_cancellation = transaction
+            .calls
+            .iter()
+            .any(|call| call.command == Command::Cancel);
+        let unknown = if is_cancellation && request.naming == Naming::Key {
+            KEY
+        } else {
+            0
+        };
         if checksum(request, transaction) | unknown == *sum | unknown {
             transaction.again = request.canceled.is_none();
             transaction.seen = request.canceled.unwrap_or(Time(*seen));
             return Ok(());
         }
     }
-    Err(Error::invalid("retry belongs to another call: repeat the call that failed, with the same arguments"))
+    Err(Error::invalid(
+        "retry belongs to another call: repeat the call that failed, with the same arguments",
+    ))
 }
 
-fn checksum(request: &TransactRequest, Transaction { partition, id, seen, calls, .. }: &Transaction) -> u64 {
+fn checksum(
+    request: &TransactRequest,
+    Transaction {
+        partition,
+        id,
+        seen,
+        calls,
+        ..
+    }: &Transaction,
+) -> u64 {
     if request.naming == Naming::Commands {
         return hash((request.bucket, calls, id, seen));
     }
@@ -94,7 +136,10 @@ mod tests {
 
     fn delete(bucket: u32, partition: u16, key: &'static str) -> TransactRequest {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let shard = ShardId { partition: PartitionId(partition), bucket: BucketId(bucket) };
+        let shard = ShardId {
+            partition: PartitionId(partition),
+            bucket: BucketId(bucket),
+        };
         TransactRequest::new(
             shard,
             [Call::delete(key)],
@@ -104,7 +149,14 @@ mod tests {
     }
 
     fn named(request: &TransactRequest, id: RequestId, seen: Time) -> String {
-        name(request, &Transaction { id, seen, ..request.transactions[0].clone() })
+        name(
+            request,
+            &Transaction {
+                id,
+                seen,
+                ..request.transactions[0].clone()
+            },
+        )
     }
 
     fn find(name: &str, request: &TransactRequest) -> Result<(RequestId, bool, Time)> {
@@ -114,13 +166,24 @@ mod tests {
 
     #[tokio::test]
     async fn a_name_is_refused_for_another_call() {
-        let id = RequestId { token: 0, client: u64::MAX, slot: u32::MAX, number: u32::MAX };
+        let id = RequestId {
+            token: 0,
+            client: u64::MAX,
+            slot: u32::MAX,
+            number: u32::MAX,
+        };
         let name = named(&delete(1, 0, "a"), id, Time(u64::MAX >> 1));
         assert!(name.len() <= 68, "{name}");
-        assert_eq!(find(&name, &delete(1, 0, "a")).unwrap(), (id, true, Time(u64::MAX >> 1)));
+        assert_eq!(
+            find(&name, &delete(1, 0, "a")).unwrap(),
+            (id, true, Time(u64::MAX >> 1))
+        );
         assert!(find(&name, &delete(1, 0, "b")).is_err(), "another command");
         assert!(find(&name, &delete(2, 0, "a")).is_err(), "another bucket");
-        assert!(find(&name.replacen('f', "e", 1), &delete(1, 0, "a")).is_err(), "damaged");
+        assert!(
+            find(&name.replacen('f', "e", 1), &delete(1, 0, "a")).is_err(),
+            "damaged"
+        );
         assert!(find("", &delete(1, 0, "a")).is_err());
     }
 
@@ -130,13 +193,24 @@ mod tests {
             naming: Naming::Partition,
             ..delete(bucket, partition, key)
         };
-        let id = RequestId { token: 0, client: 1, slot: 2, number: 3 };
+        let id = RequestId {
+            token: 0,
+            client: 1,
+            slot: 2,
+            number: 3,
+        };
         let name = named(&commit(1, 700, "a"), id, Time(4));
         assert_eq!(partition(&name), PartitionId(700));
-        let repeated = TransactRequest { canceled: Some(Time(9)), ..commit(1, 700, "b") };
+        let repeated = TransactRequest {
+            canceled: Some(Time(9)),
+            ..commit(1, 700, "b")
+        };
         assert_eq!(find(&name, &repeated).unwrap(), (id, false, Time(9)));
         assert!(find(&name, &commit(2, 700, "a")).is_err(), "another bucket");
-        assert!(find(&name, &commit(1, 701, "a")).is_err(), "another partition");
+        assert!(
+            find(&name, &commit(1, 701, "a")).is_err(),
+            "another partition"
+        );
         assert!(find(&name, &delete(1, 700, "a")).is_err());
     }
 }

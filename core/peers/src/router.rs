@@ -43,7 +43,11 @@ pub struct Router {
 /// Outcome of a request to one member.
 pub(super) enum Tried {
     Answer(Response),
-    Again { node: NodeNumber, error: Error, newer: Option<Epoch> },
+    Again {
+        node: NodeNumber,
+        error: Error,
+        newer: Option<Epoch>,
+    },
     Failed(Error),
 }
 
@@ -63,7 +67,10 @@ pub(super) struct RetryBackoff {
 
 impl Default for RetryBackoff {
     fn default() -> Self {
-        Self { rounds: ROUNDS, overload: OVERLOAD_BACKOFF }
+        Self {
+            rounds: ROUNDS,
+            overload: OVERLOAD_BACKOFF,
+        }
     }
 }
 
@@ -78,7 +85,14 @@ impl Router {
         try_timeout: Duration,
     ) -> Self {
         let session = Session::new(env.trace().0);
-        Self { env, session, peers, source, data_centre, try_timeout }
+        Self {
+            env,
+            session,
+            peers,
+            source,
+            data_centre,
+            try_timeout,
+        }
     }
 
     /// Lets an owner of the key coordinate a request, or a fallback if the request is sloppy. Returns `None` if
@@ -94,14 +108,26 @@ impl Router {
         me: Option<NodeNumber>,
         except: Option<NodeNumber>,
     ) -> Result<Option<R::Answer>> {
-        let KeyTarget { bucket, key, sloppy, deadline, trace } = request.target();
+        let KeyTarget {
+            bucket,
+            key,
+            sloppy,
+            deadline,
+            trace,
+        } = request.target();
         let mut failures = Failures::default();
         let mut backoff = RetryBackoff::default();
         'rounds: while backoff.rounds > 0 {
             let topology = current(self.source.as_ref())?;
             let partition = topology.partition_of(bucket, key);
             let settings = topology.buckets.get(&bucket).ok_or_else(|| gone(bucket))?;
-            let route = Route { bucket, partition, epoch: topology.epoch, sloppy, trace };
+            let route = Route {
+                bucket,
+                partition,
+                epoch: topology.epoch,
+                sloppy,
+                trace,
+            };
             let mut nodes = self.coordinators(&topology, settings, route, me, R::REPEATABLE);
             nodes.retain(|node| Some(*node) != except);
             let mut nodes = nodes.into_iter().peekable();
@@ -126,7 +152,8 @@ impl Router {
                         None if nodes.peek().is_some() => HedgeTarget::Mine,
                         None => HedgeTarget::Nobody,
                     };
-                    self.hedged(node, ask(node), next_target, &mut failures).await
+                    self.hedged(node, ask(node), next_target, &mut failures)
+                        .await
                 } else {
                     ask(node).await
                 };
@@ -145,7 +172,8 @@ impl Router {
                     break;
                 }
             }
-            self.end_round(&mut backoff, &mut failures, deadline).await?;
+            self.end_round(&mut backoff, &mut failures, deadline)
+                .await?;
         }
         Err(failures.into_error())
     }
@@ -158,13 +186,23 @@ impl Router {
         deadline: Deadline,
     ) -> Result<()> {
         backoff.rounds -= 1;
-        match (failures.newer.take(), std::mem::take(&mut failures.refusals)) {
+        match (
+            failures.newer.take(),
+            std::mem::take(&mut failures.refusals),
+        ) {
             (Some(epoch), _) => self.source.refresh(epoch, deadline).await?,
             (None, 1..) => {
                 // If the account of a client lacks room, the operation waits in its queue instead.
                 account::check_room()?;
                 // An overload applies nothing and passes. Retry until the deadline; this uses up no round.
-                self.env.sleep(backoff.overload.jittered(&self.env).min(deadline.remaining())).await;
+                self.env
+                    .sleep(
+                        backoff
+                            .overload
+                            .jittered(&self.env)
+                            .min(deadline.remaining()),
+                    )
+                    .await;
                 backoff.rounds += 1;
             }
             _ if backoff.rounds > 0 => self.pause(ROUND_PAUSE, deadline).await,
@@ -180,7 +218,10 @@ impl Router {
         if self.peers.pool().is_client() {
             let limit = deadline.min(self.env.deadline(self.try_timeout));
             // The old addresses remain if nobody answers.
-            let _asked = self.source.refresh(Epoch { era: 0, number: 1 }, limit).await;
+            let _asked = self
+                .source
+                .refresh(Epoch { era: 0, number: 1 }, limit)
+                .await;
         }
     }
 
@@ -201,7 +242,11 @@ impl Router {
         }
         let late = || {
             let error = Error::new(ErrorKind::Timeout, "no answer yet");
-            Tried::Again { node, error, newer: None }
+            Tried::Again {
+                node,
+                error,
+                newer: None,
+            }
         };
         let mut failed = false;
         while failures.refusals < REFUSALS_MAX {
@@ -247,16 +292,27 @@ impl Router {
 
     /// Decides what follows from a member's reply. A request that is not `repeatable` must end if the error says
     /// that it may have been applied.
-    pub(super) fn tried(&self, node: NodeNumber, reply: Result<Response>, repeatable: bool) -> Tried {
+    pub(super) fn tried(
+        &self,
+        node: NodeNumber,
+        reply: Result<Response>,
+        repeatable: bool,
+    ) -> Tried {
         match reply {
-            Ok(Response::StaleEpoch { epoch } | Response::NotOwner { epoch }) => {
-                Tried::Again { node, error: behind(node, epoch), newer: Some(epoch) }
-            }
+            Ok(Response::StaleEpoch { epoch } | Response::NotOwner { epoch }) => Tried::Again {
+                node,
+                error: behind(node, epoch),
+                newer: Some(epoch),
+            },
             Ok(Response::Failed(error)) => {
                 let error = self.member_error(node, error);
                 // Another member can do the work if this one is closing or its disk or clock fails.
                 if goes_elsewhere(&error) && (repeatable || !error.maybe_applied()) {
-                    Tried::Again { node, error, newer: None }
+                    Tried::Again {
+                        node,
+                        error,
+                        newer: None,
+                    }
                 } else {
                     Tried::Failed(error)
                 }
@@ -270,7 +326,11 @@ impl Router {
                     ErrorKind::Unauthorized if self.peers.pool().is_client() => error,
                     _ => unreachable_member(node, &error).maybe_applied_if(applied),
                 };
-                Tried::Again { node, error, newer: None }
+                Tried::Again {
+                    node,
+                    error,
+                    newer: None,
+                }
             }
         }
     }
@@ -286,11 +346,15 @@ impl Router {
         repeatable: bool,
     ) -> Vec<NodeNumber> {
         // The topology is more recent than this node's configuration, which dates from its start.
-        let home = me.and_then(|me| topology.data_centre_of(me)).or(self.data_centre.as_deref());
+        let home = me
+            .and_then(|me| topology.data_centre_of(me))
+            .or(self.data_centre.as_deref());
         let in_order = |nodes: Nodes| self.in_order(topology, nodes.into_iter(), home, repeatable);
         let mut nodes = in_order(topology.owners(route.partition, bucket));
         if route.sloppy {
-            nodes.extend(in_order(topology.replica_set(route.partition, bucket).fallbacks()));
+            nodes.extend(in_order(
+                topology.replica_set(route.partition, bucket).fallbacks(),
+            ));
             nodes.sort_by_key(|node| Some(*node) != me && !self.peers.is_healthy(*node));
         }
         nodes
@@ -309,22 +373,34 @@ impl Router {
         nodes.sort_by_key(|node| {
             let here = topology.data_centre_of(*node);
             let remote = home.is_some() && here != home;
-            (self.peers.avoided(*node) || (!repeatable && self.peers.doubted(*node)), remote)
+            (
+                self.peers.avoided(*node) || (!repeatable && self.peers.doubted(*node)),
+                remote,
+            )
         });
         nodes
     }
 
     pub(super) fn attempt(&self, deadline: Deadline, repeatable: bool) -> Deadline {
-        if repeatable { deadline.min(self.env.deadline(self.try_timeout)) } else { deadline }
+        if repeatable {
+            deadline.min(self.env.deadline(self.try_timeout))
+        } else {
+            deadline
+        }
     }
 }
 
 pub(super) fn timeout_ms(deadline: Deadline) -> u32 {
-    u32::try_from(deadline.remaining().as_millis()).unwrap_or(u32::MAX).max(1)
+    u32::try_from(deadline.remaining().as_millis())
+        .unwrap_or(u32::MAX)
+        .max(1)
 }
 
 pub(super) fn behind(node: NodeNumber, epoch: Epoch) -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, format!("n{node} is at epoch {epoch}"))
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        format!("n{node} is at epoch {epoch}"),
+    )
 }
 
 /// The error of a request about a bucket that does not exist, or not any more.

@@ -27,7 +27,9 @@ impl Router {
                 let deadline = self.attempt(request.deadline, true);
                 let message = scan_of(request, topology.epoch, deadline);
                 match self.tried(node, self.peers.call(node, message, deadline).await, true) {
-                    Tried::Answer(Response::Page { items, more, now, .. }) => {
+                    Tried::Answer(Response::Page {
+                        items, more, now, ..
+                    }) => {
                         return decode_page(items, more, now).map(Scanned::Eventual);
                     }
                     Tried::Answer(Response::Listed(listed)) => return Ok(Scanned::Strong(listed)),
@@ -48,7 +50,8 @@ impl Router {
             if request.deadline.passed() {
                 break;
             }
-            self.end_round(&mut backoff, &mut failures, request.deadline).await?;
+            self.end_round(&mut backoff, &mut failures, request.deadline)
+                .await?;
         }
         Err(failures.into_error())
     }
@@ -73,8 +76,16 @@ fn scan_of(request: &ScanRequest, epoch: Epoch, deadline: Deadline) -> Request {
 }
 
 fn decode_page(items: Vec<PageItem>, more: bool, now: Time) -> Result<ScannedPage> {
-    let last = items.last().map(|item| item.key.clone()).unwrap_or_default();
+    let last = items
+        .last()
+        .map(|item| item.key.clone())
+        .unwrap_or_default();
     let decode = |item: PageItem| Ok((item.key, encoding::decode(&item.content)?));
     let items = items.into_iter().map(decode).collect::<Result<_>>()?;
-    Ok(ScannedPage { items, more, last, now })
+    Ok(ScannedPage {
+        items,
+        more,
+        last,
+        now,
+    })
 }

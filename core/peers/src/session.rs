@@ -40,7 +40,13 @@ impl Session {
     pub(super) fn new(client: u64) -> Self {
         let leaders = RwLock::default();
         let floors = RwLock::default();
-        Self { client, slots: Mutex::default(), clock: Mutex::default(), leaders, floors }
+        Self {
+            client,
+            slots: Mutex::default(),
+            clock: Mutex::default(),
+            leaders,
+            floors,
+        }
     }
 
     pub(super) fn begin(&self) -> RequestId {
@@ -53,7 +59,12 @@ impl Session {
             *number += 1;
             *number
         });
-        RequestId { token: 0, client: self.client, slot, number }
+        RequestId {
+            token: 0,
+            client: self.client,
+            slot,
+            number,
+        }
     }
 
     /// Frees the slot of a request whose outcome is known. Other slots are never reused, because the
@@ -85,7 +96,8 @@ impl Session {
     /// Estimates the cluster's time. `None` without a recent answer.
     pub(super) fn time(&self, now: Instant) -> Option<Time> {
         let (clock, heard) = (*self.clock.lock())?;
-        let elapsed = Some(now.saturating_duration_since(heard)).filter(|elapsed| *elapsed < ESTIMATE_MAX)?;
+        let elapsed =
+            Some(now.saturating_duration_since(heard)).filter(|elapsed| *elapsed < ESTIMATE_MAX)?;
         let elapsed_ms = u64::try_from(elapsed.as_millis()).ok()?;
         Some(clock.max(Time::from_unix_ms(clock.unix_ms() + elapsed_ms)))
     }

@@ -45,7 +45,11 @@ impl<'a> Args<'a> {
 
     /// An argument in upper case. Longer ones than any option are cut.
     pub(crate) fn word(self, index: usize) -> Vec<u8> {
-        self.at(index).iter().take(16).map(u8::to_ascii_uppercase).collect()
+        self.at(index)
+            .iter()
+            .take(16)
+            .map(u8::to_ascii_uppercase)
+            .collect()
     }
 
     pub(crate) fn integer(self, index: usize) -> Result<i64, Stop> {
@@ -55,7 +59,9 @@ impl<'a> Args<'a> {
     /// An integer that is at least `least`. Anything else fails with this text.
     pub(crate) fn at_least(self, index: usize, least: u64, text: &str) -> Result<u64, Stop> {
         let number = number(self.at(index)).and_then(|number| u64::try_from(number).ok());
-        number.filter(|number| *number >= least).ok_or_else(|| refusal(text))
+        number
+            .filter(|number| *number >= least)
+            .ok_or_else(|| refusal(text))
     }
 
     /// The optional count of a pop.
@@ -63,7 +69,8 @@ impl<'a> Args<'a> {
         if index >= self.len() {
             return Ok(None);
         }
-        self.at_least(index, 0, "value is out of range, must be positive").map(Some)
+        self.at_least(index, 0, "value is out of range, must be positive")
+            .map(Some)
     }
 
     pub(crate) fn float(self, index: usize) -> Result<f64, Stop> {
@@ -72,8 +79,8 @@ impl<'a> Args<'a> {
 
     /// The timeout of a blocking command. Converts seconds to milliseconds.
     pub(crate) fn timeout_ms(self, index: usize) -> Result<u64, Stop> {
-        let seconds =
-            parse_float(self.at(index)).ok_or_else(|| refusal("timeout is not a float or out of range"))?;
+        let seconds = parse_float(self.at(index))
+            .ok_or_else(|| refusal("timeout is not a float or out of range"))?;
         if seconds < 0.0 {
             return Err(refusal("timeout is negative"));
         }
@@ -87,18 +94,32 @@ impl<'a> Args<'a> {
     /// left and the right end.
     pub(crate) fn multi_pop(self, words: [&[u8]; 2]) -> Result<(&'a [Bytes], Demand), Stop> {
         let keys = index(self.at_least(0, 1, "numkeys should be greater than 0")?);
-        let (keys, rest) = self.from(1).split_at_checked(keys).ok_or_else(syntax_error)?;
+        let (keys, rest) = self
+            .from(1)
+            .split_at_checked(keys)
+            .ok_or_else(syntax_error)?;
         let rest = Args(rest);
-        let chosen = words.iter().position(|word| *word == rest.word(0)).ok_or_else(syntax_error)?;
+        let chosen = words
+            .iter()
+            .position(|word| *word == rest.word(0))
+            .ok_or_else(syntax_error)?;
         let count = match rest.len() {
             1 => 1,
-            3.. if rest.word(1) == b"COUNT" => rest.at_least(2, 1, "count should be greater than 0")?,
+            3.. if rest.word(1) == b"COUNT" => {
+                rest.at_least(2, 1, "count should be greater than 0")?
+            }
             _ => return Err(syntax_error()),
         };
         if rest.len() > 3 {
             return Err(syntax_error());
         }
-        Ok((keys, Demand { at_right: chosen == 1, count }))
+        Ok((
+            keys,
+            Demand {
+                at_right: chosen == 1,
+                count,
+            },
+        ))
     }
 }
 
@@ -111,7 +132,9 @@ pub(crate) fn index(position: u64) -> usize {
 pub(crate) fn positions(first: i64, last: i64, length: u64) -> Range<u64> {
     let place = |at: i64, past: u64| match u64::try_from(at) {
         Ok(at) => (at + past).min(length),
-        Err(_) => length.saturating_add(past).saturating_sub(at.unsigned_abs()),
+        Err(_) => length
+            .saturating_add(past)
+            .saturating_sub(at.unsigned_abs()),
     };
     let start = place(first, 0);
     let end = place(last, 1);

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::arguments::{Args, index, refusal, syntax_error};
 use super::collection::delete;
 use super::context::Context;
-use ringkeep_commands::{Done, Expiry, FoundValue, Reply, Stop, TOO_LONG, get_string, number, put_string};
+use ringkeep_commands::{
+    Done, Expiry, FoundValue, Reply, Stop, TOO_LONG, get_string, number, put_string,
+};
 
 const BAD_OFFSET: &str = "bit offset is not an integer or out of range";
 /// The offsets that Redis accepts.
@@ -20,11 +22,15 @@ fn value(cx: &mut Context<'_>, key: &Bytes) -> Result<Option<Bytes>, Stop> {
 /// Parses an offset, which counts in steps of this many bits.
 fn offset(text: &[u8], step: u64) -> Result<u64, Stop> {
     let offset = number(text).and_then(|offset| u64::try_from(offset).ok()?.checked_mul(step));
-    offset.filter(|offset| OFFSETS.contains(offset)).ok_or_else(|| refusal(BAD_OFFSET))
+    offset
+        .filter(|offset| OFFSETS.contains(offset))
+        .ok_or_else(|| refusal(BAD_OFFSET))
 }
 
 fn bit(bytes: &[u8], at: u64) -> bool {
-    bytes.get(index(at / 8)).is_some_and(|byte| byte << (at % 8) >= 0x80)
+    bytes
+        .get(index(at / 8))
+        .is_some_and(|byte| byte << (at % 8) >= 0x80)
 }
 
 fn set_bit(bytes: &mut [u8], at: u64, is_set: bool) {
@@ -34,19 +40,32 @@ fn set_bit(bytes: &mut [u8], at: u64, is_set: bool) {
 }
 
 /// A copy of a value with at least this many bits, and the expiry that it keeps.
-fn grown(cx: &Context<'_>, before: Option<&FoundValue>, bits: u64) -> Result<(Vec<u8>, Expiry), Stop> {
+fn grown(
+    cx: &Context<'_>,
+    before: Option<&FoundValue>,
+    bits: u64,
+) -> Result<(Vec<u8>, Expiry), Stop> {
     let length = index(bits.div_ceil(8));
     let mut bytes = before.map(|found| found.value.to_vec()).unwrap_or_default();
     if length > cx.view.value_bytes_max() {
         return Err(refusal(TOO_LONG));
     }
     bytes.resize(length.max(bytes.len()), 0);
-    Ok((bytes, if before.is_some() { Expiry::Keep } else { Expiry::Bucket }))
+    Ok((
+        bytes,
+        if before.is_some() {
+            Expiry::Keep
+        } else {
+            Expiry::Bucket
+        },
+    ))
 }
 
 pub(crate) fn getbit(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let at = offset(args.at(1), 1)?;
-    Ok(Reply::Integer(bit(&value(cx, args.at(0))?.unwrap_or_default(), at).into()))
+    Ok(Reply::Integer(
+        bit(&value(cx, args.at(0))?.unwrap_or_default(), at).into(),
+    ))
 }
 
 pub(crate) fn setbit(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -70,7 +89,8 @@ fn span(first: i64, last: i64, unit: Option<&Bytes>, bytes: usize) -> Result<Ran
         _ => 8,
     };
     let length = bytes as u64 * 8 / step;
-    let place = |at: i64| u64::try_from(at).unwrap_or_else(|_| length.saturating_sub(at.unsigned_abs()));
+    let place =
+        |at: i64| u64::try_from(at).unwrap_or_else(|_| length.saturating_sub(at.unsigned_abs()));
     let end = (place(last) + 1).min(length);
     Ok(place(first).min(end) * step..end * step)
 }
@@ -78,12 +98,22 @@ fn span(first: i64, last: i64, unit: Option<&Bytes>, bytes: usize) -> Result<Ran
 /// Splits a range into the bits before its whole words, those words, and the bits after them.
 fn words<'a>(bytes: &'a [u8], bits: &Range<u64>) -> (Range<u64>, &'a [[u8; 8]], Range<u64>) {
     let start = bits.start.next_multiple_of(8).min(bits.end);
-    let words = bytes.get(index(start / 8)..index(bits.end / 8)).unwrap_or_default().as_chunks().0;
-    (bits.start..start, words, start + 64 * words.len() as u64..bits.end)
+    let words = bytes
+        .get(index(start / 8)..index(bits.end / 8))
+        .unwrap_or_default()
+        .as_chunks()
+        .0;
+    (
+        bits.start..start,
+        words,
+        start + 64 * words.len() as u64..bits.end,
+    )
 }
 
 pub(crate) fn bitcount(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let Some(bytes) = value(cx, args.at(0))? else { return Ok(Reply::Integer(0)) };
+    let Some(bytes) = value(cx, args.at(0))? else {
+        return Ok(Reply::Integer(0));
+    };
     let (first, last) = match args.len() {
         1 => (0, -1),
         3 | 4 => (args.integer(1)?, args.integer(2)?),
@@ -94,8 +124,13 @@ pub(crate) fn bitcount(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     cx.view.work(bytes.len())?;
     let (before, words, after) = words(&bytes, &span(first, last, args.0.get(3), bytes.len())?);
-    let whole = words.iter().map(|word| u64::from(u64::from_ne_bytes(*word).count_ones())).sum::<u64>();
-    Ok(Reply::count(whole + before.chain(after).filter(|at| bit(&bytes, *at)).count() as u64))
+    let whole = words
+        .iter()
+        .map(|word| u64::from(u64::from_ne_bytes(*word).count_ones()))
+        .sum::<u64>();
+    Ok(Reply::count(
+        whole + before.chain(after).filter(|at| bit(&bytes, *at)).count() as u64,
+    ))
 }
 
 pub(crate) fn bitpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -103,7 +138,9 @@ pub(crate) fn bitpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         wanted @ 0..=1 => wanted == 1,
         _ => return Err(refusal("The bit argument must be 1 or 0.")),
     };
-    let Some(bytes) = value(cx, args.at(0))? else { return Ok(Reply::Integer(if wanted { -1 } else { 0 })) };
+    let Some(bytes) = value(cx, args.at(0))? else {
+        return Ok(Reply::Integer(if wanted { -1 } else { 0 }));
+    };
     if args.len() > 5 {
         return Err(syntax_error());
     }
@@ -116,14 +153,19 @@ pub(crate) fn bitpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     cx.view.work(bytes.len())?;
     let (before, words, _) = words(&bytes, &bits);
     let other = if wanted { 0 } else { u64::MAX };
-    let skipped = words.iter().take_while(|word| u64::from_ne_bytes(**word) == other).count() as u64;
+    let skipped = words
+        .iter()
+        .take_while(|word| u64::from_ne_bytes(**word) == other)
+        .count() as u64;
     let rest = before.end + 64 * skipped..bits.end;
-    Ok(match before.chain(rest).find(|at| bit(&bytes, *at) == wanted) {
-        Some(at) => Reply::count(at),
-        // Without an end, zeros follow the value.
-        None if !wanted && args.len() < 4 && !bits.is_empty() => Reply::count(bits.end),
-        None => Reply::Integer(-1),
-    })
+    Ok(
+        match before.chain(rest).find(|at| bit(&bytes, *at) == wanted) {
+            Some(at) => Reply::count(at),
+            // Without an end, zeros follow the value.
+            None if !wanted && args.len() < 4 && !bits.is_empty() => Reply::count(bits.end),
+            None => Reply::Integer(-1),
+        },
+    )
 }
 
 pub(crate) fn bitop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -133,7 +175,11 @@ pub(crate) fn bitop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         b"OR" => |one, other| one | other,
         b"XOR" => |one, other| one ^ other,
         b"NOT" if args.len() == 3 => |one, _| one,
-        b"NOT" => return Err(refusal("BITOP NOT must be called with a single source key.")),
+        b"NOT" => {
+            return Err(refusal(
+                "BITOP NOT must be called with a single source key.",
+            ));
+        }
         _ => return Err(syntax_error()),
     };
     let mut bytes = value(cx, args.at(2))?.unwrap_or_default().to_vec();
@@ -194,8 +240,18 @@ impl Field {
             Some(count) => offset(count, width)?,
             None => offset(args.at(2), 1)?,
         };
-        let operand = if args.word(0) == b"GET" { None } else { Some(args.integer(3)?) };
-        Ok(Self { bits: start..start + width, is_signed, operand, adds: args.word(0) == b"INCRBY", overflow })
+        let operand = if args.word(0) == b"GET" {
+            None
+        } else {
+            Some(args.integer(3)?)
+        };
+        Ok(Self {
+            bits: start..start + width,
+            is_signed,
+            operand,
+            adds: args.word(0) == b"INCRBY",
+            overflow,
+        })
     }
 
     /// The least number that fits, and how many do.
@@ -210,7 +266,11 @@ impl Field {
     }
 
     fn read(&self, bytes: &[u8]) -> i128 {
-        self.wrap(self.bits.clone().fold(0, |number, at| number << 1 | i128::from(bit(bytes, at))))
+        self.wrap(
+            self.bits
+                .clone()
+                .fold(0, |number, at| number << 1 | i128::from(bit(bytes, at))),
+        )
     }
 
     /// Applies the operation. Returns the number to reply, or `None` if it fails.
@@ -257,7 +317,11 @@ pub(crate) fn bitfield(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
         rest = Args(rest.from(length));
     }
-    let end = fields.iter().filter(|field| field.operand.is_some()).map(|field| field.bits.end).max();
+    let end = fields
+        .iter()
+        .filter(|field| field.operand.is_some())
+        .map(|field| field.bits.end)
+        .max();
     if end.is_some() && cx.name != "bitfield" {
         return Err(refusal("BITFIELD_RO only supports the GET subcommand"));
     }
@@ -265,11 +329,18 @@ pub(crate) fn bitfield(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let before = get_string(cx.view, args.at(0))?;
     let Some(end) = end else {
         let bytes = before.map(|found| found.value).unwrap_or_default();
-        return Ok(Reply::Array(fields.iter().map(|field| Reply::count(field.read(&bytes))).collect()));
+        return Ok(Reply::Array(
+            fields
+                .iter()
+                .map(|field| Reply::count(field.read(&bytes)))
+                .collect(),
+        ));
     };
     let (mut bytes, expiry) = grown(cx, before.as_ref(), end)?;
-    let replies =
-        fields.iter().map(|field| field.apply(&mut bytes).map_or(Reply::Null, Reply::count)).collect();
+    let replies = fields
+        .iter()
+        .map(|field| field.apply(&mut bytes).map_or(Reply::Null, Reply::count))
+        .collect();
     put_string(cx.view, args.at(0), bytes.into(), expiry)?;
     Ok(Reply::Array(replies))
 }

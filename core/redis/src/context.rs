@@ -37,14 +37,25 @@ pub(crate) struct Turn {
 impl Turn {
     /// The turn of a client that nobody precedes.
     pub(crate) fn first(at_right: bool) -> Self {
-        Self { at_right, skipped: 0, spared: 0 }
+        Self {
+            at_right,
+            skipped: 0,
+            spared: 0,
+        }
     }
 
     /// The ranks of this many elements, among `length`.
     pub(crate) fn ranks(self, count: u64, length: u64) -> Range<u64> {
-        let far = self.skipped.saturating_add(count).min(length.saturating_sub(self.spared));
+        let far = self
+            .skipped
+            .saturating_add(count)
+            .min(length.saturating_sub(self.spared));
         let near = self.skipped.min(far);
-        if self.at_right { length - far..length - near } else { near..far }
+        if self.at_right {
+            length - far..length - near
+        } else {
+            near..far
+        }
     }
 }
 
@@ -96,7 +107,11 @@ impl Context<'_> {
     /// The reply for a score.
     pub(crate) fn score(&self, score: f64) -> Reply {
         let text = format_float(score, 17);
-        if self.resp3 { Reply::Double(text) } else { Reply::bulk(text) }
+        if self.resp3 {
+            Reply::Double(text)
+        } else {
+            Reply::bulk(text)
+        }
     }
 
     /// A list of pairs, which is flat in RESP2.
@@ -109,7 +124,12 @@ impl Context<'_> {
     }
 
     fn ticket(&self, position: usize) -> Option<Ticket> {
-        self.waiting.as_ref()?.attempt.tickets.get(position).copied()
+        self.waiting
+            .as_ref()?
+            .attempt
+            .tickets
+            .get(position)
+            .copied()
     }
 
     pub(crate) fn has_waited(&self) -> bool {
@@ -146,7 +166,10 @@ impl Context<'_> {
             let topic = topic(kind, key);
             let mut turn = Turn::first(demand.at_right);
             let mut served = 0;
-            for other in lines.ahead(&topic, ticket).filter_map(|other| lines.demand(other)) {
+            for other in lines
+                .ahead(&topic, ticket)
+                .filter_map(|other| lines.demand(other))
+            {
                 if other.at_right == demand.at_right {
                     turn.skipped += other.count.min(length);
                 } else {
@@ -181,22 +204,36 @@ impl Context<'_> {
         timeout_ms: u64,
         arguments: Vec<Bytes>,
     ) -> Result<(), Stop> {
-        let Some(waiting) = self.waiting.as_mut().filter(|waiting| waiting.attempt.waits) else {
+        let Some(waiting) = self
+            .waiting
+            .as_mut()
+            .filter(|waiting| waiting.attempt.waits)
+        else {
             return Ok(());
         };
         let now_ms = self.view.now_ms();
         let mut places = Vec::new();
         for (key, ticket) in keys.iter().zip(&waiting.attempt.tickets) {
-            places.push(self.view.lines()?.join(&topic(kind, key), *ticket, true, now_ms)?);
+            places.push(
+                self.view
+                    .lines()?
+                    .join(&topic(kind, key), *ticket, true, now_ms)?,
+            );
         }
         let arguments = Reply::Array(arguments.into_iter().map(Reply::Bulk).collect());
-        waiting.blocked = Some(Reply::Array(vec![Reply::count(timeout_ms), Reply::Array(places), arguments]));
+        waiting.blocked = Some(Reply::Array(vec![
+            Reply::count(timeout_ms),
+            Reply::Array(places),
+            arguments,
+        ]));
         Ok(())
     }
 
     /// Wraps the reply of a command that may block, as `Blocked::of` expects it. Unless it waits, it leaves its lines.
     pub(crate) fn end_attempt(self, done: Done) -> Done {
-        let Some(Waiting { attempt, blocked }) = self.waiting else { return done };
+        let Some(Waiting { attempt, blocked }) = self.waiting else {
+            return done;
+        };
         if let Some(blocked) = blocked {
             return Ok(blocked);
         }

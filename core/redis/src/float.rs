@@ -47,13 +47,21 @@ pub(crate) fn format_float(number: f64, digits: u8) -> String {
 pub(crate) fn sortable(score: f64) -> u64 {
     // The sum turns -0 into 0.
     let bits = (score + 0.0).to_bits();
-    if bits >> 63 == 1 { !bits } else { bits | 1 << 63 }
+    if bits >> 63 == 1 {
+        !bits
+    } else {
+        bits | 1 << 63
+    }
 }
 
 /// The score at the start of a key or a value.
 pub(crate) fn score_of(bytes: &[u8]) -> f64 {
     let bits = bytes.first_chunk().copied().map_or(0, u64::from_be_bytes);
-    f64::from_bits(if bits >> 63 == 1 { bits & !(1 << 63) } else { !bits })
+    f64::from_bits(if bits >> 63 == 1 {
+        bits & !(1 << 63)
+    } else {
+        !bits
+    })
 }
 
 #[cfg(test)]
@@ -79,9 +87,21 @@ mod tests {
 
     #[test]
     fn keys_sort_as_their_scores() {
-        let scores = [f64::NEG_INFINITY, -2.5, -1e-300, 0.0, 1e-300, 1.0, 1e300, f64::INFINITY];
+        let scores = [
+            f64::NEG_INFINITY,
+            -2.5,
+            -1e-300,
+            0.0,
+            1e-300,
+            1.0,
+            1e300,
+            f64::INFINITY,
+        ];
         assert!(scores.map(sortable).is_sorted_by(|one, next| one < next));
-        assert_eq!(scores.map(|score| score_of(&sortable(score).to_be_bytes())), scores);
+        assert_eq!(
+            scores.map(|score| score_of(&sortable(score).to_be_bytes())),
+            scores
+        );
         assert_eq!(sortable(-0.0), sortable(0.0));
     }
 }

@@ -14,7 +14,9 @@ pub fn check(pattern: &[u8]) -> Result<(), Reply> {
     if pattern.len() <= PATTERN_BYTES_MAX {
         return Ok(());
     }
-    Err(Reply::error(format!("the patterns of a command have at most {PATTERN_BYTES_MAX} bytes")))
+    Err(Reply::error(format!(
+        "the patterns of a command have at most {PATTERN_BYTES_MAX} bytes"
+    )))
 }
 
 /// Whether the pattern matches the whole text.
@@ -40,7 +42,9 @@ pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
             }
             (None, None) if rest.is_empty() => return true,
             (None, _) => {
-                let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else { return false };
+                let Some((after, from)) = star.filter(|(_, from)| *from < text.len()) else {
+                    return false;
+                };
                 at = after;
                 read = from + 1;
                 star = Some((after, from + 1));
@@ -92,7 +96,10 @@ fn in_class(class: &[u8], byte: u8) -> (bool, usize) {
 /// Returns the literal prefix that all matches share.
 #[must_use]
 pub fn prefix(pattern: &[u8]) -> &[u8] {
-    let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
+    let end = pattern
+        .iter()
+        .position(|byte| b"*?[\\".contains(byte))
+        .unwrap_or(pattern.len());
     pattern.get(..end).unwrap_or_default()
 }
 
@@ -123,13 +130,20 @@ mod tests {
             ("*ab*ab", "abab", true),
             ("user:*:name", "user:7:name", true),
         ] {
-            assert_eq!(matches(pattern.as_bytes(), text.as_bytes()), fits, "{pattern} {text}");
+            assert_eq!(
+                matches(pattern.as_bytes(), text.as_bytes()),
+                fits,
+                "{pattern} {text}"
+            );
         }
     }
 
     #[test]
     fn many_stars_take_no_exponential_time() {
-        assert!(!matches("a*".repeat(200).as_bytes(), "a".repeat(199).as_bytes()));
+        assert!(!matches(
+            "a*".repeat(200).as_bytes(),
+            "a".repeat(199).as_bytes()
+        ));
         let pattern = format!("{}b", "a*".repeat(100));
         assert!(!matches(pattern.as_bytes(), "a".repeat(20_000).as_bytes()));
     }

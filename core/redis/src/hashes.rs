@@ -49,7 +49,9 @@ fn set(cx: &mut Context<'_>, hash: &mut Collection, field: &[u8], value: &[u8]) 
 
 /// `HSET` and `HMSET`.
 pub(crate) fn hset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (pairs, []) = args.from(1).as_chunks() else { return Err(Reply::wrong_arity(cx.name).into()) };
+    let (pairs, []) = args.from(1).as_chunks() else {
+        return Err(Reply::wrong_arity(cx.name).into());
+    };
     let mut hash = open(cx, args)?;
     let mut added = 0;
     for [field, value] in pairs {
@@ -58,7 +60,11 @@ pub(crate) fn hset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
     }
     hash.save(cx)?;
-    Ok(if cx.name == "hset" { Reply::Integer(added) } else { Reply::Ok })
+    Ok(if cx.name == "hset" {
+        Reply::Integer(added)
+    } else {
+        Reply::Ok
+    })
 }
 
 pub(crate) fn hsetnx(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -82,7 +88,10 @@ pub(crate) fn hstrlen(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 pub(crate) fn hmget(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut hash = open(cx, args)?;
-    let values = args.from(1).iter().map(|field| get(cx, &mut hash, field).map(Reply::value));
+    let values = args
+        .from(1)
+        .iter()
+        .map(|field| get(cx, &mut hash, field).map(Reply::value));
     Ok(Reply::Array(values.collect::<Result<_>>()?))
 }
 
@@ -114,11 +123,13 @@ pub(crate) fn hincrbyfloat(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     let by = Decimal::parse(args.at(2)).ok_or_else(|| refusal("value is not a valid float"))?;
     let mut hash = open(cx, args)?;
-    let before =
-        get(cx, &mut hash, args.at(1))?.map_or(Some(Decimal::default()), |value| Decimal::parse(&value));
+    let before = get(cx, &mut hash, args.at(1))?
+        .map_or(Some(Decimal::default()), |value| Decimal::parse(&value));
     let before = before.ok_or_else(|| refusal("hash value is not a float"))?;
-    let sum =
-        before.checked_add(by).ok_or_else(|| refusal("increment would produce NaN or Infinity"))?.to_string();
+    let sum = before
+        .checked_add(by)
+        .ok_or_else(|| refusal("increment would produce NaN or Infinity"))?
+        .to_string();
     set(cx, &mut hash, args.at(1), sum.as_bytes())?;
     hash.save(cx)?;
     Ok(Reply::bulk(sum))

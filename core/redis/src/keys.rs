@@ -27,11 +27,20 @@ pub(crate) fn rename(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             Some(kind) => Collection::open(cx, source, kind)?.rename(cx, target)?,
             None => {
                 cx.view.delete(source)?;
-                put_string(cx.view, target, found.value, found.expires.map_or(Expiry::Never, Expiry::AtMs))?;
+                put_string(
+                    cx.view,
+                    target,
+                    found.value,
+                    found.expires.map_or(Expiry::Never, Expiry::AtMs),
+                )?;
             }
         }
     }
-    Ok(if replaces { Reply::Ok } else { Reply::Integer(moves.into()) })
+    Ok(if replaces {
+        Reply::Ok
+    } else {
+        Reply::Integer(moves.into())
+    })
 }
 
 /// `COPY` within a database. The Redis port copies to another one with `dump` and `restore`.
@@ -40,7 +49,9 @@ pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         match &args.word(at)[..] {
             b"REPLACE" => {}
             b"DB" if at + 1 < args.len() => {
-                return Err(refusal("COPY with DB cannot be part of a transaction or a script"));
+                return Err(refusal(
+                    "COPY with DB cannot be part of a transaction or a script",
+                ));
             }
             _ => return Err(syntax_error()),
         }
@@ -48,13 +59,17 @@ pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if args.at(0) == args.at(1) {
         return Err(refusal("source and destination objects are the same"));
     }
-    let Reply::Bulk(dumped) = dump(cx, args)? else { return Ok(Reply::Integer(0)) };
+    let Reply::Bulk(dumped) = dump(cx, args)? else {
+        return Ok(Reply::Integer(0));
+    };
     store(cx, args.at(1), &dumped, args.len() > 2)
 }
 
 /// `RINGKEEP.DUMP`: the expiry, the type, and the contents.
 pub(crate) fn dump(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let Some(found) = cx.view.get(args.at(0))? else { return Ok(Reply::Null) };
+    let Some(found) = cx.view.get(args.at(0))? else {
+        return Ok(Reply::Null);
+    };
     let kind = Type::of(&found.value);
     let mut out = Vec::new();
     put_number(&mut out, found.expires.unwrap_or(0));
@@ -85,7 +100,10 @@ fn store(cx: &mut Context<'_>, key: &Bytes, dumped: &Bytes, replaces: bool) -> D
         at_ms => Expiry::AtMs(at_ms),
     };
     delete(cx.view, key)?;
-    match u8::try_from(reader.number()?).ok().and_then(Type::from_code) {
+    match u8::try_from(reader.number()?)
+        .ok()
+        .and_then(Type::from_code)
+    {
         Some(kind) => Collection::new(key, kind).restore(cx, reader, expiry)?,
         None => put_string(cx.view, key, reader.rest(), expiry)?,
     }
@@ -93,7 +111,9 @@ fn store(cx: &mut Context<'_>, key: &Bytes, dumped: &Bytes, replaces: bool) -> D
 }
 
 pub(crate) fn msetnx(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let (pairs, []) = args.0.as_chunks() else { return Err(Reply::wrong_arity("msetnx").into()) };
+    let (pairs, []) = args.0.as_chunks() else {
+        return Err(Reply::wrong_arity("msetnx").into());
+    };
     for [key, _] in pairs {
         if cx.view.get(key)?.is_some() {
             return Ok(Reply::Integer(0));
@@ -115,8 +135,8 @@ fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Ve
     loop {
         let page = cx.view.range(&from, &end, PAGE_KEYS)?;
         for (key, found) in page.iter().filter(|(key, _)| key.starts_with(prefix)) {
-            let has_type =
-                kind.is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&found.value).as_bytes()));
+            let has_type = kind
+                .is_none_or(|kind| kind.eq_ignore_ascii_case(type_name(&found.value).as_bytes()));
             if has_type && members::matches(cx, pattern, key)? {
                 keys.push(Reply::Bulk(Bytes::copy_from_slice(key)));
             }
@@ -142,5 +162,8 @@ pub(crate) fn dbsize(cx: &mut Context<'_>, _: Args<'_>) -> Done {
 pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     members::cursor(args.at(0))?;
     let options = members::scan_options(args.from(1), true)?;
-    Ok(Reply::Array(vec![Reply::bulk("0"), Reply::Array(list(cx, options.pattern, options.kind)?)]))
+    Ok(Reply::Array(vec![
+        Reply::bulk("0"),
+        Reply::Array(list(cx, options.pattern, options.kind)?),
+    ]))
 }

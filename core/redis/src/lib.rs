@@ -69,16 +69,29 @@ pub struct Blocked {
 impl Command {
     /// Wraps this command for the leader of the shard of `key`. Without an attempt, it never blocks.
     #[must_use]
-    pub fn call(&self, key: Bytes, arguments: &[Bytes], resp3: bool, attempt: Option<&Attempt>) -> Call {
+    pub fn call(
+        &self,
+        key: Bytes,
+        arguments: &[Bytes],
+        resp3: bool,
+        attempt: Option<&Attempt>,
+    ) -> Call {
         let flags = if resp3 { FLAG_RESP3 } else { 0 };
         let mode = match attempt {
             None => Bytes::from_static(if resp3 { &[FLAG_RESP3] } else { &[0] }),
             Some(Attempt { tickets, waits }) => {
                 let flags = flags | FLAG_MAY_BLOCK | if *waits { FLAG_WAITS } else { 0 };
-                [flags].into_iter().chain(tickets.iter().flat_map(|ticket| ticket.pack())).collect()
+                [flags]
+                    .into_iter()
+                    .chain(tickets.iter().flat_map(|ticket| ticket.pack()))
+                    .collect()
             }
         };
-        let carrier = if self.writes() { Carrier::ExtensionWrite } else { Carrier::ExtensionRead };
+        let carrier = if self.writes() {
+            Carrier::ExtensionWrite
+        } else {
+            Carrier::ExtensionRead
+        };
         let head = [key, mode, Bytes::from_static(self.name.as_bytes())];
         carrier.call(head.into_iter().chain(arguments.iter().cloned()))
     }
@@ -87,7 +100,11 @@ impl Command {
 /// The name and the arguments of the command in a call. `None` if the call wraps none.
 #[must_use]
 pub fn unwrap_call(call: &Call) -> Option<&[Bytes]> {
-    matches!(call.command, Carrier::ExtensionRead | Carrier::ExtensionWrite).then(|| call.options(2))
+    matches!(
+        call.command,
+        Carrier::ExtensionRead | Carrier::ExtensionWrite
+    )
+    .then(|| call.options(2))
 }
 
 impl Blocked {
@@ -96,12 +113,29 @@ impl Blocked {
     /// # Errors
     /// The reply for the client, if the command has ended.
     pub fn of(reply: Reply) -> Result<Self, Reply> {
-        let Reply::Array(parts) = reply else { return Err(reply) };
+        let Reply::Array(parts) = reply else {
+            return Err(reply);
+        };
         match <[Reply; 3]>::try_from(parts) {
-            Ok([Reply::Integer(timeout_ms), Reply::Array(places), Reply::Array(arguments)]) => {
-                let arguments: Vec<_> = arguments.iter().filter_map(Reply::bytes).cloned().collect();
-                let arguments = if arguments.is_empty() { None } else { Some(arguments) };
-                Ok(Self { timeout_ms: timeout_ms.unsigned_abs(), places, arguments })
+            Ok(
+                [
+                    Reply::Integer(timeout_ms),
+                    Reply::Array(places),
+                    Reply::Array(arguments),
+                ],
+            ) => {
+                let arguments: Vec<_> =
+                    arguments.iter().filter_map(Reply::bytes).cloned().collect();
+                let arguments = if arguments.is_empty() {
+                    None
+                } else {
+                    Some(arguments)
+                };
+                Ok(Self {
+                    timeout_ms: timeout_ms.unsigned_abs(),
+                    places,
+                    arguments,
+                })
             }
             Ok(_) => Err(Reply::error("the leader has sent no valid reply")),
             Err(mut parts) => Err(parts.pop().unwrap_or(Reply::Null)),
@@ -112,7 +146,9 @@ impl Blocked {
 /// Splits the result of a script into its reply, and the channels and contents of the messages that it has published.
 #[must_use]
 pub fn split_script_reply(reply: Reply) -> (Reply, Vec<[Bytes; 2]>) {
-    let Reply::Array(mut parts) = reply else { return (reply, Vec::new()) };
+    let Reply::Array(mut parts) = reply else {
+        return (reply, Vec::new());
+    };
     let reply = parts.pop().unwrap_or(Reply::Null);
     let parts: Vec<_> = parts.iter().filter_map(Reply::bytes).cloned().collect();
     let (messages, _) = parts.as_chunks::<2>();
@@ -128,14 +164,32 @@ impl Extension for Redis {
         let arguments = call.options(3);
         let may_write = call.command.spec().rights == Rights::Write;
         let command = find(call.argument(2))
-            .filter(|command| takes(command.arity, arguments.len() + 1) && (may_write || !command.writes()))
+            .filter(|command| {
+                takes(command.arity, arguments.len() + 1) && (may_write || !command.writes())
+            })
             .ok_or_else(|| Error::invalid("the call has no valid command of Redis"))?;
-        let tickets = tickets.chunks(size_of::<Ticket>()).take(arguments.len()).map(Ticket::unpack);
-        let attempt = Attempt { tickets: tickets.collect::<Result<_, _>>()?, waits: flags & FLAG_WAITS != 0 };
-        let waiting = (flags & FLAG_MAY_BLOCK != 0).then_some(Waiting { attempt, blocked: None });
+        let tickets = tickets
+            .chunks(size_of::<Ticket>())
+            .take(arguments.len())
+            .map(Ticket::unpack);
+        let attempt = Attempt {
+            tickets: tickets.collect::<Result<_, _>>()?,
+            waits: flags & FLAG_WAITS != 0,
+        };
+        let waiting = (flags & FLAG_MAY_BLOCK != 0).then_some(Waiting {
+            attempt,
+            blocked: None,
+        });
         let resp3 = flags & FLAG_RESP3 != 0;
-        let mut context =
-            Context { view, shard, compiled: &self.compiled, resp3, name: "", is_in_script: false, waiting };
+        let mut context = Context {
+            view,
+            shard,
+            compiled: &self.compiled,
+            resp3,
+            name: "",
+            is_in_script: false,
+            waiting,
+        };
         let done = context.run(command, Args(arguments));
         context.end_attempt(done)
     }

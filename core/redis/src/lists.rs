@@ -32,9 +32,16 @@ fn push(cx: &mut Context<'_>, list: &mut Collection, at_right: bool, value: &Byt
 fn pop(cx: &mut Context<'_>, list: &mut Collection, turn: Turn, count: u64) -> Result<Vec<Bytes>> {
     list.fill_end(cx, turn.at_right)?;
     let range = turn.ranks(count, list.len());
-    let values = list.read(cx, range.clone())?.into_iter().map(|(_, value)| value);
+    let values = list
+        .read(cx, range.clone())?
+        .into_iter()
+        .map(|(_, value)| value);
     list.remove(cx, range)?;
-    Ok(if turn.at_right { values.rev().collect() } else { values.collect() })
+    Ok(if turn.at_right {
+        values.rev().collect()
+    } else {
+        values.collect()
+    })
 }
 
 /// The positions of at most `most` elements that equal a value, among the first `within` from one end.
@@ -51,7 +58,12 @@ fn search(
     let mut skipped = 0;
     while skipped < within.min(length) && (found.len() as u64) < most {
         let count = skipped.clamp(CHUNK_MIN, CHUNK_MAX).min(within - skipped);
-        let range = Turn { at_right, skipped, spared: 0 }.ranks(count, length);
+        let range = Turn {
+            at_right,
+            skipped,
+            spared: 0,
+        }
+        .ranks(count, length);
         let mut equal = Vec::new();
         let mut ranks = range.clone();
         list.visit(cx.view, &range, &mut |_, slot| {
@@ -94,7 +106,12 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     let count = args.count(1)?;
     let mut list = open(cx, args)?;
-    let mut values = pop(cx, &mut list, Turn::first(cx.name == "rpop"), count.unwrap_or(1))?;
+    let mut values = pop(
+        cx,
+        &mut list,
+        Turn::first(cx.name == "rpop"),
+        count.unwrap_or(1),
+    )?;
     let existed = list.exists;
     list.save(cx)?;
     Ok(match count {
@@ -108,9 +125,18 @@ pub(crate) fn lpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let keys = args.before(args.len() - 1);
     let timeout_ms = args.timeout_ms(args.len() - 1)?;
-    let ready =
-        cx.first_ready(keys, Type::List, Demand { at_right: cx.name == "brpop", count: 1 }, timeout_ms)?;
-    let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
+    let ready = cx.first_ready(
+        keys,
+        Type::List,
+        Demand {
+            at_right: cx.name == "brpop",
+            count: 1,
+        },
+        timeout_ms,
+    )?;
+    let Some((mut list, turn)) = ready else {
+        return Ok(Reply::NullArray);
+    };
     let values = pop(cx, &mut list, turn, 1)?;
     let key = list.key.clone();
     ringkeep_base::planted!(WokenPopsKeepElements if cx.has_waited() => return Ok(array([key].into_iter().chain(values))));
@@ -124,7 +150,9 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, demand) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
     let ready = cx.first_ready(keys, Type::List, demand, timeout_ms)?;
-    let Some((mut list, turn)) = ready else { return Ok(Reply::NullArray) };
+    let Some((mut list, turn)) = ready else {
+        return Ok(Reply::NullArray);
+    };
     let values = pop(cx, &mut list, turn, demand.count)?;
     let key = list.key.clone();
     list.save(cx)?;
@@ -133,19 +161,37 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `LMOVE`, `RPOPLPUSH`, `BLMOVE` and `BRPOPLPUSH`.
 pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let is_right =
-        |at| ENDS.iter().position(|end| *end == args.word(at)).map(|end| end == 1).ok_or_else(syntax_error);
-    let (from_right, to_right) =
-        if cx.name.ends_with("move") { (is_right(2)?, is_right(3)?) } else { (true, false) };
-    let timeout_ms = if cx.name.starts_with('b') { args.timeout_ms(args.len() - 1)? } else { 0 };
+    let is_right = |at| {
+        ENDS.iter()
+            .position(|end| *end == args.word(at))
+            .map(|end| end == 1)
+            .ok_or_else(syntax_error)
+    };
+    let (from_right, to_right) = if cx.name.ends_with("move") {
+        (is_right(2)?, is_right(3)?)
+    } else {
+        (true, false)
+    };
+    let timeout_ms = if cx.name.starts_with('b') {
+        args.timeout_ms(args.len() - 1)?
+    } else {
+        0
+    };
     let ready = cx.first_ready(
         std::slice::from_ref(args.at(0)),
         Type::List,
-        Demand { at_right: from_right, count: 1 },
+        Demand {
+            at_right: from_right,
+            count: 1,
+        },
         timeout_ms,
     )?;
     let Some((mut source, turn)) = ready else {
-        return Ok(if cx.waiting.is_some() { Reply::NullArray } else { Reply::Null });
+        return Ok(if cx.waiting.is_some() {
+            Reply::NullArray
+        } else {
+            Reply::Null
+        });
     };
     let mut target = match Collection::open(cx, args.at(1), Type::List) {
         Ok(target) if target.key == source.key => None,
@@ -173,13 +219,21 @@ pub(crate) fn lrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let first = args.integer(1)?;
     let last = args.integer(2)?;
     let mut list = open(cx, args)?;
-    Ok(array(list.read(cx, positions(first, last, list.len()))?.into_iter().map(|(_, value)| value)))
+    Ok(array(
+        list.read(cx, positions(first, last, list.len()))?
+            .into_iter()
+            .map(|(_, value)| value),
+    ))
 }
 
 pub(crate) fn lindex(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut list = open(cx, args)?;
     let at = if list.exists { args.integer(1)? } else { 0 };
-    Ok(Reply::value(list.read(cx, positions(at, at, list.len()))?.pop().map(|(_, value)| value)))
+    Ok(Reply::value(
+        list.read(cx, positions(at, at, list.len()))?
+            .pop()
+            .map(|(_, value)| value),
+    ))
 }
 
 pub(crate) fn lset(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -227,7 +281,11 @@ pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let count = args.integer(1)?;
     let mut list = open(cx, args)?;
-    let most = if count == 0 { u64::MAX } else { count.unsigned_abs() };
+    let most = if count == 0 {
+        u64::MAX
+    } else {
+        count.unsigned_abs()
+    };
     let mut found = search(cx, &mut list, args.at(2), count < 0, most, u64::MAX)?;
     found.sort_unstable();
     for run in found.chunk_by(|at, next| at + 1 == *next).rev() {
@@ -263,5 +321,9 @@ pub(crate) fn lpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let most = skipped.saturating_add(or_all(count.unwrap_or(1)));
     let found = search(cx, &mut list, args.at(1), rank < 0, most, or_all(within))?;
     let mut found = found.into_iter().skip(index(skipped)).map(Reply::count);
-    Ok(if count.is_some() { Reply::Array(found.collect()) } else { found.next().unwrap_or(Reply::Null) })
+    Ok(if count.is_some() {
+        Reply::Array(found.collect())
+    } else {
+        found.next().unwrap_or(Reply::Null)
+    })
 }

@@ -34,8 +34,9 @@ pub(crate) fn sort(kind: Type, entries: &mut [Entry]) {
         _ if entries.len() as u64 > 4 * SMALL_MAX => {}
         Type::Hash => entries.sort_by_cached_key(|(_, stored)| hashes::insertion_of(stored)),
         Type::Set => entries.sort_by_cached_key(|(member, _)| number(member)),
-        _ => entries
-            .sort_by(|(member, score), (other, other_score)| (score, member).cmp(&(other_score, other))),
+        _ => entries.sort_by(|(member, score), (other, other_score)| {
+            (score, member).cmp(&(other_score, other))
+        }),
     }
 }
 
@@ -48,7 +49,9 @@ pub(crate) fn all(cx: &mut Context<'_>, key: &Bytes, kind: Type) -> Result<Vec<E
 
 /// `HLEN`, `SCARD` and `ZCARD`.
 pub(crate) fn len(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    Ok(Reply::count(Collection::open(cx, args.at(0), kind_of(cx.name))?.len()))
+    Ok(Reply::count(
+        Collection::open(cx, args.at(0), kind_of(cx.name))?.len(),
+    ))
 }
 
 /// `HEXISTS` and `SISMEMBER`.
@@ -81,8 +84,13 @@ pub(crate) fn matches(cx: &mut Context<'_>, pattern: &[u8], name: &[u8]) -> Resu
 
 /// Parses the cursor of a scan.
 pub(crate) fn cursor(text: &[u8]) -> Result<u64, Stop> {
-    let text = if text.len() <= 20 { std::str::from_utf8(text).ok() } else { None };
-    text.and_then(|text| text.parse().ok()).ok_or_else(|| refusal("invalid cursor"))
+    let text = if text.len() <= 20 {
+        std::str::from_utf8(text).ok()
+    } else {
+        None
+    };
+    text.and_then(|text| text.parse().ok())
+        .ok_or_else(|| refusal("invalid cursor"))
 }
 
 /// The options of a scan.
@@ -109,7 +117,11 @@ pub(crate) fn scan_options(options: &[Bytes], typed: bool) -> Result<ScanOptions
             _ => return Err(syntax_error()),
         }
     }
-    Ok(ScanOptions { pattern, count, kind })
+    Ok(ScanOptions {
+        pattern,
+        count,
+        kind,
+    })
 }
 
 /// `HSCAN`, `SSCAN` and `ZSCAN`. The cursor is the next hash, so it works on any node and forever.
@@ -145,11 +157,18 @@ pub(crate) fn scan(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             }
         }
     }
-    Ok(Reply::Array(vec![Reply::bulk(next.to_string()), Reply::Array(replies)]))
+    Ok(Reply::Array(vec![
+        Reply::bulk(next.to_string()),
+        Reply::Array(replies),
+    ]))
 }
 
 /// Chooses names at random. With a negative count, they may repeat.
-pub(crate) fn choose(cx: &mut Context<'_>, collection: &mut Collection, count: i64) -> Result<Vec<Entry>> {
+pub(crate) fn choose(
+    cx: &mut Context<'_>,
+    collection: &mut Collection,
+    count: i64,
+) -> Result<Vec<Entry>> {
     let length = collection.len();
     let wanted = count.unsigned_abs();
     if length == 0 || count >= 0 && wanted >= length {
@@ -159,13 +178,24 @@ pub(crate) fn choose(cx: &mut Context<'_>, collection: &mut Collection, count: i
     let mut taken = BTreeSet::new();
     for number in 0..wanted {
         // Floyd's algorithm chooses different ranks with one random number for each.
-        let last = if count < 0 { length - 1 } else { length - wanted + number };
+        let last = if count < 0 {
+            length - 1
+        } else {
+            length - wanted + number
+        };
         let rank = cx.shard.env.random_below(last + 1);
-        let rank = if count < 0 || taken.insert(rank) { rank } else { last };
+        let rank = if count < 0 || taken.insert(rank) {
+            rank
+        } else {
+            last
+        };
         taken.insert(rank);
         let chosen = collection.members(cx, rank..rank + 1)?;
         cx.view.work(
-            chosen.iter().map(|(name, value)| 2 * ENTRY_WORK + name.len() + value.len()).sum::<usize>(),
+            chosen
+                .iter()
+                .map(|(name, value)| 2 * ENTRY_WORK + name.len() + value.len())
+                .sum::<usize>(),
         )?;
         entries.extend(chosen);
     }
@@ -179,7 +209,11 @@ pub(crate) fn random(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         return Err(syntax_error());
     }
     let count = if args.len() > 1 { args.integer(1)? } else { 1 };
-    let option: &[u8] = if kind == Type::Hash { b"WITHVALUES" } else { b"WITHSCORES" };
+    let option: &[u8] = if kind == Type::Hash {
+        b"WITHVALUES"
+    } else {
+        b"WITHSCORES"
+    };
     if args.len() > 3 || args.len() == 3 && args.word(2) != option {
         return Err(syntax_error());
     }
@@ -194,7 +228,16 @@ pub(crate) fn random(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     };
     Ok(match args.len() {
         1 => Reply::value(entries.pop().map(|(name, _)| name)),
-        2 => Reply::Array(entries.into_iter().map(|(name, _)| Reply::Bulk(name)).collect()),
-        _ => cx.pairs(entries.into_iter().map(|(name, stored)| [Reply::Bulk(name), value(&stored)])),
+        2 => Reply::Array(
+            entries
+                .into_iter()
+                .map(|(name, _)| Reply::Bulk(name))
+                .collect(),
+        ),
+        _ => cx.pairs(
+            entries
+                .into_iter()
+                .map(|(name, stored)| [Reply::Bulk(name), value(&stored)]),
+        ),
     })
 }

@@ -111,7 +111,9 @@ impl<'a> Reader<'a> {
     }
 
     pub(crate) fn bytes(&mut self) -> Result<Bytes> {
-        take_bytes(&mut self.rest).map(|bytes| self.whole.slice_ref(bytes)).ok_or_else(damaged)
+        take_bytes(&mut self.rest)
+            .map(|bytes| self.whole.slice_ref(bytes))
+            .ok_or_else(damaged)
     }
 
     pub(crate) fn rest(&self) -> Bytes {
@@ -135,21 +137,34 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
 
 /// Whether a page of this size can and should be split.
 pub(crate) fn is_full(height: u8, slots: usize, bytes: usize) -> bool {
-    let (least, most) = if height == 0 { (2, PAGE_BYTES) } else { (4, 2 * PAGE_BYTES) };
+    let (least, most) = if height == 0 {
+        (2, PAGE_BYTES)
+    } else {
+        (4, 2 * PAGE_BYTES)
+    };
     slots > SLOTS_MAX || slots >= least && bytes > most
 }
 
 impl<'a> Slot<'a> {
     /// A new entry.
     pub(crate) fn entry(key: &'a [u8], value: &'a [u8]) -> Self {
-        Self { key, value, count: 1, ..Self::default() }
+        Self {
+            key,
+            value,
+            count: 1,
+            ..Self::default()
+        }
     }
 }
 
 impl Page {
     /// Creates a page with these slots.
     pub(crate) fn new(height: u8, slots: &[Slot<'_>]) -> Self {
-        Self { height, ..Self::default() }.splice(0..0, 0, 0, slots)
+        Self {
+            height,
+            ..Self::default()
+        }
+        .splice(0..0, 0, 0, slots)
     }
 
     pub(crate) fn is_leaf(&self) -> bool {
@@ -162,7 +177,8 @@ impl Page {
 
     /// Whether the page can be a root.
     pub(crate) fn fits_into_head(&self) -> bool {
-        self.slot_count <= SLOTS_MAX && (self.body.len() <= ROOT_BYTES || !self.is_leaf() && !self.is_full())
+        self.slot_count <= SLOTS_MAX
+            && (self.body.len() <= ROOT_BYTES || !self.is_leaf() && !self.is_full())
     }
 
     /// Whether the page can be an end of a list.
@@ -189,7 +205,12 @@ impl Page {
         if height > HEIGHT_MAX || slot_count > SLOTS_MAX {
             return Err(damaged());
         }
-        Ok(Self { height, slot_count, len: reader.number()?.min(COUNT_MAX), body: reader.bytes()? })
+        Ok(Self {
+            height,
+            slot_count,
+            len: reader.number()?.min(COUNT_MAX),
+            body: reader.bytes()?,
+        })
     }
 
     /// The slots, up to the first that is damaged.
@@ -202,11 +223,22 @@ impl Page {
             let key = take_bytes(&mut rest)?;
             let (value, child, count) = match self.height {
                 0 => (take_bytes(&mut rest)?, 0, 1),
-                _ => (&[][..], take_number(&mut rest)?, take_number(&mut rest)?.min(COUNT_MAX)),
+                _ => (
+                    &[][..],
+                    take_number(&mut rest)?,
+                    take_number(&mut rest)?.min(COUNT_MAX),
+                ),
             };
             entries += count;
             let bytes = start..self.body.len() - rest.len();
-            Some(Slot { key, value, child, count, before: entries - count, bytes })
+            Some(Slot {
+                key,
+                value,
+                child,
+                count,
+                before: entries - count,
+                bytes,
+            })
         })
     }
 
@@ -221,13 +253,21 @@ impl Page {
                 _ => found = slot,
             }
         }
-        let within = if let Place::Rank(rank) = place { Place::Rank(rank - found.before) } else { place };
+        let within = if let Place::Rank(rank) = place {
+            Place::Rank(rank - found.before)
+        } else {
+            place
+        };
         Ok((found, within))
     }
 
     /// The entry of a leaf with a key. For another key or a rank, the gap where it belongs: a slot without entries.
     pub(crate) fn entry(&self, place: Place<'_>) -> Slot<'_> {
-        let gap = |before, at| Slot { before, bytes: at..at, ..Slot::default() };
+        let gap = |before, at| Slot {
+            before,
+            bytes: at..at,
+            ..Slot::default()
+        };
         for slot in self.slots() {
             match place {
                 Place::Rank(rank) if slot.before < rank => {}
@@ -249,8 +289,17 @@ impl Page {
     }
 
     /// Returns the page with other slots in place of some bytes, which have this many slots and entries.
-    pub(crate) fn splice(&self, bytes: Range<usize>, slots: usize, entries: u64, new: &[Slot<'_>]) -> Self {
-        let added: usize = new.iter().map(|slot| slot.key.len() + slot.value.len() + 16).sum();
+    pub(crate) fn splice(
+        &self,
+        bytes: Range<usize>,
+        slots: usize,
+        entries: u64,
+        new: &[Slot<'_>],
+    ) -> Self {
+        let added: usize = new
+            .iter()
+            .map(|slot| slot.key.len() + slot.value.len() + 16)
+            .sum();
         let mut body = Vec::with_capacity(self.body.len() - bytes.len() + added);
         body.put_slice(self.body.get(..bytes.start).unwrap_or_default());
         for slot in new {

@@ -32,7 +32,12 @@ fn add(cx: &mut Context<'_>, set: &mut Collection, member: &[u8]) -> Result<bool
 
 fn reply(mut entries: Vec<Entry>) -> Reply {
     members::sort(Type::Set, &mut entries);
-    Reply::Set(entries.into_iter().map(|(member, _)| Reply::Bulk(member)).collect())
+    Reply::Set(
+        entries
+            .into_iter()
+            .map(|(member, _)| Reply::Bulk(member))
+            .collect(),
+    )
 }
 
 pub(crate) fn sadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -53,7 +58,10 @@ pub(crate) fn smembers(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 pub(crate) fn smismember(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut set = open(cx, args.at(0))?;
-    let found = args.from(1).iter().map(|member| Ok(Reply::Integer(set.get(cx, member)?.is_some().into())));
+    let found = args
+        .from(1)
+        .iter()
+        .map(|member| Ok(Reply::Integer(set.get(cx, member)?.is_some().into())));
     Ok(Reply::Array(found.collect::<Result<_>>()?))
 }
 
@@ -84,18 +92,26 @@ pub(crate) fn spop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         set.unset(cx, member)?;
     }
     set.save(cx)?;
-    Ok(if count.is_some() { reply(chosen) } else { Reply::value(chosen.pop().map(|(member, _)| member)) })
+    Ok(if count.is_some() {
+        reply(chosen)
+    } else {
+        Reply::value(chosen.pop().map(|(member, _)| member))
+    })
 }
 
 /// The union, intersection or difference of sets, as the name of the command says. The last two may end once they
 /// have `enough` members.
 fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<Entry>, Stop> {
     account::hold(keys.len() * OPEN_BYTES)?;
-    let mut sets = keys.iter().map(|key| open(cx, key)).collect::<Result<Vec<_>, _>>()?;
+    let mut sets = keys
+        .iter()
+        .map(|key| open(cx, key))
+        .collect::<Result<Vec<_>, _>>()?;
     if cx.name.starts_with("sunion") {
         let mut united = BTreeSet::new();
         for mut set in sets {
-            cx.view.work(index(set.len()).saturating_mul(2 * ENTRY_WORK))?;
+            cx.view
+                .work(index(set.len()).saturating_mul(2 * ENTRY_WORK))?;
             united.extend(set.names(cx, 0..u64::MAX)?);
         }
         return Ok(united.into_iter().collect());
@@ -104,7 +120,9 @@ fn combine(cx: &mut Context<'_>, keys: &[Bytes], enough: usize) -> Result<Vec<En
     if is_intersection {
         sets.sort_by_key(Collection::len);
     }
-    let Some((first, others)) = sets.split_first_mut() else { return Ok(Vec::new()) };
+    let Some((first, others)) = sets.split_first_mut() else {
+        return Ok(Vec::new());
+    };
     let mut entries = Vec::new();
     let mut start = 0;
     let step = (enough as u64).max(SEARCH_STEP).min(first.len());

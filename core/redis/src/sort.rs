@@ -34,7 +34,10 @@ impl<'a> Options<'a> {
                 b"LIMIT" => 2,
                 _ => 1,
             };
-            let size = |at, negative| args.integer(at).map(|size| usize::try_from(size).unwrap_or(negative));
+            let size = |at, negative| {
+                args.integer(at)
+                    .map(|size| usize::try_from(size).unwrap_or(negative))
+            };
             match &word[..] {
                 _ if at + taken >= args.len() => return Err(syntax_error()),
                 b"ASC" | b"DESC" => options.is_descending = word == b"DESC",
@@ -53,17 +56,32 @@ impl<'a> Options<'a> {
 
 /// The value that a pattern names for an element: `#`, a string as in `weight:*`, or a field as in `user:*->age`.
 fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Option<Bytes>, Stop> {
-    cx.view.work(2 * ENTRY_WORK + pattern.len() + element.len())?;
+    cx.view
+        .work(2 * ENTRY_WORK + pattern.len() + element.len())?;
     let Some(star) = pattern.iter().position(|byte| *byte == b'*') else {
         return Ok((pattern == "#").then(|| element.clone()));
     };
     let start = pattern.slice(..star);
     let rest = pattern.slice(star + 1..);
-    let arrow = rest.windows(2).position(|pair| pair == b"->").filter(|at| at + 2 < rest.len());
-    let key = Bytes::from([&start[..], element, &rest.slice(..arrow.unwrap_or(rest.len()))].concat());
+    let arrow = rest
+        .windows(2)
+        .position(|pair| pair == b"->")
+        .filter(|at| at + 2 < rest.len());
+    let key = Bytes::from(
+        [
+            &start[..],
+            element,
+            &rest.slice(..arrow.unwrap_or(rest.len())),
+        ]
+        .concat(),
+    );
     if let Err(refusal) = cx.check_keys(Keys::First, Args(std::slice::from_ref(&key))) {
         // A colocated bucket refuses only invalid keys, and these have no value.
-        return if cx.shard.colocated { Ok(None) } else { Err(refusal) };
+        return if cx.shard.colocated {
+            Ok(None)
+        } else {
+            Err(refusal)
+        };
     }
     let mut read = || match arrow {
         Some(at) => {
@@ -83,7 +101,11 @@ fn look_up(cx: &mut Context<'_>, pattern: &Bytes, element: &Bytes) -> Result<Opt
 }
 
 /// Sorts elements by their own values, or by those of a pattern.
-fn order(cx: &mut Context<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> Result<Vec<Bytes>, Stop> {
+fn order(
+    cx: &mut Context<'_>,
+    elements: Vec<Bytes>,
+    options: &Options<'_>,
+) -> Result<Vec<Bytes>, Stop> {
     let mut weighted = Vec::new();
     let comparisons = index(elements.len().max(2).ilog2().into());
     for element in elements {
@@ -91,7 +113,8 @@ fn order(cx: &mut Context<'_>, elements: Vec<Bytes>, options: &Options<'_>) -> R
             Some(pattern) => look_up(cx, pattern, &element)?,
             None => Some(element.clone()),
         };
-        cx.view.work(ENTRY_WORK + comparisons * (16 + weight.as_ref().map_or(0, Bytes::len) / 8))?;
+        cx.view
+            .work(ENTRY_WORK + comparisons * (16 + weight.as_ref().map_or(0, Bytes::len) / 8))?;
         let (number, text) = match weight {
             text if options.is_alphabetic => (0.0, text),
             Some(text) if !text.is_empty() => {
@@ -127,7 +150,14 @@ pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if options.by.is_none_or(|by| by.contains(&b'*')) {
         elements = order(cx, elements, &options)?;
     } else if kind == Some(Type::Set) && (options.target.is_some() || cx.is_in_script) {
-        elements = order(cx, elements, &Options { is_alphabetic: true, ..Options::default() })?;
+        elements = order(
+            cx,
+            elements,
+            &Options {
+                is_alphabetic: true,
+                ..Options::default()
+            },
+        )?;
     }
     if options.is_descending {
         elements.reverse();

@@ -55,8 +55,15 @@ fn read(
     range: Range<u64>,
     reversed: bool,
 ) -> Result<Vec<Scored>> {
-    let entries = set.members(cx, range)?.into_iter().map(|(member, score)| (member, score_of(&score)));
-    Ok(if reversed { entries.rev().collect() } else { entries.collect() })
+    let entries = set
+        .members(cx, range)?
+        .into_iter()
+        .map(|(member, score)| (member, score_of(&score)));
+    Ok(if reversed {
+        entries.rev().collect()
+    } else {
+        entries.collect()
+    })
 }
 
 /// Removes the members with these ranks.
@@ -68,7 +75,11 @@ fn remove(cx: &mut Context<'_>, set: &mut Collection, range: Range<u64>) -> Resu
         }
     }
     set.remove(cx, range)?;
-    if count > UNSET_MAX && set.name_count() > 2 * set.len() { set.rebuild_names(cx) } else { Ok(()) }
+    if count > UNSET_MAX && set.name_count() > 2 * set.len() {
+        set.rebuild_names(cx)
+    } else {
+        Ok(())
+    }
 }
 
 /// Replaces a key with a sorted set, and replies its size.
@@ -82,33 +93,56 @@ fn store(cx: &mut Context<'_>, key: &Bytes, members: &[Scored]) -> Done {
 }
 
 fn with_scores(cx: &Context<'_>, members: Vec<Scored>) -> impl Iterator<Item = [Reply; 2]> {
-    members.into_iter().map(|(member, score)| [Reply::Bulk(member), cx.score(score)])
+    members
+        .into_iter()
+        .map(|(member, score)| [Reply::Bulk(member), cx.score(score)])
 }
 
 fn reply(cx: &Context<'_>, members: Vec<Scored>, has_scores: bool) -> Reply {
     if has_scores {
         cx.pairs(with_scores(cx, members))
     } else {
-        Reply::Array(members.into_iter().map(|(member, _)| Reply::Bulk(member)).collect())
+        Reply::Array(
+            members
+                .into_iter()
+                .map(|(member, _)| Reply::Bulk(member))
+                .collect(),
+        )
     }
 }
 
 /// `ZADD` and `ZINCRBY`.
 pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     const OPTIONS: [&[u8]; 6] = [b"NX", b"XX", b"GT", b"LT", b"CH", b"INCR"];
-    let given = |at: &usize| OPTIONS.iter().any(|option| args.at(*at).eq_ignore_ascii_case(option));
+    let given = |at: &usize| {
+        OPTIONS
+            .iter()
+            .any(|option| args.at(*at).eq_ignore_ascii_case(option))
+    };
     let first = 1 + (1..args.len()).take_while(given).count();
-    let [nx, xx, gt, lt, ch, incr] = OPTIONS.map(|option| (1..first).any(|at| args.word(at) == option));
+    let [nx, xx, gt, lt, ch, incr] =
+        OPTIONS.map(|option| (1..first).any(|at| args.word(at) == option));
     let incr = incr || cx.name == "zincrby";
-    let (pairs @ [_, ..], []) = args.from(first).as_chunks::<2>() else { return Err(syntax_error()) };
+    let (pairs @ [_, ..], []) = args.from(first).as_chunks::<2>() else {
+        return Err(syntax_error());
+    };
     if nx && xx {
-        return Err(refusal("XX and NX options at the same time are not compatible"));
+        return Err(refusal(
+            "XX and NX options at the same time are not compatible",
+        ));
     } else if nx && (gt || lt) || gt && lt {
-        return Err(refusal("GT, LT, and/or NX options at the same time are not compatible"));
+        return Err(refusal(
+            "GT, LT, and/or NX options at the same time are not compatible",
+        ));
     } else if incr && pairs.len() > 1 {
-        return Err(refusal("INCR option supports a single increment-element pair"));
+        return Err(refusal(
+            "INCR option supports a single increment-element pair",
+        ));
     }
-    let scores = pairs.iter().map(|pair| Args(pair).float(0)).collect::<Result<Vec<_>, _>>()?;
+    let scores = pairs
+        .iter()
+        .map(|pair| Args(pair).float(0))
+        .collect::<Result<Vec<_>, _>>()?;
     let mut set = open(cx, args.at(0))?;
     let mut count = 0;
     let mut last = None;
@@ -136,7 +170,11 @@ pub(crate) fn zadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         }
     }
     set.save(cx)?;
-    Ok(if incr { last.map_or(Reply::Null, |score| cx.score(score)) } else { Reply::Integer(count) })
+    Ok(if incr {
+        last.map_or(Reply::Null, |score| cx.score(score))
+    } else {
+        Reply::Integer(count)
+    })
 }
 
 pub(crate) fn zrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -160,15 +198,25 @@ pub(crate) fn zscore(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     for member in args.from(1) {
         scores.push(score(cx, &mut set, member)?.map_or(Reply::Null, |score| cx.score(score)));
     }
-    Ok(if cx.name == "zscore" { scores.pop().unwrap_or(Reply::Null) } else { Reply::Array(scores) })
+    Ok(if cx.name == "zscore" {
+        scores.pop().unwrap_or(Reply::Null)
+    } else {
+        Reply::Array(scores)
+    })
 }
 
 /// `ZRANK` and `ZREVRANK`.
 pub(crate) fn zrank(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut set = open(cx, args.at(0))?;
-    let Some(score) = score(cx, &mut set, args.at(1))? else { return Ok(Reply::Null) };
+    let Some(score) = score(cx, &mut set, args.at(1))? else {
+        return Ok(Reply::Null);
+    };
     let (rank, _) = set.find(cx, &key_of(score, args.at(1)))?;
-    Ok(Reply::count(if cx.name == "zrank" { rank } else { set.len().saturating_sub(rank + 1) }))
+    Ok(Reply::count(if cx.name == "zrank" {
+        rank
+    } else {
+        set.len().saturating_sub(rank + 1)
+    }))
 }
 
 /// The unit of a range.
@@ -201,17 +249,31 @@ impl By {
     /// Parses the lower and the upper end of a range.
     fn parse(self, ends: [&Bytes; 2]) -> Result<Span, Stop> {
         let score = |text: &[u8], is_upper: bool| {
-            let (text, is_open) = text.strip_prefix(b"(").map_or((text, false), |rest| (rest, true));
-            let score = if text.is_empty() { Some(0.0) } else { parse_float(text) };
+            let (text, is_open) = text
+                .strip_prefix(b"(")
+                .map_or((text, false), |rest| (rest, true));
+            let score = if text.is_empty() {
+                Some(0.0)
+            } else {
+                parse_float(text)
+            };
             let key = score.map(|score| sortable(score) + u64::from(is_open != is_upper));
             key.ok_or_else(|| refusal("min or max is not a float"))
         };
         let member = |text: &[u8], is_upper: bool| match text {
             b"-" => Ok(Some(Vec::new())),
             b"+" => Ok(None),
-            [kind @ (b'(' | b'['), member @ ..] => {
-                Ok(Some([member, if (*kind == b'(') == is_upper { b"" } else { b"\0" }].concat()))
-            }
+            [kind @ (b'(' | b'['), member @ ..] => Ok(Some(
+                [
+                    member,
+                    if (*kind == b'(') == is_upper {
+                        b""
+                    } else {
+                        b"\0"
+                    },
+                ]
+                .concat(),
+            )),
             _ => Err(refusal("min or max not valid string range item")),
         };
         let integer = |text| Args(std::slice::from_ref(text)).integer(0);
@@ -243,7 +305,9 @@ impl Span {
     fn ranks(&self, cx: &mut Context<'_>, set: &mut Collection) -> Result<Range<u64>> {
         let [start, end] = match self {
             Self::Ranks(first, last) => return Ok(positions(*first, *last, set.len())),
-            Self::Scores(ends) => ends.map(|end| set.find(cx, &end.to_be_bytes()).map(|(rank, _)| rank)),
+            Self::Scores(ends) => {
+                ends.map(|end| set.find(cx, &end.to_be_bytes()).map(|(rank, _)| rank))
+            }
             Self::Members(ends) => ends.each_ref().map(|end| match end {
                 Some(member) => rank_by_member(cx, set, member),
                 None => Ok(set.len()),
@@ -279,7 +343,11 @@ pub(crate) fn zrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let target = args.at(0);
     let args = if stores { Args(args.from(1)) } else { args };
     let is_general = stores || cx.name == "zrange";
-    let mut by = if is_general { By::Rank } else { By::of(cx.name) };
+    let mut by = if is_general {
+        By::Rank
+    } else {
+        By::of(cx.name)
+    };
     let mut reversed = cx.name.starts_with("zrev");
     let mut has_scores = false;
     let mut offset = 0;
@@ -305,9 +373,15 @@ pub(crate) fn zrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             "syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
         ));
     } else if has_scores && by == By::Member {
-        return Err(refusal("syntax error, WITHSCORES not supported in combination with BYLEX"));
+        return Err(refusal(
+            "syntax error, WITHSCORES not supported in combination with BYLEX",
+        ));
     }
-    let ends = if reversed && by != By::Rank { [args.at(2), args.at(1)] } else { [args.at(1), args.at(2)] };
+    let ends = if reversed && by != By::Rank {
+        [args.at(2), args.at(1)]
+    } else {
+        [args.at(1), args.at(2)]
+    };
     let span = by.parse(ends)?;
     let mut set = open(cx, args.at(0))?;
     let ranks = span.ranks(cx, &mut set)?;
@@ -323,7 +397,11 @@ pub(crate) fn zrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         (_, true) => ranks.end - skipped - taken..ranks.end - skipped,
     };
     let members = read(cx, &mut set, ranks, reversed)?;
-    if stores { store(cx, target, &members) } else { Ok(reply(cx, members, has_scores)) }
+    if stores {
+        store(cx, target, &members)
+    } else {
+        Ok(reply(cx, members, has_scores))
+    }
 }
 
 /// Removes the members with the lowest or the highest scores, and saves the set.
@@ -342,9 +420,18 @@ pub(crate) fn zpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     }
     let count = args.count(1)?;
     let set = open(cx, args.at(0))?;
-    let taken = pop(cx, set, Turn::first(cx.name == "zpopmax"), count.unwrap_or(1))?;
+    let taken = pop(
+        cx,
+        set,
+        Turn::first(cx.name == "zpopmax"),
+        count.unwrap_or(1),
+    )?;
     let pairs = with_scores(cx, taken);
-    Ok(if count.is_some() { cx.pairs(pairs) } else { Reply::Array(pairs.flatten().collect()) })
+    Ok(if count.is_some() {
+        cx.pairs(pairs)
+    } else {
+        Reply::Array(pairs.flatten().collect())
+    })
 }
 
 /// `BZPOPMIN` and `BZPOPMAX`.
@@ -354,13 +441,23 @@ pub(crate) fn bzpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let ready = cx.first_ready(
         keys,
         Type::SortedSet,
-        Demand { at_right: cx.name == "bzpopmax", count: 1 },
+        Demand {
+            at_right: cx.name == "bzpopmax",
+            count: 1,
+        },
         timeout_ms,
     )?;
-    let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
+    let Some((set, turn)) = ready else {
+        return Ok(Reply::NullArray);
+    };
     let key = Reply::Bulk(set.key.clone());
     let taken = pop(cx, set, turn, 1)?;
-    Ok(Reply::Array([key].into_iter().chain(with_scores(cx, taken).flatten()).collect()))
+    Ok(Reply::Array(
+        [key]
+            .into_iter()
+            .chain(with_scores(cx, taken).flatten())
+            .collect(),
+    ))
 }
 
 /// `ZMPOP` and `BZMPOP`.
@@ -369,7 +466,9 @@ pub(crate) fn zmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let (keys, demand) = Args(args.from(blocks.into())).multi_pop([b"MIN", b"MAX"])?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
     let ready = cx.first_ready(keys, Type::SortedSet, demand, timeout_ms)?;
-    let Some((set, turn)) = ready else { return Ok(Reply::NullArray) };
+    let Some((set, turn)) = ready else {
+        return Ok(Reply::NullArray);
+    };
     let key = Reply::Bulk(set.key.clone());
     let taken = pop(cx, set, turn, demand.count)?;
     let pairs = with_scores(cx, taken).map(|pair| Reply::Array(pair.into()));
@@ -391,8 +490,12 @@ fn or_zero(score: f64) -> f64 {
 
 impl Combination {
     fn parse(name: &str, keys: usize, options: Args<'_>) -> Result<Self, Stop> {
-        let mut parsed =
-            Self { weights: vec![1.0; keys], aggregate: |a, b| or_zero(a + b), has_scores: false, limit: 0 };
+        let mut parsed = Self {
+            weights: vec![1.0; keys],
+            aggregate: |a, b| or_zero(a + b),
+            has_scores: false,
+            limit: 0,
+        };
         let counts = name == "zintercard";
         let mut at = 0;
         let weighs = !counts && !name.starts_with("zdiff");
@@ -400,7 +503,11 @@ impl Combination {
             let remaining = options.len() - at - 1;
             at += match &options.word(at)[..] {
                 b"WEIGHTS" if weighs && remaining >= keys => {
-                    let weights = options.from(at + 1).iter().take(keys).map(|text| parse_float(text));
+                    let weights = options
+                        .from(at + 1)
+                        .iter()
+                        .take(keys)
+                        .map(|text| parse_float(text));
                     parsed.weights = weights
                         .collect::<Option<_>>()
                         .ok_or_else(|| refusal("weight value is not a float"))?;
@@ -433,8 +540,14 @@ impl Combination {
     fn apply(&self, cx: &mut Context<'_>, sets: Vec<Collection>) -> Result<Vec<Scored>> {
         let is_union = cx.name.starts_with("zunion");
         let is_difference = cx.name.starts_with("zdiff");
-        let score =
-            |stored: &[u8], weight: f64| weight * if stored.is_empty() { 1.0 } else { score_of(stored) };
+        let score = |stored: &[u8], weight: f64| {
+            weight
+                * if stored.is_empty() {
+                    1.0
+                } else {
+                    score_of(stored)
+                }
+        };
         let mut sets: Vec<_> = sets.into_iter().zip(self.weights.iter().copied()).collect();
         if !is_difference {
             sets.sort_by_key(|(set, _)| set.len());
@@ -445,7 +558,10 @@ impl Combination {
                 for (member, stored) in set.members(cx, 0..u64::MAX)? {
                     cx.view.work(2 * ENTRY_WORK)?;
                     let new = or_zero(score(&stored, weight));
-                    scores.entry(member).and_modify(|old| *old = (self.aggregate)(*old, new)).or_insert(new);
+                    scores
+                        .entry(member)
+                        .and_modify(|old| *old = (self.aggregate)(*old, new))
+                        .or_insert(new);
                 }
                 continue;
             }
@@ -470,10 +586,16 @@ pub(crate) fn combine(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let target = args.at(0);
     let args = if stores { Args(args.from(1)) } else { args };
     if args.integer(0)? < 1 {
-        return Err(refusal(format!("at least 1 input key is needed for '{}' command", cx.name)));
+        return Err(refusal(format!(
+            "at least 1 input key is needed for '{}' command",
+            cx.name
+        )));
     }
     let count = index(args.integer(0)?.unsigned_abs());
-    let (keys, options) = args.from(1).split_at_checked(count).ok_or_else(syntax_error)?;
+    let (keys, options) = args
+        .from(1)
+        .split_at_checked(count)
+        .ok_or_else(syntax_error)?;
     account::hold(keys.len() * OPEN_BYTES)?;
     let either = |key| match open(cx, key) {
         Err(Stop::Error(_)) => Collection::open(cx, key, Type::Set),

@@ -77,7 +77,10 @@ fn entries(cx: &mut Context<'_>, stream: &mut Collection, ranks: Range<u64>) -> 
             replies.push(Reply::Bulk(reader.bytes()?));
         }
         let id = key.first_chunk().copied().map_or(0, Id::from_be_bytes);
-        Ok(Reply::Array(vec![Reply::Bulk(text_of(id)), Reply::Array(replies)]))
+        Ok(Reply::Array(vec![
+            Reply::Bulk(text_of(id)),
+            Reply::Array(replies),
+        ]))
     };
     entries.into_iter().map(reply).collect()
 }
@@ -96,7 +99,10 @@ struct Trim {
 
 impl Trim {
     fn parse(args: Args<'_>, adds: bool) -> Result<Self, Stop> {
-        let mut trim = Self { end: 1, ..Self::default() };
+        let mut trim = Self {
+            end: 1,
+            ..Self::default()
+        };
         while trim.end < args.len() {
             let word = args.word(trim.end);
             let remaining = args.len() - trim.end - 1;
@@ -115,14 +121,18 @@ impl Trim {
                         trim.least = Some(parse_id(args.at(trim.end), 0)?);
                     } else {
                         args.integer(trim.end)?;
-                        trim.length =
-                            Some(args.at_least(trim.end, 0, "The MAXLEN argument must be >= 0.")?);
+                        trim.length = Some(args.at_least(
+                            trim.end,
+                            0,
+                            "The MAXLEN argument must be >= 0.",
+                        )?);
                     }
                 }
                 b"LIMIT" if remaining > 0 => {
                     trim.end += 1;
                     args.integer(trim.end)?;
-                    trim.limit = Some(args.at_least(trim.end, 0, "The LIMIT argument must be >= 0.")?);
+                    trim.limit =
+                        Some(args.at_least(trim.end, 0, "The LIMIT argument must be >= 0.")?);
                 }
                 b"NOMKSTREAM" if adds => trim.must_exist = true,
                 _ if adds => {
@@ -135,15 +145,15 @@ impl Trim {
         }
         let trims = trim.length.is_some() || trim.least.is_some();
         match trim.limit {
-            Some(1..) if !trims => {
-                Err(refusal("syntax error, LIMIT cannot be used without specifying a trimming strategy"))
-            }
-            _ if !adds && !trims => {
-                Err(refusal("syntax error, XTRIM must be called with a trimming strategy"))
-            }
-            Some(_) if !trim.is_approximate => {
-                Err(refusal("syntax error, LIMIT cannot be used without the special ~ option"))
-            }
+            Some(1..) if !trims => Err(refusal(
+                "syntax error, LIMIT cannot be used without specifying a trimming strategy",
+            )),
+            _ if !adds && !trims => Err(refusal(
+                "syntax error, XTRIM must be called with a trimming strategy",
+            )),
+            Some(_) if !trim.is_approximate => Err(refusal(
+                "syntax error, LIMIT cannot be used without the special ~ option",
+            )),
             _ => Ok(trim),
         }
     }
@@ -173,11 +183,13 @@ impl Trim {
 
 /// Parses the id of `XADD`: its milliseconds and its sequence number, each unless it is `*`.
 fn parse_new_id(text: &[u8]) -> Result<[Option<u64>; 2], Stop> {
-    Ok(match text.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
-        _ if text == b"*" => [None, None],
-        Some(ms) => [Some(parts(parse_id(ms, 0)?)[0]), None],
-        None => parts(parse_id(text, 0)?).map(Some),
-    })
+    Ok(
+        match text.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
+            _ if text == b"*" => [None, None],
+            Some(ms) => [Some(parts(parse_id(ms, 0)?)[0]), None],
+            None => parts(parse_id(text, 0)?).map(Some),
+        },
+    )
 }
 
 pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
@@ -194,7 +206,8 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if !stream.exists && trim.must_exist {
         return Ok(Reply::Null);
     }
-    let exhausted = || refusal("The stream has exhausted the last possible ID, unable to add more items");
+    let exhausted =
+        || refusal("The stream has exhausted the last possible ID, unable to add more items");
     let next = last_id(&stream).checked_add(1).ok_or_else(exhausted)?;
     let id = match wanted {
         [None, _] => next.max(id_of(cx.view.now_ms(), 0)),
@@ -202,7 +215,9 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         [Some(ms), sequence] => id_of(ms, sequence.unwrap_or(0)),
     };
     if id < next {
-        return Err(refusal("The ID specified in XADD is equal or smaller than the target stream top item"));
+        return Err(refusal(
+            "The ID specified in XADD is equal or smaller than the target stream top item",
+        ));
     }
     let mut value = Vec::new();
     for field in fields {
@@ -246,12 +261,12 @@ fn parse_end(text: &[u8], is_upper: bool) -> Result<Id, Stop> {
     match text {
         b"-" => Ok(0),
         b"+" => Ok(Id::MAX),
-        [b'(', id @ ..] if is_upper => {
-            parse_id(id, sequence)?.checked_sub(1).ok_or_else(|| refusal("invalid end ID for the interval"))
-        }
-        [b'(', id @ ..] => {
-            parse_id(id, sequence)?.checked_add(1).ok_or_else(|| refusal("invalid start ID for the interval"))
-        }
+        [b'(', id @ ..] if is_upper => parse_id(id, sequence)?
+            .checked_sub(1)
+            .ok_or_else(|| refusal("invalid end ID for the interval")),
+        [b'(', id @ ..] => parse_id(id, sequence)?
+            .checked_add(1)
+            .ok_or_else(|| refusal("invalid start ID for the interval")),
         id => parse_id(id, sequence),
     }
 }
@@ -276,8 +291,15 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let start = rank_before(cx, &mut stream, first)?;
     let end = rank_after(cx, &mut stream, last)?;
     let count = count.min(end.saturating_sub(start));
-    let mut replies =
-        entries(cx, &mut stream, if reversed { end - count..end } else { start..start + count })?;
+    let mut replies = entries(
+        cx,
+        &mut stream,
+        if reversed {
+            end - count..end
+        } else {
+            start..start + count
+        },
+    )?;
     if reversed {
         replies.reverse();
     }
@@ -306,7 +328,11 @@ fn read_options(args: Args<'_>) -> Result<ReadOptions, Stop> {
             }
             b"STREAMS" if (args.len() - at) % 2 == 1 => {
                 let count = if count == 0 { u64::MAX } else { count };
-                return Ok(ReadOptions { count, timeout_ms, first_key: at + 1 });
+                return Ok(ReadOptions {
+                    count,
+                    timeout_ms,
+                    first_key: at + 1,
+                });
             }
             b"STREAMS" => {
                 return Err(refusal(
@@ -320,13 +346,21 @@ fn read_options(args: Args<'_>) -> Result<ReadOptions, Stop> {
 }
 
 pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let ReadOptions { count, timeout_ms, first_key } = read_options(args)?;
+    let ReadOptions {
+        count,
+        timeout_ms,
+        first_key,
+    } = read_options(args)?;
     let (keys, ids) = args.from(first_key).split_at((args.len() - first_key) / 2);
     let mut found = Vec::new();
     let mut later = args.before(first_key + keys.len()).to_vec();
     for (key, id) in keys.iter().zip(ids) {
         let mut stream = cx.open_awaited(key, Type::Stream)?;
-        let after = if id == "$" { last_id(&stream) } else { parse_id(id, 0)? };
+        let after = if id == "$" {
+            last_id(&stream)
+        } else {
+            parse_id(id, 0)?
+        };
         later.push(text_of(after));
         let start = rank_after(cx, &mut stream, after)?;
         let replies = entries(cx, &mut stream, start..start.saturating_add(count))?;
@@ -344,5 +378,10 @@ pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if cx.resp3 {
         return Ok(Reply::Map(found));
     }
-    Ok(Reply::Array(found.into_iter().map(|(key, entries)| Reply::Array(vec![key, entries])).collect()))
+    Ok(Reply::Array(
+        found
+            .into_iter()
+            .map(|(key, entries)| Reply::Array(vec![key, entries]))
+            .collect(),
+    ))
 }

@@ -46,7 +46,11 @@ impl Command {
 /// Finds a command by its name in lower case.
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    COMMANDS.get(COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(name)).ok()?)
+    COMMANDS.get(
+        COMMANDS
+            .binary_search_by(|command| command.name.as_bytes().cmp(name))
+            .ok()?,
+    )
 }
 
 macro_rules! table {

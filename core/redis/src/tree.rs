@@ -57,11 +57,21 @@ pub(crate) struct Pager {
 
 impl Pager {
     pub(crate) fn new(pages: Option<Pages>, last: u64) -> Self {
-        Self { pages, last: last.min(1 << 62), ..Self::default() }
+        Self {
+            pages,
+            last: last.min(1 << 62),
+            ..Self::default()
+        }
     }
 
     /// Returns the child in a slot of a page. With `keeps`, it stays in the cache.
-    fn child(&mut self, view: &mut dyn View, parent: &Page, slot: &Slot<'_>, keeps: bool) -> Result<Page> {
+    fn child(
+        &mut self,
+        view: &mut dyn View,
+        parent: &Page,
+        slot: &Slot<'_>,
+        keeps: bool,
+    ) -> Result<Page> {
         let page = match self.cache.get(&slot.child) {
             Some(Cached::Read(page) | Cached::Changed(page)) => page.clone(),
             _ => {
@@ -75,7 +85,11 @@ impl Pager {
             }
         };
         view.work(SLOT_WORK * parent.slot_count)?;
-        if page.height + 1 == parent.height && page.len == slot.count { Ok(page) } else { Err(damaged()) }
+        if page.height + 1 == parent.height && page.len == slot.count {
+            Ok(page)
+        } else {
+            Err(damaged())
+        }
     }
 
     fn allocate(&mut self) -> u64 {
@@ -84,14 +98,20 @@ impl Pager {
     }
 
     /// Returns the leaf of a place, and the number of entries before that leaf.
-    pub(crate) fn leaf(&mut self, view: &mut dyn View, page: &Page, place: Place<'_>) -> Result<(Page, u64)> {
+    pub(crate) fn leaf(
+        &mut self,
+        view: &mut dyn View,
+        page: &Page,
+        place: Place<'_>,
+    ) -> Result<(Page, u64)> {
         if page.is_leaf() {
             view.work(SLOT_WORK * page.slot_count)?;
             return Ok((page.clone(), 0));
         }
         let (slot, within) = page.child(place)?;
         let child = self.child(view, page, &slot, true)?;
-        self.leaf(view, &child, within).map(|(leaf, before)| (leaf, before + slot.before))
+        self.leaf(view, &child, within)
+            .map(|(leaf, before)| (leaf, before + slot.before))
     }
 
     /// Returns the number of entries whose keys are less, and the value of the key.
@@ -103,7 +123,10 @@ impl Pager {
     ) -> Result<(u64, Option<Bytes>)> {
         let (leaf, before) = self.leaf(view, root, Place::Key(key))?;
         let slot = leaf.entry(Place::Key(key));
-        Ok((before + slot.before, (slot.count > 0).then(|| leaf.body.slice_ref(slot.value))))
+        Ok((
+            before + slot.before,
+            (slot.count > 0).then(|| leaf.body.slice_ref(slot.value)),
+        ))
     }
 
     /// Visits the entries with these ranks.
@@ -129,7 +152,11 @@ impl Pager {
                 self.visit(view, &child, &part, visitor)?;
             }
         }
-        if passed < range.end.min(page.len) { Err(damaged()) } else { Ok(()) }
+        if passed < range.end.min(page.len) {
+            Err(damaged())
+        } else {
+            Ok(())
+        }
     }
 
     /// Inserts entries at a place. One with the key of the place is replaced.
@@ -140,10 +167,18 @@ impl Pager {
         place: Place<'_>,
         entries: &[Slot<'_>],
     ) -> Result<()> {
-        let mut ends = Ends { is_first: true, is_last: true };
-        let Some(mut page) = self.insert_below(view, root, place, entries, &mut ends)? else { return Ok(()) };
+        let mut ends = Ends {
+            is_first: true,
+            is_last: true,
+        };
+        let Some(mut page) = self.insert_below(view, root, place, entries, &mut ends)? else {
+            return Ok(());
+        };
         while !page.fits_into_head() {
-            page = Page::new(page.height + 1, &self.split(&page, &Slot::default(), &Page::default(), ends));
+            page = Page::new(
+                page.height + 1,
+                &self.split(&page, &Slot::default(), &Page::default(), ends),
+            );
         }
         *root = page;
         Ok(())
@@ -172,28 +207,55 @@ impl Pager {
         let (slot, within) = page.child(place)?;
         narrow(&slot);
         let old = self.child(view, page, &slot, true)?;
-        let Some(child) = self.insert_below(view, &old, within, entries, ends)? else { return Ok(None) };
+        let Some(child) = self.insert_below(view, &old, within, entries, ends)? else {
+            return Ok(None);
+        };
         if child.is_full() {
-            return Ok(Some(page.replace(&slot, &self.split(&child, &slot, &old, *ends))));
+            return Ok(Some(
+                page.replace(&slot, &self.split(&child, &slot, &old, *ends)),
+            ));
         }
         let count = child.len;
         self.cache.insert(slot.child, Cached::Changed(child));
-        Ok((count != slot.count).then(|| page.replace(&slot, &[Slot { count, ..slot.clone() }])))
+        Ok((count != slot.count).then(|| {
+            page.replace(
+                &slot,
+                &[Slot {
+                    count,
+                    ..slot.clone()
+                }],
+            )
+        }))
     }
 
     /// Stores a page in place of the `old` child of a slot, in parts that are not full. Returns their slots.
-    fn split<'a>(&mut self, page: &'a Page, slot: &Slot<'a>, old: &Page, ends: Ends) -> Vec<Slot<'a>> {
+    fn split<'a>(
+        &mut self,
+        page: &'a Page,
+        slot: &Slot<'a>,
+        old: &Page,
+        ends: Ends,
+    ) -> Vec<Slot<'a>> {
         let parts = Self::cut(page, slot.key, ends);
         // A large element stays in its page if it only gets a neighbour.
         let same = parts.iter().position(|(_, part)| part.body == old.body);
         let mut slots = Vec::with_capacity(parts.len());
         for (at, (key, part)) in parts.into_iter().enumerate() {
-            let child = if at == same.unwrap_or(0) && slot.child > 0 { slot.child } else { self.allocate() };
+            let child = if at == same.unwrap_or(0) && slot.child > 0 {
+                slot.child
+            } else {
+                self.allocate()
+            };
             let count = part.len;
             if Some(at) != same {
                 self.cache.insert(child, Cached::Changed(part));
             }
-            slots.push(Slot { key, child, count, ..Slot::default() });
+            slots.push(Slot {
+                key,
+                child,
+                count,
+                ..Slot::default()
+            });
         }
         slots
     }
@@ -201,7 +263,11 @@ impl Pager {
     /// Cuts a page with this key into parts that are not full, each with its key.
     fn cut<'a>(page: &'a Page, key: &'a [u8], ends: Ends) -> Vec<(&'a [u8], Page)> {
         let fits = |slots: &[Slot<'_>]| {
-            !is_full(page.height, slots.len(), slots.iter().map(|slot| slot.bytes.len()).sum())
+            !is_full(
+                page.height,
+                slots.len(),
+                slots.iter().map(|slot| slot.bytes.len()).sum(),
+            )
         };
         let slots: Vec<_> = page.slots().collect();
         let mut parts = Vec::new();
@@ -224,15 +290,28 @@ impl Pager {
             let last = earlier.last().map(|slot| slot.key).unwrap_or_default();
             let first = later.first().map(|slot| slot.key).unwrap_or_default();
             // Between leaves, the shortest start that tells them apart is enough.
-            let common = last.iter().zip(first).take_while(|(one, other)| one == other).count();
-            let border = if page.is_leaf() { first.get(..=common).unwrap_or(first) } else { first };
+            let common = last
+                .iter()
+                .zip(first)
+                .take_while(|(one, other)| one == other)
+                .count();
+            let border = if page.is_leaf() {
+                first.get(..=common).unwrap_or(first)
+            } else {
+                first
+            };
             uncut.extend([(border, later), (key, earlier)]);
         }
         parts
     }
 
     /// Removes the entries with these ranks.
-    pub(crate) fn remove(&mut self, view: &mut dyn View, root: &mut Page, range: &Range<u64>) -> Result<()> {
+    pub(crate) fn remove(
+        &mut self,
+        view: &mut dyn View,
+        root: &mut Page,
+        range: &Range<u64>,
+    ) -> Result<()> {
         *root = self.remove_below(view, root, range)?;
         while root.slot_count == 1 && !root.is_leaf() {
             let (only, _) = root.child(Place::Rank(0))?;
@@ -249,7 +328,12 @@ impl Pager {
         Ok(())
     }
 
-    fn remove_below(&mut self, view: &mut dyn View, page: &Page, range: &Range<u64>) -> Result<Page> {
+    fn remove_below(
+        &mut self,
+        view: &mut dyn View,
+        page: &Page,
+        range: &Range<u64>,
+    ) -> Result<Page> {
         view.work(SLOT_WORK * page.slot_count + page.body.len() / 4)?;
         let mut bytes = None::<Range<usize>>;
         let mut slots = 0;
@@ -274,7 +358,10 @@ impl Pager {
                 }
             };
             if child.len > 0 {
-                kept.push(Slot { count: child.len, ..slot.clone() });
+                kept.push(Slot {
+                    count: child.len,
+                    ..slot.clone()
+                });
                 self.cache.insert(slot.child, Cached::Changed(child));
             } else {
                 self.cache.insert(slot.child, Cached::Freed);
@@ -307,8 +394,9 @@ impl Pager {
     pub(crate) fn free_detached(view: &mut dyn View, pages: &Pages, number: u64) -> Result<()> {
         let mut pager = Self::default();
         let found = view.get(&pages.page(number)?)?;
-        let page =
-            found.and_then(|found| Page::decode(&mut Reader::new(&found.value)).ok()).unwrap_or_default();
+        let page = found
+            .and_then(|found| Page::decode(&mut Reader::new(&found.value)).ok())
+            .unwrap_or_default();
         for slot in page.slots() {
             match page.height {
                 0 => {}

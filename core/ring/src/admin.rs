@@ -96,7 +96,8 @@ impl AdminOperation {
     /// `InvalidArgument` for an unknown name, and for unknown, missing or invalid arguments.
     pub fn parse(kind: &str, arguments: Value) -> Result<Self> {
         let operation = Value::Object(Map::from_iter([(kind.to_owned(), arguments)]));
-        serde_json::from_value(operation).map_err(|error| Error::invalid(format!("{kind}: {error}")))
+        serde_json::from_value(operation)
+            .map_err(|error| Error::invalid(format!("{kind}: {error}")))
     }
 
     /// Returns the operation's name, which is the same in every language.
@@ -140,9 +141,10 @@ impl AdminOperation {
                 "a client stores no data: call backup_file, or call backup in the process of each node, with a \
                 path on its machine",
             )),
-            Self::BackupFile { .. } | Self::RestoreFile { .. } => {
-                Err(Error::invalid(format!("{} runs only in the process that starts it", self.kind())))
-            }
+            Self::BackupFile { .. } | Self::RestoreFile { .. } => Err(Error::invalid(format!(
+                "{} runs only in the process that starts it",
+                self.kind()
+            ))),
             _ => Ok(()),
         }
     }

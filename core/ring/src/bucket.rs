@@ -27,7 +27,10 @@ const MILLISECONDS_MAX: f64 = 1e14;
 
 /// Number and location of a bucket's replicas.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
-#[serde(untagged, expecting = "n is neither a number of owners nor a map from data centre to number")]
+#[serde(
+    untagged,
+    expecting = "n is neither a number of owners nor a map from data centre to number"
+)]
 pub enum Replicas {
     /// A total number, spread over clouds, data centres and zones.
     Count(u8),
@@ -80,7 +83,11 @@ impl Replicas {
 
 /// Checks the name of a data centre, which is one part of a location.
 pub(crate) fn validate_data_centre(name: &str) -> Result<()> {
-    if name.is_empty() || name.len() > 256 || name.contains('/') || name.chars().any(char::is_control) {
+    if name.is_empty()
+        || name.len() > 256
+        || name.contains('/')
+        || name.chars().any(char::is_control)
+    {
         return Err(Error::invalid(format!(
             "data centre {name:?} is not a valid part of a location: use the first part of a member's \
             location"
@@ -90,7 +97,9 @@ pub(crate) fn validate_data_centre(name: &str) -> Result<()> {
 }
 
 /// How `get` resolves concurrent versions.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize)]
+#[derive(
+    Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum Resolver {
     /// Last write wins, by time and then actor.
@@ -176,18 +185,27 @@ pub struct BucketChanges {
 
 /// Reads a time in milliseconds, and rounds a fraction up. Some languages send fractions.
 fn milliseconds<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
-    let Some(ms) = Option::<f64>::deserialize(deserializer)? else { return Ok(None) };
+    let Some(ms) = Option::<f64>::deserialize(deserializer)? else {
+        return Ok(None);
+    };
     if !(0.0..=MILLISECONDS_MAX).contains(&ms) {
-        let text = format!("{ms} ms is not a time between 0 and {MILLISECONDS_MAX} ms: check its unit");
+        let text =
+            format!("{ms} ms is not a time between 0 and {MILLISECONDS_MAX} ms: check its unit");
         return Err(serde::de::Error::custom(text));
     }
-    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "checked above")]
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "checked above"
+    )]
     let whole = ms.ceil() as u64;
     Ok(Some(whole))
 }
 
 /// Like `milliseconds`, but 0 means that there is no limit.
-fn milliseconds_above_0<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>, D::Error> {
+fn milliseconds_above_0<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Option<u64>, D::Error> {
     Ok(milliseconds(deserializer)?.filter(|ms| *ms > 0))
 }
 
@@ -225,14 +243,20 @@ impl BucketSettings {
     /// Creates the settings of an eventual bucket with quorum reads and writes, last write wins and no expiry.
     #[must_use]
     pub fn eventual(name: impl Into<String>, n: Replicas) -> Self {
-        Self { kind: Kind::Eventual, ..Self::named(name, n) }
+        Self {
+            kind: Kind::Eventual,
+            ..Self::named(name, n)
+        }
     }
 
     /// Returns the replica count that a partition's current owners follow.
     #[must_use]
     #[inline]
     pub fn n_at(&self, partition: PartitionId) -> &Replicas {
-        let held = self.earlier.iter().find(|(_, partitions)| partitions.contains(&partition));
+        let held = self
+            .earlier
+            .iter()
+            .find(|(_, partitions)| partitions.contains(&partition));
         held.map_or(&self.n, |(n, _)| n)
     }
 
@@ -242,8 +266,17 @@ impl BucketSettings {
     /// `InvalidArgument` for invalid values or combinations, and for levels of the default bucket, which
     /// always uses the store's defaults.
     pub fn altered(&self, changes: &BucketChanges) -> Result<Self> {
-        let BucketChanges { n, r, w, sloppy, resolver, ttl_ms, local_reads, scripts, max_bytes } =
-            changes.clone();
+        let BucketChanges {
+            n,
+            r,
+            w,
+            sloppy,
+            resolver,
+            ttl_ms,
+            local_reads,
+            scripts,
+            max_bytes,
+        } = changes.clone();
         if self.id == BucketId(0) && max_bytes.is_some() {
             return Err(Error::invalid(
                 "the default bucket holds sessions, so it never evicts: create another bucket with max_bytes",
@@ -301,13 +334,19 @@ impl BucketSettings {
             ));
         }
         if self.kind == Kind::Eventual && self.local_reads {
-            return Err(Error::invalid("local_reads belongs to strong buckets: use r=1 in an eventual one"));
+            return Err(Error::invalid(
+                "local_reads belongs to strong buckets: use r=1 in an eventual one",
+            ));
         }
         if self.kind == Kind::Eventual && (self.colocated || self.scripts) {
-            return Err(Error::invalid("colocated and scripts belong to strong buckets: leave them out"));
+            return Err(Error::invalid(
+                "colocated and scripts belong to strong buckets: leave them out",
+            ));
         }
         if self.kind == Kind::Eventual && self.max_bytes.is_some() {
-            return Err(Error::invalid("max_bytes belongs to strong buckets: give the values a ttl instead"));
+            return Err(Error::invalid(
+                "max_bytes belongs to strong buckets: give the values a ttl instead",
+            ));
         }
         if let Some(bytes @ ..CACHE_BYTES_MIN) = self.max_bytes {
             return Err(Error::invalid(format!(
@@ -323,8 +362,20 @@ impl BucketSettings {
     /// Whether another bucket has the same settings, regardless of number and age.
     #[must_use]
     pub fn same_as(&self, other: &Self) -> bool {
-        let Self { id, changed, earlier, has_had_local_reads, .. } = self.clone();
-        Self { id, changed, earlier, has_had_local_reads, ..other.clone() } == *self
+        let Self {
+            id,
+            changed,
+            earlier,
+            has_had_local_reads,
+            ..
+        } = self.clone();
+        Self {
+            id,
+            changed,
+            earlier,
+            has_had_local_reads,
+            ..other.clone()
+        } == *self
     }
 }
 
@@ -334,46 +385,105 @@ mod tests {
 
     #[test]
     fn a_change_alters_what_it_names_and_is_judged_as_a_whole() {
-        let carts =
-            BucketSettings { id: BucketId(1), ..BucketSettings::eventual("carts", Replicas::Count(3)) };
-        let changes = BucketChanges { w: Some(Level::Count(1)), ttl_ms: Some(5), ..BucketChanges::default() };
+        let carts = BucketSettings {
+            id: BucketId(1),
+            ..BucketSettings::eventual("carts", Replicas::Count(3))
+        };
+        let changes = BucketChanges {
+            w: Some(Level::Count(1)),
+            ttl_ms: Some(5),
+            ..BucketChanges::default()
+        };
         let altered = carts.altered(&changes).unwrap();
-        let expected = BucketSettings { w: Level::Count(1), ttl_ms: Some(5), ..carts.clone() };
+        let expected = BucketSettings {
+            w: Level::Count(1),
+            ttl_ms: Some(5),
+            ..carts.clone()
+        };
         assert_eq!(altered, expected);
-        let never = BucketChanges { ttl_ms: Some(0), ..BucketChanges::default() };
+        let never = BucketChanges {
+            ttl_ms: Some(0),
+            ..BucketChanges::default()
+        };
         assert_eq!(altered.altered(&never).unwrap().ttl_ms, None);
         assert_eq!(altered.altered(&BucketChanges::default()).unwrap(), altered);
         let all = Some(Level::Consistency(Consistency::All));
         for (bad, named) in [
-            (BucketChanges { r: Some(Level::Count(0)), ..BucketChanges::default() }, "r=0"),
-            (BucketChanges { w: Some(Level::Count(4)), ..BucketChanges::default() }, "w=4"),
-            (BucketChanges { n: Some(Replicas::Count(0)), ..BucketChanges::default() }, "n=0"),
-            (BucketChanges { n: Some(Replicas::Count(8)), ..BucketChanges::default() }, "n=8"),
-            (BucketChanges { sloppy: Some(true), w: all, ..BucketChanges::default() }, "sloppy"),
+            (
+                BucketChanges {
+                    r: Some(Level::Count(0)),
+                    ..BucketChanges::default()
+                },
+                "r=0",
+            ),
+            (
+                BucketChanges {
+                    w: Some(Level::Count(4)),
+                    ..BucketChanges::default()
+                },
+                "w=4",
+            ),
+            (
+                BucketChanges {
+                    n: Some(Replicas::Count(0)),
+                    ..BucketChanges::default()
+                },
+                "n=0",
+            ),
+            (
+                BucketChanges {
+                    n: Some(Replicas::Count(8)),
+                    ..BucketChanges::default()
+                },
+                "n=8",
+            ),
+            (
+                BucketChanges {
+                    sloppy: Some(true),
+                    w: all,
+                    ..BucketChanges::default()
+                },
+                "sloppy",
+            ),
         ] {
             let error = carts.altered(&bad).unwrap_err();
             assert!(error.message().contains(named), "{error}");
         }
         let own = BucketSettings::eventual(BUCKET_DEFAULT, Replicas::Count(3));
-        assert!(own.altered(&changes).is_err(), "the levels are those of the store");
+        assert!(
+            own.altered(&changes).is_err(),
+            "the levels are those of the store"
+        );
         assert_eq!(own.altered(&never).unwrap(), own);
     }
 
     #[test]
     fn settings_have_one_json_and_a_wrong_value_is_named() {
         let parse = |json: &str| serde_json::from_str::<BucketSettings>(json);
-        let json =
-            r#"{"name": "carts", "kind": "eventual", "n": {"eu": 2}, "r": 1, "w": "all", "ttl_ms": 1.5}"#;
+        let json = r#"{"name": "carts", "kind": "eventual", "n": {"eu": 2}, "r": 1, "w": "all", "ttl_ms": 1.5}"#;
         let carts = parse(json).unwrap();
         assert_eq!(carts.n, Replicas::PerDc([("eu".to_owned(), 2)].into()));
-        assert_eq!((carts.r, carts.w), (Level::Count(1), Level::Consistency(Consistency::All)));
+        assert_eq!(
+            (carts.r, carts.w),
+            (Level::Count(1), Level::Consistency(Consistency::All))
+        );
         assert_eq!(carts.ttl_ms, Some(2));
-        assert_eq!(parse(&serde_json::to_string(&carts).unwrap()).unwrap(), carts);
+        assert_eq!(
+            parse(&serde_json::to_string(&carts).unwrap()).unwrap(),
+            carts
+        );
         let plain = BucketSettings::named("carts", Replicas::Count(3));
         assert_eq!(parse(r#"{"name": "carts", "ttl_ms": 0}"#).unwrap(), plain);
-        let changes = BucketChanges { w: Some(Level::Count(2)), ttl_ms: Some(0), ..BucketChanges::default() };
+        let changes = BucketChanges {
+            w: Some(Level::Count(2)),
+            ttl_ms: Some(0),
+            ..BucketChanges::default()
+        };
         let json = serde_json::to_string(&changes).unwrap();
-        assert_eq!(serde_json::from_str::<BucketChanges>(&json).unwrap(), changes);
+        assert_eq!(
+            serde_json::from_str::<BucketChanges>(&json).unwrap(),
+            changes
+        );
         for (bad, named) in [
             (r#"{"n": "three"}"#, "n is neither"),
             (r#"{"w": "most"}"#, "most"),
@@ -393,13 +503,35 @@ mod tests {
         let good = BucketSettings::eventual("carts", Replicas::Count(3));
         good.validate().unwrap();
         for bad in [
-            BucketSettings { r: Level::Count(0), ..good.clone() },
-            BucketSettings { w: Level::Count(4), ..good.clone() },
-            BucketSettings { n: Replicas::Count(8), ..good.clone() },
-            BucketSettings { n: Replicas::PerDc(BTreeMap::new()), ..good.clone() },
-            BucketSettings { name: String::new(), ..good.clone() },
-            BucketSettings { ttl_ms: Some(0), ..good.clone() },
-            BucketSettings { sloppy: true, w: Level::Consistency(Consistency::All), ..good.clone() },
+            BucketSettings {
+                r: Level::Count(0),
+                ..good.clone()
+            },
+            BucketSettings {
+                w: Level::Count(4),
+                ..good.clone()
+            },
+            BucketSettings {
+                n: Replicas::Count(8),
+                ..good.clone()
+            },
+            BucketSettings {
+                n: Replicas::PerDc(BTreeMap::new()),
+                ..good.clone()
+            },
+            BucketSettings {
+                name: String::new(),
+                ..good.clone()
+            },
+            BucketSettings {
+                ttl_ms: Some(0),
+                ..good.clone()
+            },
+            BucketSettings {
+                sloppy: true,
+                w: Level::Consistency(Consistency::All),
+                ..good.clone()
+            },
         ] {
             assert!(bad.validate().is_err(), "{bad:?}");
         }

@@ -38,11 +38,21 @@ impl NextEpoch {
         let id = BucketId(self.next_bucket);
         let following = self.next_bucket.checked_add(1);
         let mut next = self;
-        next.next_bucket = following.ok_or_else(|| Error::invalid("every bucket number has been used"))?;
+        next.next_bucket =
+            following.ok_or_else(|| Error::invalid("every bucket number has been used"))?;
         let changed = next.epoch;
         let earlier = BTreeMap::new();
         let has_had_local_reads = bucket.local_reads;
-        next.buckets.insert(id, BucketSettings { id, changed, earlier, has_had_local_reads, ..bucket });
+        next.buckets.insert(
+            id,
+            BucketSettings {
+                id,
+                changed,
+                earlier,
+                has_had_local_reads,
+                ..bucket
+            },
+        );
         Ok(next.0)
     }
 
@@ -55,18 +65,29 @@ impl NextEpoch {
     pub fn with_altered_bucket(self, bucket: BucketSettings) -> Result<Topology> {
         bucket.validate()?;
         let mut next = self;
-        let known = next.buckets.get(&bucket.id).ok_or_else(|| no_such_bucket(bucket.id))?;
+        let known = next
+            .buckets
+            .get(&bucket.id)
+            .ok_or_else(|| no_such_bucket(bucket.id))?;
         let id = bucket.id;
         let wanted = bucket.n.clone();
         let n = known.n.clone();
         let earlier = known.earlier.clone();
-        let has_had_local_reads = known.has_had_local_reads || known.local_reads || bucket.local_reads;
+        let has_had_local_reads =
+            known.has_had_local_reads || known.local_reads || bucket.local_reads;
         if n != wanted {
             next.check_places(&bucket)?;
         }
-        next.0
-            .buckets
-            .insert(id, BucketSettings { changed: next.0.epoch, n, earlier, has_had_local_reads, ..bucket });
+        next.0.buckets.insert(
+            id,
+            BucketSettings {
+                changed: next.0.epoch,
+                n,
+                earlier,
+                has_had_local_reads,
+                ..bucket
+            },
+        );
         next.resize(id, &wanted);
         next.check_buckets()?;
         Ok(next.0)
@@ -78,10 +99,14 @@ impl NextEpoch {
     /// `NoSuchBucket` for an unknown number, `InvalidArgument` for the default bucket.
     pub fn without_bucket(self, bucket: BucketId) -> Result<Topology> {
         if bucket == BucketId(0) {
-            return Err(Error::invalid("the default bucket cannot be dropped: clear it instead"));
+            return Err(Error::invalid(
+                "the default bucket cannot be dropped: clear it instead",
+            ));
         }
         let mut next = self;
-        next.buckets.remove(&bucket).ok_or_else(|| no_such_bucket(bucket))?;
+        next.buckets
+            .remove(&bucket)
+            .ok_or_else(|| no_such_bucket(bucket))?;
         // Cancel moves that only this bucket needed.
         next.take_over();
         Ok(next.0)
@@ -97,9 +122,14 @@ impl Topology {
 
     /// Refuses replicas in data centres without members.
     fn check_places(&self, bucket: &BucketSettings) -> Result<()> {
-        let Replicas::PerDc(counts) = &bucket.n else { return Ok(()) };
-        let known: BTreeSet<_> =
-            self.staying_members().into_iter().map(|member| member.location.data_centre()).collect();
+        let Replicas::PerDc(counts) = &bucket.n else {
+            return Ok(());
+        };
+        let known: BTreeSet<_> = self
+            .staying_members()
+            .into_iter()
+            .map(|member| member.location.data_centre())
+            .collect();
         match counts.keys().find(|name| !known.contains(name.as_str())) {
             None => Ok(()),
             Some(name) => Err(Error::invalid(format!(
@@ -120,14 +150,22 @@ impl Topology {
     /// Returns the number of buckets dropped since the cluster was founded.
     #[must_use]
     pub fn dropped_buckets(&self) -> usize {
-        usize::try_from(self.next_bucket).unwrap_or(usize::MAX).saturating_sub(self.buckets.len())
+        usize::try_from(self.next_bucket)
+            .unwrap_or(usize::MAX)
+            .saturating_sub(self.buckets.len())
     }
 
     pub(super) fn check_buckets(&self) -> Result<()> {
         if self.buckets.len() > BUCKETS_MAX || !self.buckets.contains_key(&BucketId(0)) {
-            return Err(Error::invalid("the default bucket is missing, or there are too many"));
+            return Err(Error::invalid(
+                "the default bucket is missing, or there are too many",
+            ));
         }
-        let resizes: usize = self.buckets.values().map(|bucket| bucket.earlier.len()).sum();
+        let resizes: usize = self
+            .buckets
+            .values()
+            .map(|bucket| bucket.earlier.len())
+            .sum();
         if resizes > RESIZES_MAX {
             return Err(Error::invalid(format!(
                 "{RESIZES_MAX} changes of replica counts are in progress, which is the limit: wait until \
@@ -138,14 +176,19 @@ impl Topology {
         for (id, bucket) in &self.buckets {
             bucket.validate()?;
             let aged = bucket.changed <= self.epoch;
-            if *id != bucket.id || id.0 >= self.next_bucket || !aged || !names.insert(&bucket.name) {
-                return Err(Error::invalid(format!("bucket {id} is out of order or has another's name")));
+            if *id != bucket.id || id.0 >= self.next_bucket || !aged || !names.insert(&bucket.name)
+            {
+                return Err(Error::invalid(format!(
+                    "bucket {id} is out of order or has another's name"
+                )));
             }
             let mut seen = BTreeSet::new();
             for (n, partitions) in &bucket.earlier {
                 n.validate()?;
                 let fits = |partition: &PartitionId| u32::from(partition.0) < self.partitions;
-                let sound = partitions.iter().all(|partition| fits(partition) && seen.insert(partition));
+                let sound = partitions
+                    .iter()
+                    .all(|partition| fits(partition) && seen.insert(partition));
                 if *n == bucket.n || partitions.is_empty() || !sound {
                     return Err(Error::invalid(format!(
                         "the earlier replica counts of bucket {id} do not fit"
@@ -181,23 +224,56 @@ mod tests {
     #[test]
     fn a_bucket_is_altered_and_dropped_and_its_number_never_comes_back() {
         let first = founded();
-        let two = first.next().with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
+        let two = first
+            .next()
+            .with_bucket(BucketSettings::eventual("carts", Replicas::Count(3)))
+            .unwrap();
         let carts = two.bucket_named("carts").unwrap().clone();
         assert_eq!((carts.id, carts.changed), (BucketId(1), two.epoch));
-        let three =
-            two.next().with_altered_bucket(BucketSettings { ttl_ms: Some(9), ..carts.clone() }).unwrap();
+        let three = two
+            .next()
+            .with_altered_bucket(BucketSettings {
+                ttl_ms: Some(9),
+                ..carts.clone()
+            })
+            .unwrap();
         let altered = three.bucket_named("carts").unwrap();
         assert_eq!((altered.ttl_ms, altered.changed), (Some(9), three.epoch));
-        assert_eq!(three.changed, two.changed, "no partition changes its owners");
-        let renamed = BucketSettings { name: "default".to_owned(), ..carts.clone() };
-        assert!(three.next().with_altered_bucket(renamed).is_err(), "another bucket has this name");
+        assert_eq!(
+            three.changed, two.changed,
+            "no partition changes its owners"
+        );
+        let renamed = BucketSettings {
+            name: "default".to_owned(),
+            ..carts.clone()
+        };
+        assert!(
+            three.next().with_altered_bucket(renamed).is_err(),
+            "another bucket has this name"
+        );
         let four = three.next().without_bucket(carts.id).unwrap();
-        assert!(four.has_dropped(carts.id) && !three.has_dropped(carts.id) && !four.has_dropped(BucketId(2)));
+        assert!(
+            four.has_dropped(carts.id)
+                && !three.has_dropped(carts.id)
+                && !four.has_dropped(BucketId(2))
+        );
         assert_eq!((three.dropped_buckets(), four.dropped_buckets()), (0, 1));
-        assert_eq!(four.next().without_bucket(carts.id).unwrap_err().kind(), ErrorKind::NoSuchBucket);
-        assert_eq!(four.next().with_altered_bucket(carts).unwrap_err().kind(), ErrorKind::NoSuchBucket);
-        assert_eq!(four.next().without_bucket(BucketId(0)).unwrap_err().kind(), ErrorKind::InvalidArgument);
-        let five = four.next().with_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).unwrap();
+        assert_eq!(
+            four.next().without_bucket(carts.id).unwrap_err().kind(),
+            ErrorKind::NoSuchBucket
+        );
+        assert_eq!(
+            four.next().with_altered_bucket(carts).unwrap_err().kind(),
+            ErrorKind::NoSuchBucket
+        );
+        assert_eq!(
+            four.next().without_bucket(BucketId(0)).unwrap_err().kind(),
+            ErrorKind::InvalidArgument
+        );
+        let five = four
+            .next()
+            .with_bucket(BucketSettings::eventual("carts", Replicas::Count(3)))
+            .unwrap();
         assert_eq!(five.bucket_named("carts").unwrap().id, BucketId(2));
         for topology in [three, four, five] {
             topology.validate().unwrap();

@@ -22,7 +22,11 @@ impl Topology {
     /// `InvalidArgument` if a majority of the voters can be reached, and after 4,095 eras.
     pub fn with_era(&self, by: NodeNumber, reached: &BTreeSet<NodeNumber>) -> Result<Self> {
         let voters = self.voters.len();
-        let reachable = self.voters.iter().filter(|node| reached.contains(node)).count();
+        let reachable = self
+            .voters
+            .iter()
+            .filter(|node| reached.contains(node))
+            .count();
         if reachable >= majority(voters) {
             return Err(Error::invalid(format!(
                 "{reachable} of {voters} voters can be reached, which is a majority: no recovery is needed. To \
@@ -37,17 +41,34 @@ impl Topology {
             ));
         }
         let era = begun << NODE_BITS | (by.0 & ((1 << NODE_BITS) - 1));
-        let epoch = Epoch { era, number: self.epoch.number + 1 };
+        let epoch = Epoch {
+            era,
+            number: self.epoch.number + 1,
+        };
         let mut remaining = self.remaining_members();
         remaining.retain(|node, _| reached.contains(node));
-        let place = self.members.keys().take_while(|member| **member <= by).count();
-        let passed = u32::try_from(place).unwrap_or(u32::MAX).saturating_mul(PASSED_OVER);
+        let place = self
+            .members
+            .keys()
+            .take_while(|member| **member <= by)
+            .count();
+        let passed = u32::try_from(place)
+            .unwrap_or(u32::MAX)
+            .saturating_mul(PASSED_OVER);
         let next_node = self.next_node.checked_add(passed);
         let next_bucket = self.next_bucket.checked_add(passed);
         let (Some(next_node), Some(next_bucket)) = (next_node, next_bucket) else {
-            return Err(Error::invalid("every number of a node or bucket has been used"));
+            return Err(Error::invalid(
+                "every number of a node or bucket has been used",
+            ));
         };
-        let mut next = Self { epoch, rebuilt_from: self.epoch, next_node, next_bucket, ..self.clone() };
+        let mut next = Self {
+            epoch,
+            rebuilt_from: self.epoch,
+            next_node,
+            next_bucket,
+            ..self.clone()
+        };
         next.voters = voters::choose(&self.voters, &remaining, &|_| true);
         if next.voters.is_empty() {
             return Err(Error::invalid(
@@ -68,7 +89,11 @@ impl Topology {
         let may_answer = |node: NodeNumber| !before.members.contains_key(&node) || is_up(node);
         // The number of further failures that leave a majority, or `None` if there is no majority now.
         let spare = |voters: &[NodeNumber]| {
-            voters.iter().filter(|voter| may_answer(**voter)).count().checked_sub(majority(voters.len()))
+            voters
+                .iter()
+                .filter(|voter| may_answer(**voter))
+                .count()
+                .checked_sub(majority(voters.len()))
         };
         if self.voters == before.voters || spare(&self.voters).is_some() {
             return self;
@@ -77,7 +102,11 @@ impl Topology {
         let all_seats = voters::choose(&before.voters, &remaining, &may_answer);
         remaining.retain(|node, _| may_answer(*node));
         let fewer_seats = voters::choose(&before.voters, &remaining, &may_answer);
-        self.voters = if spare(&fewer_seats) > spare(&all_seats) { fewer_seats } else { all_seats };
+        self.voters = if spare(&fewer_seats) > spare(&all_seats) {
+            fewer_seats
+        } else {
+            all_seats
+        };
         self
     }
 
@@ -112,7 +141,15 @@ mod tests {
     fn five() -> Topology {
         let member = |index: u32| Member::named(format!("node{index}"));
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
-        Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, (1..=5).map(member).collect(), true).unwrap()
+        Topology::found(
+            ClusterId([1; 16]),
+            [2; 16],
+            8,
+            bucket,
+            (1..=5).map(member).collect(),
+            true,
+        )
+        .unwrap()
     }
 
     fn nodes(numbers: &[u32]) -> BTreeSet<NodeNumber> {
@@ -122,13 +159,28 @@ mod tests {
     #[test]
     fn a_new_era_needs_a_lost_majority_and_uses_the_reached_voters() {
         let before = five();
-        let refused = before.with_era(NodeNumber(1), &nodes(&[1, 2, 3])).unwrap_err();
+        let refused = before
+            .with_era(NodeNumber(1), &nodes(&[1, 2, 3]))
+            .unwrap_err();
         assert!(refused.message().contains("3 of 5"), "{refused}");
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
         after.validate().unwrap();
-        assert_eq!(after.voters, [NodeNumber(1)], "with two members, a single voter can decide alone");
-        assert_eq!((after.members.len(), after.placement.clone()), (5, before.placement.clone()));
-        assert!(after.epoch > Epoch { number: u64::MAX, ..before.epoch });
+        assert_eq!(
+            after.voters,
+            [NodeNumber(1)],
+            "with two members, a single voter can decide alone"
+        );
+        assert_eq!(
+            (after.members.len(), after.placement.clone()),
+            (5, before.placement.clone())
+        );
+        assert!(
+            after.epoch
+                > Epoch {
+                    number: u64::MAX,
+                    ..before.epoch
+                }
+        );
         assert!(after.changed.iter().all(|changed| *changed == after.epoch));
         // Changes continue in the new era, and the next era is later still.
         let without = after.next().with_removal("node2").unwrap();
@@ -142,14 +194,32 @@ mod tests {
         let after = before.next().with_removal("node2").unwrap();
         assert_eq!(after.voters.len(), 3, "only four members remain");
         let up = |node: NodeNumber| [1, 4].contains(&node.0);
-        assert_eq!(after.clone().with_voters_up(&before, &up), after, "two of three can answer");
+        assert_eq!(
+            after.clone().with_voters_up(&before, &up),
+            after,
+            "two of three can answer"
+        );
         let alone = |node: NodeNumber| node.0 == 1;
-        assert_eq!(after.with_voters_up(&before, &alone).voters, [NodeNumber(1)]);
+        assert_eq!(
+            after.with_voters_up(&before, &alone).voters,
+            [NodeNumber(1)]
+        );
         assert_eq!(before.with_seats_taken(&up), None);
         let back = before.with_seats_taken(&|_| true).unwrap();
-        assert_eq!((back.voters.len(), back.with_seats_taken(&|_| true)), (5, None));
-        let joiner = Member { id: "new".to_owned(), ..before.members[&NodeNumber(1)].clone() };
-        let joined = before.next().with_member(joiner).unwrap().0.with_voters_up(&before, &up);
+        assert_eq!(
+            (back.voters.len(), back.with_seats_taken(&|_| true)),
+            (5, None)
+        );
+        let joiner = Member {
+            id: "new".to_owned(),
+            ..before.members[&NodeNumber(1)].clone()
+        };
+        let joined = before
+            .next()
+            .with_member(joiner)
+            .unwrap()
+            .0
+            .with_voters_up(&before, &up);
         assert_eq!(
             (joined.voters.len(), joined.voters[..2].to_vec()),
             (3, vec![NodeNumber(1), NodeNumber(4)])
@@ -160,10 +230,21 @@ mod tests {
     fn a_leaving_voter_is_replaced_by_a_reachable_member() {
         let up = |node: NodeNumber| node.0 > 2;
         let before = five();
-        let after = before.next().with_leave("node5").unwrap().with_voters_up(&before, &up);
+        let after = before
+            .next()
+            .with_leave("node5")
+            .unwrap()
+            .with_voters_up(&before, &up);
         assert_eq!(after.voters, [1, 3, 4].map(NodeNumber));
-        let three = Topology { voters: vec![NodeNumber(2), NodeNumber(3)], ..five() };
-        let after = three.next().with_leave("node3").unwrap().with_voters_up(&three, &up);
+        let three = Topology {
+            voters: vec![NodeNumber(2), NodeNumber(3)],
+            ..five()
+        };
+        let after = three
+            .next()
+            .with_leave("node3")
+            .unwrap()
+            .with_voters_up(&three, &up);
         assert!(after.voters.iter().filter(|voter| up(**voter)).count() * 2 > after.voters.len());
     }
 
@@ -173,20 +254,35 @@ mod tests {
         let one = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
         let other = before.with_era(NodeNumber(4), &nodes(&[1, 4])).unwrap();
         assert!(one.epoch < other.epoch);
-        assert!(other.gave_up(&one), "decisions of the smaller era are discarded");
+        assert!(
+            other.gave_up(&one),
+            "decisions of the smaller era are discarded"
+        );
         let bucket = |topology: &Topology| {
             let settings = BucketSettings::eventual("new", Replicas::Count(3));
-            topology.next().with_bucket(settings).unwrap().bucket_named("new").unwrap().id
+            topology
+                .next()
+                .with_bucket(settings)
+                .unwrap()
+                .bucket_named("new")
+                .unwrap()
+                .id
         };
         assert!(bucket(&before) != bucket(&one) && bucket(&one) != bucket(&other));
-        assert!(other.has_dropped(bucket(&one)), "buckets of a discarded era do not exist");
+        assert!(
+            other.has_dropped(bucket(&one)),
+            "buckets of a discarded era do not exist"
+        );
     }
 
     #[test]
     fn a_node_of_a_discarded_era_detects_that() {
         let before = five();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        assert!(!after.gave_up(&before) && !after.next().with_removal("node2").unwrap().gave_up(&before));
+        assert!(
+            !after.gave_up(&before)
+                && !after.next().with_removal("node2").unwrap().gave_up(&before)
+        );
         assert!(after.gave_up(&before.next().with_removal("node1").unwrap()));
         assert!(!after.next().with_removal("node2").unwrap().gave_up(&after));
         let second = after.with_era(NodeNumber(4), &nodes(&[4])).unwrap();

@@ -25,7 +25,8 @@ pub fn tag(key: &[u8]) -> &[u8] {
     let tagged = || {
         let start = key.iter().position(|byte| *byte == b'{')? + 1;
         let rest = key.get(start..)?;
-        rest.get(..rest.iter().position(|byte| *byte == b'}')?).filter(|tag| !tag.is_empty())
+        rest.get(..rest.iter().position(|byte| *byte == b'}')?)
+            .filter(|tag| !tag.is_empty())
     };
     tagged().unwrap_or(key)
 }

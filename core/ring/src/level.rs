@@ -28,8 +28,14 @@ pub enum Consistency {
 
 impl Consistency {
     /// All levels, in the order of their codes.
-    pub const ALL: [Self; 6] =
-        [Self::One, Self::Quorum, Self::All, Self::LocalOne, Self::LocalQuorum, Self::EachQuorum];
+    pub const ALL: [Self; 6] = [
+        Self::One,
+        Self::Quorum,
+        Self::All,
+        Self::LocalOne,
+        Self::LocalQuorum,
+        Self::EachQuorum,
+    ];
 
     /// Returns the level's name, which is the same in every language.
     #[must_use]
@@ -68,13 +74,16 @@ impl FromStr for Consistency {
     type Err = Error;
 
     fn from_str(name: &str) -> Result<Self> {
-        Self::ALL.into_iter().find(|level| level.as_str() == name).ok_or_else(|| {
-            let names: Vec<_> = Self::ALL.into_iter().map(Self::as_str).collect();
-            Error::invalid(format!(
-                "consistency {name:?} is none of {}: choose one of them",
-                names.join(", ")
-            ))
-        })
+        Self::ALL
+            .into_iter()
+            .find(|level| level.as_str() == name)
+            .ok_or_else(|| {
+                let names: Vec<_> = Self::ALL.into_iter().map(Self::as_str).collect();
+                Error::invalid(format!(
+                    "consistency {name:?} is none of {}: choose one of them",
+                    names.join(", ")
+                ))
+            })
     }
 }
 
@@ -96,7 +105,10 @@ pub enum Level {
 
 /// A level in JSON. Its conversion to a `Level` names a wrong name, which `untagged` alone would not.
 #[derive(Deserialize)]
-#[serde(untagged, expecting = "r and w are a number of owners or the name of a level")]
+#[serde(
+    untagged,
+    expecting = "r and w are a number of owners or the name of a level"
+)]
 enum CountOrName {
     Count(u8),
     Name(String),
@@ -236,9 +248,14 @@ mod tests {
             Level::Count(count) => usize::from(count),
             Level::Consistency(_) => panic!("a count must be parsed as a count"),
         };
-        for (n, there) in (1..=REPLICAS_MAX).flat_map(|n| (1..=REPLICAS_MAX).map(move |there| (n, there))) {
+        for (n, there) in
+            (1..=REPLICAS_MAX).flat_map(|n| (1..=REPLICAS_MAX).map(move |there| (n, there)))
+        {
             for r in 1..=n {
-                assert!((1..=usize::from(there)).contains(&scaled(r, n, there)), "{r} of {n} among {there}");
+                assert!(
+                    (1..=usize::from(there)).contains(&scaled(r, n, there)),
+                    "{r} of {n} among {there}"
+                );
                 assert!(n != there || scaled(r, n, there) == usize::from(r));
                 let is_majority = usize::from(r) >= majority(n.into());
                 assert!(!is_majority || scaled(r, n, there) >= majority(there.into()));

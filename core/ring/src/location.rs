@@ -40,7 +40,9 @@ impl Location {
             )));
         }
         if path.chars().any(char::is_control) {
-            return Err(Error::invalid("location has a control character: write it like eu/zone1/rack2"));
+            return Err(Error::invalid(
+                "location has a control character: write it like eu/zone1/rack2",
+            ));
         }
         check_public("location", path)?;
         Ok(Self(path.to_owned()))
@@ -68,7 +70,11 @@ impl Location {
     /// Returns the zone, which is the whole path. `None` if the location is empty.
     #[must_use]
     pub fn zone(&self) -> Option<&str> {
-        if self.0.is_empty() { None } else { Some(&self.0) }
+        if self.0.is_empty() {
+            None
+        } else {
+            Some(&self.0)
+        }
     }
 }
 
@@ -100,17 +106,29 @@ mod tests {
                 location.zone().map(str::to_owned),
             )
         };
-        let expect = |a: &str, b: &str, c: Option<&str>| (a.to_owned(), b.to_owned(), c.map(str::to_owned));
+        let expect =
+            |a: &str, b: &str, c: Option<&str>| (a.to_owned(), b.to_owned(), c.map(str::to_owned));
         assert_eq!(parts(""), expect("", "default", None));
         assert_eq!(parts("a"), expect("", "default", Some("a")));
         assert_eq!(parts("eu/a"), expect("", "eu", Some("eu/a")));
         assert_eq!(parts("aws/eu/a"), expect("aws", "eu", Some("aws/eu/a")));
-        assert_eq!(parts("x/aws/eu/a"), expect("x/aws", "eu", Some("x/aws/eu/a")));
+        assert_eq!(
+            parts("x/aws/eu/a"),
+            expect("x/aws", "eu", Some("x/aws/eu/a"))
+        );
     }
 
     #[test]
     fn malformed_paths_are_refused() {
-        for bad in ["/", "a//b", "a/", "/a", "1/2/3/4/5/6/7/8/9", "a\nb", &"x".repeat(257)] {
+        for bad in [
+            "/",
+            "a//b",
+            "a/",
+            "/a",
+            "1/2/3/4/5/6/7/8/9",
+            "a\nb",
+            &"x".repeat(257),
+        ] {
             assert!(Location::parse(bad).is_err(), "{bad:?}");
         }
     }

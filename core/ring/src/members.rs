@@ -32,7 +32,10 @@ impl NextEpoch {
     pub fn with_member(self, member: Member) -> Result<(Topology, NodeNumber)> {
         // The first members of an empty cluster have nothing to lose.
         let on_probation = member.ephemeral && (self.sealed || self.members.len() >= COPIES_MIN);
-        let (mut next, number) = self.admitted(Member { on_probation, ..member })?;
+        let (mut next, number) = self.admitted(Member {
+            on_probation,
+            ..member
+        })?;
         next.sealed |= on_probation;
         if !on_probation || !next.is_short_of_copies() {
             next.replan();
@@ -57,7 +60,10 @@ impl NextEpoch {
         }
         let is_alike = old.location == member.location && old.capacity == member.capacity;
         let old = old.number;
-        let (mut next, number) = self.admitted(Member { on_probation: false, ..member })?;
+        let (mut next, number) = self.admitted(Member {
+            on_probation: false,
+            ..member
+        })?;
         let relocates = next.relocating.remove(&old).is_some();
         let departs = next.departing.insert(old, Departure::Removed).is_some() || relocates;
         next.excuse(old);
@@ -98,7 +104,14 @@ impl NextEpoch {
         }
         let mut next = self;
         let on_probation = member.on_probation && ephemeral;
-        next.members.insert(member.number, Member { ephemeral, on_probation, ..member.clone() });
+        next.members.insert(
+            member.number,
+            Member {
+                ephemeral,
+                on_probation,
+                ..member.clone()
+            },
+        );
         if stays {
             next.departing.remove(&member.number);
         }
@@ -160,7 +173,9 @@ impl NextEpoch {
     /// and a join with the same id, because each copy counts towards the data centre of its node.
     fn relocate(&mut self, number: NodeNumber, location: Location) -> Result<()> {
         self.relocating.remove(&number);
-        let Some(member) = self.0.members.get_mut(&number) else { return Ok(()) };
+        let Some(member) = self.0.members.get_mut(&number) else {
+            return Ok(());
+        };
         if !self.0.sealed || member.location.data_centre() == location.data_centre() {
             member.location = location;
             return check_data_centres(&self.members);
@@ -184,7 +199,12 @@ impl NextEpoch {
 
     /// Relocates members that have handed over all data. They then get their share at the new location.
     pub(super) fn arrive(&mut self) {
-        let arrived: Vec<_> = self.relocating.keys().copied().filter(|node| !self.lists(*node)).collect();
+        let arrived: Vec<_> = self
+            .relocating
+            .keys()
+            .copied()
+            .filter(|node| !self.lists(*node))
+            .collect();
         for node in &arrived {
             if let (Some(location), Some(member)) =
                 (self.0.relocating.remove(node), self.0.members.get_mut(node))
@@ -202,7 +222,10 @@ impl NextEpoch {
         member.validate()?;
         self.check_capabilities(member.capabilities)?;
         if self.member_with_id(&member.id).is_some() {
-            return Err(Error::invalid(format!("node {} is a member already", member.id)));
+            return Err(Error::invalid(format!(
+                "node {} is a member already",
+                member.id
+            )));
         }
         if self.departed.contains(&id_hash(&member.id)) {
             return Err(Error::invalid(format!(
@@ -218,8 +241,16 @@ impl NextEpoch {
         let number = NodeNumber(self.next_node);
         let following = self.next_node.checked_add(1);
         let mut next = self;
-        next.next_node = following.ok_or_else(|| Error::invalid("every node number has been used"))?;
-        next.members.insert(number, Member { number, skipped: Epoch::default(), ..member });
+        next.next_node =
+            following.ok_or_else(|| Error::invalid("every node number has been used"))?;
+        next.members.insert(
+            number,
+            Member {
+                number,
+                skipped: Epoch::default(),
+                ..member
+            },
+        );
         check_data_centres(&next.members)?;
         next.choose_voters();
         Ok((next, number))
@@ -227,7 +258,9 @@ impl NextEpoch {
 
     fn without(self, number: NodeNumber, departure: Departure) -> Result<Self> {
         if self.departing.get(&number) == Some(&departure) {
-            return Err(Error::invalid(format!("n{number} is already leaving: wait with `ringkeep wait`")));
+            return Err(Error::invalid(format!(
+                "n{number} is already leaving: wait with `ringkeep wait`"
+            )));
         }
         if self.departed.len() + self.departing.len() >= DEPARTED_MAX {
             return Err(Error::invalid(format!(
@@ -266,9 +299,15 @@ impl NextEpoch {
     pub(super) fn replan(&mut self) {
         let placed = self.placed_members();
         let is_left_out = |member: &Member| {
-            member.on_probation && !placed.contains(&member) && self.goal().lists_node(member.number)
+            member.on_probation
+                && !placed.contains(&member)
+                && self.goal().lists_node(member.number)
         };
-        let previous = if self.members.values().any(is_left_out) { &self.placement } else { self.goal() };
+        let previous = if self.members.values().any(is_left_out) {
+            &self.placement
+        } else {
+            self.goal()
+        };
         let target = place(previous, &placed, self.partitions);
         self.aim(&target);
     }
@@ -294,7 +333,9 @@ impl Topology {
             for (name, level) in [("r", bucket.r), ("w", bucket.w)] {
                 let needed = match level {
                     Level::Count(count) => usize::from(count),
-                    Level::Consistency(Consistency::LocalOne | Consistency::LocalQuorum) => continue,
+                    Level::Consistency(Consistency::LocalOne | Consistency::LocalQuorum) => {
+                        continue;
+                    }
                     Level::Consistency(_) => 1,
                 };
                 if needed > owners {
@@ -306,9 +347,14 @@ impl Topology {
                 }
             }
             if let Replicas::PerDc(counts) = &bucket.n
-                && let Some(name) = counts.keys().find(|name| !centres.contains_key(name.as_str()))
+                && let Some(name) = counts
+                    .keys()
+                    .find(|name| !centres.contains_key(name.as_str()))
             {
-                let was = self.members.values().any(|member| member.location.data_centre() == name);
+                let was = self
+                    .members
+                    .values()
+                    .any(|member| member.location.data_centre() == name);
                 if was {
                     return Err(Error::invalid(format!(
                         "bucket {:?} has replicas in data centre {name:?}, which would have no node \
@@ -336,12 +382,16 @@ impl Topology {
     /// Returns why the member with this id is departing, if it is.
     #[must_use]
     pub fn departure(&self, id: &str) -> Option<Departure> {
-        self.departing.get(&self.member_with_id(id)?.number).copied()
+        self.departing
+            .get(&self.member_with_id(id)?.number)
+            .copied()
     }
 
     fn known(&self, id: &str) -> Result<&Member> {
         self.member_with_id(id).ok_or_else(|| {
-            Error::invalid(format!("node {id} is not a member: `ringkeep status` shows the ids"))
+            Error::invalid(format!(
+                "node {id} is not a member: `ringkeep status` shows the ids"
+            ))
         })
     }
 
@@ -349,24 +399,32 @@ impl Topology {
         let number = self.known(id)?.number;
         match self.departing.get(&number) {
             None => Ok(number),
-            Some(_) => {
-                Err(Error::invalid(format!("node {id} is already leaving: wait with `ringkeep wait`")))
-            }
+            Some(_) => Err(Error::invalid(format!(
+                "node {id} is already leaving: wait with `ringkeep wait`"
+            ))),
         }
     }
 
     /// Returns the members that are not departing.
     pub(super) fn remaining_members(&self) -> BTreeMap<NodeNumber, Member> {
         let remains = |(node, _): &(&NodeNumber, &Member)| !self.departing.contains_key(*node);
-        self.members.iter().filter(remains).map(|(node, member)| (*node, member.clone())).collect_map()
+        self.members
+            .iter()
+            .filter(remains)
+            .map(|(node, member)| (*node, member.clone()))
+            .collect_map()
     }
 
     /// Returns the members that are neither departing nor relocating.
     #[must_use]
     pub fn staying_members(&self) -> Vec<&Member> {
-        let stays =
-            |node: &NodeNumber| !self.departing.contains_key(node) && !self.relocating.contains_key(node);
-        self.members.values().filter(|member| stays(&member.number)).collect()
+        let stays = |node: &NodeNumber| {
+            !self.departing.contains_key(node) && !self.relocating.contains_key(node)
+        };
+        self.members
+            .values()
+            .filter(|member| stays(&member.number))
+            .collect()
     }
 }
 
@@ -380,22 +438,41 @@ mod tests {
 
     fn in_zone(index: u32, zone: u32) -> Member {
         let location = Location::parse(&format!("dc/zone{zone}")).unwrap();
-        Member { location, ..Member::named(format!("node{index}")) }
+        Member {
+            location,
+            ..Member::named(format!("node{index}"))
+        }
     }
 
     #[test]
     fn a_replacement_gets_partitions_that_fit_its_zone_and_capacity() {
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
         let members = (1..=4).map(|index| in_zone(index, index)).collect();
-        let before = Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket.clone(), members, true).unwrap();
-        let (after, _) = before.next().with_replacement(in_zone(5, 1), "node4").unwrap();
+        let before = Topology::found(
+            ClusterId([1; 16]),
+            [2; 16],
+            16,
+            bucket.clone(),
+            members,
+            true,
+        )
+        .unwrap();
+        let (after, _) = before
+            .next()
+            .with_replacement(in_zone(5, 1), "node4")
+            .unwrap();
         for partition in after.partition_ids() {
             let owners = after.replica_set(partition, &bucket).following();
-            let zones: BTreeSet<_> =
-                owners.iter().map(|node| after.members[node].location.as_str()).collect();
+            let zones: BTreeSet<_> = owners
+                .iter()
+                .map(|node| after.members[node].location.as_str())
+                .collect();
             assert_eq!(zones.len(), 3, "{owners:?}");
         }
-        let small = Member { capacity: 0.1, ..in_zone(5, 4) };
+        let small = Member {
+            capacity: 0.1,
+            ..in_zone(5, 4)
+        };
         let (after, new) = before.next().with_replacement(small, "node4").unwrap();
         let owned = after
             .partition_ids()

@@ -52,7 +52,9 @@ impl MoveStep {
     #[must_use]
     pub fn is_empty(&self) -> bool {
         let partitions = [&self.start, &self.finish, &self.abandon];
-        partitions.iter().all(|some| some.is_empty()) && self.dropped.is_empty() && self.gone.is_empty()
+        partitions.iter().all(|some| some.is_empty())
+            && self.dropped.is_empty()
+            && self.gone.is_empty()
     }
 }
 
@@ -61,10 +63,16 @@ impl Topology {
     #[must_use]
     pub fn is_whole(&self, advance: &MoveStep) -> bool {
         self.moves.iter().all(|(partition, stage)| match stage {
-            Stage::Joint => advance.finish.contains(partition) || advance.abandon.contains(partition),
+            Stage::Joint => {
+                advance.finish.contains(partition) || advance.abandon.contains(partition)
+            }
             Stage::Dropping(leavers) => {
-                let dropped =
-                    |leaver| advance.dropped.get(leaver).is_some_and(|done| done.contains(partition));
+                let dropped = |leaver| {
+                    advance
+                        .dropped
+                        .get(leaver)
+                        .is_some_and(|done| done.contains(partition))
+                };
                 leavers.iter().all(dropped)
             }
         })
@@ -82,7 +90,12 @@ impl Topology {
         let mut copiers = BTreeSet::new();
         for bucket in self.kinds(partition) {
             let replicas = self.replica_set(partition, bucket);
-            copiers.extend(replicas.following().into_iter().filter(|node| replicas.must_copy(*node)));
+            copiers.extend(
+                replicas
+                    .following()
+                    .into_iter()
+                    .filter(|node| replicas.must_copy(*node)),
+            );
         }
         copiers
     }
@@ -90,12 +103,19 @@ impl Topology {
     /// Whether any partition is moving or will move, or any member is departing or relocating.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.is_aimed() || !self.moves.is_empty() || !self.departing.is_empty() || !self.relocating.is_empty()
+        self.is_aimed()
+            || !self.moves.is_empty()
+            || !self.departing.is_empty()
+            || !self.relocating.is_empty()
     }
 
     /// Whether any partition will get another row, or any bucket another replica count.
     fn is_aimed(&self) -> bool {
-        self.target.is_some() || self.buckets.values().any(|bucket| !bucket.earlier.is_empty())
+        self.target.is_some()
+            || self
+                .buckets
+                .values()
+                .any(|bucket| !bucket.earlier.is_empty())
     }
 
     /// Returns the number of partitions that will change owners or have former owners with undeleted copies.
@@ -108,7 +128,8 @@ impl Topology {
     #[must_use]
     pub fn held_by(&self, node: NodeNumber) -> usize {
         let keeps = |partition: &PartitionId| matches!(self.moves.get(partition), Some(Stage::Dropping(leavers)) if leavers.contains(&node));
-        let held = |partition: &PartitionId| keeps(partition) || self.holders(*partition).contains(&node);
+        let held =
+            |partition: &PartitionId| keeps(partition) || self.holders(*partition).contains(&node);
         self.partition_ids().filter(held).count()
     }
 
@@ -124,7 +145,10 @@ impl Topology {
     /// Returns the epoch in which a partition last changed its stage.
     #[must_use]
     pub fn changed_at(&self, partition: PartitionId) -> Epoch {
-        self.changed.get(usize::from(partition.0)).copied().unwrap_or_default()
+        self.changed
+            .get(usize::from(partition.0))
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Returns the last epoch that changed a partition's owners or a bucket's settings.
@@ -143,12 +167,17 @@ impl Topology {
     /// Whether a member is in any current or next preference list, or has a copy to delete.
     #[must_use]
     pub fn lists(&self, node: NodeNumber) -> bool {
-        let holds = |stage: &Stage| matches!(stage, Stage::Dropping(leavers) if leavers.contains(&node));
+        let holds =
+            |stage: &Stage| matches!(stage, Stage::Dropping(leavers) if leavers.contains(&node));
         self.prefers(node) || self.moves.values().any(holds)
     }
 
     pub(super) fn prefers(&self, node: NodeNumber) -> bool {
-        self.placement.lists_node(node) || self.target.as_ref().is_some_and(|target| target.lists_node(node))
+        self.placement.lists_node(node)
+            || self
+                .target
+                .as_ref()
+                .is_some_and(|target| target.lists_node(node))
     }
 
     /// Returns the members whose reports can advance the moves: departing ones, and the former, present and next
@@ -184,24 +213,31 @@ impl Topology {
         if let Some(target) = &self.target {
             self.check_placement(target, partitions)?;
             if target.names() != self.placement.names() {
-                return Err(Error::invalid("the target has other data centres than the placement"));
+                return Err(Error::invalid(
+                    "the target has other data centres than the placement",
+                ));
             }
         }
         for (partition, stage) in &self.moves {
             let fits = match stage {
                 Stage::Joint => self.target.is_some() || self.differs(*partition),
                 Stage::Dropping(leavers) => {
-                    !leavers.is_empty() && leavers.iter().all(|node| self.members.contains_key(node))
+                    !leavers.is_empty()
+                        && leavers.iter().all(|node| self.members.contains_key(node))
                 }
             };
             if usize::from(partition.0) >= partitions || !fits {
-                return Err(Error::invalid(format!("the move of partition {partition} does not fit")));
+                return Err(Error::invalid(format!(
+                    "the move of partition {partition} does not fit"
+                )));
             }
         }
         let mut going = self.departing.keys().chain(self.relocating.keys());
         let known = going.all(|node| self.members.contains_key(node));
         if !known || self.staying_members().is_empty() {
-            return Err(Error::invalid("a leaving node is not a member, or no member would remain"));
+            return Err(Error::invalid(
+                "a leaving node is not a member, or no member would remain",
+            ));
         }
         Ok(())
     }

@@ -18,7 +18,10 @@ fn default_of(topology: &Topology) -> &BucketSettings {
 }
 
 fn resized(topology: &Topology, bucket: u32, n: Replicas) -> ringkeep_base::Result<Topology> {
-    topology.next().with_altered_bucket(BucketSettings { n, ..topology.buckets[&BucketId(bucket)].clone() })
+    topology.next().with_altered_bucket(BucketSettings {
+        n,
+        ..topology.buckets[&BucketId(bucket)].clone()
+    })
 }
 
 fn member(index: usize) -> Member {
@@ -29,20 +32,41 @@ fn member(index: usize) -> Member {
 }
 
 fn plain(index: usize) -> Member {
-    Member { location: Location::parse("").unwrap(), ..member(index) }
+    Member {
+        location: Location::parse("").unwrap(),
+        ..member(index)
+    }
 }
 
 /// Creates a cluster with data and the given number of nodes.
 fn sealed(members: usize, member: fn(usize) -> Member) -> Topology {
     let bucket = BucketSettings::eventual("default", Replicas::Count(3));
     let members = (0..members).map(member).collect();
-    Topology::found(ClusterId([1; 16]), [2; 16], PARTITIONS, bucket, members, true).unwrap()
+    Topology::found(
+        ClusterId([1; 16]),
+        [2; 16],
+        PARTITIONS,
+        bucket,
+        members,
+        true,
+    )
+    .unwrap()
 }
 
 /// Returns reports of members that have completed all their work, for the members selected by `who`.
 fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
-    let stages = || topology.moves.keys().map(|partition| (*partition, topology.changed_at(*partition)));
-    let away: BTreeSet<_> = topology.members.keys().copied().filter(|node| !who(*node)).collect();
+    let stages = || {
+        topology
+            .moves
+            .keys()
+            .map(|partition| (*partition, topology.changed_at(*partition)))
+    };
+    let away: BTreeSet<_> = topology
+        .members
+        .keys()
+        .copied()
+        .filter(|node| !who(*node))
+        .collect();
     let report = || Report {
         epoch: topology.epoch,
         copied: stages().collect(),
@@ -57,12 +81,19 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         closing: false,
         stored_bytes: 0,
     };
-    topology.members.keys().filter(|node| who(**node)).map(|node| (*node, report())).collect()
+    topology
+        .members
+        .keys()
+        .filter(|node| who(**node))
+        .map(|node| (*node, report()))
+        .collect()
 }
 
 fn step(topology: &Topology) -> Option<Topology> {
     let staying = |node| !topology.is_removed(node);
-    topology.next().with_advance(&MovePlanner::new(topology, &reports(topology, staying)).advance())
+    topology
+        .next()
+        .with_advance(&MovePlanner::new(topology, &reports(topology, staying)).advance())
 }
 
 /// Runs steps until nothing is left to do, and returns their number.
@@ -87,7 +118,10 @@ fn a_joiner_takes_its_share_by_moves_and_few_decrees() {
     for partition in started.partition_ids() {
         let sets = started.replica_set(partition, default_of(&started)).sets();
         assert_eq!(sets.len(), if moved.contains(&partition) { 2 } else { 1 });
-        assert_eq!(started.changed_at(partition) == started.epoch, moved.contains(&partition));
+        assert_eq!(
+            started.changed_at(partition) == started.epoch,
+            moved.contains(&partition)
+        );
         let owners = started.owners(partition, default_of(&started));
         assert_eq!(owners.len(), if moved.contains(&partition) { 4 } else { 3 });
     }
@@ -103,8 +137,12 @@ fn a_move_finishes_only_after_both_owner_sets_confirm_it() {
     let topology = step(&sealed(3, plain).next().with_member(plain(3)).unwrap().0).unwrap();
     let new = NodeNumber(4);
     let partition = *topology.moves.keys().next().unwrap();
-    let finishes =
-        |reports: &Reports| MovePlanner::new(&topology, reports).advance().finish.contains(&partition);
+    let finishes = |reports: &Reports| {
+        MovePlanner::new(&topology, reports)
+            .advance()
+            .finish
+            .contains(&partition)
+    };
     let all = reports(&topology, |_| true);
     assert!(finishes(&all));
     // One of three current owners may be down, but not two.
@@ -119,7 +157,13 @@ fn a_move_finishes_only_after_both_owner_sets_confirm_it() {
     assert!(!finishes(&behind));
     // A copy from an earlier attempt does not count.
     let mut earlier = all.clone();
-    earlier.get_mut(&new).unwrap().copied.get_mut(&partition).unwrap().number -= 1;
+    earlier
+        .get_mut(&new)
+        .unwrap()
+        .copied
+        .get_mut(&partition)
+        .unwrap()
+        .number -= 1;
     assert!(!finishes(&earlier));
 }
 
@@ -129,7 +173,10 @@ fn a_step_that_was_worked_out_under_another_epoch_changes_nothing() {
     let advance = MovePlanner::new(&topology, &reports(&topology, |_| true)).advance();
     let next = topology.next().with_advance(&advance).unwrap();
     assert_eq!(next.next().with_advance(&advance), None);
-    assert_eq!(topology.next().with_seal().next().with_advance(&advance), None);
+    assert_eq!(
+        topology.next().with_seal().next().with_advance(&advance),
+        None
+    );
 }
 
 #[test]
@@ -137,7 +184,11 @@ fn joint_returns_to_the_present_owners() {
     let before = sealed(3, plain).next().with_member(plain(3)).unwrap().0;
     let joint = step(&before).unwrap();
     let partition = *joint.moves.keys().next().unwrap();
-    let abandon = MoveStep { base: joint.epoch, abandon: [partition].into(), ..MoveStep::default() };
+    let abandon = MoveStep {
+        base: joint.epoch,
+        abandon: [partition].into(),
+        ..MoveStep::default()
+    };
     let back = joint.next().with_advance(&abandon).unwrap();
     assert_eq!(
         back.replica_set(partition, default_of(&back)).sets(),
@@ -146,8 +197,14 @@ fn joint_returns_to_the_present_owners() {
     assert_eq!(back.changed_at(partition), back.epoch);
     // If the new owner is removed, all partitions that were moving to it return as well.
     let removed = joint.next().with_removal("node3").unwrap();
-    assert_eq!((removed.moves.len(), removed.moving(), removed.members.len()), (0, 0, 3));
-    assert!(removed.next().with_member(plain(3)).is_err(), "a removed id cannot join again");
+    assert_eq!(
+        (removed.moves.len(), removed.moving(), removed.members.len()),
+        (0, 0, 3)
+    );
+    assert!(
+        removed.next().with_member(plain(3)).is_err(),
+        "a removed id cannot join again"
+    );
 }
 
 #[test]
@@ -157,21 +214,40 @@ fn no_partition_waits_for_owners_that_are_away() {
     // When the second of three nodes leaves, both remaining ones must answer.
     let leaving = sealed(3, plain).next().with_leave("node1").unwrap();
     assert!(leaving.keeps_quorums(&all) && !leaving.keeps_quorums(&without));
-    assert!(MovePlanner::new(&leaving, &reports(&leaving, without)).advance().is_empty());
+    assert!(
+        MovePlanner::new(&leaving, &reports(&leaving, without))
+            .advance()
+            .is_empty()
+    );
     let joint = step(&leaving).unwrap();
-    assert!(MovePlanner::new(&joint, &reports(&joint, all)).stranded().is_empty());
+    assert!(
+        MovePlanner::new(&joint, &reports(&joint, all))
+            .stranded()
+            .is_empty()
+    );
     // The suspicion of a single node does not count.
     let mut reported = reports(&joint, all);
-    reported.get_mut(&NodeNumber(1)).unwrap().down.insert(NodeNumber(3));
+    reported
+        .get_mut(&NodeNumber(1))
+        .unwrap()
+        .down
+        .insert(NodeNumber(3));
     assert!(MovePlanner::new(&joint, &reported).stranded().is_empty());
     // A bucket whose only owner is down does not affect partitions of buckets that have a majority.
-    let single = joint.next().with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
+    let single = joint
+        .next()
+        .with_bucket(BucketSettings::eventual("single", Replicas::Count(1)))
+        .unwrap();
     assert_eq!(
         MovePlanner::new(&single, &reports(&single, without)).stranded(),
         MovePlanner::new(&joint, &reports(&joint, without)).stranded()
     );
     let back = MovePlanner::new(&joint, &reports(&joint, without)).stranded();
-    let back = MoveStep { base: joint.epoch, abandon: back, ..MoveStep::default() };
+    let back = MoveStep {
+        base: joint.epoch,
+        abandon: back,
+        ..MoveStep::default()
+    };
     assert!(joint.next().with_advance(&back).unwrap().moves.is_empty() && !back.is_empty());
 }
 
@@ -190,21 +266,34 @@ fn a_leaving_member_stays_until_it_holds_nothing_for_others() {
 fn a_leaver_stays_listed_until_it_dropped_everything_and_goes_then() {
     let mut topology = sealed(4, plain).next().with_leave("node0").unwrap();
     assert!(!topology.voters.contains(&NodeNumber(1)));
-    assert!(topology.next().with_leave("node0").is_err(), "the member is leaving already");
+    assert!(
+        topology.next().with_leave("node0").is_err(),
+        "the member is leaving already"
+    );
     let leaver = NodeNumber(1);
     let silent = |topology: &Topology| {
         let mut reported = reports(topology, |_| true);
         reported.get_mut(&leaver).unwrap().dropped.clear();
-        topology.next().with_advance(&MovePlanner::new(topology, &reported).advance())
+        topology
+            .next()
+            .with_advance(&MovePlanner::new(topology, &reported).advance())
     };
     while let Some(next) = silent(&topology) {
         topology = next;
     }
     assert!(topology.target.is_none() && topology.members.contains_key(&leaver));
-    assert!(topology.moves.values().all(|stage| *stage == Stage::Dropping([leaver].into())));
+    assert!(
+        topology
+            .moves
+            .values()
+            .all(|stage| *stage == Stage::Dropping([leaver].into()))
+    );
     finish(&mut topology);
     assert!(!topology.members.contains_key(&leaver) && topology.departing.is_empty());
-    assert!(topology.next().with_member(plain(0)).is_err(), "a member that has left cannot join again");
+    assert!(
+        topology.next().with_member(plain(0)).is_err(),
+        "a member that has left cannot join again"
+    );
 }
 
 #[test]
@@ -214,9 +303,15 @@ fn a_replacement_takes_exactly_the_places_of_the_lost_one() {
     finish(&mut topology);
     let old = NodeNumber(3);
     for partition in before.partition_ids() {
-        let expected: Vec<_> =
-            before.placement.merged(partition).map(|n| if n == old { new } else { n }).collect();
-        assert_eq!(topology.placement.merged(partition).collect::<Vec<_>>(), expected);
+        let expected: Vec<_> = before
+            .placement
+            .merged(partition)
+            .map(|n| if n == old { new } else { n })
+            .collect();
+        assert_eq!(
+            topology.placement.merged(partition).collect::<Vec<_>>(),
+            expected
+        );
     }
     assert!(!topology.members.contains_key(&old) && topology.target.is_none());
 }
@@ -224,7 +319,10 @@ fn a_replacement_takes_exactly_the_places_of_the_lost_one() {
 #[test]
 fn changes_that_cannot_be_are_refused() {
     let topology = sealed(3, plain);
-    assert!(topology.next().with_leave("nobody").is_err() && topology.next().with_removal("nobody").is_err());
+    assert!(
+        topology.next().with_leave("nobody").is_err()
+            && topology.next().with_removal("nobody").is_err()
+    );
     assert!(
         sealed(1, plain).next().with_leave("node0").is_err()
             && sealed(1, plain).next().with_removal("node0").is_err()
@@ -234,17 +332,30 @@ fn changes_that_cannot_be_are_refused() {
     let strict = topology.next().with_bucket(bucket).unwrap();
     let error = strict.next().with_leave("node1").unwrap_err();
     assert!(error.message().contains("w=3"), "{error}");
-    strict.next().with_removal("node1").expect("a lost node can always be removed");
+    strict
+        .next()
+        .with_removal("node1")
+        .expect("a lost node can always be removed");
     let apart = sealed(3, member);
     assert!(
         apart.next().with_replacement(member(4), "node1").is_err(),
         "the replacement is in another data centre"
     );
-    let mut local = BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
+    let mut local =
+        BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
     local.r = Level::Consistency(Consistency::LocalOne);
     local.w = Level::Consistency(Consistency::LocalOne);
-    let error = apart.next().with_bucket(local).unwrap().next().with_leave("node1").unwrap_err();
-    assert!(error.message().contains("would have no node left"), "{error}");
+    let error = apart
+        .next()
+        .with_bucket(local)
+        .unwrap()
+        .next()
+        .with_leave("node1")
+        .unwrap_err();
+    assert!(
+        error.message().contains("would have no node left"),
+        "{error}"
+    );
     let nowhere = Replicas::PerDc([("dc0".to_owned(), 1), ("dc7".to_owned(), 1)].into());
     let error = resized(&apart, 0, nowhere).unwrap_err();
     assert!(error.message().contains("dc7"), "{error}");
@@ -256,41 +367,82 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
     let id = "node0";
     let node = NodeNumber(1);
     let to = |path: &str| Some(Location::parse(path).unwrap());
-    let mut topology = before.next().with_altered(id, None, to("dc1/zone7")).unwrap();
-    assert!(topology.voters.contains(&node), "the member remains a voter");
+    let mut topology = before
+        .next()
+        .with_altered(id, None, to("dc1/zone7"))
+        .unwrap();
+    assert!(
+        topology.voters.contains(&node),
+        "the member remains a voter"
+    );
     while topology.data_centre_of(node) == Some("dc0") {
         topology.validate().unwrap();
-        assert!(topology.lists(node), "the member has its new location once it holds no data");
+        assert!(
+            topology.lists(node),
+            "the member has its new location once it holds no data"
+        );
         topology = step(&topology).unwrap();
     }
-    assert_eq!((topology.data_centre_of(node), topology.share(node)), (Some("dc1"), 0.0));
+    assert_eq!(
+        (topology.data_centre_of(node), topology.share(node)),
+        (Some("dc1"), 0.0)
+    );
     finish(&mut topology);
     topology.validate().unwrap();
     assert!(topology.share(node) > 0.1 && !topology.is_moving());
 
     // During the move, the member can be sent back, leave, or be removed.
-    let joint = step(&before.next().with_altered(id, None, to("dc1/zone7")).unwrap()).unwrap();
-    let mut back = joint.next().with_altered(id, None, to("dc0/zone0")).unwrap();
+    let joint = step(
+        &before
+            .next()
+            .with_altered(id, None, to("dc1/zone7"))
+            .unwrap(),
+    )
+    .unwrap();
+    let mut back = joint
+        .next()
+        .with_altered(id, None, to("dc0/zone0"))
+        .unwrap();
     finish(&mut back);
-    assert_eq!((&back.members, back.share(node) > 0.1), (&before.members, true));
-    for mut gone in [joint.next().with_leave(id).unwrap(), joint.next().with_removal(id).unwrap()] {
+    assert_eq!(
+        (&back.members, back.share(node) > 0.1),
+        (&before.members, true)
+    );
+    for mut gone in [
+        joint.next().with_leave(id).unwrap(),
+        joint.next().with_removal(id).unwrap(),
+    ] {
         finish(&mut gone);
         assert!(!gone.members.contains_key(&node) && gone.relocating.is_empty());
     }
-    let elsewhere = Member { location: to("dc0/zone0").unwrap(), ..member(8) };
+    let elsewhere = Member {
+        location: to("dc0/zone0").unwrap(),
+        ..member(8)
+    };
     let (mut replaced, new) = joint.next().with_replacement(elsewhere, id).unwrap();
     finish(&mut replaced);
     assert!(replaced.share(new) > 0.1 && !replaced.members.contains_key(&node));
 
     // Enough other nodes must hold the data meanwhile, in the data centres that the buckets require.
-    let alone = sealed(1, member).next().with_altered(id, None, to("dc1/zone1")).unwrap_err();
+    let alone = sealed(1, member)
+        .next()
+        .with_altered(id, None, to("dc1/zone1"))
+        .unwrap_err();
     assert!(alone.message().contains("last node"), "{alone}");
     let two = sealed(2, member);
     let both = two.next().with_altered(id, None, to("dc1/zone1")).unwrap();
-    assert!(both.next().with_altered("node1", None, to("dc0/zone1")).is_err());
+    assert!(
+        both.next()
+            .with_altered("node1", None, to("dc0/zone1"))
+            .is_err()
+    );
     let left = both.next().with_removal("node1").unwrap();
-    assert!(left.relocating.is_empty(), "the remaining member must keep its location");
-    let mut local = BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
+    assert!(
+        left.relocating.is_empty(),
+        "the remaining member must keep its location"
+    );
+    let mut local =
+        BucketSettings::eventual("local", Replicas::PerDc([("dc1".to_owned(), 1)].into()));
     local.r = Level::Consistency(Consistency::LocalOne);
     local.w = Level::Consistency(Consistency::LocalOne);
     let error = two
@@ -300,7 +452,10 @@ fn a_member_changes_its_data_centre_once_it_holds_no_data() {
         .next()
         .with_altered("node1", None, to("dc0/zone1"))
         .unwrap_err();
-    assert!(error.message().contains("would have no node left"), "{error}");
+    assert!(
+        error.message().contains("would have no node left"),
+        "{error}"
+    );
 }
 
 #[test]
@@ -311,11 +466,21 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
     let (mut topology, _) = founded.next().with_member(plain(3)).unwrap();
     let mut idle = reports(&topology, |_| true);
     idle.values_mut().for_each(|report| report.busy = false);
-    assert_eq!(MovePlanner::new(&topology, &idle).advance().start.len(), 192);
+    assert_eq!(
+        MovePlanner::new(&topology, &idle).advance().start.len(),
+        192
+    );
     let mut epochs = 0;
     while let Some(next) = step(&topology) {
-        let joint = next.moves.values().filter(|stage| **stage == Stage::Joint).count();
-        assert!(joint <= TAKEN_AT_ONCE_MAX as usize, "{joint} partitions move at the same time");
+        let joint = next
+            .moves
+            .values()
+            .filter(|stage| **stage == Stage::Joint)
+            .count();
+        assert!(
+            joint <= TAKEN_AT_ONCE_MAX as usize,
+            "{joint} partitions move at the same time"
+        );
         topology = next;
         epochs += 1;
     }
@@ -325,18 +490,34 @@ fn a_busy_node_takes_over_few_partitions_at_once_and_an_idle_one_all() {
 
 #[test]
 fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
-    let before =
-        sealed(7, plain).next().with_bucket(BucketSettings::eventual("other", Replicas::Count(3))).unwrap();
+    let before = sealed(7, plain)
+        .next()
+        .with_bucket(BucketSettings::eventual("other", Replicas::Count(3)))
+        .unwrap();
     let mut topology = resized(&before, 1, Replicas::Count(5)).unwrap();
-    assert_eq!(topology.moving(), 16, "every partition gets two more owners");
+    assert_eq!(
+        topology.moving(),
+        16,
+        "every partition gets two more owners"
+    );
     let owners = |topology: &Topology, bucket| {
         let bucket = &topology.buckets[&BucketId(bucket)];
-        topology.partition_ids().map(|partition| topology.owners(partition, bucket).len()).collect::<Vec<_>>()
+        topology
+            .partition_ids()
+            .map(|partition| topology.owners(partition, bucket).len())
+            .collect::<Vec<_>>()
     };
-    assert_eq!(owners(&topology, 1), [3; 16], "the change applies until the moves start");
+    assert_eq!(
+        owners(&topology, 1),
+        [3; 16],
+        "the change applies until the moves start"
+    );
     assert!(resized(&topology, 1, Replicas::Count(8)).is_err());
     finish(&mut topology);
-    assert_eq!((owners(&topology, 0), owners(&topology, 1)), (vec![3; 16], vec![5; 16]));
+    assert_eq!(
+        (owners(&topology, 0), owners(&topology, 1)),
+        (vec![3; 16], vec![5; 16])
+    );
 
     // With fewer replicas, former owners delete this bucket's data even if they own another bucket's.
     let mut topology = resized(&topology, 1, Replicas::Count(1)).unwrap();
@@ -344,7 +525,12 @@ fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
     let first = *joint.moves.keys().next().unwrap();
     let bucket = &joint.buckets[&BucketId(1)];
     assert_eq!(
-        joint.replica_set(first, bucket).sets().iter().map(smallvec::SmallVec::len).collect::<Vec<_>>(),
+        joint
+            .replica_set(first, bucket)
+            .sets()
+            .iter()
+            .map(smallvec::SmallVec::len)
+            .collect::<Vec<_>>(),
         [5, 1]
     );
     let only = joint.replica_set(first, bucket).following()[0];
@@ -360,7 +546,10 @@ fn a_bucket_gets_more_replicas_by_moves_and_fewer_too() {
     };
     assert_eq!(leavers, 4);
     finish(&mut topology);
-    assert_eq!((owners(&topology, 0), owners(&topology, 1)), (vec![3; 16], vec![1; 16]));
+    assert_eq!(
+        (owners(&topology, 0), owners(&topology, 1)),
+        (vec![3; 16], vec![1; 16])
+    );
 }
 
 #[test]
@@ -372,9 +561,19 @@ fn a_replica_count_that_returns_in_the_middle_leaves_everything_as_it_was() {
     assert!(!back.is_moving());
     assert_eq!(back.placement, before.placement);
     // Dropping a bucket also cancels its moves.
-    let other = before.next().with_bucket(BucketSettings::eventual("other", Replicas::Count(3))).unwrap();
+    let other = before
+        .next()
+        .with_bucket(BucketSettings::eventual("other", Replicas::Count(3)))
+        .unwrap();
     let raised = step(&resized(&other, 1, Replicas::Count(5)).unwrap()).unwrap();
-    assert!(raised.is_moving() && !raised.next().without_bucket(BucketId(1)).unwrap().is_moving());
+    assert!(
+        raised.is_moving()
+            && !raised
+                .next()
+                .without_bucket(BucketId(1))
+                .unwrap()
+                .is_moving()
+    );
 }
 
 /// Every majority of the next owners overlaps with every majority of the current ones, or has a node that
@@ -383,10 +582,14 @@ fn a_replica_count_that_returns_in_the_middle_leaves_everything_as_it_was() {
 fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
     let majorities = |nodes: &Nodes| {
         let sets = (0_u32..1 << nodes.len()).map(|set| {
-            let chosen = nodes.iter().enumerate().filter(|(at, _)| set >> at & 1 == 1);
+            let chosen = nodes
+                .iter()
+                .enumerate()
+                .filter(|(at, _)| set >> at & 1 == 1);
             chosen.map(|(_, node)| *node).collect::<BTreeSet<_>>()
         });
-        sets.filter(|set| set.len() >= crate::majority(nodes.len())).collect::<Vec<_>>()
+        sets.filter(|set| set.len() >= crate::majority(nodes.len()))
+            .collect::<Vec<_>>()
     };
     for (from, to) in (1..=7).flat_map(|from| (1..=7).map(move |to| (from, to))) {
         let mut before = sealed(7, plain);
@@ -398,7 +601,8 @@ fn every_majority_of_the_next_owners_has_all_acknowledged_writes() {
         let copiers = after.copiers(partition);
         let acked = majorities(&after.replica_set(partition, bucket).present());
         for quorum in majorities(&after.replica_set(partition, bucket).following()) {
-            let sees = acked.iter().all(|acked| !acked.is_disjoint(&quorum)) || !copiers.is_disjoint(&quorum);
+            let sees = acked.iter().all(|acked| !acked.is_disjoint(&quorum))
+                || !copiers.is_disjoint(&quorum);
             assert!(sees, "{from} to {to}: {quorum:?} may have missed something");
         }
     }
@@ -409,10 +613,19 @@ fn once_lists_have_changed_under_data_every_member_may_hold_something() {
     let before = sealed(8, plain);
     let three = default_of(&before);
     assert!(
-        before.partition_ids().all(|partition| before.replica_set(partition, three).may_hold().len() == 6)
+        before.partition_ids().all(|partition| before
+            .replica_set(partition, three)
+            .may_hold()
+            .len()
+            == 6)
     );
     let mut after = before.next().with_member(plain(8)).unwrap().0;
-    assert!(after.moves.keys().all(|partition| !after.is_at_rest(*partition)));
+    assert!(
+        after
+            .moves
+            .keys()
+            .all(|partition| !after.is_at_rest(*partition))
+    );
     finish(&mut after);
     for partition in after.partition_ids() {
         let held = after.replica_set(partition, default_of(&after)).may_hold();
@@ -424,17 +637,31 @@ fn once_lists_have_changed_under_data_every_member_may_hold_something() {
 #[test]
 fn holding_changes_only_with_the_nodes_that_may_hold_a_key() {
     let before = sealed(4, plain);
-    let holder_set =
-        |topology: &Topology| topology.replica_set(PartitionId(0), default_of(topology)).holder_set();
-    let created = before.next().with_bucket(BucketSettings::eventual("new", Replicas::Count(3))).unwrap();
+    let holder_set = |topology: &Topology| {
+        topology
+            .replica_set(PartitionId(0), default_of(topology))
+            .holder_set()
+    };
+    let created = before
+        .next()
+        .with_bucket(BucketSettings::eventual("new", Replicas::Count(3)))
+        .unwrap();
     let dropped = created.next().without_bucket(BucketId(1)).unwrap();
-    assert_eq!([holder_set(&created), holder_set(&dropped)], [holder_set(&before); 2]);
+    assert_eq!(
+        [holder_set(&created), holder_set(&dropped)],
+        [holder_set(&before); 2]
+    );
     let joined = before.next().with_member(plain(4)).unwrap().0;
     let mut gone = joined.next().with_removal("node4").unwrap();
     finish(&mut gone);
     assert_eq!(gone.members.len(), before.members.len());
-    let era = before.with_era(NodeNumber(1), &BTreeSet::from([NodeNumber(1)])).unwrap();
-    let moved = before.next().with_altered("node1", Some(2.0), None).unwrap();
+    let era = before
+        .with_era(NodeNumber(1), &BTreeSet::from([NodeNumber(1)]))
+        .unwrap();
+    let moved = before
+        .next()
+        .with_altered("node1", Some(2.0), None)
+        .unwrap();
     let resized = resized(&before, 0, Replicas::Count(2)).unwrap();
     for after in [joined, gone, era, moved, resized] {
         assert_ne!(holder_set(&after), holder_set(&before));

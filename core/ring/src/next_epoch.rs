@@ -33,25 +33,36 @@ impl NextEpoch {
     /// Returns the next epoch, from which data may exist and owners change only through moves.
     #[must_use]
     pub fn with_seal(self) -> Topology {
-        Topology { sealed: true, ..self.0 }
+        Topology {
+            sealed: true,
+            ..self.0
+        }
     }
 
     /// Returns the next epoch, which no longer reports the data that was lost before it.
     #[must_use]
     pub fn with_loss_accepted(self) -> Topology {
-        Topology { lost: BTreeSet::new(), ..self.0 }
+        Topology {
+            lost: BTreeSet::new(),
+            ..self.0
+        }
     }
 
     /// Returns the next epoch, in which a restore has begun or ended.
     #[must_use]
     pub fn with_restoring(self, restoring: Option<u64>, floor: Time) -> Topology {
-        Topology { restoring, version_floor: self.version_floor.max(floor), ..self.0 }
+        Topology {
+            restoring,
+            version_floor: self.version_floor.max(floor),
+            ..self.0
+        }
     }
 
     /// Returns the next epoch after this step, or `None` if the step is outdated or empty.
     #[must_use]
     pub fn with_advance(self, advance: &MoveStep) -> Option<Topology> {
-        if (advance.base.era, advance.base.number.saturating_add(1)) != (self.epoch.era, self.epoch.number)
+        if (advance.base.era, advance.base.number.saturating_add(1))
+            != (self.epoch.era, self.epoch.number)
             || advance.is_empty()
         {
             return None;
@@ -60,7 +71,12 @@ impl NextEpoch {
         for partition in &advance.abandon {
             next.abandon(*partition);
         }
-        for member in next.0.members.values_mut().filter(|member| advance.skipped.contains(&member.number)) {
+        for member in next
+            .0
+            .members
+            .values_mut()
+            .filter(|member| advance.skipped.contains(&member.number))
+        {
             member.skipped = next.0.epoch;
         }
         for partition in &advance.finish {
@@ -114,7 +130,10 @@ impl NextEpoch {
             }
         }
         self.adopt(partition);
-        self.enter(partition, (!leavers.is_empty()).then_some(Stage::Dropping(leavers)));
+        self.enter(
+            partition,
+            (!leavers.is_empty()).then_some(Stage::Dropping(leavers)),
+        );
     }
 
     /// Applies the target row and the configured replica counts to a partition.
@@ -122,7 +141,11 @@ impl NextEpoch {
         if let Some(target) = &self.0.target {
             self.0.placement.adopt(target, partition);
         }
-        for bucket in self.buckets.values_mut().filter(|bucket| !bucket.earlier.is_empty()) {
+        for bucket in self
+            .buckets
+            .values_mut()
+            .filter(|bucket| !bucket.earlier.is_empty())
+        {
             bucket.earlier.retain(|_, partitions| {
                 partitions.remove(&partition);
                 !partitions.is_empty()
@@ -149,16 +172,24 @@ impl NextEpoch {
             });
         }
         self.moved = true;
-        let before = self.target.replace(target.clone()).unwrap_or_else(|| self.placement.clone());
+        let before = self
+            .target
+            .replace(target.clone())
+            .unwrap_or_else(|| self.placement.clone());
         self.align();
         self.redirect(|now, partition, bucket| {
-            alike(&before.owners(partition, &bucket.n), &now.replica_set(partition, bucket).following())
+            alike(
+                &before.owners(partition, &bucket.n),
+                &now.replica_set(partition, bucket).following(),
+            )
         });
     }
 
     /// Gives the placement and the target the same data centres: those that have nodes in either.
     fn align(&mut self) {
-        let Some(target) = &mut self.0.target else { return };
+        let Some(target) = &mut self.0.target else {
+            return;
+        };
         let now = self.0.placement.narrowed();
         let next = target.narrowed();
         let names = &now.names() | &next.names();
@@ -171,16 +202,24 @@ impl NextEpoch {
         let partitions: BTreeSet<PartitionId> = self.partition_ids().collect();
         let goal = self.goal().clone();
         let sealed = self.sealed;
-        let Some(settings) = self.0.buckets.get_mut(&bucket).filter(|old| old.n != *n) else { return };
+        let Some(settings) = self.0.buckets.get_mut(&bucket).filter(|old| old.n != *n) else {
+            return;
+        };
         let before = std::mem::replace(&mut settings.n, n.clone());
         let same = |now: &Topology, partition, next: &BucketSettings| {
             next.id != bucket
-                || alike(&goal.owners(partition, &before), &now.replica_set(partition, next).following())
+                || alike(
+                    &goal.owners(partition, &before),
+                    &now.replica_set(partition, next).following(),
+                )
         };
         if !sealed {
             return self.enter_changed(same);
         }
-        let resting = settings.earlier.values().fold(partitions, |rest, moving| &rest - moving);
+        let resting = settings
+            .earlier
+            .values()
+            .fold(partitions, |rest, moving| &rest - moving);
         settings.earlier.remove(n);
         if !resting.is_empty() {
             settings.earlier.insert(before.clone(), resting);
@@ -192,7 +231,11 @@ impl NextEpoch {
     /// Changes owners at once, while there is no data, and marks the partitions for which `same` is false.
     fn enter_changed(&mut self, same: impl Fn(&Topology, PartitionId, &BucketSettings) -> bool) {
         for partition in self.partition_ids() {
-            if !self.buckets.values().all(|bucket| same(self, partition, bucket)) {
+            if !self
+                .buckets
+                .values()
+                .all(|bucket| same(self, partition, bucket))
+            {
                 self.enter(partition, None);
             }
         }
@@ -202,10 +245,18 @@ impl NextEpoch {
     /// Applies a new target: joint partitions whose next owners have changed return to their current owners.
     /// `same` returns whether a bucket's next owners are unchanged.
     fn redirect(&mut self, same: impl Fn(&Topology, PartitionId, &BucketSettings) -> bool) {
-        let joint: Vec<_> =
-            self.moves.keys().copied().filter(|partition| self.is_joint(*partition)).collect();
+        let joint: Vec<_> = self
+            .moves
+            .keys()
+            .copied()
+            .filter(|partition| self.is_joint(*partition))
+            .collect();
         for partition in joint {
-            if !self.buckets.values().all(|bucket| same(self, partition, bucket)) {
+            if !self
+                .buckets
+                .values()
+                .all(|bucket| same(self, partition, bucket))
+            {
                 self.abandon(partition);
             }
         }
@@ -236,12 +287,21 @@ impl NextEpoch {
     /// Completes finished changes: clears a reached target, and removes departing members that are in no
     /// list. Members that leave must also be in `empty`, because they may still hold fallback copies.
     fn release(&mut self, empty: &BTreeSet<NodeNumber>) {
-        if self.target.as_ref().is_some_and(|target| *target == self.placement) {
+        if self
+            .target
+            .as_ref()
+            .is_some_and(|target| *target == self.placement)
+        {
             self.placement = self.placement.narrowed();
             self.target = None;
         }
-        let may_go = |node: &NodeNumber| !self.sealed || self.is_removed(*node) || empty.contains(node);
-        let gone = self.departing.keys().copied().filter(|node| may_go(node) && !self.lists(*node));
+        let may_go =
+            |node: &NodeNumber| !self.sealed || self.is_removed(*node) || empty.contains(node);
+        let gone = self
+            .departing
+            .keys()
+            .copied()
+            .filter(|node| may_go(node) && !self.lists(*node));
         let gone: Vec<_> = gone.collect();
         if !gone.is_empty() {
             self.align();

@@ -29,8 +29,16 @@ pub struct HolderSet {
 impl Topology {
     /// Returns the nodes that hold a bucket's keys in a partition.
     #[must_use]
-    pub fn replica_set<'a>(&'a self, partition: PartitionId, bucket: &'a BucketSettings) -> ReplicaSet<'a> {
-        ReplicaSet { topology: self, partition, bucket }
+    pub fn replica_set<'a>(
+        &'a self,
+        partition: PartitionId,
+        bucket: &'a BucketSettings,
+    ) -> ReplicaSet<'a> {
+        ReplicaSet {
+            topology: self,
+            partition,
+            bucket,
+        }
     }
 
     /// Returns the owners that can lead a strong shard: the current ones, except members that were
@@ -53,7 +61,10 @@ impl Topology {
     /// member was declared lost, all requests need the current epoch, so that this member learns of it.
     #[must_use]
     pub fn required_epoch(&self, changed: Epoch) -> Epoch {
-        let lost = self.departing.values().any(|departure| *departure == Departure::Removed);
+        let lost = self
+            .departing
+            .values()
+            .any(|departure| *departure == Departure::Removed);
         if lost { self.epoch } else { changed }
     }
 
@@ -74,7 +85,9 @@ impl Topology {
     /// Whether a node owns a partition for any bucket, in any stage.
     #[must_use]
     pub fn owns_any(&self, node: NodeNumber, partition: PartitionId) -> bool {
-        self.buckets.values().any(|bucket| self.owners(partition, bucket).contains(&node))
+        self.buckets
+            .values()
+            .any(|bucket| self.owners(partition, bucket).contains(&node))
     }
 
     /// Whether the nodes in `among` include a majority of a set of owners, in total and in each data centre.
@@ -86,14 +99,20 @@ impl Topology {
     /// Whether the nodes in `among` include a majority of the owners. Removed owners cannot answer, so if
     /// fewer than a majority remain, all remaining owners suffice.
     pub(super) fn has_majority(&self, owners: &Nodes, among: &dyn Fn(NodeNumber) -> bool) -> bool {
-        let remaining = owners.iter().filter(|node| !self.is_removed(**node)).count();
+        let remaining = owners
+            .iter()
+            .filter(|node| !self.is_removed(**node))
+            .count();
         owners.iter().filter(|node| among(**node)).count() >= majority(owners.len()).min(remaining)
     }
 
     pub(super) fn by_data_centre(&self, nodes: &Nodes) -> BTreeMap<&str, Nodes> {
         let mut centres: BTreeMap<&str, Nodes> = BTreeMap::new();
         for node in nodes {
-            centres.entry(self.data_centre_of(*node).unwrap_or("")).or_default().push(*node);
+            centres
+                .entry(self.data_centre_of(*node).unwrap_or(""))
+                .or_default()
+                .push(*node);
         }
         centres
     }
@@ -103,7 +122,9 @@ impl Topology {
     pub fn kinds(&self, partition: PartitionId) -> Vec<&BucketSettings> {
         let mut kinds = BTreeMap::new();
         for bucket in self.buckets.values() {
-            kinds.entry((bucket.n_at(partition), &bucket.n)).or_insert(bucket);
+            kinds
+                .entry((bucket.n_at(partition), &bucket.n))
+                .or_insert(bucket);
         }
         kinds.into_values().collect()
     }
@@ -112,7 +133,9 @@ impl Topology {
     #[must_use]
     pub fn is_uniform(&self) -> bool {
         let first = self.buckets.values().next().map(|bucket| &bucket.n);
-        self.buckets.values().all(|bucket| Some(&bucket.n) == first && bucket.earlier.is_empty())
+        self.buckets
+            .values()
+            .all(|bucket| Some(&bucket.n) == first && bucket.earlier.is_empty())
     }
 
     /// Returns the current owners of a partition for any bucket.
@@ -146,7 +169,9 @@ impl<'a> ReplicaSet<'a> {
     /// Returns the current owners: the first N nodes of the preference list, or all nodes if there are fewer.
     #[must_use]
     pub fn present(&self) -> Nodes {
-        self.topology.placement.owners(self.partition, self.bucket.n_at(self.partition))
+        self.topology
+            .placement
+            .owners(self.partition, self.bucket.n_at(self.partition))
     }
 
     /// Returns the next owners, after the planned move.
@@ -179,10 +204,16 @@ impl<'a> ReplicaSet<'a> {
     #[must_use]
     pub fn fallback_sets(&self) -> SmallVec<[Nodes; 1]> {
         let mut sets = smallvec::smallvec![
-            self.topology.placement.fallbacks(self.partition, self.bucket.n_at(self.partition))
+            self.topology
+                .placement
+                .fallbacks(self.partition, self.bucket.n_at(self.partition))
         ];
         if self.topology.is_joint(self.partition) {
-            sets.push(self.topology.goal().fallbacks(self.partition, &self.bucket.n));
+            sets.push(
+                self.topology
+                    .goal()
+                    .fallbacks(self.partition, &self.bucket.n),
+            );
         }
         sets
     }
@@ -206,7 +237,11 @@ impl<'a> ReplicaSet<'a> {
     pub fn may_hold(&self) -> Nodes {
         let mut nodes = self.topology.owners(self.partition, self.bucket);
         if self.topology.moved {
-            let others = self.topology.members.keys().filter(|node| !nodes.contains(node));
+            let others = self
+                .topology
+                .members
+                .keys()
+                .filter(|node| !nodes.contains(node));
             let others: Nodes = others.copied().collect();
             nodes.extend(others);
         } else {
@@ -250,7 +285,9 @@ impl<'a> ReplicaSet<'a> {
         let after = self.topology.by_data_centre(next);
         let apart = |before: usize, after: usize| majority(before) + majority(after) <= before;
         let in_one = |(name, nodes): (&&str, &Nodes)| {
-            before.get(name).is_some_and(|before| apart(before.len(), nodes.len()))
+            before
+                .get(name)
+                .is_some_and(|before| apart(before.len(), nodes.len()))
         };
         apart(present.len(), next.len()) || after.iter().any(in_one)
     }
@@ -260,7 +297,10 @@ impl<'a> ReplicaSet<'a> {
     #[must_use]
     pub fn recipients(&self, is_down: &dyn Fn(NodeNumber) -> bool) -> Nodes {
         let is_up = |node: NodeNumber| !self.topology.is_removed(node) && !is_down(node);
-        let suffice = self.sets().iter().all(|set| self.topology.is_met(set, &is_up));
+        let suffice = self
+            .sets()
+            .iter()
+            .all(|set| self.topology.is_met(set, &is_up));
         let mut owners = self.topology.owners(self.partition, self.bucket);
         owners.retain(|node| !(self.topology.is_removed(*node) || suffice && is_down(*node)));
         owners

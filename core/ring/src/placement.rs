@@ -65,7 +65,10 @@ fn counted(previous: &Placement, members: &[&Member], partitions: u32) -> (Place
 
     let mut groups: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     for (index, member) in (0..).zip(members) {
-        groups.entry(member.location.data_centre()).or_default().push(index);
+        groups
+            .entry(member.location.data_centre())
+            .or_default()
+            .push(index);
     }
     if groups.len() == 1
         && let Some(name) = groups.keys().next()
@@ -73,7 +76,13 @@ fn counted(previous: &Placement, members: &[&Member], partitions: u32) -> (Place
         lengthen(&mut rows, &before.merged);
         let lists = rows.rows.iter().map(|row| numbers(row, members)).collect();
         let lists = BTreeMap::from([((*name).to_owned(), lists)]);
-        return (Placement { lists, order: Vec::new() }, tree.tests.get());
+        return (
+            Placement {
+                lists,
+                order: Vec::new(),
+            },
+            tree.tests.get(),
+        );
     }
     let mut tests = 0;
     let mut lists = BTreeMap::new();
@@ -84,9 +93,15 @@ fn counted(previous: &Placement, members: &[&Member], partitions: u32) -> (Place
     }
     let order = merge::merge(&tree, &mut rows.rows, &lists, &previous.order_by_name());
     let named = |(name, rows): (&str, Vec<Vec<u32>>)| {
-        (name.to_owned(), rows.iter().map(|row| numbers(row, members)).collect())
+        (
+            name.to_owned(),
+            rows.iter().map(|row| numbers(row, members)).collect(),
+        )
     };
-    let placement = Placement { lists: lists.into_iter().map(named).collect_map(), order };
+    let placement = Placement {
+        lists: lists.into_iter().map(named).collect_map(),
+        order,
+    };
     (placement, tests + tree.tests.get())
 }
 
@@ -98,9 +113,15 @@ fn data_centre(
     indexes: &[u32],
 ) -> (Vec<Vec<u32>>, u64) {
     let local: BTreeMap<u32, u32> = indexes.iter().copied().zip(0..).collect_map();
-    let inside: Vec<&Member> =
-        indexes.iter().filter_map(|index| members.get(usize::try_from(*index).ok()?).copied()).collect();
-    let inward = |row: &Vec<u32>| row.iter().filter_map(|node| local.get(node).copied()).collect();
+    let inside: Vec<&Member> = indexes
+        .iter()
+        .filter_map(|index| members.get(usize::try_from(*index).ok()?).copied())
+        .collect();
+    let inward = |row: &Vec<u32>| {
+        row.iter()
+            .filter_map(|node| local.get(node).copied())
+            .collect()
+    };
     let tree = Tree::new(&inside);
     let mut rows = Rows::new(&tree, merged.iter().map(inward).collect());
     let none = vec![Vec::new(); merged.len()];
@@ -108,7 +129,9 @@ fn data_centre(
     rows.extend(OWNERS_FIRST, &leading(&wish, OWNERS_FIRST), true);
     lengthen(&mut rows, &wish);
     let outward = |row: &Vec<u32>| {
-        row.iter().filter_map(|node| indexes.get(usize::try_from(*node).ok()?).copied()).collect()
+        row.iter()
+            .filter_map(|node| indexes.get(usize::try_from(*node).ok()?).copied())
+            .collect()
     };
     (rows.rows.iter().map(outward).collect(), tree.tests.get())
 }
@@ -123,7 +146,15 @@ fn lengthen(rows: &mut Rows<'_>, wish: &[Vec<u32>]) {
 
 /// Returns the nodes of the first `width` positions that are still members.
 fn leading(wish: &[Vec<u32>], width: usize) -> Vec<Vec<u32>> {
-    wish.iter().map(|row| row.iter().take(width).copied().filter(|node| *node != GONE).collect()).collect()
+    wish.iter()
+        .map(|row| {
+            row.iter()
+                .take(width)
+                .copied()
+                .filter(|node| *node != GONE)
+                .collect()
+        })
+        .collect()
 }
 
 fn numbers(row: &[u32], members: &[&Member]) -> Vec<NodeNumber> {
@@ -141,16 +172,30 @@ struct Before {
 
 impl Before {
     fn new(previous: &Placement, members: &[&Member], partitions: usize) -> Self {
-        let known: BTreeMap<NodeNumber, u32> =
-            members.iter().map(|member| member.number).zip(0..).collect_map();
+        let known: BTreeMap<NodeNumber, u32> = members
+            .iter()
+            .map(|member| member.number)
+            .zip(0..)
+            .collect_map();
         let index = |node: NodeNumber| known.get(&node).copied().unwrap_or(GONE);
         let dense = |rows: &Vec<Vec<NodeNumber>>| {
             let row = |row: &Vec<NodeNumber>| row.iter().copied().map(index).collect();
             let rows: Vec<Vec<u32>> = rows.iter().map(row).collect();
             rows
         };
-        let lists = previous.lists.iter().map(|(name, rows)| (name.clone(), dense(rows))).collect_map();
-        let ids = (0..partitions).filter_map(|at| u16::try_from(at).ok()).map(ringkeep_base::PartitionId);
-        Self { merged: ids.map(|id| previous.merged(id).map(index).collect()).collect(), lists }
+        let lists = previous
+            .lists
+            .iter()
+            .map(|(name, rows)| (name.clone(), dense(rows)))
+            .collect_map();
+        let ids = (0..partitions)
+            .filter_map(|at| u16::try_from(at).ok())
+            .map(ringkeep_base::PartitionId);
+        Self {
+            merged: ids
+                .map(|id| previous.merged(id).map(index).collect())
+                .collect(),
+            lists,
+        }
     }
 }

@@ -22,8 +22,14 @@ pub(super) const DEAD_AFTER: Duration = Duration::from_secs(3);
 
 /// Whether a member does not answer, and most of the others have missed it for a while.
 fn is_dead(node: NodeNumber, reports: &Reports) -> bool {
-    let misses = |report: &&Report| report.missed.get(&node).is_some_and(|time| *time >= DEAD_AFTER);
-    !reports.contains_key(&node) && reports.values().filter(misses).count() >= majority(reports.len()).max(1)
+    let misses = |report: &&Report| {
+        report
+            .missed
+            .get(&node)
+            .is_some_and(|time| *time >= DEAD_AFTER)
+    };
+    !reports.contains_key(&node)
+        && reports.values().filter(misses).count() >= majority(reports.len()).max(1)
 }
 
 /// A topology, and what its members report about their moves.
@@ -43,13 +49,18 @@ impl<'a> MovePlanner<'a> {
     /// Computes the next step from the members' reports.
     #[must_use]
     pub fn advance(&self) -> MoveStep {
-        let mut advance = MoveStep { base: self.topology.epoch, ..MoveStep::default() };
+        let mut advance = MoveStep {
+            base: self.topology.epoch,
+            ..MoveStep::default()
+        };
         for (partition, stage) in &self.topology.moves {
             match stage {
                 Stage::Joint if self.may_finish(*partition) => {
                     advance.finish.insert(*partition);
                     let copiers = self.topology.copiers(*partition).into_iter();
-                    advance.skipped.extend(copiers.filter(|node| !self.reports.contains_key(node)));
+                    advance
+                        .skipped
+                        .extend(copiers.filter(|node| !self.reports.contains_key(node)));
                 }
                 Stage::Joint => {}
                 Stage::Dropping(leavers) => {
@@ -59,7 +70,11 @@ impl<'a> MovePlanner<'a> {
                         if report.and_then(|report| report.dropped.get(partition)) == Some(&since)
                             || is_dead(*leaver, self.reports)
                         {
-                            advance.dropped.entry(*leaver).or_default().insert(*partition);
+                            advance
+                                .dropped
+                                .entry(*leaver)
+                                .or_default()
+                                .insert(*partition);
                         }
                     }
                 }
@@ -78,13 +93,23 @@ impl<'a> MovePlanner<'a> {
                 && self.topology.moves.iter().all(drops)
                 && self.reports.get(*node).is_some_and(empty)
         };
-        let gone = self.topology.departing.keys().filter(is_gone).copied().collect();
+        let gone = self
+            .topology
+            .departing
+            .keys()
+            .filter(is_gone)
+            .copied()
+            .collect();
         advance.gone = gone;
         advance
     }
 
     fn joint_partitions(&self) -> impl Iterator<Item = PartitionId> {
-        let joint = self.topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
+        let joint = self
+            .topology
+            .moves
+            .iter()
+            .filter(|(_, stage)| **stage == Stage::Joint);
         joint.map(|(partition, _)| *partition)
     }
 
@@ -111,13 +136,23 @@ impl<'a> MovePlanner<'a> {
                 && self.topology.copiers(*partition).contains(&node)
                 && !is_copied
         };
-        self.topology.moves.keys().copied().chain(self.topology.waiting()).filter(is_pending).count()
+        self.topology
+            .moves
+            .keys()
+            .copied()
+            .chain(self.topology.waiting())
+            .filter(is_pending)
+            .count()
     }
 
     /// Whether both sets of owners have confirmed stage `Joint`, and all required copies are complete.
     fn is_copied(&self, partition: PartitionId) -> bool {
         let since = self.topology.changed_at(partition);
-        let confirmed = |node| self.reports.get(&node).is_some_and(|report| report.epoch >= since);
+        let confirmed = |node| {
+            self.reports
+                .get(&node)
+                .is_some_and(|report| report.epoch >= since)
+        };
         let copied = |node: &NodeNumber| {
             let report = self.reports.get(node);
             report.is_some_and(|report| report.copied.get(&partition) == Some(&since))
@@ -146,14 +181,25 @@ impl<'a> MovePlanner<'a> {
     fn startable(&self, ending: &BTreeSet<PartitionId>) -> BTreeSet<PartitionId> {
         let scale = (self.topology.partitions / 256).max(1);
         let is_paced = self.is_paced();
-        let taken_max = if is_paced { TAKEN_AT_ONCE_MAX * scale } else { u32::MAX };
-        let started_max = if is_paced { STARTED_AT_ONCE_MAX * scale } else { u32::MAX };
+        let taken_max = if is_paced {
+            TAKEN_AT_ONCE_MAX * scale
+        } else {
+            u32::MAX
+        };
+        let started_max = if is_paced {
+            STARTED_AT_ONCE_MAX * scale
+        } else {
+            u32::MAX
+        };
         let waiting: Vec<_> = self.topology.waiting().collect();
         if waiting.is_empty() {
             return BTreeSet::new();
         }
         let mut taken: BTreeMap<NodeNumber, u32> = BTreeMap::new();
-        for partition in self.joint_partitions().filter(|partition| !ending.contains(partition)) {
+        for partition in self
+            .joint_partitions()
+            .filter(|partition| !ending.contains(partition))
+        {
             for node in self.topology.copiers(partition) {
                 *taken.entry(node).or_default() += 1;
             }
@@ -194,12 +240,17 @@ impl<'a> MovePlanner<'a> {
             return false;
         }
         let copiers = self.topology.copiers(partition);
-        let has_copiers = copiers.into_iter().all(|node| answers(node) || self.may_skip(node, partition));
+        let has_copiers = copiers
+            .into_iter()
+            .all(|node| answers(node) || self.may_skip(node, partition));
         has_copiers
             && self.topology.kinds(partition).into_iter().all(|bucket| {
                 let present = self.topology.replica_set(partition, bucket).present();
                 let is_there = |node| answers(node) && !self.is_given_up(&present, node);
-                self.topology.is_met(&self.topology.replica_set(partition, bucket).following(), &is_there)
+                self.topology.is_met(
+                    &self.topology.replica_set(partition, bucket).following(),
+                    &is_there,
+                )
             })
     }
 
@@ -210,11 +261,18 @@ impl<'a> MovePlanner<'a> {
         let is_stranded = |partition: PartitionId, bucket: &BucketSettings| {
             let present = self.topology.replica_set(partition, bucket).present();
             let is_there = |node| !self.is_given_up(&present, node);
-            !self.topology.is_met(&self.topology.replica_set(partition, bucket).following(), &is_there)
-                && self.topology.is_met(&present, &is_there)
+            !self.topology.is_met(
+                &self.topology.replica_set(partition, bucket).following(),
+                &is_there,
+            ) && self.topology.is_met(&present, &is_there)
         };
         self.joint_partitions()
-            .filter(|p| self.topology.kinds(*p).into_iter().any(|bucket| is_stranded(*p, bucket)))
+            .filter(|p| {
+                self.topology
+                    .kinds(*p)
+                    .into_iter()
+                    .any(|bucket| is_stranded(*p, bucket))
+            })
             .collect()
     }
 
@@ -224,11 +282,20 @@ impl<'a> MovePlanner<'a> {
     pub fn held_up(&self) -> BTreeMap<NodeNumber, BTreeSet<PartitionId>> {
         let mut held_up: BTreeMap<_, BTreeSet<_>> = BTreeMap::new();
         for partition in self.joint_partitions() {
-            let is_awaited =
-                |node: &NodeNumber| !self.reports.contains_key(node) && !self.may_skip(*node, partition);
-            for node in self.topology.copiers(partition).into_iter().filter(is_awaited) {
+            let is_awaited = |node: &NodeNumber| {
+                !self.reports.contains_key(node) && !self.may_skip(*node, partition)
+            };
+            for node in self
+                .topology
+                .copiers(partition)
+                .into_iter()
+                .filter(is_awaited)
+            {
                 let is_down = |bucket: &&BucketSettings| {
-                    self.is_given_up(&self.topology.replica_set(partition, bucket).present(), node)
+                    self.is_given_up(
+                        &self.topology.replica_set(partition, bucket).present(),
+                        node,
+                    )
                 };
                 if self.topology.kinds(partition).iter().any(is_down) {
                     held_up.entry(node).or_default().insert(partition);
@@ -246,23 +313,40 @@ impl<'a> MovePlanner<'a> {
             let owners = self.topology.replica_set(partition, bucket).present();
             let is_strong = bucket.kind == Kind::Strong;
             // Fewer owners may lack committed writes. So may a replica that has lost data.
-            let needed = if is_strong || by_majority { owners.len() + 1 - majority(owners.len()) } else { 1 };
+            let needed = if is_strong || by_majority {
+                owners.len() + 1 - majority(owners.len())
+            } else {
+                1
+            };
             let has_data = |owner: &&NodeNumber| {
-                let Some(report) = self.reports.get(*owner) else { return false };
-                let lacking = if is_strong { &report.incomplete } else { &report.recovering };
+                let Some(report) = self.reports.get(*owner) else {
+                    return false;
+                };
+                let lacking = if is_strong {
+                    &report.incomplete
+                } else {
+                    &report.recovering
+                };
                 !self.topology.is_removed(**owner) && !lacking.contains(&partition)
             };
             owners.contains(&node) && owners.iter().filter(has_data).count() < needed
         };
         let loses_data = |partition: &PartitionId| {
-            self.topology.buckets.values().any(|bucket| is_lost(*partition, bucket))
+            self.topology
+                .buckets
+                .values()
+                .any(|bucket| is_lost(*partition, bucket))
         };
         self.topology.partition_ids().filter(loses_data).collect()
     }
 
     /// Whether a majority of a partition's current owners considers a node down.
     fn is_given_up(&self, present: &Nodes, node: NodeNumber) -> bool {
-        let says = |owner| self.reports.get(&owner).is_some_and(|report| report.down.contains(&node));
+        let says = |owner| {
+            self.reports
+                .get(&owner)
+                .is_some_and(|report| report.down.contains(&node))
+        };
         present.iter().any(|owner| says(*owner)) && self.topology.has_majority(present, &says)
     }
 }

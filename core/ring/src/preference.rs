@@ -15,13 +15,33 @@ impl Placement {
     /// Returns the merged list of a partition over all data centres. Empty if the partition does not exist.
     pub fn merged(&self, partition: PartitionId) -> impl Iterator<Item = NodeNumber> + '_ {
         let at = usize::from(partition.0);
-        let plain = if self.order.is_empty() { self.lists.values().next() } else { None };
-        let plain = plain.and_then(|lists| lists.get(at)).into_iter().flatten().copied();
+        let plain = if self.order.is_empty() {
+            self.lists.values().next()
+        } else {
+            None
+        };
+        let plain = plain
+            .and_then(|lists| lists.get(at))
+            .into_iter()
+            .flatten()
+            .copied();
         let order = self.order.get(at).map_or(&[][..], Vec::as_slice);
-        let merged = order.iter().enumerate().filter_map(move |(position, index)| {
-            let taken = order.iter().take(position).filter(|earlier| *earlier == index).count();
-            self.lists.values().nth(usize::from(*index))?.get(at)?.get(taken).copied()
-        });
+        let merged = order
+            .iter()
+            .enumerate()
+            .filter_map(move |(position, index)| {
+                let taken = order
+                    .iter()
+                    .take(position)
+                    .filter(|earlier| *earlier == index)
+                    .count();
+                self.lists
+                    .values()
+                    .nth(usize::from(*index))?
+                    .get(at)?
+                    .get(taken)
+                    .copied()
+            });
         plain.chain(merged)
     }
 
@@ -42,7 +62,10 @@ impl Placement {
             Replicas::PerDc(counts) => counts
                 .iter()
                 .flat_map(|(name, count)| {
-                    self.list(name, partition).iter().take(usize::from(*count)).copied()
+                    self.list(name, partition)
+                        .iter()
+                        .take(usize::from(*count))
+                        .copied()
                 })
                 .collect(),
         }
@@ -60,7 +83,11 @@ impl Placement {
                 .iter()
                 .flat_map(|(name, count)| {
                     let count = usize::from(*count);
-                    self.list(name, partition).iter().skip(count).take(count).copied()
+                    self.list(name, partition)
+                        .iter()
+                        .skip(count)
+                        .take(count)
+                        .copied()
                 })
                 .collect(),
         }
@@ -76,6 +103,9 @@ impl Placement {
     pub(super) fn order_by_name(&self) -> Vec<Vec<&str>> {
         let names: Vec<&str> = self.lists.keys().map(String::as_str).collect();
         let name = |index: &u16| names.get(usize::from(*index)).copied().unwrap_or_default();
-        self.order.iter().map(|row| row.iter().map(name).collect()).collect()
+        self.order
+            .iter()
+            .map(|row| row.iter().map(name).collect())
+            .collect()
     }
 }

@@ -23,20 +23,27 @@ impl Topology {
     /// Whether an ephemeral member hands over its data, for which it has only seconds.
     #[must_use]
     pub fn has_handover(&self) -> bool {
-        self.departing.keys().any(|node| self.is_handing_over(*node))
+        self.departing
+            .keys()
+            .any(|node| self.is_handing_over(*node))
     }
 
     /// Whether a node is an ephemeral member that leaves.
     #[must_use]
     pub fn is_handing_over(&self, node: NodeNumber) -> bool {
-        let is_ephemeral = self.members.get(&node).is_some_and(|member| member.ephemeral);
+        let is_ephemeral = self
+            .members
+            .get(&node)
+            .is_some_and(|member| member.ephemeral);
         is_ephemeral && self.departing.get(&node) == Some(&Departure::Leaving)
     }
 
     /// Whether a member is a newcomer.
     #[must_use]
     pub fn is_on_probation(&self, node: NodeNumber) -> bool {
-        self.members.get(&node).is_some_and(|member| member.on_probation)
+        self.members
+            .get(&node)
+            .is_some_and(|member| member.on_probation)
     }
 
     /// Returns the staying members, without newcomers.
@@ -55,16 +62,25 @@ impl Topology {
 
     /// Whether a proven member departs, or a partition has fewer owners than the proven members could give it.
     pub(super) fn is_short_of_copies(&self) -> bool {
-        if self.departing.keys().any(|node| !self.is_on_probation(*node)) {
+        if self
+            .departing
+            .keys()
+            .any(|node| !self.is_on_probation(*node))
+        {
             return true;
         }
         let proven = self.proven_members().len();
         let is_short = |partition: PartitionId, bucket: &BucketSettings| {
-            let Replicas::Count(count) = bucket.n else { return false };
+            let Replicas::Count(count) = bucket.n else {
+                return false;
+            };
             self.replica_set(partition, bucket).present().len() < proven.min(count.into())
         };
-        self.partition_ids()
-            .any(|partition| self.kinds(partition).into_iter().any(|bucket| is_short(partition, bucket)))
+        self.partition_ids().any(|partition| {
+            self.kinds(partition)
+                .into_iter()
+                .any(|bucket| is_short(partition, bucket))
+        })
     }
 
     /// Returns the members of the target placement. Moves that restore copies must not wait for a probation, so
@@ -72,7 +88,11 @@ impl Topology {
     pub(super) fn placed_members(&self) -> Vec<&Member> {
         let staying = self.staying_members();
         let has_newcomers = staying.iter().any(|member| member.on_probation);
-        if has_newcomers && self.is_short_of_copies() { self.proven_members() } else { staying }
+        if has_newcomers && self.is_short_of_copies() {
+            self.proven_members()
+        } else {
+            staying
+        }
     }
 
     /// Corrects the target of a new epoch if newcomers have to stand aside, or no longer have to.
@@ -93,16 +113,20 @@ impl Topology {
     /// Whether the move of a partition cannot end before a probation does.
     #[must_use]
     pub fn awaits_probation(&self, partition: PartitionId) -> bool {
-        self.copiers(partition).into_iter().any(|node| self.is_on_probation(node))
+        self.copiers(partition)
+            .into_iter()
+            .any(|node| self.is_on_probation(node))
     }
 
     /// Whether a node keeps its copy of a partition that it does not own, because it may need it soon. So a change
     /// of the target does not undo what was copied.
     #[must_use]
     pub fn keeps_copy(&self, node: NodeNumber, partition: PartitionId) -> bool {
-        let must_drop =
-            matches!(self.moves.get(&partition), Some(Stage::Dropping(leavers)) if leavers.contains(&node));
-        let is_ephemeral = self.members.get(&node).is_some_and(|member| member.ephemeral);
+        let must_drop = matches!(self.moves.get(&partition), Some(Stage::Dropping(leavers)) if leavers.contains(&node));
+        let is_ephemeral = self
+            .members
+            .get(&node)
+            .is_some_and(|member| member.ephemeral);
         if must_drop || !is_ephemeral || self.departing.contains_key(&node) {
             return false;
         }
@@ -112,7 +136,10 @@ impl Topology {
     /// Counts the owners of a partition that do not depart. The partitions with the fewest are copied first.
     #[must_use]
     pub fn staying_owners(&self, partition: PartitionId) -> usize {
-        self.holders(partition).iter().filter(|owner| !self.departing.contains_key(owner)).count()
+        self.holders(partition)
+            .iter()
+            .filter(|owner| !self.departing.contains_key(owner))
+            .count()
     }
 }
 
@@ -124,8 +151,16 @@ impl NextEpoch {
     pub fn with_turnover(self, turnover: &Turnover) -> Result<Topology> {
         let mut next = self;
         next.promote(&turnover.promoted);
-        let Some(removed) = turnover.removed.and_then(|node| next.members.get(&node)).cloned() else {
-            if turnover.promoted.iter().any(|node| !next.goal().lists_node(*node)) {
+        let Some(removed) = turnover
+            .removed
+            .and_then(|node| next.members.get(&node))
+            .cloned()
+        else {
+            if turnover
+                .promoted
+                .iter()
+                .any(|node| !next.goal().lists_node(*node))
+            {
                 next.replan();
             }
             return Ok(next.0);
@@ -141,7 +176,11 @@ impl NextEpoch {
     }
 
     pub(super) fn promote(&mut self, newcomers: &BTreeSet<NodeNumber>) {
-        for member in self.members.values_mut().filter(|member| newcomers.contains(&member.number)) {
+        for member in self
+            .members
+            .values_mut()
+            .filter(|member| newcomers.contains(&member.number))
+        {
             member.on_probation = false;
         }
         self.choose_voters();

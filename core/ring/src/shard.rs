@@ -60,7 +60,9 @@ impl ReplicaState {
     /// `Corruption` for another number.
     pub fn decode(byte: u8) -> Result<Self> {
         let known = [Self::Whole, Self::Doubted, Self::Incomplete];
-        let found = known.into_iter().find(|replica_state| *replica_state as u8 == byte);
+        let found = known
+            .into_iter()
+            .find(|replica_state| *replica_state as u8 == byte);
         found.ok_or_else(|| Error::corrupt(format!("a replica has the unknown state {byte}")))
     }
 }

@@ -83,7 +83,10 @@ impl Member {
     /// # Errors
     /// `InvalidArgument` for the first invalid value.
     pub fn validate(&self) -> Result<()> {
-        let plain = self.id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
+        let plain = self
+            .id
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_');
         if self.id.is_empty() || self.id.len() > NODE_ID_BYTES_MAX || !plain {
             return Err(Error::invalid(format!(
                 "node id of {} bytes is not 1 to {NODE_ID_BYTES_MAX} letters and digits",
@@ -214,7 +217,13 @@ impl Topology {
             relocating: BTreeMap::new(),
             departed: BTreeSet::new(),
             changed: vec![epoch; usize::try_from(partitions).unwrap_or(0)],
-            buckets: BTreeMap::from([(BucketId(0), BucketSettings { id: BucketId(0), ..default_bucket })]),
+            buckets: BTreeMap::from([(
+                BucketId(0),
+                BucketSettings {
+                    id: BucketId(0),
+                    ..default_bucket
+                },
+            )]),
             voters: voters::choose(&[], &members, &|_| true),
             members,
             next_node,
@@ -235,7 +244,13 @@ impl Topology {
     /// Begins the next epoch.
     #[must_use]
     pub fn next(&self) -> NextEpoch {
-        NextEpoch(Self { epoch: Epoch { number: self.epoch.number + 1, ..self.epoch }, ..self.clone() })
+        NextEpoch(Self {
+            epoch: Epoch {
+                number: self.epoch.number + 1,
+                ..self.epoch
+            },
+            ..self.clone()
+        })
     }
 
     /// Returns the member with this id.
@@ -247,19 +262,33 @@ impl Topology {
     /// Returns the data centre of a member.
     #[must_use]
     pub fn data_centre_of(&self, node: NodeNumber) -> Option<&str> {
-        self.members.get(&node).map(|member| member.location.data_centre())
+        self.members
+            .get(&node)
+            .map(|member| member.location.data_centre())
     }
 
     /// Returns the partition of a key.
     #[must_use]
     pub fn partition_of(&self, bucket: BucketId, key: &[u8]) -> PartitionId {
-        partition(token(bucket, if self.is_colocated(bucket) { &[] } else { tag(key) }), self.partitions)
+        partition(
+            token(
+                bucket,
+                if self.is_colocated(bucket) {
+                    &[]
+                } else {
+                    tag(key)
+                },
+            ),
+            self.partitions,
+        )
     }
 
     /// Whether all keys of a bucket are in one partition.
     #[must_use]
     pub fn is_colocated(&self, bucket: BucketId) -> bool {
-        self.buckets.get(&bucket).is_some_and(|bucket| bucket.colocated)
+        self.buckets
+            .get(&bucket)
+            .is_some_and(|bucket| bucket.colocated)
     }
 
     /// Returns the partition of all keys with a prefix, if the prefix contains a whole tag or the bucket is colocated.
@@ -276,14 +305,17 @@ impl Topology {
         prefix: &[u8],
     ) -> impl Iterator<Item = PartitionId> + use<> {
         let only = self.partition_of_prefix(bucket, prefix);
-        let (first, count) = only.map_or((0, self.partitions as usize), |partition| (partition.0, 1));
+        let (first, count) =
+            only.map_or((0, self.partitions as usize), |partition| (partition.0, 1));
         (first..=u16::MAX).take(count).map(PartitionId)
     }
 
     /// Whether a partition is not moving. Always false before the topology is sealed.
     #[must_use]
     pub fn is_at_rest(&self, partition: PartitionId) -> bool {
-        self.sealed && u32::from(partition.0) < self.partitions && !self.moves.contains_key(&partition)
+        self.sealed
+            && u32::from(partition.0) < self.partitions
+            && !self.moves.contains_key(&partition)
     }
 
     /// Returns the merged preference list of a partition: owners, then fallbacks.
@@ -295,7 +327,9 @@ impl Topology {
     /// Returns a node's share of all replicas of the default bucket, from 0 to 1.
     #[must_use]
     pub fn share(&self, node: NodeNumber) -> f64 {
-        let Some(bucket) = self.buckets.values().next() else { return 0.0 };
+        let Some(bucket) = self.buckets.values().next() else {
+            return 0.0;
+        };
         let mut held = 0u32;
         let mut total = 0u32;
         for partition in self.partition_ids() {
@@ -322,14 +356,24 @@ impl Topology {
     pub fn validate(&self) -> Result<()> {
         check_partitions(self.partitions)?;
         if self.epoch.number == 0 || self.epoch.number > EPOCH_MAX {
-            return Err(Error::invalid(format!("epoch {} is out of range", self.epoch)));
+            return Err(Error::invalid(format!(
+                "epoch {} is out of range",
+                self.epoch
+            )));
         }
         if self.rebuilt_from.era > self.epoch.era || self.rebuilt_from.number >= self.epoch.number {
-            return Err(Error::invalid(format!("epoch {} rebuilt from {}", self.epoch, self.rebuilt_from)));
+            return Err(Error::invalid(format!(
+                "epoch {} rebuilt from {}",
+                self.epoch, self.rebuilt_from
+            )));
         }
         let partitions = usize::try_from(self.partitions).unwrap_or(usize::MAX);
-        if self.changed.len() != partitions || self.changed.iter().any(|changed| *changed > self.epoch) {
-            return Err(Error::invalid("the epochs of change do not fit the partitions"));
+        if self.changed.len() != partitions
+            || self.changed.iter().any(|changed| *changed > self.epoch)
+        {
+            return Err(Error::invalid(
+                "the epochs of change do not fit the partitions",
+            ));
         }
         self.check_members()?;
         check_data_centres(&self.members)?;
@@ -340,7 +384,10 @@ impl Topology {
 
     fn check_members(&self) -> Result<()> {
         if self.members.is_empty() || self.members.len() > MEMBERS_MAX {
-            return Err(Error::invalid(format!("{} members, not 1 to {MEMBERS_MAX}", self.members.len())));
+            return Err(Error::invalid(format!(
+                "{} members, not 1 to {MEMBERS_MAX}",
+                self.members.len()
+            )));
         }
         let mut ids = BTreeSet::new();
         for (number, member) in &self.members {
@@ -349,14 +396,22 @@ impl Topology {
                 self.check_capabilities(member.capabilities)?;
             }
             if *number != member.number || number.0 == 0 || number.0 >= self.next_node {
-                return Err(Error::invalid(format!("member number {number} is out of order")));
+                return Err(Error::invalid(format!(
+                    "member number {number} is out of order"
+                )));
             }
             if !ids.insert(&member.id) {
-                return Err(Error::invalid(format!("two members have the id {}", member.id)));
+                return Err(Error::invalid(format!(
+                    "two members have the id {}",
+                    member.id
+                )));
             }
         }
         let distinct: BTreeSet<_> = self.voters.iter().collect();
-        let known = self.voters.iter().all(|voter| self.members.contains_key(voter));
+        let known = self
+            .voters
+            .iter()
+            .all(|voter| self.members.contains_key(voter));
         if self.voters.is_empty()
             || self.voters.len() > VOTERS_MAX
             || distinct.len() != self.voters.len()
@@ -372,7 +427,9 @@ impl Topology {
         let lists = &placement.lists;
         let regular = self.target.is_none();
         if lists.is_empty() || lists.len() > self.members.len() {
-            return Err(Error::invalid("the placement has no data centre, or more than members"));
+            return Err(Error::invalid(
+                "the placement has no data centre, or more than members",
+            ));
         }
         for (name, lists) in lists {
             validate_data_centre(name)?;
@@ -385,7 +442,9 @@ impl Topology {
             for list in lists {
                 let distinct: BTreeSet<_> = list.iter().collect();
                 let known = list.iter().all(|node| {
-                    self.members.get(node).is_some_and(|member| member.location.data_centre() == name)
+                    self.members
+                        .get(node)
+                        .is_some_and(|member| member.location.data_centre() == name)
                 });
                 let fits = list.len() <= POSITIONS_MAX && (!regular || list.len() == length);
                 if !fits || distinct.len() != list.len() || !known {
@@ -407,13 +466,18 @@ impl Topology {
             return if empty { Err(fault()) } else { Ok(()) };
         }
         let sound = |(at, row): (usize, &Vec<u16>)| {
-            let lengths: Vec<usize> = lists.values().map(|lists| lists.get(at).map_or(0, Vec::len)).collect();
+            let lengths: Vec<usize> = lists
+                .values()
+                .map(|lists| lists.get(at).map_or(0, Vec::len))
+                .collect();
             let length = lengths.iter().sum::<usize>().min(POSITIONS_MAX);
             row.len() == length
                 && length > 0
                 && row.iter().all(|index| {
                     let taken = row.iter().filter(|other| *other == index).count();
-                    lengths.get(usize::from(*index)).is_some_and(|length| taken <= *length)
+                    lengths
+                        .get(usize::from(*index))
+                        .is_some_and(|length| taken <= *length)
                 })
         };
         if lists.len() == 1 || order.len() != partitions || !order.iter().enumerate().all(sound) {
@@ -424,7 +488,10 @@ impl Topology {
 }
 
 pub(super) fn check_data_centres(members: &BTreeMap<NodeNumber, Member>) -> Result<()> {
-    let names: BTreeSet<_> = members.values().map(|member| member.location.data_centre()).collect();
+    let names: BTreeSet<_> = members
+        .values()
+        .map(|member| member.location.data_centre())
+        .collect();
     if names.len() > DATA_CENTRES_MAX {
         return Err(Error::invalid(format!(
             "{} data centres, more than {DATA_CENTRES_MAX}: give the node the location of an existing one",
@@ -451,7 +518,11 @@ mod tests {
 
     fn member(index: u32, location: &str, durable: bool) -> Member {
         let location = Location::parse(location).unwrap();
-        Member { location, durable, ..Member::named(format!("node{index}")) }
+        Member {
+            location,
+            durable,
+            ..Member::named(format!("node{index}"))
+        }
     }
 
     fn founded(members: Vec<Member>, sealed: bool) -> Topology {
@@ -463,12 +534,23 @@ mod tests {
     fn a_joiner_owns_its_share_at_once_only_before_the_seal() {
         let open = founded(vec![member(1, "", true)], false);
         let (two, number) = open.next().with_member(member(2, "", true)).unwrap();
-        assert_eq!((number, two.epoch.number, two.share(number)), (NodeNumber(2), 2, 0.5));
+        assert_eq!(
+            (number, two.epoch.number, two.share(number)),
+            (NodeNumber(2), 2, 0.5)
+        );
         assert!(two.changed.iter().all(|changed| *changed == two.epoch));
-        let (three, number) = two.next().with_seal().next().with_member(member(3, "", true)).unwrap();
+        let (three, number) = two
+            .next()
+            .with_seal()
+            .next()
+            .with_member(member(3, "", true))
+            .unwrap();
         assert_eq!((three.share(number), three.target.is_some()), (0.0, true));
         assert!(three.changed.iter().all(|changed| *changed == two.epoch));
-        assert!(three.next().with_member(member(3, "", true)).is_err(), "an id can join only once");
+        assert!(
+            three.next().with_member(member(3, "", true)).is_err(),
+            "an id can join only once"
+        );
         three.validate().unwrap();
     }
 
@@ -476,13 +558,30 @@ mod tests {
     fn voters_are_durable_odd_and_spread_over_zones() {
         let mut topology = founded(vec![member(1, "dc/a", false)], false);
         assert_eq!(topology.voters, [NodeNumber(1)]);
-        for (index, zone) in [(2, "dc/a"), (3, "dc/a"), (4, "dc/a"), (5, "dc/b"), (6, "dc/c")] {
-            topology = topology.next().with_member(member(index, zone, true)).unwrap().0;
-            assert!(!topology.voters.contains(&NodeNumber(1)), "nodes without a disk are no voters");
+        for (index, zone) in [
+            (2, "dc/a"),
+            (3, "dc/a"),
+            (4, "dc/a"),
+            (5, "dc/b"),
+            (6, "dc/c"),
+        ] {
+            topology = topology
+                .next()
+                .with_member(member(index, zone, true))
+                .unwrap()
+                .0;
+            assert!(
+                !topology.voters.contains(&NodeNumber(1)),
+                "nodes without a disk are no voters"
+            );
             assert_eq!(topology.voters.len() % 2, 1);
         }
         assert_eq!(topology.voters, [2, 3, 4, 5, 6].map(NodeNumber));
-        topology = topology.next().with_member(member(7, "dc/d", true)).unwrap().0;
+        topology = topology
+            .next()
+            .with_member(member(7, "dc/d", true))
+            .unwrap()
+            .0;
         assert_eq!(
             topology.voters,
             [2, 3, 5, 6, 7].map(NodeNumber),
@@ -492,9 +591,22 @@ mod tests {
 
     #[test]
     fn data_centres_are_bounded() {
-        let sixteen = (0..16).map(|n| member(n, &format!("dc{n}/a"), true)).collect();
+        let sixteen = (0..16)
+            .map(|n| member(n, &format!("dc{n}/a"), true))
+            .collect();
         let topology = founded(sixteen, false);
-        assert!(topology.next().with_member(member(16, "dc16/a", true)).is_err());
-        topology.next().with_member(member(16, "dc3/b", true)).unwrap().0.validate().unwrap();
+        assert!(
+            topology
+                .next()
+                .with_member(member(16, "dc16/a", true))
+                .is_err()
+        );
+        topology
+            .next()
+            .with_member(member(16, "dc3/b", true))
+            .unwrap()
+            .0
+            .validate()
+            .unwrap();
     }
 }

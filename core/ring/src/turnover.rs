@@ -39,7 +39,11 @@ impl<'a> TurnoverPlanner<'a> {
     /// Plans with these reports. A member without one has not answered.
     #[must_use]
     pub fn new(topology: &'a Topology, reports: &'a Reports, settings: &'a Settings) -> Self {
-        Self { topology, reports, settings }
+        Self {
+            topology,
+            reports,
+            settings,
+        }
     }
 
     /// The promotion of a newcomer that has run for the time of its probation. Unless the cluster needs it, it must
@@ -50,20 +54,29 @@ impl<'a> TurnoverPlanner<'a> {
             return None;
         }
         let proven = self.topology.proven_members();
-        let silent: Vec<_> = proven.iter().filter(|member| self.is_silent(member)).collect();
+        let silent: Vec<_> = proven
+            .iter()
+            .filter(|member| self.is_silent(member))
+            .collect();
         if silent.is_empty() {
             return (was_ready || self.topology.lacks_third_member())
                 .then(|| self.turnover([newcomer], None));
         }
-        let replaced = silent.into_iter().find(|member| self.may_remove(member, self.patience()))?;
+        let replaced = silent
+            .into_iter()
+            .find(|member| self.may_remove(member, self.patience()))?;
         Some(self.turnover([newcomer], Some(replaced.number)))
     }
 
     /// The change that closing members need so that their data has a place.
     #[must_use]
     pub fn before_leave(&self) -> Option<Turnover> {
-        let copies =
-            self.topology.buckets.values().map(|bucket| bucket.n.total()).fold(COPIES_MIN, usize::max);
+        let copies = self
+            .topology
+            .buckets
+            .values()
+            .map(|bucket| bucket.n.total())
+            .fold(COPIES_MIN, usize::max);
         let places = self.places();
         let mut silent = self.topology.proven_members();
         silent.retain(|member| self.is_silent(member));
@@ -74,8 +87,14 @@ impl<'a> TurnoverPlanner<'a> {
             newcomers.truncate(vacant);
             return Some(self.turnover(newcomers, None));
         }
-        let dead = silent.into_iter().find(|member| self.may_remove(member, DEAD_AFTER))?;
-        let successor = if places < copies { newcomers.first().copied() } else { None };
+        let dead = silent
+            .into_iter()
+            .find(|member| self.may_remove(member, DEAD_AFTER))?;
+        let successor = if places < copies {
+            newcomers.first().copied()
+        } else {
+            None
+        };
         // Beside a dead member, a single one that stays would have no majority.
         (successor.is_some() || places == 1).then(|| self.turnover(successor, Some(dead.number)))
     }
@@ -96,7 +115,8 @@ impl<'a> TurnoverPlanner<'a> {
             if member.on_probation || self.topology.departing.contains_key(&member.number) {
                 return self.may_remove(member, self.patience());
             }
-            has_enough && self.may_remove(member, Duration::from_millis(self.settings.remove_after_ms))
+            has_enough
+                && self.may_remove(member, Duration::from_millis(self.settings.remove_after_ms))
         };
         let removed = self.topology.members.values().find(is_due)?;
         Some(self.turnover([], Some(removed.number)))
@@ -106,7 +126,8 @@ impl<'a> TurnoverPlanner<'a> {
     #[must_use]
     pub fn after_restart(&self, predecessor: NodeNumber) -> Option<Turnover> {
         let member = self.topology.members.get(&predecessor)?;
-        self.may_remove(member, Duration::ZERO).then(|| self.turnover([], Some(predecessor)))
+        self.may_remove(member, Duration::ZERO)
+            .then(|| self.turnover([], Some(predecessor)))
     }
 
     fn turnover(
@@ -114,23 +135,36 @@ impl<'a> TurnoverPlanner<'a> {
         promoted: impl IntoIterator<Item = NodeNumber>,
         removed: Option<NodeNumber>,
     ) -> Turnover {
-        Turnover { base: self.topology.epoch, promoted: promoted.into_iter().collect(), removed }
+        Turnover {
+            base: self.topology.epoch,
+            promoted: promoted.into_iter().collect(),
+            removed,
+        }
     }
 
     /// How long to wait for a member that nobody needs back. Its web server may only replace a worker.
     fn patience(&self) -> Duration {
         let probation = Duration::from_millis(self.settings.probation_ms);
-        probation.max(DEAD_AFTER).min(Duration::from_millis(self.settings.remove_after_ms))
+        probation
+            .max(DEAD_AFTER)
+            .min(Duration::from_millis(self.settings.remove_after_ms))
     }
 
     fn stays(&self, node: NodeNumber) -> bool {
         !self.topology.departing.contains_key(&node)
-            && self.reports.get(&node).is_some_and(|report| !report.closing)
+            && self
+                .reports
+                .get(&node)
+                .is_some_and(|report| !report.closing)
     }
 
     /// Counts the proven members that answer and stay.
     fn places(&self) -> usize {
-        self.topology.proven_members().iter().filter(|member| self.stays(member.number)).count()
+        self.topology
+            .proven_members()
+            .iter()
+            .filter(|member| self.stays(member.number))
+            .count()
     }
 
     fn is_silent(&self, member: &Member) -> bool {
@@ -143,9 +177,17 @@ impl<'a> TurnoverPlanner<'a> {
     fn may_remove(&self, member: &Member, silence: Duration) -> bool {
         let voters = &self.topology.voters;
         let reports = voters.iter().filter_map(|voter| self.reports.get(voter));
-        let missed = reports.map(|report| report.missed.get(&member.number).copied().unwrap_or_default());
+        let missed = reports.map(|report| {
+            report
+                .missed
+                .get(&member.number)
+                .copied()
+                .unwrap_or_default()
+        });
         self.is_silent(member)
             && missed.filter(|time| *time >= silence).count() >= majority(voters.len())
-            && MovePlanner::new(self.topology, self.reports).lost_without(member.number, true).is_empty()
+            && MovePlanner::new(self.topology, self.reports)
+                .lost_without(member.number, true)
+                .is_empty()
     }
 }

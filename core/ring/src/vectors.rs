@@ -14,31 +14,61 @@ const VECTORS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/
 const COUNTS: [u32; 5] = [1, 2, 64, 256, 16_384];
 
 fn tokens() -> Value {
-    let keys: [&[u8]; 7] =
-        [b"", b"a", b"key", b"user:1", "caf\u{e9}".as_bytes(), &[0, 255, 128, 7], &[b'x'; 4_096]];
+    let keys: [&[u8]; 7] = [
+        b"",
+        b"a",
+        b"key",
+        b"user:1",
+        "caf\u{e9}".as_bytes(),
+        &[0, 255, 128, 7],
+        &[b'x'; 4_096],
+    ];
     let one = |bucket: u32, key: &[u8]| {
         let token = token(BucketId(bucket), key);
-        let partitions: BTreeMap<String, u16> =
-            COUNTS.iter().map(|q| (q.to_string(), partition(token, *q).0)).collect();
+        let partitions: BTreeMap<String, u16> = COUNTS
+            .iter()
+            .map(|q| (q.to_string(), partition(token, *q).0))
+            .collect();
         let key: String = key.iter().map(|byte| format!("{byte:02x}")).collect();
         // Tokens are hexadecimal, because JSON numbers above 2^53 lose bits in some languages.
         json!({ "bucket": bucket, "key": key, "token": format!("{token:016x}"), "partitions": partitions })
     };
-    [0, 1, u32::MAX].iter().flat_map(|bucket| keys.map(|key| one(*bucket, key))).collect()
+    [0, 1, u32::MAX]
+        .iter()
+        .flat_map(|bucket| keys.map(|key| one(*bucket, key)))
+        .collect()
 }
 
 fn member(number: u32, location: &str, capacity: f64) -> Member {
     let location = Location::parse(location).unwrap();
-    Member { number: NodeNumber(number), location, capacity, ..Member::named(format!("node{number}")) }
+    Member {
+        number: NodeNumber(number),
+        location,
+        capacity,
+        ..Member::named(format!("node{number}"))
+    }
 }
 
 /// Placements of a growing data centre, of several ones with unequal nodes, and after the loss of a node.
 fn placements() -> Value {
     let plain: Vec<Member> = (1..=4).map(|number| member(number, "", 1.0)).collect();
-    let zones = ["aws/eu/a", "aws/eu/b", "aws/eu/a", "aws/us/a", "gcp/west/a", "aws/eu/c"];
-    let wide: Vec<Member> =
-        (1..).zip(zones).map(|(number, zone)| member(number, zone, f64::from(number) / 2.0)).collect();
-    let without: Vec<Member> = wide.iter().filter(|member| member.number != NodeNumber(2)).cloned().collect();
+    let zones = [
+        "aws/eu/a",
+        "aws/eu/b",
+        "aws/eu/a",
+        "aws/us/a",
+        "gcp/west/a",
+        "aws/eu/c",
+    ];
+    let wide: Vec<Member> = (1..)
+        .zip(zones)
+        .map(|(number, zone)| member(number, zone, f64::from(number) / 2.0))
+        .collect();
+    let without: Vec<Member> = wide
+        .iter()
+        .filter(|member| member.number != NodeNumber(2))
+        .cloned()
+        .collect();
     let one = placement("one node", &Placement::default(), &plain[..1]);
     let three = placement("three nodes", &one.1, &plain[..3]);
     let four = placement("a fourth joins", &three.1, &plain);
@@ -80,7 +110,11 @@ fn placement(name: &str, previous: &Placement, members: &[Member]) -> (Value, Pl
 fn tokens_partitions_and_placements_are_golden() {
     let found = json!({ "tokens": tokens(), "placements": placements() });
     if std::env::var_os("RINGKEEP_WRITE_VECTORS").is_some() {
-        std::fs::write(VECTORS, serde_json::to_string_pretty(&found).unwrap() + "\n").unwrap();
+        std::fs::write(
+            VECTORS,
+            serde_json::to_string_pretty(&found).unwrap() + "\n",
+        )
+        .unwrap();
     }
     let golden: Value = serde_json::from_str(&std::fs::read_to_string(VECTORS).unwrap()).unwrap();
     assert_eq!(found["tokens"], golden["tokens"]);
@@ -90,7 +124,10 @@ fn tokens_partitions_and_placements_are_golden() {
 /// The behaviour tests contain a copy of these vectors for all languages.
 #[test]
 fn the_behaviour_cases_are_the_vectors() {
-    const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/behaviour/ring.json");
+    const CASES: &str = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../tests/behaviour/ring.json"
+    );
     let suite: Value = serde_json::from_str(&std::fs::read_to_string(CASES).unwrap()).unwrap();
     let key = |form: &Value| match form {
         Value::String(text) => text.bytes().map(|byte| format!("{byte:02x}")).collect(),
@@ -110,7 +147,11 @@ fn the_behaviour_cases_are_the_vectors() {
             .iter()
             .map(|step| {
                 let bucket = u64::from(step.get("bucket").is_some());
-                (bucket, key(&step["key"]), step["expect"]["partition"].as_u64().unwrap())
+                (
+                    bucket,
+                    key(&step["key"]),
+                    step["expect"]["partition"].as_u64().unwrap(),
+                )
             })
             .collect();
         let expected: Vec<(u64, String, u64)> = tokens()

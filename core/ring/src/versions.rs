@@ -8,7 +8,8 @@ use ringkeep_base::{Capabilities, Error, ErrorKind, Result, VersionRange};
 use super::topology::{Member, Topology};
 
 /// The remedy for a node without the commands of Redis.
-pub const ENABLE_REDIS: &str = "enable the Cargo feature \"redis\" of the crate ringkeep in its program";
+pub const ENABLE_REDIS: &str =
+    "enable the Cargo feature \"redis\" of the crate ringkeep in its program";
 
 impl NextEpoch {
     /// Returns the next epoch, in which a member has other capabilities after an upgrade or downgrade.
@@ -33,7 +34,10 @@ impl NextEpoch {
     /// The same as for `check_members_run_redis`.
     pub fn with_redis(self) -> Result<Topology> {
         self.check_members_run_redis()?;
-        Ok(Topology { uses_redis: true, ..self.0 })
+        Ok(Topology {
+            uses_redis: true,
+            ..self.0
+        })
     }
 }
 
@@ -77,26 +81,44 @@ impl Topology {
         let advice = if versions.most < version {
             "upgrade the node".to_owned()
         } else {
-            format!("upgrade every member to a program that uses version {} first", versions.least)
+            format!(
+                "upgrade every member to a program that uses version {} first",
+                versions.least
+            )
         };
-        let text = format!("the cluster uses version {version}, this node can use {versions}: {advice}");
+        let text =
+            format!("the cluster uses version {version}, this node can use {versions}: {advice}");
         Err(Error::new(ErrorKind::VersionMismatch, text))
     }
 
     /// Returns the members that do not support the latest version that others support.
     #[must_use]
     pub fn held_back_by(&self) -> Vec<&Member> {
-        let members = || self.members.values().filter(|member| !self.is_removed(member.number));
-        let most = members().map(|member| member.capabilities.versions.most).max().unwrap_or(0);
-        members().filter(|member| member.capabilities.versions.most < most).collect()
+        let members = || {
+            self.members
+                .values()
+                .filter(|member| !self.is_removed(member.number))
+        };
+        let most = members()
+            .map(|member| member.capabilities.versions.most)
+            .max()
+            .unwrap_or(0);
+        members()
+            .filter(|member| member.capabilities.versions.most < most)
+            .collect()
     }
 
     /// Raises the version in use to the latest one that all members support. Removed members do not count, as
     /// they never return.
     #[must_use]
     pub fn with_common_version(mut self) -> Self {
-        let members = self.members.values().filter(|member| !self.is_removed(member.number));
-        let common = members.map(|member| member.capabilities.versions.most).min();
+        let members = self
+            .members
+            .values()
+            .filter(|member| !self.is_removed(member.number));
+        let common = members
+            .map(|member| member.capabilities.versions.most)
+            .min();
         self.version = self.version.max(common.unwrap_or(0));
         self
     }

@@ -22,17 +22,25 @@ pub fn choose(
 ) -> Vec<NodeNumber> {
     let rank = |member: &Member| (!member.on_probation, member.durable);
     let best = members.values().map(rank).max();
-    let eligible: Vec<&Member> = members.values().filter(|member| Some(rank(member)) == best).collect();
+    let eligible: Vec<&Member> = members
+        .values()
+        .filter(|member| Some(rank(member)) == best)
+        .collect();
     let seats = match eligible.len().min(VOTERS_MAX) {
         even if even % 2 == 0 => even.saturating_sub(1),
         odd => odd,
     };
-    let mut voters: Vec<&Member> =
-        eligible.iter().copied().filter(|member| present.contains(&member.number)).collect();
+    let mut voters: Vec<&Member> = eligible
+        .iter()
+        .copied()
+        .filter(|member| present.contains(&member.number))
+        .collect();
     voters.sort_by_key(|member| !is_up(member.number));
     voters.truncate(seats);
     while voters.len() < seats {
-        let Some(next) = best_seat(&eligible, &voters, is_up) else { break };
+        let Some(next) = best_seat(&eligible, &voters, is_up) else {
+            break;
+        };
         voters.push(next);
     }
     spread_one(&eligible, &mut voters);
@@ -65,10 +73,17 @@ struct NearbyVoters {
 fn crowd(member: &Member, voters: &[&Member]) -> NearbyVoters {
     let others = || voters.iter().filter(|voter| voter.number != member.number);
     let zone = member.location.zone();
-    let same_zone = others().filter(|voter| zone.is_some() && voter.location.zone() == zone).count();
+    let same_zone = others()
+        .filter(|voter| zone.is_some() && voter.location.zone() == zone)
+        .count();
     let data_centre = member.location.data_centre();
-    let same_data_centre = others().filter(|voter| voter.location.data_centre() == data_centre).count();
-    NearbyVoters { same_zone, same_data_centre }
+    let same_data_centre = others()
+        .filter(|voter| voter.location.data_centre() == data_centre)
+        .count();
+    NearbyVoters {
+        same_zone,
+        same_data_centre,
+    }
 }
 
 /// Moves one seat from a zone with several voters to a zone without any.
@@ -77,7 +92,10 @@ fn spread_one<'a>(eligible: &[&'a Member], voters: &mut Vec<&'a Member>) {
     if voters.len() < 3 {
         return;
     }
-    let Some(crowded) = voters.iter().copied().max_by_key(|voter| (crowd(voter, voters), voter.number))
+    let Some(crowded) = voters
+        .iter()
+        .copied()
+        .max_by_key(|voter| (crowd(voter, voters), voter.number))
     else {
         return;
     };
@@ -87,7 +105,11 @@ fn spread_one<'a>(eligible: &[&'a Member], voters: &mut Vec<&'a Member>) {
     let mut rest = voters.clone();
     rest.retain(|voter| voter.number != crowded.number);
     let free = |member: &&&Member| voters.iter().all(|voter| voter.number != member.number);
-    if let Some(better) = eligible.iter().filter(free).find(|member| crowd(member, &rest).same_zone == 0) {
+    if let Some(better) = eligible
+        .iter()
+        .filter(free)
+        .find(|member| crowd(member, &rest).same_zone == 0)
+    {
         rest.push(better);
         *voters = rest;
     }

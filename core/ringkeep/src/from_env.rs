@@ -22,7 +22,9 @@ impl StoreSettings {
     /// `InvalidArgument` for unknown variables and invalid values.
     pub fn new(path: Option<&Path>, variables: &Variables) -> Result<Self> {
         Ok(match variables.get("connect") {
-            Some(uri) => Self::Client(Box::new(ConnectOptions::parse(uri)?.with_variables(variables)?)),
+            Some(uri) => Self::Client(Box::new(
+                ConnectOptions::parse(uri)?.with_variables(variables)?,
+            )),
             None => Self::Node(Box::new(variables.node_settings(path)?)),
         })
     }
@@ -37,7 +39,9 @@ impl StoreSettings {
             ringkeep_node::check_reached_by_sigterm(settings)?;
         }
         let store = match self {
-            Self::Node(settings) if settings.attach => Attached::open(*settings, env).await?.store().clone(),
+            Self::Node(settings) if settings.attach => {
+                Attached::open(*settings, env).await?.store().clone()
+            }
             Self::Node(settings) => Node::open(*settings, env).await?.store().clone(),
             Self::Client(options) => Client::connect_by(*options, env).await?.store().clone(),
         };
@@ -57,5 +61,8 @@ impl StoreSettings {
 /// The same as for [`StoreSettings::new`] and [`StoreSettings::open`].
 pub async fn from_env(path: Option<&Path>, env: Env) -> Result<Store> {
     let settings = StoreSettings::new(path, &Variables::new(std::env::vars_os()));
-    settings.map_err(|error| error.during("open"))?.open(env).await
+    settings
+        .map_err(|error| error.during("open"))?
+        .open(env)
+        .await
 }

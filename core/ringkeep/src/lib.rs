@@ -7,8 +7,8 @@ mod from_env;
 pub use from_env::{StoreSettings, from_env};
 pub use ringkeep_base::error::Detail;
 pub use ringkeep_base::settings::{
-    Durability, LimitSettings, RedisSettings, RepairSettings, Secret, StorageSettings, TimeoutSettings,
-    TlsSettings,
+    Durability, LimitSettings, RedisSettings, RepairSettings, Secret, StorageSettings,
+    TimeoutSettings, TlsSettings,
 };
 pub use ringkeep_base::{Env, Error, ErrorKind, Result, Settings, Variables};
 pub use ringkeep_node::{Node, attached::Attached};
@@ -17,10 +17,11 @@ pub use ringkeep_ring::{
 };
 pub use ringkeep_store::remote::Client;
 pub use ringkeep_store::{
-    AdminOperation, Bucket, Cached, Change, Claim, ClusterEvent, ClusterEvents, Condition, Context, DeadJob,
-    Entry, EventsRequest, Explanation, Job, JobId, Jobs, Lock, MemberInfo, Message, Mirror, MirrorOptions,
-    Queue, QueueStats, RateLimit, ReadOptions, Receipt, Scan, ScanItem, ScanOptions, Status, Store,
-    Subscription, Transaction, Ttl, Value, Version, Watch, WatchOptions, WriteOptions,
+    AdminOperation, Bucket, Cached, Change, Claim, ClusterEvent, ClusterEvents, Condition, Context,
+    DeadJob, Entry, EventsRequest, Explanation, Job, JobId, Jobs, Lock, MemberInfo, Message,
+    Mirror, MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt, Scan, ScanItem,
+    ScanOptions, Status, Store, Subscription, Transaction, Ttl, Value, Version, Watch,
+    WatchOptions, WriteOptions,
 };
 
 /// Runs the samples of the guide for Rust as documentation tests.

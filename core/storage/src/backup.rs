@@ -66,7 +66,14 @@ pub struct FileSum {
 impl Manifest {
     /// Creates a manifest without files, for this version of Ringkeep.
     #[must_use]
-    pub fn new(cluster: String, node: u32, id: String, taken_ms: u64, clock: u64, topology: &[u8]) -> Self {
+    pub fn new(
+        cluster: String,
+        node: u32,
+        id: String,
+        taken_ms: u64,
+        clock: u64,
+        topology: &[u8],
+    ) -> Self {
         Self {
             format: FORMAT.to_owned(),
             version: RELEASE.to_owned(),
@@ -85,13 +92,19 @@ impl Manifest {
     /// # Errors
     /// `Corruption` if the text is not hexadecimal.
     pub fn topology(&self) -> Result<Vec<u8>> {
-        let digit = |byte: u8| char::from(byte).to_digit(16).and_then(|digit| u8::try_from(digit).ok());
+        let digit = |byte: u8| {
+            char::from(byte)
+                .to_digit(16)
+                .and_then(|digit| u8::try_from(digit).ok())
+        };
         let pair = |pair: &[u8]| match pair {
             [high, low] => Some(digit(*high)? << 4 | digit(*low)?),
             _ => None,
         };
         let bytes: Option<Vec<u8>> = self.topology.as_bytes().chunks(2).map(pair).collect();
-        bytes.ok_or_else(|| Error::corrupt("the topology in the backup's manifest is not hexadecimal"))
+        bytes.ok_or_else(|| {
+            Error::corrupt("the topology in the backup's manifest is not hexadecimal")
+        })
     }
 
     /// Writes the manifest, which completes the backup. Durable on return.
@@ -99,11 +112,19 @@ impl Manifest {
     /// # Errors
     /// `Io`, `StorageFull`.
     pub fn write(&self, directory: &Path) -> Result<()> {
-        let json = serde_json::to_string_pretty(self).map_err(|error| Error::invalid(error.to_string()))?;
-        let text = format!("{json}\nxxh3 {}\n", hex(&xxh3_128(json.as_bytes()).to_be_bytes()));
+        let json = serde_json::to_string_pretty(self)
+            .map_err(|error| Error::invalid(error.to_string()))?;
+        let text = format!(
+            "{json}\nxxh3 {}\n",
+            hex(&xxh3_128(json.as_bytes()).to_be_bytes())
+        );
         let path = directory.join(MANIFEST);
-        let written =
-            OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path).and_then(|mut file| {
+        let written = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)
+            .and_then(|mut file| {
                 file.write_all(text.as_bytes())?;
                 file.sync_all()
             });
@@ -135,15 +156,22 @@ impl Manifest {
         }
         let text = match fs::read_to_string(&path) {
             Ok(text) => text,
-            Err(error) if error.kind() == IoErrorKind::InvalidData => return Err(damaged("it is not text")),
+            Err(error) if error.kind() == IoErrorKind::InvalidData => {
+                return Err(damaged("it is not text"));
+            }
             Err(error) => return Err(Error::io(path.display(), error)),
         };
-        let parts = text.strip_suffix('\n').and_then(|text| text.rsplit_once("\nxxh3 "));
-        let Some((json, sum)) = parts else { return Err(damaged("its checksum is missing")) };
+        let parts = text
+            .strip_suffix('\n')
+            .and_then(|text| text.rsplit_once("\nxxh3 "));
+        let Some((json, sum)) = parts else {
+            return Err(damaged("its checksum is missing"));
+        };
         if hex(&xxh3_128(json.as_bytes()).to_be_bytes()) != sum {
             return Err(damaged("its checksum differs"));
         }
-        let manifest: Self = serde_json::from_str(json).map_err(|error| damaged(&error.to_string()))?;
+        let manifest: Self =
+            serde_json::from_str(json).map_err(|error| damaged(&error.to_string()))?;
         if manifest.format != FORMAT {
             let text = format!(
                 "{} has the format {:?}, not {FORMAT:?}: restore it with the release that made it",
@@ -158,7 +186,10 @@ impl Manifest {
                 && parts.all(|part| matches!(part, Component::Normal(_)))
         };
         match manifest.files.iter().find(|file| !inside(&file.path)) {
-            Some(file) => Err(damaged(&format!("it lists {:?}, which is not a data file", file.path))),
+            Some(file) => Err(damaged(&format!(
+                "it lists {:?}, which is not a data file",
+                file.path
+            ))),
             None => Ok(manifest),
         }
     }
@@ -182,7 +213,12 @@ pub fn data_of(directory: &Path) -> PathBuf {
 /// `InvalidArgument` if the directory is not empty, `Io`.
 pub fn prepare(directory: &Path) -> Result<()> {
     ringkeep_base::settings::check_path("the backup directory", directory)?;
-    let fault = |error| Error::io(format_args!("backup directory {}", directory.display()), error);
+    let fault = |error| {
+        Error::io(
+            format_args!("backup directory {}", directory.display()),
+            error,
+        )
+    };
     match fs::read_dir(directory) {
         Ok(mut entries) => match entries.next() {
             None => Ok(()),
@@ -191,9 +227,11 @@ pub fn prepare(directory: &Path) -> Result<()> {
                 directory.display()
             ))),
         },
-        Err(error) if error.kind() == IoErrorKind::NotFound => {
-            DirBuilder::new().recursive(true).mode(0o700).create(directory).map_err(fault)
-        }
+        Err(error) if error.kind() == IoErrorKind::NotFound => DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(directory)
+            .map_err(fault),
         Err(error) => Err(fault(error)),
     }
 }
@@ -237,8 +275,10 @@ pub fn list(directory: &Path) -> Result<Vec<(String, u64)>> {
 /// `Corruption` naming the table, `Io`.
 pub fn check_tables(directory: &Path, files: &[FileSum]) -> Result<()> {
     // A map, because large nodes have tens of thousands of files.
-    let sums: BTreeMap<&Path, &str> =
-        files.iter().map(|file| (Path::new(&file.path), file.xxh3.as_str())).collect_map();
+    let sums: BTreeMap<&Path, &str> = files
+        .iter()
+        .map(|file| (Path::new(&file.path), file.xxh3.as_str()))
+        .collect_map();
     for (table, checksum) in disk::tables_in(&data_of(directory))? {
         let path = Path::new(DATA).join(table);
         let sum = hex(&checksum.to_be_bytes());
@@ -266,7 +306,9 @@ pub struct Summing {
 
 impl std::fmt::Debug for Summing {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Summing").field("path", &self.path).finish_non_exhaustive()
+        f.debug_struct("Summing")
+            .field("path", &self.path)
+            .finish_non_exhaustive()
     }
 }
 
@@ -278,12 +320,21 @@ impl Summing {
     pub fn begin(directory: &Path, name: &str) -> Result<Self> {
         let path = directory.join(name);
         let file = File::open(&path).map_err(|error| match error.kind() {
-            IoErrorKind::NotFound => Error::corrupt(format!("{} is missing from the backup", path.display())),
+            IoErrorKind::NotFound => {
+                Error::corrupt(format!("{} is missing from the backup", path.display()))
+            }
             _ => Error::io(path.display(), error),
         })?;
         let name = name.to_owned();
         let hash = Xxh3::new();
-        Ok(Self { path, name, file, hash, bytes: 0, chunk: vec![0; CHUNK] })
+        Ok(Self {
+            path,
+            name,
+            file,
+            hash,
+            bytes: 0,
+            chunk: vec![0; CHUNK],
+        })
     }
 
     /// Reads the next chunk. Returns its size in bytes, 0 at the end of the file.
@@ -306,7 +357,11 @@ impl Summing {
     /// Returns size and checksum. Call it after `step` has returned 0.
     #[must_use]
     pub fn sum(self) -> FileSum {
-        FileSum { path: self.name, bytes: self.bytes, xxh3: hex(&self.hash.digest128().to_be_bytes()) }
+        FileSum {
+            path: self.name,
+            bytes: self.bytes,
+            xxh3: hex(&self.hash.digest128().to_be_bytes()),
+        }
     }
 }
 
@@ -317,12 +372,21 @@ impl Summing {
 pub fn check(directory: &Path, found: &FileSum, expected: &FileSum) -> Result<()> {
     let path = directory.join(&expected.path);
     if found.bytes != expected.bytes {
-        let text = format!("{} has {} bytes; the backup had {}", path.display(), found.bytes, expected.bytes);
+        let text = format!(
+            "{} has {} bytes; the backup had {}",
+            path.display(),
+            found.bytes,
+            expected.bytes
+        );
         return Err(Error::corrupt(text));
     }
     if found.xxh3 != expected.xxh3 {
-        let text =
-            format!("{}: its checksum (xxh3) is {}, not {}", path.display(), found.xxh3, expected.xxh3);
+        let text = format!(
+            "{}: its checksum (xxh3) is {}, not {}",
+            path.display(),
+            found.xxh3,
+            expected.xxh3
+        );
         return Err(Error::corrupt(text));
     }
     Ok(())
@@ -339,10 +403,16 @@ pub fn unpack(directory: &Path, manifest: &Manifest, to: &Path) -> Result<()> {
         let target = to.join(&file.path);
         let fault = |error| Error::io(target.display(), error);
         if let Some(folder) = target.parent() {
-            DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(fault)?;
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(folder)
+                .map_err(fault)?;
         }
         // Finished tables are immutable, so hard links are safe. All other files are small.
-        let is_table = Path::new(&file.path).parent().is_some_and(|folder| folder.ends_with("tables/tables"));
+        let is_table = Path::new(&file.path)
+            .parent()
+            .is_some_and(|folder| folder.ends_with("tables/tables"));
         let is_linked = is_table && fs::hard_link(&from, &target).is_ok();
         if !is_linked {
             fs::copy(&from, &target).map_err(fault)?;

@@ -64,7 +64,10 @@ impl Batch {
 
     /// Adds a put.
     pub fn put(&mut self, key: Bytes, value: Bytes) {
-        self.operations.push(Operation { key, value: Some(value) });
+        self.operations.push(Operation {
+            key,
+            value: Some(value),
+        });
     }
 
     /// Joins the parts of a key or a small value for this batch. They share a few allocations.
@@ -72,7 +75,11 @@ impl Batch {
         let length = parts.iter().map(|part| part.len()).sum::<usize>();
         if self.space.capacity() < length {
             // Larger allocations take the slow path of the allocator.
-            let usual = if self.operations.len() < 2 { 320 } else { 1_024 };
+            let usual = if self.operations.len() < 2 {
+                320
+            } else {
+                1_024
+            };
             self.space = BytesMut::with_capacity(length.max(usual));
         }
         for part in parts {
@@ -105,7 +112,11 @@ impl Batch {
     /// Whether the batch may wait in the buffer. The node's metadata has files of its own, which must not be
     /// ahead of the log.
     pub(super) fn may_be_buffered(&self) -> bool {
-        self.buffered && !self.operations.iter().any(|operation| is_own(&operation.key))
+        self.buffered
+            && !self
+                .operations
+                .iter()
+                .any(|operation| is_own(&operation.key))
     }
 
     /// Whether a full disk accepts the batch: it frees space, or it writes no user data (metadata and hints).
@@ -128,7 +139,11 @@ impl Batch {
 
     /// Copies the values, because they may be slices of much larger network buffers.
     pub(super) fn copy_values(&mut self) {
-        for value in self.operations.iter_mut().filter_map(|operation| operation.value.as_mut()) {
+        for value in self
+            .operations
+            .iter_mut()
+            .filter_map(|operation| operation.value.as_mut())
+        {
             *value = buffer::copy(value);
         }
     }
@@ -156,12 +171,16 @@ impl Batch {
                 )));
             }
             if operation.key.first() == Some(&super::key::ENGINE) {
-                return Err(Error::invalid("the engine's own key space is not written from outside"));
+                return Err(Error::invalid(
+                    "the engine's own key space is not written from outside",
+                ));
             }
             bytes += operation.key.len() + operation.value.as_ref().map_or(0, Bytes::len);
         }
         if bytes > BATCH_BYTES_MAX {
-            return Err(Error::invalid(format!("a batch of {bytes} bytes exceeds {BATCH_BYTES_MAX}")));
+            return Err(Error::invalid(format!(
+                "a batch of {bytes} bytes exceeds {BATCH_BYTES_MAX}"
+            )));
         }
         Ok(())
     }
@@ -194,13 +213,18 @@ impl ScanPage {
     /// Size of all keys and values in bytes.
     #[must_use]
     pub fn byte_len(&self) -> usize {
-        self.items.iter().map(|(key, value)| key.len() + value.len()).sum()
+        self.items
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum()
     }
 
     /// Leaves out the values above a size. Copies the rest, because a slice keeps its whole block in memory.
     pub(crate) fn without_values_above(self, bytes_max: usize) -> SmallPage {
         let is_small = |value: &Bytes| value.len() <= bytes_max;
-        let size = |(key, value): &(Bytes, Bytes)| key.len() + if is_small(value) { value.len() } else { 0 };
+        let size = |(key, value): &(Bytes, Bytes)| {
+            key.len() + if is_small(value) { value.len() } else { 0 }
+        };
         let mut buffer = BytesMut::with_capacity(self.items.iter().map(size).sum());
         let mut copy = |bytes: Bytes| {
             buffer.extend_from_slice(&bytes);
@@ -209,10 +233,17 @@ impl ScanPage {
         let mut items = Vec::with_capacity(self.items.len());
         for (key, value) in self.items {
             let key = copy(key);
-            let value = if is_small(&value) { Some(copy(value)) } else { None };
+            let value = if is_small(&value) {
+                Some(copy(value))
+            } else {
+                None
+            };
             items.push((key, value));
         }
-        SmallPage { items, more: self.more }
+        SmallPage {
+            items,
+            more: self.more,
+        }
     }
 }
 
@@ -396,8 +427,16 @@ pub trait Engine: Send + Sync + fmt::Debug {
     ///
     /// # Errors
     /// The same as for `get`.
-    fn scan_small(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<SmallPage> {
-        Ok(self.scan(from, to, items_max, bytes_max)?.without_values_above(bytes_max))
+    fn scan_small(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        items_max: usize,
+        bytes_max: usize,
+    ) -> Result<SmallPage> {
+        Ok(self
+            .scan(from, to, items_max, bytes_max)?
+            .without_values_above(bytes_max))
     }
 
     /// Takes a snapshot of the user data with `from <= key < to`. The caller prevents writes to this range during
@@ -406,7 +445,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// # Errors
     /// The same as for `get`.
     fn snapshot(&self, from: &[u8], to: &[u8]) -> Result<Snapshot> {
-        Ok(Box::new(self.scan(from, to, usize::MAX, usize::MAX)?.items.into_iter().map(Ok)))
+        Ok(Box::new(
+            self.scan(from, to, usize::MAX, usize::MAX)?
+                .items
+                .into_iter()
+                .map(Ok),
+        ))
     }
 
     /// Estimates the size of the tables with `from <= key < to`, without reading them. 0 for an engine in memory.

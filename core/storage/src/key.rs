@@ -66,7 +66,12 @@ pub struct DataKey {
 
 /// Encodes a record key.
 #[must_use]
-pub fn data_key(partition: PartitionId, generation: CopyNumber, bucket: BucketId, key: &[u8]) -> Bytes {
+pub fn data_key(
+    partition: PartitionId,
+    generation: CopyNumber,
+    bucket: BucketId,
+    key: &[u8],
+) -> Bytes {
     let mut bytes = BytesMut::with_capacity(DATA_PREFIX_BYTES + key.len());
     put_copy(&mut bytes, partition, generation);
     bytes.put_u32(bucket.0);
@@ -80,8 +85,26 @@ pub fn data_key(partition: PartitionId, generation: CopyNumber, bucket: BucketId
 /// `Corruption` if `data_key` cannot have produced the key.
 pub fn split_data_key(bytes: &Bytes) -> Result<DataKey> {
     let fault = || Error::corrupt(format!("not a key of the data space: {bytes:02x?}"));
-    let (prefix, _) = bytes.split_first_chunk::<DATA_PREFIX_BYTES>().ok_or_else(fault)?;
-    let [space, p0, p1, g0, g1, g2, g3, g4, g5, g6, g7, b0, b1, b2, b3] = *prefix;
+    let (prefix, _) = bytes
+        .split_first_chunk::<DATA_PREFIX_BYTES>()
+        .ok_or_else(fault)?;
+    let [
+        space,
+        p0,
+        p1,
+        g0,
+        g1,
+        g2,
+        g3,
+        g4,
+        g5,
+        g6,
+        g7,
+        b0,
+        b1,
+        b2,
+        b3,
+    ] = *prefix;
     if space != DATA {
         return Err(fault());
     }
@@ -113,8 +136,13 @@ pub type HintKey = (NodeNumber, PartitionId, Option<(BucketId, Bytes)>);
 
 /// Encodes a hint for a key, or for a whole partition.
 #[must_use]
-pub fn hint_key(owner: NodeNumber, partition: PartitionId, key: Option<(BucketId, &[u8])>) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(HINT_PREFIX_BYTES + 4 + key.map_or(0, |(_, key)| key.len()));
+pub fn hint_key(
+    owner: NodeNumber,
+    partition: PartitionId,
+    key: Option<(BucketId, &[u8])>,
+) -> Bytes {
+    let mut bytes =
+        BytesMut::with_capacity(HINT_PREFIX_BYTES + 4 + key.map_or(0, |(_, key)| key.len()));
     bytes.put_u8(HINTS);
     bytes.put_u32(owner.0);
     bytes.put_u16(partition.0);
@@ -131,19 +159,26 @@ pub fn hint_key(owner: NodeNumber, partition: PartitionId, key: Option<(BucketId
 /// `Corruption` if `hint_key` cannot have produced the key.
 pub fn split_hint_key(bytes: &Bytes) -> Result<HintKey> {
     let fault = || Error::corrupt(format!("not a key of the hint space: {bytes:02x?}"));
-    let (prefix, rest) = bytes.split_first_chunk::<HINT_PREFIX_BYTES>().ok_or_else(fault)?;
+    let (prefix, rest) = bytes
+        .split_first_chunk::<HINT_PREFIX_BYTES>()
+        .ok_or_else(fault)?;
     let [space, o0, o1, o2, o3, p0, p1] = *prefix;
     if space != HINTS {
         return Err(fault());
     }
     let key = match rest.split_first_chunk::<4>() {
         None if rest.is_empty() => None,
-        Some((bucket, key)) if !key.is_empty() => {
-            Some((BucketId(u32::from_be_bytes(*bucket)), bytes.slice(HINT_PREFIX_BYTES + 4..)))
-        }
+        Some((bucket, key)) if !key.is_empty() => Some((
+            BucketId(u32::from_be_bytes(*bucket)),
+            bytes.slice(HINT_PREFIX_BYTES + 4..),
+        )),
         _ => return Err(fault()),
     };
-    Ok((NodeNumber(u32::from_be_bytes([o0, o1, o2, o3])), PartitionId(u16::from_be_bytes([p0, p1])), key))
+    Ok((
+        NodeNumber(u32::from_be_bytes([o0, o1, o2, o3])),
+        PartitionId(u16::from_be_bytes([p0, p1])),
+        key,
+    ))
 }
 
 /// Encodes the key of a metadata entry.
@@ -157,12 +192,18 @@ pub fn meta_key(name: &str) -> Bytes {
 
 /// Range of all keys that callers can use.
 pub(super) fn all_bounds() -> Bounds {
-    Bounds { from: Bytes::new(), to: Bytes::from_static(&[ENGINE]) }
+    Bounds {
+        from: Bytes::new(),
+        to: Bytes::from_static(&[ENGINE]),
+    }
 }
 
 /// Range of the metadata that an engine stores twice, because peers cannot restore it.
 pub(super) fn own_bounds() -> Bounds {
-    Bounds { from: Bytes::from_static(&[META]), to: Bytes::from_static(OWN_END) }
+    Bounds {
+        from: Bytes::from_static(&[META]),
+        to: Bytes::from_static(OWN_END),
+    }
 }
 
 /// Whether a key is in `own_bounds`.
@@ -187,7 +228,10 @@ pub fn prefix_bounds(prefix: &[u8]) -> Bounds {
         }
         to.truncate(to.len() - 1);
     }
-    Bounds { from: Bytes::copy_from_slice(prefix), to: to.freeze() }
+    Bounds {
+        from: Bytes::copy_from_slice(prefix),
+        to: to.freeze(),
+    }
 }
 
 /// The next possible key after `key`, to continue a scan.
@@ -214,7 +258,10 @@ mod tests {
         let key = data_key(PartitionId(0x0102), CopyNumber(3), BucketId(4), b"user");
         assert_eq!(&key[..], b"\x01\x01\x02\0\0\0\0\0\0\0\x03\0\0\0\x04user");
         let parts = split_data_key(&key).unwrap();
-        assert_eq!((parts.partition, parts.generation), (PartitionId(0x0102), CopyNumber(3)));
+        assert_eq!(
+            (parts.partition, parts.generation),
+            (PartitionId(0x0102), CopyNumber(3))
+        );
         assert_eq!((parts.bucket, &parts.key[..]), (BucketId(4), &b"user"[..]));
         assert!(split_data_key(&key.slice(..14)).is_err());
         assert!(split_data_key(&meta_key("a name that is long enough")).is_err());
@@ -227,12 +274,18 @@ mod tests {
         let key = hint_key(owner, partition, Some((BucketId(6), b"user")));
         assert_eq!(&key[..], b"\x02\x01\x02\x03\x04\0\x05\0\0\0\x06user");
         let user = Bytes::from_static(b"user");
-        assert_eq!(split_hint_key(&key).unwrap(), (owner, partition, Some((BucketId(6), user))));
+        assert_eq!(
+            split_hint_key(&key).unwrap(),
+            (owner, partition, Some((BucketId(6), user)))
+        );
         let whole = hint_key(owner, partition, None);
         assert_eq!(split_hint_key(&whole).unwrap(), (owner, partition, None));
         assert!(whole < key);
         for length in [1, 6, 8, 11] {
-            assert!(split_hint_key(&key.slice(..length)).is_err(), "{length} bytes");
+            assert!(
+                split_hint_key(&key.slice(..length)).is_err(),
+                "{length} bytes"
+            );
         }
         assert!(split_hint_key(&meta_key("a name that is long enough")).is_err());
     }
@@ -242,12 +295,20 @@ mod tests {
         let key = |p, g, b, k: &[u8]| data_key(PartitionId(p), CopyNumber(g), BucketId(b), k);
         let inside = |bounds: &Bounds, key: &Bytes| bounds.from <= *key && *key < bounds.to;
         let copy = copy_bounds(PartitionId(u16::MAX), CopyNumber(u64::MAX));
-        assert!(inside(&copy, &key(u16::MAX, u64::MAX, u32::MAX, &[0xff; 40])));
+        assert!(inside(
+            &copy,
+            &key(u16::MAX, u64::MAX, u32::MAX, &[0xff; 40])
+        ));
         assert!(inside(&copy, &key(u16::MAX, u64::MAX, 0, b"")));
-        assert!(!inside(&copy, &key(u16::MAX, u64::MAX - 1, u32::MAX, &[0xff; 40])));
+        assert!(!inside(
+            &copy,
+            &key(u16::MAX, u64::MAX - 1, u32::MAX, &[0xff; 40])
+        ));
         let bucket = bucket_bounds(PartitionId(1), CopyNumber(2), BucketId(3));
         assert!(inside(&bucket, &key(1, 2, 3, b"")) && inside(&bucket, &key(1, 2, 3, &[0xff; 9])));
-        assert!(!inside(&bucket, &key(1, 2, 4, b"")) && !inside(&bucket, &key(1, 2, 2, &[0xff; 9])));
+        assert!(
+            !inside(&bucket, &key(1, 2, 4, b"")) && !inside(&bucket, &key(1, 2, 2, &[0xff; 9]))
+        );
     }
 
     #[test]
@@ -255,6 +316,8 @@ mod tests {
         let bounds = meta_bounds("copy/");
         assert!(bounds.from <= meta_key("copy/7") && meta_key("copy/7") < bounds.to);
         assert!(meta_key("copy0") >= bounds.to);
-        assert!(after(b"a") > Bytes::from_static(b"a") && after(b"a") < Bytes::from_static(b"a\0\0"));
+        assert!(
+            after(b"a") > Bytes::from_static(b"a") && after(b"a") < Bytes::from_static(b"a\0\0")
+        );
     }
 }

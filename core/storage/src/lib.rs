@@ -16,6 +16,8 @@ mod tree_key;
 mod unreadable;
 
 pub use disk::{DiskEngine, DiskSettings};
-pub use engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, SmallPage};
+pub use engine::{
+    Batch, Cached, Engine, EngineStats, Lsn, Opening, Operation, ScanPage, SmallPage,
+};
 pub use memory::{MemoryDisk, MemoryEngine};
 pub use merge::{NextKeys, refill};

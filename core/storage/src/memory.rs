@@ -88,7 +88,11 @@ impl Default for State {
             failing: false,
             has_refused: false,
             bytes_read: 0,
-            opening: Opening { clean: true, same_boot: true, synced: true },
+            opening: Opening {
+                clean: true,
+                same_boot: true,
+                synced: true,
+            },
             complete: true,
             synced: true,
             clean: true,
@@ -99,9 +103,15 @@ impl Default for State {
 impl State {
     /// Refuses writes to dropped ranges, as the disk engine does.
     fn check(&self, batch: &Batch) -> Result<()> {
-        let is_dropped =
-            |key: &Bytes| self.dropped.iter().any(|(_, range)| range.from <= *key && *key < range.to);
-        let refused = batch.operations().iter().find(|operation| is_dropped(&operation.key));
+        let is_dropped = |key: &Bytes| {
+            self.dropped
+                .iter()
+                .any(|(_, range)| range.from <= *key && *key < range.to)
+        };
+        let refused = batch
+            .operations()
+            .iter()
+            .find(|operation| is_dropped(&operation.key));
         refused.map_or(Ok(()), |operation| Err(dropped(&operation.key)))
     }
 
@@ -111,14 +121,22 @@ impl State {
         self.bytes = self.bytes + added - removed;
         if let Some(change) = pending {
             if let PendingWrite::Drop(from, to) = &change {
-                let range = Bounds { from: from.clone(), to: to.clone() };
+                let range = Bounds {
+                    from: from.clone(),
+                    to: to.clone(),
+                };
                 self.dropped.push_back((Lsn(self.applied.0 + 1), range));
                 if self.dropped.len() > DROPPED_MAX {
                     self.dropped.pop_front();
                 }
             }
-            let is_buffered = matches!(&change, PendingWrite::Batch(batch) if batch.may_be_buffered());
-            self.buffered = if is_buffered && !self.full { self.buffered + 1 } else { 0 };
+            let is_buffered =
+                matches!(&change, PendingWrite::Batch(batch) if batch.may_be_buffered());
+            self.buffered = if is_buffered && !self.full {
+                self.buffered + 1
+            } else {
+                0
+            };
             self.pending.push_back(change);
             if self.pending.len() > PENDING_MAX {
                 self.write_back(1);
@@ -194,7 +212,10 @@ impl MemoryDisk {
     /// Creates an empty disk that never loses data, for applications. Their memory ends with them anyway.
     #[must_use]
     pub fn faithful() -> Self {
-        Self(Arc::new(Mutex::new(State { loses_unsynced: false, ..State::default() })))
+        Self(Arc::new(Mutex::new(State {
+            loses_unsynced: false,
+            ..State::default()
+        })))
     }
 
     /// Limits the memory of the data. Beyond it, the disk is full.
@@ -238,7 +259,11 @@ impl MemoryDisk {
             current: state.current.clone(),
             bytes: state.bytes,
             loses_unsynced: state.loses_unsynced,
-            durable: if state.loses_unsynced { state.current.clone() } else { Map::new() },
+            durable: if state.loses_unsynced {
+                state.current.clone()
+            } else {
+                Map::new()
+            },
             applied: state.applied,
             complete: state.complete,
             synced: state.synced,
@@ -282,17 +307,29 @@ impl MemoryEngine {
         let mut state = disk.0.lock();
         if state.held {
             let pid = std::process::id();
-            return Err(Error::new(ErrorKind::Locked, format!("the memory disk is open in process {pid}"))
-                .with_detail(Detail::Locked { pid }));
+            return Err(Error::new(
+                ErrorKind::Locked,
+                format!("the memory disk is open in process {pid}"),
+            )
+            .with_detail(Detail::Locked { pid }));
         }
-        let opening = Opening { clean: state.clean, same_boot: state.complete, synced: state.synced };
+        let opening = Opening {
+            clean: state.clean,
+            same_boot: state.complete,
+            synced: state.synced,
+        };
         state.session += 1;
         state.held = true;
         state.clean = false;
         state.opening = opening;
         let found_on_disk = opening.clean || opening.synced || opening.may_have_forgotten();
         state.synced = durability == Durability::Sync && found_on_disk;
-        Ok(Self { disk: disk.clone(), session: state.session, durability, opening })
+        Ok(Self {
+            disk: disk.clone(),
+            session: state.session,
+            durability,
+            opening,
+        })
     }
 
     fn state(&self) -> Result<MutexGuard<'_, State>> {
@@ -311,7 +348,10 @@ impl MemoryEngine {
             state.check_disk()?;
         }
         if state.full && !uses_reserve {
-            return Err(Error::new(ErrorKind::StorageFull, "the memory disk is full"));
+            return Err(Error::new(
+                ErrorKind::StorageFull,
+                "the memory disk is full",
+            ));
         }
         Ok(state)
     }
@@ -355,7 +395,8 @@ impl Engine for MemoryEngine {
     fn synced(&self, lsn: Lsn) -> BoxFuture<'_, Result<()>> {
         let result = self.state().and_then(|mut state| {
             // Sync only the batches up to `lsn`, so that later ones can still be lost.
-            let missing = usize::try_from(lsn.0.saturating_sub(state.synced().0)).unwrap_or(usize::MAX);
+            let missing =
+                usize::try_from(lsn.0.saturating_sub(state.synced().0)).unwrap_or(usize::MAX);
             let count = missing.min(state.pending.len());
             if count > 0 {
                 state.check_disk()?;
@@ -377,13 +418,17 @@ impl Engine for MemoryEngine {
             return Ok(page);
         }
         let mut bytes = 0;
-        for (key, value) in state.current.range::<[u8], _>((Bound::Included(from), Bound::Excluded(to))) {
+        for (key, value) in state
+            .current
+            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+        {
             if page.items.len() >= items_max || (bytes >= bytes_max && !page.items.is_empty()) {
                 page.more = true;
                 break;
             }
             bytes += key.bytes().len() + value.len();
-            page.items.push((Bytes::copy_from_slice(key.bytes()), value.clone()));
+            page.items
+                .push((Bytes::copy_from_slice(key.bytes()), value.clone()));
         }
         state.bytes_read += bytes as u64;
         Ok(page)
@@ -391,7 +436,8 @@ impl Engine for MemoryEngine {
 
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
         if from < to {
-            let change = PendingWrite::Drop(Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
+            let change =
+                PendingWrite::Drop(Bytes::copy_from_slice(from), Bytes::copy_from_slice(to));
             self.writable(true, false)?.push(change);
         }
         Ok(())
@@ -441,8 +487,18 @@ impl Engine for MemoryEngine {
 
     fn erase(&self) -> Result<Arc<dyn Engine>> {
         let mut state = self.state()?;
-        let State { bytes_max, loses_unsynced, session, .. } = *state;
-        *state = State { bytes_max, loses_unsynced, session, ..State::default() };
+        let State {
+            bytes_max,
+            loses_unsynced,
+            session,
+            ..
+        } = *state;
+        *state = State {
+            bytes_max,
+            loses_unsynced,
+            session,
+            ..State::default()
+        };
         drop(state);
         Ok(Arc::new(Self::open(&self.disk, self.durability)?))
     }

@@ -37,9 +37,14 @@ impl PendingWrite {
             }
             Self::Drop(from, to) => {
                 let bounds = (Bound::Included(&*from), Bound::Excluded(&*to));
-                let gone: Vec<TreeKey> = map.range::<[u8], _>(bounds).map(|(key, _)| key.clone()).collect();
+                let gone: Vec<TreeKey> = map
+                    .range::<[u8], _>(bounds)
+                    .map(|(key, _)| key.clone())
+                    .collect();
                 for key in gone {
-                    removed += map.remove(&key).map_or(0, |value| size(key.bytes(), &value));
+                    removed += map
+                        .remove(&key)
+                        .map_or(0, |value| size(key.bytes(), &value));
                 }
             }
         }
@@ -52,5 +57,7 @@ fn size(key: &[u8], value: &[u8]) -> u64 {
 }
 
 pub(super) fn size_of_all(map: &Map) -> u64 {
-    map.iter().map(|(key, value)| size(key.bytes(), value)).sum()
+    map.iter()
+        .map(|(key, value)| size(key.bytes(), value))
+        .sum()
 }

@@ -4,7 +4,10 @@ use super::*;
 
 fn put(engine: &MemoryEngine, key: &'static str, value: &'static str) -> Lsn {
     let mut batch = Batch::new();
-    batch.put(Bytes::from_static(key.as_bytes()), Bytes::from_static(value.as_bytes()));
+    batch.put(
+        Bytes::from_static(key.as_bytes()),
+        Bytes::from_static(value.as_bytes()),
+    );
     engine.apply(batch).unwrap()
 }
 
@@ -67,9 +70,19 @@ fn a_killed_process_forgets_nothing_and_cannot_write_any_more() {
     put(&killed, "a", "1");
     disk.kill();
     let engine = open(&disk);
-    assert_eq!(engine.opening(), Opening { clean: false, same_boot: true, synced: true });
+    assert_eq!(
+        engine.opening(),
+        Opening {
+            clean: false,
+            same_boot: true,
+            synced: true
+        }
+    );
     assert_eq!(engine.get(b"a").unwrap().as_deref(), Some(&b"1"[..]));
-    assert_eq!(killed.apply(Batch::new()).unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        killed.apply(Batch::new()).unwrap_err().kind(),
+        ErrorKind::Closed
+    );
     killed.close().unwrap();
     put(&engine, "b", "2");
 }
@@ -92,7 +105,14 @@ fn one_engine_at_a_time() {
     let refused = MemoryEngine::open(&disk, Durability::Sync).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Locked);
     engine.close().unwrap();
-    assert_eq!(open(&disk).opening(), Opening { clean: true, same_boot: true, synced: true });
+    assert_eq!(
+        open(&disk).opening(),
+        Opening {
+            clean: true,
+            same_boot: true,
+            synced: true
+        }
+    );
 }
 
 #[test]
@@ -103,7 +123,10 @@ fn a_full_disk_refuses_writes_and_serves_reads() {
     disk.set_full(true);
     let mut batch = Batch::new();
     batch.put(Bytes::from_static(&[crate::key::DATA]), Bytes::new());
-    assert_eq!(engine.apply(batch.clone()).unwrap_err().kind(), ErrorKind::StorageFull);
+    assert_eq!(
+        engine.apply(batch.clone()).unwrap_err().kind(),
+        ErrorKind::StorageFull
+    );
     assert!(engine.get(b"a").unwrap().is_some());
     engine.apply(batch.freeing_space()).unwrap();
     disk.set_full(false);
@@ -132,8 +155,14 @@ fn scans_stop_at_their_limits_and_say_so() {
         put(&engine, key, "v");
     }
     let page = |from: &str, to: &str, items, bytes| {
-        let page = engine.scan(from.as_bytes(), to.as_bytes(), items, bytes).unwrap();
-        let keys: Vec<_> = page.items.iter().map(|(k, _)| String::from_utf8_lossy(k).into_owned()).collect();
+        let page = engine
+            .scan(from.as_bytes(), to.as_bytes(), items, bytes)
+            .unwrap();
+        let keys: Vec<_> = page
+            .items
+            .iter()
+            .map(|(k, _)| String::from_utf8_lossy(k).into_owned())
+            .collect();
         (keys.concat(), page.more)
     };
     assert_eq!(page("a", "d", 10, 100), ("abc".to_owned(), false));

@@ -28,7 +28,9 @@ impl NextKeys {
     /// The smallest key and its source. Among equal keys, the smallest source.
     #[must_use]
     pub fn first(&self) -> Option<(&Bytes, usize)> {
-        self.0.peek().map(|Reverse(first)| (&first.key, first.source))
+        self.0
+            .peek()
+            .map(|Reverse(first)| (&first.key, first.source))
     }
 
     /// Removes the smallest key, and adds the key that follows it in the same source.
@@ -59,7 +61,11 @@ fn next(key: Bytes, source: usize) -> Reverse<Next> {
     for (to, from) in prefix.iter_mut().zip(&key) {
         *to = *from;
     }
-    Reverse(Next { prefix: u128::from_be_bytes(prefix), key, source })
+    Reverse(Next {
+        prefix: u128::from_be_bytes(prefix),
+        key,
+        source,
+    })
 }
 
 #[cfg(test)]
@@ -68,8 +74,16 @@ mod tests {
 
     #[test]
     fn a_source_is_refilled_by_its_part_of_the_items_so_far() {
-        assert_eq!(refill(70, 16_000, 384), 1 + 2 + 4, "one of many sources, near the end of a page");
-        assert_eq!(refill(70, 70, 900), 900 + 60 + 4, "the only source with keys in the range");
+        assert_eq!(
+            refill(70, 16_000, 384),
+            1 + 2 + 4,
+            "one of many sources, near the end of a page"
+        );
+        assert_eq!(
+            refill(70, 70, 900),
+            900 + 60 + 4,
+            "the only source with keys in the range"
+        );
         assert_eq!(refill(8, 0, 0), 4, "only deleted keys so far");
         assert_eq!(refill(1, 1, usize::MAX), usize::MAX);
     }
@@ -78,11 +92,15 @@ mod tests {
     fn merged_keys_are_in_order() {
         let sources: [&[&str]; 4] = [
             &["a", "a key of more than 16 bytes: 2", "c"],
-            &["a key of more than 16 bytes: 1", "a key of more than 16 bytes: 3"],
+            &[
+                "a key of more than 16 bytes: 1",
+                "a key of more than 16 bytes: 3",
+            ],
             &[],
             &["", "a\0", "b"],
         ];
-        let mut rest = sources.map(|keys| keys.iter().map(|key| Bytes::from_static(key.as_bytes())));
+        let mut rest =
+            sources.map(|keys| keys.iter().map(|key| Bytes::from_static(key.as_bytes())));
         let mut keys = NextKeys::default();
         for (source, rest) in rest.iter_mut().enumerate() {
             if let Some(key) = rest.next() {

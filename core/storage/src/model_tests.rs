@@ -95,10 +95,16 @@ impl Ground for OnDisk {
 
     fn checkpoint(&mut self, engine: &dyn Engine) -> Option<Box<dyn Engine>> {
         self.checkpoints += 1;
-        let path = self.directory.path().join(format!("checkpoint-{}", self.checkpoints));
+        let path = self
+            .directory
+            .path()
+            .join(format!("checkpoint-{}", self.checkpoints));
         engine.checkpoint(&path, &|_, _| true).unwrap();
         let copy = DiskEngine::open(&path, disk_settings()).unwrap();
-        assert!(copy.opening().may_have_forgotten(), "a restored copy lacks later writes");
+        assert!(
+            copy.opening().may_have_forgotten(),
+            "a restored copy lacks later writes"
+        );
         Some(Box::new(copy))
     }
 }
@@ -222,7 +228,10 @@ fn live(engine: &dyn Engine, model: &mut Model, step: Step) {
         }
         Step::Ingest(first, gap) => {
             let mut batch = Batch::new();
-            for key in (0..100).map(|number| model.key(first + number * gap)).collect::<Vec<_>>() {
+            for key in (0..100)
+                .map(|number| model.key(first + number * gap))
+                .collect::<Vec<_>>()
+            {
                 model.now.insert(key.to_vec(), value(first).to_vec());
                 batch.put(key, value(first));
             }
@@ -231,7 +240,10 @@ fn live(engine: &dyn Engine, model: &mut Model, step: Step) {
         Step::Get(number) => {
             let key = model.key(number);
             let expected = model.now.get(&key[..]).cloned();
-            assert_eq!(engine.get(&key).unwrap().map(|value| value.to_vec()), expected);
+            assert_eq!(
+                engine.get(&key).unwrap().map(|value| value.to_vec()),
+                expected
+            );
             if let Cached::Hit(value) = engine.get_cached(&key) {
                 assert_eq!(value.map(|value| value.to_vec()), expected);
             }
@@ -248,8 +260,12 @@ fn live(engine: &dyn Engine, model: &mut Model, step: Step) {
             model.sync();
         }
         Step::Drop => {
-            engine.drop_range(&[1, model.generation], &[1, model.generation + 1]).unwrap();
-            model.now.retain(|key, _| key.get(1) != Some(&model.generation));
+            engine
+                .drop_range(&[1, model.generation], &[1, model.generation + 1])
+                .unwrap();
+            model
+                .now
+                .retain(|key, _| key.get(1) != Some(&model.generation));
             model.applied(engine.stats().applied);
             model.generation += 1;
         }
@@ -265,7 +281,9 @@ fn scan(engine: &dyn Engine, model: &Model, (from, to): (u16, u16), items: usize
     let mut size = 0;
     let mut more = false;
     if from < to {
-        for (key, value) in model.now.range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..])))
+        for (key, value) in model
+            .now
+            .range::<[u8], _>((Bound::Included(&from[..]), Bound::Excluded(&to[..])))
         {
             if expected.len() >= items || (size >= bytes && !expected.is_empty()) {
                 more = true;
@@ -284,7 +302,12 @@ fn after_crash(engine: &dyn Engine, model: &mut Model) {
     assert!(engine.opening().may_have_forgotten());
     engine.accept_opening().unwrap();
     let applied = engine.stats().applied;
-    let kept = model.unsynced.iter().rev().find(|(lsn, _)| *lsn <= applied).map(|(_, map)| map.clone());
+    let kept = model
+        .unsynced
+        .iter()
+        .rev()
+        .find(|(lsn, _)| *lsn <= applied)
+        .map(|(_, map)| map.clone());
     model.now = kept.unwrap_or_else(|| model.synced.clone());
     model.generation += 1;
     model.sync();
@@ -293,15 +316,27 @@ fn after_crash(engine: &dyn Engine, model: &mut Model) {
 
 fn compare(engine: &dyn Engine, model: &Model) {
     let page = engine.scan(&[1], &[2], usize::MAX, usize::MAX).unwrap();
-    let found: Map = page.items.into_iter().map(|(key, value)| (key.to_vec(), value.to_vec())).collect();
-    assert!(found == model.now, "{} keys, expected {}", found.len(), model.now.len());
+    let found: Map = page
+        .items
+        .into_iter()
+        .map(|(key, value)| (key.to_vec(), value.to_vec()))
+        .collect();
+    assert!(
+        found == model.now,
+        "{} keys, expected {}",
+        found.len(),
+        model.now.len()
+    );
     for (key, value) in &model.now {
         assert_eq!(engine.get(key).unwrap().as_deref(), Some(&value[..]));
     }
 }
 
 fn futures_block_on<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 proptest! {

@@ -42,8 +42,13 @@ impl Ord for TreeKey {
             return self.bytes().cmp(other.bytes());
         };
         // Numbers are compared without a call of `memcmp`. The last word overlaps the one before it.
-        let word =
-            |bytes: &[u8], at| bytes.split_at(at).1.first_chunk().map_or(0, |word| u64::from_be_bytes(*word));
+        let word = |bytes: &[u8], at| {
+            bytes
+                .split_at(at)
+                .1
+                .first_chunk()
+                .map_or(0, |word| u64::from_be_bytes(*word))
+        };
         for at in [0, 8, 16, 24, Self::INLINE_BYTES - 8] {
             let one = word(one, at);
             let other = word(other, at);
@@ -79,7 +84,11 @@ mod tests {
         for one in &keys {
             assert_eq!(TreeKey::new(one).bytes(), one);
             for other in &keys {
-                assert_eq!(TreeKey::new(one).cmp(&TreeKey::new(other)), one.cmp(other), "{one:?} {other:?}");
+                assert_eq!(
+                    TreeKey::new(one).cmp(&TreeKey::new(other)),
+                    one.cmp(other),
+                    "{one:?} {other:?}"
+                );
             }
         }
     }

@@ -12,8 +12,9 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
-    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
+    JobWatch, ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest,
+    Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
@@ -24,7 +25,10 @@ pub trait Backend: Send + Sync + Debug + 'static {
     fn topology(&self) -> Option<Arc<Topology>>;
     /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
     /// clock of the member that answered.
-    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>>;
+    fn read(
+        self: Arc<Self>,
+        request: ReadRequest,
+    ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>>;
     /// Writes a key.
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>>;
     /// Reads a key of a strong bucket at once, if that needs no other node. `None` if it needs a transaction.
@@ -38,7 +42,10 @@ pub trait Backend: Send + Sync + Debug + 'static {
         None
     }
     /// Runs transactions on a strong bucket.
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>>;
+    fn transact(
+        self: Arc<Self>,
+        request: TransactRequest,
+    ) -> BoxFuture<'static, Result<TransactResults>>;
     /// Reads one page of a scan.
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>>;
     /// Sends a request about a feed to its member, at most once.
@@ -66,15 +73,21 @@ pub trait Control: Send + Sync {
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<JobWatch>>;
     /// Follows a job that was started earlier.
-    fn watch_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>>;
+    fn watch_job(
+        self: Arc<Self>,
+        id: JobId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<JobWatch>>;
     /// Cancels a job.
-    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>>;
+    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline)
+    -> BoxFuture<'static, Result<()>>;
     /// Fetches the newest topology from peers. Resolves quickly if none answers.
     fn refresh(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>>;
     /// Returns the state of the cluster.
     fn status(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<Status>>;
     /// Asks all replicas of a key for its state.
-    fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>>;
+    fn explain(self: Arc<Self>, request: ExplainRequest)
+    -> BoxFuture<'static, Result<Explanation>>;
     /// Waits for events after a given number.
     fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>>;
     /// Returns the member through which all requests go: the node itself, or the one at a client's socket.

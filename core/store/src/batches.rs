@@ -49,8 +49,15 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
                 bytes += call.byte_len();
                 bytes <= TRANSACTION.1
             };
-            let length = rest.iter().take(TRANSACTION.0).take_while(fits).count().max(1);
-            let Some((group, later)) = rest.split_at_checked(length) else { break };
+            let length = rest
+                .iter()
+                .take(TRANSACTION.0)
+                .take_while(fits)
+                .count()
+                .max(1);
+            let Some((group, later)) = rest.split_at_checked(length) else {
+                break;
+            };
             rounds.resize_with(rounds.len().max(number + 1), Round::default);
             rounds[number].add(group);
             rest = later;
@@ -83,7 +90,11 @@ impl Round {
     fn push(&mut self, group: &[Placed<'_>]) {
         self.indexes.extend(group.iter().map(|(_, index, _)| index));
         let calls: Calls = group.iter().map(|(.., call)| Call::clone(call)).collect();
-        self.transactions.extend(group.first().map(|(partition, ..)| Transaction::new(*partition, calls)));
+        self.transactions.extend(
+            group
+                .first()
+                .map(|(partition, ..)| Transaction::new(*partition, calls)),
+        );
     }
 }
 
@@ -102,14 +113,21 @@ impl Bucket {
     /// Runs commands on one key each together. `None` means that a command has had no effect and must run by itself,
     /// because one is invalid or the replies are large. Those must keep their order. Only for the crates of Ringkeep.
     #[doc(hidden)]
-    pub fn run_together<'a>(&'a self, calls: &'a [Call]) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
+    pub fn run_together<'a>(
+        &'a self,
+        calls: &'a [Call],
+    ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
         Box::pin(async move {
             match self.resolve() {
                 Ok(resolved) => {
                     self.together(
                         &resolved,
                         calls,
-                        Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false },
+                        Many {
+                            limit: TimeLimit(None),
+                            caller: Caller::Thread,
+                            stale: false,
+                        },
                     )
                     .await
                 }
@@ -126,12 +144,18 @@ impl Bucket {
     ) -> Vec<Option<Result<Replied>>> {
         let mut results = vec![None; calls.len()];
         let mut stopped = BTreeSet::new();
-        for Round { transactions, indexes } in rounds(&resolved.topology, resolved.id, calls) {
+        for Round {
+            transactions,
+            indexes,
+        } in rounds(&resolved.topology, resolved.id, calls)
+        {
             let mut indexes = indexes.into_iter();
             let mut kept = (Transactions::new(), Vec::with_capacity(calls.len()));
             for transaction in transactions {
                 let own = indexes.by_ref().take(transaction.calls.len());
-                if stopped.contains(&transaction.partition) || self.check_calls(&transaction.calls).is_err() {
+                if stopped.contains(&transaction.partition)
+                    || self.check_calls(&transaction.calls).is_err()
+                {
                     stopped.insert(transaction.partition);
                     own.for_each(drop);
                 } else {
@@ -139,20 +163,29 @@ impl Bucket {
                     kept.0.push(transaction);
                 }
             }
-            let shapes: Vec<_> = kept.0.iter().map(|one| (one.partition, one.calls.len())).collect();
+            let shapes: Vec<_> = kept
+                .0
+                .iter()
+                .map(|one| (one.partition, one.calls.len()))
+                .collect();
             let mut indexes = kept.1.into_iter();
-            for ((partition, length), ended) in
-                shapes.into_iter().zip(self.send(resolved, kept.0, many).await)
+            for ((partition, length), ended) in shapes
+                .into_iter()
+                .zip(self.send(resolved, kept.0, many).await)
             {
                 if ended.as_ref().is_err_and(runs_alone) {
                     stopped.insert(partition);
                 }
-                let mut ended = ended.map(|Executed { version, replies }| (version, replies.into_iter()));
+                let mut ended =
+                    ended.map(|Executed { version, replies }| (version, replies.into_iter()));
                 for index in indexes.by_ref().take(length) {
                     results[index] = match &mut ended {
-                        Ok((version, replies)) => {
-                            Some(replies.next().map(|reply| (reply, *version)).ok_or_else(strong::no_reply))
-                        }
+                        Ok((version, replies)) => Some(
+                            replies
+                                .next()
+                                .map(|reply| (reply, *version))
+                                .ok_or_else(strong::no_reply),
+                        ),
                         Err(error) if runs_alone(error) => None,
                         // A single command could not repeat this request.
                         Err(error) => Some(Err(error.clone().with_request(None))),
@@ -172,7 +205,11 @@ impl Bucket {
     ) -> Vec<Result<Executed>> {
         let count = transactions.len();
         let trace = self.env().trace();
-        let Many { limit, caller, stale } = many;
+        let Many {
+            limit,
+            caller,
+            stale,
+        } = many;
         if count == 0 {
             return Vec::new();
         }
@@ -186,10 +223,20 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
-            timed(self, "transact", (trace, deadline), self.store.driver.transact(request)).await
+            timed(
+                self,
+                "transact",
+                (trace, deadline),
+                self.store.driver.transact(request),
+            )
+            .await
         };
         match sending.await {
-            Ok(results) => results.0.into_iter().map(|done| strong::executed(self, done?, &[])).collect(),
+            Ok(results) => results
+                .0
+                .into_iter()
+                .map(|done| strong::executed(self, done?, &[]))
+                .collect(),
             Err(error) => vec![Err(error); count],
         }
     }
@@ -207,9 +254,13 @@ impl Bucket {
             many.caller = Caller::Thread;
         }
         let mut results = self.together(resolved, calls, many).await;
-        let left = results.iter_mut().zip(calls).filter(|(result, _)| result.is_none());
-        let mut left: Vec<_> =
-            left.map(|(result, call)| (resolved.partition(call.key()), call, result)).collect();
+        let left = results
+            .iter_mut()
+            .zip(calls)
+            .filter(|(result, _)| result.is_none());
+        let mut left: Vec<_> = left
+            .map(|(result, call)| (resolved.partition(call.key()), call, result))
+            .collect();
         left.sort_by_key(|(partition, ..)| *partition);
         let shards = left
             .chunk_by_mut(|one, other| one.0 == other.0)
@@ -230,8 +281,16 @@ impl Bucket {
     ) {
         for (_, call, result) in calls {
             let run = async {
-                let new = resolved.request(self, [Call::clone(call)], self.deadline(many.limit.left()?)?);
-                let request = TransactRequest { caller: many.caller, stale: many.stale, ..new };
+                let new = resolved.request(
+                    self,
+                    [Call::clone(call)],
+                    self.deadline(many.limit.left()?)?,
+                );
+                let request = TransactRequest {
+                    caller: many.caller,
+                    stale: many.stale,
+                    ..new
+                };
                 strong::transact(self, resolved, request).await?.last()
             };
             **result = Some(run.await.map_err(|error| error.with_request(None)));
@@ -241,6 +300,8 @@ impl Bucket {
 
 /// Whether the commands of a transaction with this error may succeed by themselves.
 fn runs_alone(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Overloaded | ErrorKind::Closed)
-        && !error.maybe_applied()
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidArgument | ErrorKind::Overloaded | ErrorKind::Closed
+    ) && !error.maybe_applied()
 }

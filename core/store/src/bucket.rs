@@ -41,7 +41,10 @@ impl Bucket {
     pub(crate) fn named(store: Arc<StoreInner>, name: &str) -> Self {
         Self {
             store,
-            name: Arc::new(Name { text: name.into(), last_id: AtomicU32::new(0) }),
+            name: Arc::new(Name {
+                text: name.into(),
+                last_id: AtomicU32::new(0),
+            }),
             with_siblings: false,
         }
     }
@@ -50,7 +53,10 @@ impl Bucket {
     /// strong.
     #[must_use]
     pub fn with_siblings(self) -> Self {
-        Self { with_siblings: true, ..self }
+        Self {
+            with_siblings: true,
+            ..self
+        }
     }
 
     /// Returns the bucket's name.
@@ -129,7 +135,13 @@ impl Bucket {
         &self,
         items: impl IntoIterator<Item = (K, V)>,
     ) -> PutMany {
-        PutMany::new(self.clone(), items.into_iter().map(|(k, v)| (k.into(), v.into())).collect())
+        PutMany::new(
+            self.clone(),
+            items
+                .into_iter()
+                .map(|(k, v)| (k.into(), v.into()))
+                .collect(),
+        )
     }
 
     /// Streams entries in key order. The scan is not a snapshot.
@@ -145,10 +157,16 @@ impl Bucket {
             .buckets
             .get(&BucketId(last_id.load(Ordering::Relaxed)))
             .filter(|known| known.name == **text);
-        let search =
-            || topology.bucket_named(text).inspect(|found| last_id.store(found.id.0, Ordering::Relaxed));
+        let search = || {
+            topology
+                .bucket_named(text)
+                .inspect(|found| last_id.store(found.id.0, Ordering::Relaxed))
+        };
         let settings = known.or_else(search).ok_or_else(|| {
-            Error::new(ErrorKind::NoSuchBucket, format!("bucket {text:?} does not exist: create it first"))
+            Error::new(
+                ErrorKind::NoSuchBucket,
+                format!("bucket {text:?} does not exist: create it first"),
+            )
         })?;
         if self.with_siblings && settings.kind == Kind::Strong {
             return Err(Error::invalid(
@@ -189,11 +207,14 @@ impl Bucket {
         match first.kind() {
             ErrorKind::InvalidArgument => return Err(first),
             ErrorKind::NoSuchBucket => {
-                deadline.limit(self.store.driver.refresh(deadline)).await??;
+                deadline
+                    .limit(self.store.driver.refresh(deadline))
+                    .await??;
             }
             _ => {
                 let ready = deadline.limit(self.store.driver.ready()).await;
-                let ready = ready.map_err(|_| Error::new(ErrorKind::Timeout, self.store.driver.unready()))?;
+                let ready = ready
+                    .map_err(|_| Error::new(ErrorKind::Timeout, self.store.driver.unready()))?;
                 // A member whose own disk is full is not ready, but the other owners serve its callers.
                 if self.store.driver.topology().is_none() {
                     ready?;
@@ -217,7 +238,10 @@ impl Bucket {
     /// # Errors
     /// `InvalidArgument` if the timeout is out of range.
     pub fn time_limit(&self, timeout: Option<Duration>) -> Result<TimeLimit> {
-        timeout.map(|timeout| self.deadline(Some(timeout))).transpose().map(TimeLimit)
+        timeout
+            .map(|timeout| self.deadline(Some(timeout)))
+            .transpose()
+            .map(TimeLimit)
     }
 
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<()> {
@@ -225,7 +249,10 @@ impl Bucket {
     }
 
     pub(crate) fn check_value(&self, value: &[u8]) -> Result<()> {
-        check_value(value, self.store.driver.settings().limits.value_bytes as usize)
+        check_value(
+            value,
+            self.store.driver.settings().limits.value_bytes as usize,
+        )
     }
 
     /// Checks the options of a read that do not depend on the topology.
@@ -245,12 +272,18 @@ fn default_level(settings: &BucketSettings, level: Level) -> Option<Level> {
 }
 
 /// Selects the level in the order call, bucket, store, quorum. Also returns its encoding for other members.
-fn chosen(call: Option<Level>, bucket: Option<Level>, store: Option<Consistency>) -> (Level, RequestedLevel) {
+fn chosen(
+    call: Option<Level>,
+    bucket: Option<Level>,
+    store: Option<Consistency>,
+) -> (Level, RequestedLevel) {
     if let (None, Some(level)) = (call, bucket) {
         // The bucket's level may have changed, so let the coordinator use its current value.
         return (level, RequestedLevel::Default);
     }
-    let level = call.or(store.map(Level::Consistency)).unwrap_or(Level::Consistency(Consistency::Quorum));
+    let level = call
+        .or(store.map(Level::Consistency))
+        .unwrap_or(Level::Consistency(Consistency::Quorum));
     (level, need_of(level))
 }
 
@@ -279,7 +312,11 @@ impl Resolved {
 
     /// Prepares a `put` or a `delete`. They refuse collections. Without a Redis port there are none, and a put reads nothing.
     pub(crate) fn change(&self, call: Call) -> Call {
-        if self.topology.uses_redis { call.sparing_collections() } else { call }
+        if self.topology.uses_redis {
+            call.sparing_collections()
+        } else {
+            call
+        }
     }
 
     /// The request for one transaction on a strong bucket.
@@ -289,7 +326,13 @@ impl Resolved {
         calls: impl Into<Calls>,
         deadline: Deadline,
     ) -> TransactRequest {
-        TransactRequest::on_keys(&self.topology, self.id, calls, deadline, bucket.env().trace())
+        TransactRequest::on_keys(
+            &self.topology,
+            self.id,
+            calls,
+            deadline,
+            bucket.env().trace(),
+        )
     }
 
     /// Returns the level of a read, from the call, the bucket, the store or `quorum`, in this order.
@@ -313,7 +356,12 @@ impl Resolved {
     }
 
     /// Whether fallbacks count, from the call, the bucket or the store, in this order. The default is no.
-    pub(crate) fn sloppy(&self, call: Option<bool>, store: Option<bool>, level: Level) -> Result<bool> {
+    pub(crate) fn sloppy(
+        &self,
+        call: Option<bool>,
+        store: Option<bool>,
+        level: Level,
+    ) -> Result<bool> {
         let sloppy = call.or(self.sloppy).or(store).unwrap_or(false);
         if sloppy {
             level.check_sloppy()?;
@@ -332,15 +380,28 @@ impl Resolved {
                     if self.resolver == Resolver::Siblings || Some(sibling.dot) == winner {
                         shown = Some(siblings.len());
                     }
-                    siblings.push(Value { bytes: bytes.clone(), expires: sibling.expires });
+                    siblings.push(Value {
+                        bytes: bytes.clone(),
+                        expires: sibling.expires,
+                    });
                 }
             }
         }
         let is_delete = |sibling: &Sibling| sibling.payload == Payload::Tombstone;
         let deleted = record.is_some_and(|record| record.siblings.iter().any(is_delete));
-        let seen = record.map(|record| record.clock.clone()).unwrap_or_default();
+        let seen = record
+            .map(|record| record.clock.clone())
+            .unwrap_or_default();
         let context = Context::seen(self.scope, key.clone(), seen.into());
-        Entry { key, siblings, shown, deleted, resolver: self.resolver, context, version: None }
+        Entry {
+            key,
+            siblings,
+            shown,
+            deleted,
+            resolver: self.resolver,
+            context,
+            version: None,
+        }
     }
 
     /// Whether a record has a value. In `lww` buckets, the newest sibling may be a tombstone that hides the others.
@@ -352,18 +413,34 @@ impl Resolved {
     }
 
     /// Converts a record to the result of `get`.
-    pub(crate) fn value(&self, key: Bytes, record: Option<&Record>, now: u64) -> Result<Option<Bytes>> {
-        let Some(record) = record else { return Ok(None) };
+    pub(crate) fn value(
+        &self,
+        key: Bytes,
+        record: Option<&Record>,
+        now: u64,
+    ) -> Result<Option<Bytes>> {
+        let Some(record) = record else {
+            return Ok(None);
+        };
         if self.resolver == Resolver::Siblings {
-            return self.entry(key, Some(record), now).value().map(|value| value.map(|v| v.bytes.clone()));
+            return self
+                .entry(key, Some(record), now)
+                .value()
+                .map(|value| value.map(|v| v.bytes.clone()));
         }
-        Ok(record.shown(now).and_then(|sibling| match &sibling.payload {
-            Payload::Value(bytes) => Some(bytes.clone()),
-            Payload::Tombstone => None,
-        }))
+        Ok(record
+            .shown(now)
+            .and_then(|sibling| match &sibling.payload {
+                Payload::Value(bytes) => Some(bytes.clone()),
+                Payload::Tombstone => None,
+            }))
     }
 }
 
 pub(crate) fn caller(event_loop: bool) -> Caller {
-    if event_loop { Caller::EventLoop } else { Caller::Thread }
+    if event_loop {
+        Caller::EventLoop
+    } else {
+        Caller::Thread
+    }
 }

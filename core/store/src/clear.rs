@@ -28,7 +28,10 @@ impl Bucket {
     /// not seen survive. After an error, deleted entries stay deleted.
     #[must_use]
     pub fn clear(&self, options: ScanOptions) -> Clear {
-        Clear { bucket: self.clone(), options }
+        Clear {
+            bucket: self.clone(),
+            options,
+        }
     }
 }
 
@@ -49,7 +52,10 @@ impl Clear {
 
     /// Keeps the values that `get_or_set` is computing from being stored.
     async fn invalidate(&self, limit: TimeLimit) -> Result<()> {
-        let resolved = self.bucket.resolve_or_wait(self.bucket.deadline(limit.left()?)?).await?;
+        let resolved = self
+            .bucket
+            .resolve_or_wait(self.bucket.deadline(limit.left()?)?)
+            .await?;
         if resolved.kind != Kind::Strong {
             return Ok(());
         }
@@ -60,7 +66,9 @@ impl Clear {
         };
         let mut locks = self.bucket.scan(locks);
         while let Some(lock) = locks.next_within(limit).await? {
-            let Some(key) = inner::name(&lock.key).filter(|key| key.starts_with(&self.options.prefix)) else {
+            let Some(key) =
+                inner::name(&lock.key).filter(|key| key.starts_with(&self.options.prefix))
+            else {
                 continue;
             };
             let condition = Some(Condition::Absent);
@@ -70,7 +78,12 @@ impl Clear {
                 event_loop: true,
                 ..WriteOptions::default()
             };
-            match self.bucket.delete(lock.key.slice_ref(key)).options(options).await {
+            match self
+                .bucket
+                .delete(lock.key.slice_ref(key))
+                .options(options)
+                .await
+            {
                 Err(error) if error.kind() != ErrorKind::ConditionFailed => return Err(error),
                 _ => {}
             }
@@ -88,11 +101,20 @@ impl Clear {
         };
         let delete = |item: ScanItem, timeout| {
             let entry = item.entry;
-            let write = WriteOptions { timeout, ..write.clone() };
+            let write = WriteOptions {
+                timeout,
+                ..write.clone()
+            };
             // A value that was written since the scan stays.
             let write = match entry.version() {
-                Some(version) => WriteOptions { condition: Some(Condition::Version(version)), ..write },
-                None => WriteOptions { context: Some(entry.context().clone()), ..write },
+                Some(version) => WriteOptions {
+                    condition: Some(Condition::Version(version)),
+                    ..write
+                },
+                None => WriteOptions {
+                    context: Some(entry.context().clone()),
+                    ..write
+                },
             };
             self.bucket.delete(item.key).options(write).into_future()
         };
@@ -102,7 +124,8 @@ impl Clear {
             // The rest of the page is already buffered.
             let items = std::iter::once(first).chain(std::iter::from_fn(|| scan.buffered()));
             let timeout = limit.left()?;
-            for deleted in join_all(items.take(CONCURRENCY).map(|item| delete(item, timeout))).await {
+            for deleted in join_all(items.take(CONCURRENCY).map(|item| delete(item, timeout))).await
+            {
                 match deleted {
                     Ok(_) => *cleared += 1,
                     Err(error) if error.kind() == ErrorKind::ConditionFailed => {}
@@ -120,6 +143,10 @@ impl IntoFuture for Clear {
     type IntoFuture = BoxFuture<'static, Self::Output>;
 
     fn into_future(self) -> Self::IntoFuture {
-        Box::pin(async move { self.telling(&|_| {}).await.map_err(|error| error.during("clear")) })
+        Box::pin(async move {
+            self.telling(&|_| {})
+                .await
+                .map_err(|error| error.during("clear"))
+        })
     }
 }

@@ -64,7 +64,11 @@ impl Context {
     }
 
     pub(crate) fn seen(scope: Scope, key: Bytes, context: CausalContext) -> Self {
-        Self(Form::Seen(Arc::new(SeenVersions { scope, key, context })))
+        Self(Form::Seen(Arc::new(SeenVersions {
+            scope,
+            key,
+            context,
+        })))
     }
 
     /// Decodes the context and checks that it belongs to this key.
@@ -76,7 +80,13 @@ impl Context {
         {
             return Ok(seen.context.clone());
         }
-        context::open(&scope.secret, scope.cluster, scope.bucket, key, &self.to_bytes())
+        context::open(
+            &scope.secret,
+            scope.cluster,
+            scope.bucket,
+            key,
+            &self.to_bytes(),
+        )
     }
 }
 

@@ -18,7 +18,10 @@ impl Bucket {
     /// Counts the keys that have a value.
     #[must_use]
     pub fn count(&self, options: ScanOptions) -> Count {
-        Count { bucket: self.clone(), options }
+        Count {
+            bucket: self.clone(),
+            options,
+        }
     }
 }
 
@@ -30,7 +33,9 @@ impl Count {
         while let Some(first) = scan.next_within(limit).await? {
             let page = std::iter::once(first).chain(std::iter::from_fn(|| scan.buffered()));
             // Keys with conflicting siblings count too.
-            count += page.filter(|item| !item.entry.siblings().is_empty()).count() as u64;
+            count += page
+                .filter(|item| !item.entry.siblings().is_empty())
+                .count() as u64;
         }
         Ok(count)
     }

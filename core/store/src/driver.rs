@@ -14,8 +14,9 @@ use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
-    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId, JobWatch,
-    ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest, Written,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
+    JobWatch, ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest,
+    Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
@@ -72,7 +73,11 @@ impl Driver {
     /// Creates a driver.
     #[must_use]
     pub fn new(env: Env, settings: Settings, target: Target) -> Arc<Self> {
-        Arc::new(Self { env, settings, target })
+        Arc::new(Self {
+            env,
+            settings,
+            target,
+        })
     }
 
     /// Returns the environment in which operations run.
@@ -125,7 +130,9 @@ impl Driver {
         deadline: Deadline,
         operation: impl Fn(Arc<dyn Control>) -> BoxFuture<'static, Result<T>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T>> {
-        self.run(effect, deadline, (), move |backend, ()| operation(backend.control()))
+        self.run(effect, deadline, (), move |backend, ()| {
+            operation(backend.control())
+        })
     }
 
     fn wait(&self, wait: ReadyWait) -> BoxFuture<'static, Result<()>> {
@@ -153,13 +160,18 @@ impl Driver {
     ) -> Option<Option<FoundValue>> {
         match &self.target {
             Target::Fixed(backend) => backend.read_now(topology, bucket, key, caller),
-            Target::Changing(succession) => succession.backend().read_now(topology, bucket, key, caller),
+            Target::Changing(succession) => {
+                succession.backend().read_now(topology, bucket, key, caller)
+            }
         }
     }
 
     /// See [`Backend::transact`].
     #[must_use]
-    pub fn transact(&self, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
+    pub fn transact(
+        &self,
+        request: TransactRequest,
+    ) -> BoxFuture<'static, Result<TransactResults>> {
         self.run(Effect::Writes, request.deadline, request, Backend::transact)
     }
 
@@ -183,8 +195,17 @@ impl Driver {
 
     /// See [`Backend::feed`].
     #[must_use]
-    pub fn feed(&self, request: FeedRequest, deadline: Deadline) -> BoxFuture<'static, Result<FeedPage>> {
-        self.run(Effect::Writes, deadline, request, move |backend, request| backend.feed(request, deadline))
+    pub fn feed(
+        &self,
+        request: FeedRequest,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<FeedPage>> {
+        self.run(
+            Effect::Writes,
+            deadline,
+            request,
+            move |backend, request| backend.feed(request, deadline),
+        )
     }
 
     /// See [`Control::start_job`].
@@ -194,37 +215,49 @@ impl Driver {
         operation: AdminOperation,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<JobWatch>> {
-        self.control(Effect::Writes, deadline, move |control| control.start_job(operation.clone(), deadline))
+        self.control(Effect::Writes, deadline, move |control| {
+            control.start_job(operation.clone(), deadline)
+        })
     }
 
     /// See [`Control::watch_job`].
     #[must_use]
     pub fn watch_job(&self, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
-        self.control(Effect::Idempotent, deadline, move |control| control.watch_job(id, deadline))
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.watch_job(id, deadline)
+        })
     }
 
     /// See [`Control::cancel_job`].
     #[must_use]
     pub fn cancel_job(&self, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
-        self.control(Effect::Idempotent, deadline, move |control| control.cancel_job(id, deadline))
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.cancel_job(id, deadline)
+        })
     }
 
     /// See [`Control::refresh`].
     #[must_use]
     pub fn refresh(&self, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
-        self.control(Effect::Idempotent, deadline, move |control| control.refresh(deadline))
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.refresh(deadline)
+        })
     }
 
     /// See [`Control::status`].
     #[must_use]
     pub fn status(&self, deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
-        self.control(Effect::Idempotent, deadline, move |control| control.status(deadline))
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.status(deadline)
+        })
     }
 
     /// See [`Control::explain`].
     #[must_use]
     pub fn explain(&self, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
-        self.control(Effect::Idempotent, request.deadline, move |control| control.explain(request.clone()))
+        self.control(Effect::Idempotent, request.deadline, move |control| {
+            control.explain(request.clone())
+        })
     }
 
     /// See [`Control::events`].
@@ -232,7 +265,9 @@ impl Driver {
     pub fn events(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         let wait = Duration::from_millis(request.wait_ms.into());
         let deadline = self.env.deadline(wait + self.settings.timeout());
-        self.control(Effect::Idempotent, deadline, move |control| control.events(request.clone()))
+        self.control(Effect::Idempotent, deadline, move |control| {
+            control.events(request.clone())
+        })
     }
 
     /// See [`Control::ready`].

@@ -74,8 +74,16 @@ impl Entry {
     /// The time to live with which a merged value keeps the latest expiry of the siblings. `None` without any.
     #[must_use]
     pub fn kept_ttl(&self) -> Option<Ttl> {
-        let latest = self.siblings.iter().map(|value| value.expires.unwrap_or(u64::MAX)).max()?;
-        Some(if latest == u64::MAX { Ttl::Never } else { Ttl::At(latest) })
+        let latest = self
+            .siblings
+            .iter()
+            .map(|value| value.expires.unwrap_or(u64::MAX))
+            .max()?;
+        Some(if latest == u64::MAX {
+            Ttl::Never
+        } else {
+            Ttl::At(latest)
+        })
     }
 
     fn conflict(&self) -> Error {
@@ -86,7 +94,11 @@ impl Entry {
         )
         .with_detail(Detail::Conflict {
             key: self.key.clone(),
-            siblings: self.siblings.iter().map(|value| value.bytes.clone()).collect(),
+            siblings: self
+                .siblings
+                .iter()
+                .map(|value| value.bytes.clone())
+                .collect(),
             context: self.context.to_bytes(),
         })
     }

@@ -69,7 +69,9 @@ impl Bucket {
         let mut keys = 0;
         while let Some(item) = scan.next().await? {
             let values = exported(&item.entry);
-            if item.entry.version().is_some() && values.iter().any(|value| is_collection(&value.bytes)) {
+            if item.entry.version().is_some()
+                && values.iter().any(|value| is_collection(&value.bytes))
+            {
                 return Err(Error::invalid(format!(
                     "the key {:?} holds a hash, list, set or stream of a Redis client, which an export cannot \
                     contain: use `ringkeep backup`",
@@ -98,10 +100,17 @@ impl Bucket {
         let mut imported = Imported::default();
         let mut resolver = None;
         // Expiry is judged by the clock of the members. That of a client may be wrong.
-        let cluster_ms = self.store.driver.events(EventsRequest::default()).await?.time_ms;
+        let cluster_ms = self
+            .store
+            .driver
+            .events(EventsRequest::default())
+            .await?
+            .time_ms;
         let read_at = self.env().now();
         for number in 1_u64.. {
-            let Some(line) = next_line(input, number)? else { break };
+            let Some(line) = next_line(input, number)? else {
+                break;
+            };
             if line.iter().all(u8::is_ascii_whitespace) {
                 continue;
             }
@@ -111,12 +120,21 @@ impl Bucket {
             if resolver != Some(Resolver::Lww) {
                 let entry = self.read(key.clone()).await?;
                 resolver = Some(entry.resolver);
-                held = if entry.resolver == Resolver::Siblings { entry.siblings } else { held };
+                held = if entry.resolver == Resolver::Siblings {
+                    entry.siblings
+                } else {
+                    held
+                };
             }
             let passed = self.env().now().saturating_duration_since(read_at);
-            let now = cluster_ms.saturating_add(u64::try_from(passed.as_millis()).unwrap_or(u64::MAX));
+            let now =
+                cluster_ms.saturating_add(u64::try_from(passed.as_millis()).unwrap_or(u64::MAX));
             let mut written = 0;
-            for Value { bytes: value, expires } in values {
+            for Value {
+                bytes: value,
+                expires,
+            } in values
+            {
                 if held.iter().any(|held| held.bytes == value) {
                     continue;
                 }
@@ -125,7 +143,12 @@ impl Bucket {
                     continue;
                 }
                 let ttl = Some(expires.map_or(Ttl::Never, Ttl::At));
-                self.put(key.clone(), value).options(WriteOptions { ttl, ..WriteOptions::default() }).await?;
+                self.put(key.clone(), value)
+                    .options(WriteOptions {
+                        ttl,
+                        ..WriteOptions::default()
+                    })
+                    .await?;
                 written += 1;
             }
             imported.values += written;
@@ -146,7 +169,11 @@ pub(crate) fn exported(entry: &Entry) -> &[Value] {
 }
 
 /// Writes the line of a key.
-pub(crate) fn write_line(out: &mut (dyn Write + Send), key: &[u8], values: &[Value]) -> std::io::Result<()> {
+pub(crate) fn write_line(
+    out: &mut (dyn Write + Send),
+    key: &[u8],
+    values: &[Value],
+) -> std::io::Result<()> {
     // Written in pieces, so that a large value is not copied.
     let mut out = BufWriter::with_capacity(1 << 10, out);
     out.write_all(b"{")?;
@@ -168,20 +195,28 @@ pub(crate) fn write_line(out: &mut (dyn Write + Send), key: &[u8], values: &[Val
 /// Writes bytes as text if they are UTF-8, and otherwise as base64.
 fn write_field(out: &mut impl Write, name: &str, bytes: &[u8]) -> std::io::Result<()> {
     // JSON needs six bytes for each of these.
-    let escaped = bytes.iter().filter(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
+    let escaped = bytes
+        .iter()
+        .filter(|byte| byte.is_ascii_control() && !byte.is_ascii_whitespace());
     match std::str::from_utf8(bytes) {
         Ok(text) if escaped.count() <= ESCAPED_MAX => {
             write!(out, "\"{name}\":")?;
             Ok(serde_json::to_writer(out, text)?)
         }
-        _ => write!(out, "\"{name}64\":\"{}\"", Base64Display::new(bytes, &STANDARD)),
+        _ => write!(
+            out,
+            "\"{name}64\":\"{}\"",
+            Base64Display::new(bytes, &STANDARD)
+        ),
     }
 }
 
 fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec<u8>>> {
     let mut line = Vec::new();
     let mut bounded = input.take(LINE_BYTES_MAX);
-    let read = bounded.read_until(b'\n', &mut line).map_err(|error| Error::io("import", error))?;
+    let read = bounded
+        .read_until(b'\n', &mut line)
+        .map_err(|error| Error::io("import", error))?;
     if read as u64 == LINE_BYTES_MAX {
         return Err(Error::invalid(format!(
             "line {number} is longer than {LINE_BYTES_MAX} bytes: write one JSON object per line, as export \
@@ -193,12 +228,19 @@ fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec
 
 /// Parses a line into its key and its values with their expiry times.
 pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
-    let line: Line = serde_json::from_slice(line).map_err(|error| Error::invalid(error.to_string()))?;
+    let line: Line =
+        serde_json::from_slice(line).map_err(|error| Error::invalid(error.to_string()))?;
     let key = bytes_of("key", line.key, line.key64)?;
     let value = |one: LineValue| {
-        Ok(Value { bytes: bytes_of("value", one.value, one.value64)?, expires: one.expires })
+        Ok(Value {
+            bytes: bytes_of("value", one.value, one.value64)?,
+            expires: one.expires,
+        })
     };
-    Ok((key, line.values.into_iter().map(value).collect::<Result<_>>()?))
+    Ok((
+        key,
+        line.values.into_iter().map(value).collect::<Result<_>>()?,
+    ))
 }
 
 fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes> {
@@ -206,7 +248,9 @@ fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<
         (Some(text), None) => Ok(Bytes::from(text)),
         (None, Some(base64)) => match STANDARD.decode(base64).ok() {
             Some(bytes) => Ok(Bytes::from(bytes)),
-            None => Err(Error::invalid(format!("{what}64 is not valid base64: correct this line"))),
+            None => Err(Error::invalid(format!(
+                "{what}64 is not valid base64: correct this line"
+            ))),
         },
         _ => Err(Error::invalid(format!("give either {what} or {what}64"))),
     }
@@ -221,9 +265,15 @@ mod tests {
         let cases = [
             ("{", "EOF"),
             ("{\"values\":[]}", "either key or key64"),
-            ("{\"key\":\"a\",\"key64\":\"YQ==\",\"values\":[]}", "either key or key64"),
+            (
+                "{\"key\":\"a\",\"key64\":\"YQ==\",\"values\":[]}",
+                "either key or key64",
+            ),
             ("{\"key\":\"a\",\"values\":[{}]}", "either value or value64"),
-            ("{\"key64\":\"a\",\"values\":[]}", "key64 is not valid base64"),
+            (
+                "{\"key64\":\"a\",\"values\":[]}",
+                "key64 is not valid base64",
+            ),
             ("{\"key\":\"a\",\"values\":[],\"more\":1}", "unknown field"),
         ];
         for (line, why) in cases {

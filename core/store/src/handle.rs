@@ -61,7 +61,9 @@ impl Drop for StoreInner {
 impl StoreInner {
     /// Returns the timeout of calls that specify none.
     pub(crate) fn timeout(&self) -> Duration {
-        self.defaults.timeout.unwrap_or(self.driver.settings().timeout())
+        self.defaults
+            .timeout
+            .unwrap_or(self.driver.settings().timeout())
     }
 
     /// Returns the latest time seen in replies. New writes get a later one.
@@ -76,7 +78,9 @@ impl StoreInner {
     /// Discards a time that a member rejected as wrong.
     pub(crate) fn forget(&self, wrong: Time) {
         // Keep the time if another reply has already replaced it.
-        let _newer = self.floor.compare_exchange(wrong.0, 0, Ordering::AcqRel, Ordering::Acquire);
+        let _newer = self
+            .floor
+            .compare_exchange(wrong.0, 0, Ordering::AcqRel, Ordering::Acquire);
     }
 }
 
@@ -146,7 +150,11 @@ impl Store {
         if !settings.ephemeral || !settings.wait {
             return Ok(());
         }
-        self.0.driver.started(Readiness::Once).await.map_err(|error| error.during("open"))
+        self.0
+            .driver
+            .started(Readiness::Once)
+            .await
+            .map_err(|error| error.during("open"))
     }
 
     /// Returns the topology that is used for routing, or `None` before there is one.
@@ -185,7 +193,11 @@ impl Store {
         Box::pin(async move {
             let deadline = store.driver.env().deadline(store.timeout());
             let status = store.driver.status(deadline);
-            deadline.limit(status).await.and_then(|result| result).map_err(|error| error.during("status"))
+            deadline
+                .limit(status)
+                .await
+                .and_then(|result| result)
+                .map_err(|error| error.during("status"))
         })
     }
 
@@ -216,9 +228,16 @@ impl Store {
     pub async fn drain(&self, timeout: Option<Duration>) -> Duration {
         let settings = self.0.driver.settings();
         let timeout = timeout.unwrap_or(Duration::from_millis(settings.timeouts.close_ms));
-        let kept = if settings.ephemeral { timeout / 2 } else { RELEASE_TIMEOUT.min(timeout / 4) };
+        let kept = if settings.ephemeral {
+            timeout / 2
+        } else {
+            RELEASE_TIMEOUT.min(timeout / 4)
+        };
         let deadline = self.env().deadline(timeout);
-        self.0.locks.drain(self.env(), timeout.saturating_sub(kept)).await;
+        self.0
+            .locks
+            .drain(self.env(), timeout.saturating_sub(kept))
+            .await;
         deadline.remaining().max(kept)
     }
 
@@ -229,7 +248,10 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             store.feeds.close();
-            let releasing = store.driver.env().deadline(RELEASE_TIMEOUT.min(timeout / 2));
+            let releasing = store
+                .driver
+                .env()
+                .deadline(RELEASE_TIMEOUT.min(timeout / 2));
             store.locks.close(releasing).await;
             let closing = store.driver.close(timeout.saturating_sub(releasing.age()));
             closing.await.map_err(|error| error.during("close"))

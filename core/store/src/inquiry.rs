@@ -14,8 +14,8 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_peers::{
-    ClusterEvent, EventsPage, EventsRequest, ExplainRequest, Explanation, TransactRequest, TransactResults,
-    gone, no_cluster,
+    ClusterEvent, EventsPage, EventsRequest, ExplainRequest, Explanation, TransactRequest,
+    TransactResults, gone, no_cluster,
 };
 use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
@@ -38,9 +38,19 @@ impl Bucket {
         let topology = self.store.driver.topology().ok_or_else(no_cluster)?;
         let bucket = self.resolve()?.id;
         let settings = topology.buckets.get(&bucket).ok_or_else(|| gone(bucket))?;
-        let id =
-            |number: &NodeNumber| topology.members.get(number).map_or_else(String::new, |m| m.id.clone());
-        let owners = |partition| topology.owners(partition, settings).iter().map(id).collect();
+        let id = |number: &NodeNumber| {
+            topology
+                .members
+                .get(number)
+                .map_or_else(String::new, |m| m.id.clone())
+        };
+        let owners = |partition| {
+            topology
+                .owners(partition, settings)
+                .iter()
+                .map(id)
+                .collect()
+        };
         Ok(topology.partition_ids().map(owners).collect())
     }
 
@@ -50,7 +60,8 @@ impl Bucket {
     pub fn leaders(&self) -> BoxFuture<'static, Result<Vec<Option<String>>>> {
         let bucket = self.clone();
         Box::pin(async move {
-            let found = async { account::attempt(bucket.deadline(None)?, || bucket.leaders_now()).await };
+            let found =
+                async { account::attempt(bucket.deadline(None)?, || bucket.leaders_now()).await };
             found.await.map_err(|error| error.during("leaders"))
         })
     }
@@ -63,10 +74,17 @@ impl Bucket {
         let mut asked = Vec::new();
         // Without data there are no leaders. An election would also fix the owners of all partitions.
         let asks = resolved.kind == Kind::Strong && topology.sealed;
-        account::hold(if asks { topology.partitions as usize * LEADER_BYTES } else { 0 })?;
+        account::hold(if asks {
+            topology.partitions as usize * LEADER_BYTES
+        } else {
+            0
+        })?;
         for partition in topology.partition_ids().filter(|_| asks) {
             // A transaction without commands only finds the leader.
-            let shard = ShardId { partition, bucket: resolved.id };
+            let shard = ShardId {
+                partition,
+                bucket: resolved.id,
+            };
             let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
             let answer = driver.transact(request);
             asked.push(async move {
@@ -75,7 +93,10 @@ impl Bucket {
                 (partition, answer.await.and_then(TransactResults::only))
             });
         }
-        let answers: Vec<_> = stream::iter(asked).buffer_unordered(LEADERS_CONCURRENCY).collect().await;
+        let answers: Vec<_> = stream::iter(asked)
+            .buffer_unordered(LEADERS_CONCURRENCY)
+            .collect()
+            .await;
         let mut leaders = BTreeMap::new();
         for (partition, answer) in answers {
             match answer {
@@ -88,7 +109,10 @@ impl Bucket {
             }
         }
         let id = |number: &NodeNumber| topology.members.get(number).map(|member| member.id.clone());
-        Ok(topology.partition_ids().map(|partition| leaders.get(&partition).and_then(id)).collect())
+        Ok(topology
+            .partition_ids()
+            .map(|partition| leaders.get(&partition).and_then(id))
+            .collect())
     }
 
     /// Explains the state of a key: its partition, the record on each owner and fallback, and what reads
@@ -97,14 +121,23 @@ impl Bucket {
     pub fn explain(&self, key: impl Into<Bytes>) -> BoxFuture<'static, Result<Explanation>> {
         let bucket = self.clone();
         let key = key.into();
-        Box::pin(async move { bucket.explain_now(key).await.map_err(|error| error.during("explain")) })
+        Box::pin(async move {
+            bucket
+                .explain_now(key)
+                .await
+                .map_err(|error| error.during("explain"))
+        })
     }
 
     async fn explain_now(self, key: Bytes) -> Result<Explanation> {
         self.check_key(&key)?;
         let deadline = self.deadline(None)?;
         let resolved = self.resolve_or_wait(deadline).await?;
-        let request = ExplainRequest { bucket: resolved.id, key, deadline };
+        let request = ExplainRequest {
+            bucket: resolved.id,
+            key,
+            deadline,
+        };
         deadline.limit(self.store.driver.explain(request)).await?
     }
 }
@@ -117,8 +150,16 @@ impl Store {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let asked = EventsRequest::default();
-            let page = store.driver.events(asked).await.map_err(|error| error.during("events"))?;
-            let mut events = ClusterEvents { store, next: EventsRequest::default(), read: VecDeque::new() };
+            let page = store
+                .driver
+                .events(asked)
+                .await
+                .map_err(|error| error.during("events"))?;
+            let mut events = ClusterEvents {
+                store,
+                next: EventsRequest::default(),
+                read: VecDeque::new(),
+            };
             events.take(page);
             Ok(events)
         })
@@ -129,7 +170,10 @@ impl Store {
     pub fn events_page(&self, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         let driver = Arc::clone(&self.0.driver);
         Box::pin(async move {
-            let page = driver.events(request.clone()).await.map_err(|error| error.during("events"))?;
+            let page = driver
+                .events(request.clone())
+                .await
+                .map_err(|error| error.during("events"))?;
             Ok(page.with_notes(&request))
         })
     }

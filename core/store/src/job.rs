@@ -29,8 +29,9 @@ pub(crate) struct Progress(JobWatch);
 impl Progress {
     /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the job succeeds.
     pub(crate) fn set(&self, done: f64, detail: String) {
-        self.0
-            .change(|report| (report.progress, report.detail) = (done.clamp(report.progress, 0.999), detail));
+        self.0.change(|report| {
+            (report.progress, report.detail) = (done.clamp(report.progress, 0.999), detail)
+        });
     }
 
     /// Whether the job has ended, so that its threads should stop.
@@ -60,9 +61,17 @@ impl Job {
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let id = JobId { node: NodeNumber(0), number: store.env().random() };
-        let report =
-            JobReport { id, kind: kind.to_owned(), progress: 0.0, detail: String::new(), outcome: None };
+        let id = JobId {
+            node: NodeNumber(0),
+            number: store.env().random(),
+        };
+        let report = JobReport {
+            id,
+            kind: kind.to_owned(),
+            progress: 0.0,
+            detail: String::new(),
+            outcome: None,
+        };
         let watch = Arc::new(Watched::new(report));
         let stop = Arc::<Latch>::default();
         let work = work(Progress(Arc::clone(&watch)));
@@ -75,12 +84,20 @@ impl Job {
                 outcome = work => outcome,
             };
             running.0.change(|report| {
-                report.progress = if outcome.is_ok() { 1.0 } else { report.progress };
+                report.progress = if outcome.is_ok() {
+                    1.0
+                } else {
+                    report.progress
+                };
                 report.outcome = Some(outcome);
             });
             drop(running);
         });
-        Self { store: Arc::clone(&store.0), watch, stop: Some(stop) }
+        Self {
+            store: Arc::clone(&store.0),
+            watch,
+            stop: Some(stop),
+        }
     }
 
     /// Returns the job's id, with which other stores can open a job that a member runs.
@@ -142,7 +159,11 @@ impl Job {
             }
             let deadline = deadline_of(&store);
             let canceled = store.driver.cancel_job(id, deadline);
-            deadline.limit(canceled).await.and_then(|result| result).map_err(|error| error.during("cancel"))
+            deadline
+                .limit(canceled)
+                .await
+                .and_then(|result| result)
+                .map_err(|error| error.during("cancel"))
         })
     }
 }
@@ -203,7 +224,13 @@ impl Store {
             let started = store.driver.start_job(operation, deadline);
             let late = |late: Error| Err(late.maybe_applied_if(true));
             let watch = deadline.limit(started).await.unwrap_or_else(late);
-            watch.map(|watch| Job { store, watch, stop: None }).map_err(|error| error.during(kind))
+            watch
+                .map(|watch| Job {
+                    store,
+                    watch,
+                    stop: None,
+                })
+                .map_err(|error| error.during(kind))
         })
     }
 
@@ -215,7 +242,13 @@ impl Store {
             let deadline = deadline_of(&store);
             let found = store.driver.watch_job(id, deadline);
             let watch = deadline.limit(found).await.and_then(|result| result);
-            watch.map(|watch| Job { store, watch, stop: None }).map_err(|error| error.during("job"))
+            watch
+                .map(|watch| Job {
+                    store,
+                    watch,
+                    stop: None,
+                })
+                .map_err(|error| error.during("job"))
         })
     }
 
@@ -224,14 +257,18 @@ impl Store {
     /// date.
     #[must_use]
     pub fn repair(&self, bucket: Option<&str>) -> BoxFuture<'static, Result<Job>> {
-        self.start_job(AdminOperation::Repair { bucket: bucket.map(str::to_owned) })
+        self.start_job(AdminOperation::Repair {
+            bucket: bucket.map(str::to_owned),
+        })
     }
 
     /// Drops a bucket with all its data. Requests fail as soon as this returns. The job ends when every
     /// member has deleted its data, including members that are down now.
     #[must_use]
     pub fn drop_bucket(&self, name: &str) -> BoxFuture<'static, Result<Job>> {
-        self.start_job(AdminOperation::DropBucket { name: name.to_owned() })
+        self.start_job(AdminOperation::DropBucket {
+            name: name.to_owned(),
+        })
     }
 
     /// Removes a dead member permanently. Its id and number cannot be used again. The job ends when other
@@ -241,13 +278,23 @@ impl Store {
     /// data is then lost.
     #[must_use]
     pub fn remove(&self, node_id: &str, force: bool) -> BoxFuture<'static, Result<Job>> {
-        self.start_job(AdminOperation::Remove { node_id: node_id.to_owned(), force })
+        self.start_job(AdminOperation::Remove {
+            node_id: node_id.to_owned(),
+            force,
+        })
     }
 
     /// Changes the settings of a bucket. All members apply them within a second.
     #[must_use]
-    pub fn alter_bucket(&self, name: &str, changes: BucketChanges) -> BoxFuture<'static, Result<()>> {
-        self.run(AdminOperation::AlterBucket { name: name.to_owned(), changes })
+    pub fn alter_bucket(
+        &self,
+        name: &str,
+        changes: BucketChanges,
+    ) -> BoxFuture<'static, Result<()>> {
+        self.run(AdminOperation::AlterBucket {
+            name: name.to_owned(),
+            changes,
+        })
     }
 
     /// Runs an operation whose job needs no attention, because it has ended or the cluster continues it.

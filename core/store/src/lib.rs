@@ -47,8 +47,8 @@ pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
 pub use recipes::feed::{
-    Change, Delivery, Inbox, Listening, Message, Mirror, MirrorOptions, Publish, Subscribe, Subscription,
-    Watch, WatchOptions,
+    Change, Delivery, Inbox, Listening, Message, Mirror, MirrorOptions, Publish, Subscribe,
+    Subscription, Watch, WatchOptions,
 };
 pub use recipes::lock::{Acquire, Cached, GetOrSet, Lock};
 pub use recipes::queue::{Claim, ClaimJob, DeadJob, Jobs, Push, Queue, QueueStats};
@@ -56,8 +56,8 @@ pub use recipes::rate_limit::{CheckRate, RateLimit};
 pub use recipes::waiters::Places;
 pub use replacement::Replacement;
 pub use ringkeep_peers::{
-    AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId, JobReport,
-    ReadAnswer, ReplicaInfo,
+    AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId,
+    JobReport, ReadAnswer, ReplicaInfo,
 };
 pub use scan::{Scan, ScanItem};
 pub use strong::{Append, Incr, Touch, Update};

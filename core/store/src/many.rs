@@ -35,7 +35,10 @@ pub(super) async fn each<I, T: Send + 'static>(
             Err(error) => Box::pin(ready(Err(error.during(operation)))),
         }
     };
-    stream::iter(items.into_iter().map(start)).buffered(CONCURRENCY).collect().await
+    stream::iter(items.into_iter().map(start))
+        .buffered(CONCURRENCY)
+        .collect()
+        .await
 }
 
 /// Reads keys of a strong bucket together. `None` if the bucket is not known to be strong, or the options are invalid.
@@ -44,10 +47,17 @@ pub(super) async fn read(
     keys: &[Bytes],
     options: &ReadOptions,
 ) -> Option<(Resolved, Vec<Result<Option<FoundValue>>>)> {
-    let resolved = bucket.resolve().ok().filter(|resolved| resolved.kind == Kind::Strong)?;
+    let resolved = bucket
+        .resolve()
+        .ok()
+        .filter(|resolved| resolved.kind == Kind::Strong)?;
     let limit = bucket.time_limit(options.timeout).ok()?;
     let stale = strong::check_read(options).ok()?;
-    let mut many = Many { limit, caller: caller(options.event_loop), stale };
+    let mut many = Many {
+        limit,
+        caller: caller(options.event_loop),
+        stale,
+    };
     let mut local = Vec::with_capacity(keys.len());
     for keys in keys.chunks(4 * CONCURRENCY) {
         if !local.is_empty() {
@@ -55,13 +65,19 @@ pub(super) async fn read(
             tokio::task::yield_now().await;
             many.caller = caller(false);
         }
-        local.extend(keys.iter().map(|key| bucket.read_now(&resolved, key, many.caller)));
+        local.extend(
+            keys.iter()
+                .map(|key| bucket.read_now(&resolved, key, many.caller)),
+        );
     }
     let others = keys.iter().zip(&local).filter(|(_, found)| found.is_none());
     let calls: Vec<_> = others.map(|(key, _)| Call::get(key.clone())).collect();
     let mut others = bucket.run_each(&resolved, &calls, many).await.into_iter();
     let mut next = || Some(others.next()?.and_then(|(reply, _)| strong::found(reply)));
-    let results = local.into_iter().filter_map(|found| found.map(Ok).or_else(&mut next)).collect();
+    let results = local
+        .into_iter()
+        .filter_map(|found| found.map(Ok).or_else(&mut next))
+        .collect();
     Some((resolved, results))
 }
 
@@ -76,11 +92,18 @@ pub(super) async fn put(
     let is_strong = |resolved: &Resolved| {
         resolved.kind == Kind::Strong && strong::check_write(&options, Kind::Strong).is_ok()
     };
-    let (Some(resolved), Ok(limit)) =
-        (bucket.resolve().ok().filter(|one| shares && is_strong(one)), bucket.time_limit(options.timeout))
-    else {
+    let (Some(resolved), Ok(limit)) = (
+        bucket.resolve().ok().filter(|one| shares && is_strong(one)),
+        bucket.time_limit(options.timeout),
+    ) else {
         let put = |(key, value): (Bytes, Bytes), timeout| {
-            bucket.put(key, value).options(WriteOptions { timeout, ..options.clone() }).into_future()
+            bucket
+                .put(key, value)
+                .options(WriteOptions {
+                    timeout,
+                    ..options.clone()
+                })
+                .into_future()
         };
         return each(bucket, "put", options.timeout, items, put).await;
     };
@@ -89,7 +112,15 @@ pub(super) async fn put(
         .map(|(key, value)| resolved.change(Call::put(key, value, expiry(options.ttl))))
         .collect();
     let results = bucket
-        .run_each(&resolved, &calls, Many { limit, caller: caller(options.event_loop), stale: false })
+        .run_each(
+            &resolved,
+            &calls,
+            Many {
+                limit,
+                caller: caller(options.event_loop),
+                stale: false,
+            },
+        )
         .await;
     let receipt = |(result, call): (Result<_>, &Call)| match result {
         Ok((_, version)) => Ok(strong::receipt(&resolved, call.key(), version)),

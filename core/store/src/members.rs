@@ -29,7 +29,11 @@ impl Store {
         capacity: Option<f64>,
         location: Option<Location>,
     ) -> BoxFuture<'static, Result<()>> {
-        self.run(AdminOperation::AlterMember { node_id: id.to_owned(), capacity, location })
+        self.run(AdminOperation::AlterMember {
+            node_id: id.to_owned(),
+            capacity,
+            location,
+        })
     }
 
     /// Restores the cluster after a majority of its voters was lost permanently. The members that this node
@@ -52,7 +56,9 @@ impl Store {
     /// # Errors
     /// `QuorumUnavailable` before the store has joined a cluster.
     pub fn moving(&self) -> Result<usize> {
-        self.topology().map(|topology| topology.moving()).ok_or_else(no_cluster)
+        self.topology()
+            .map(|topology| topology.moving())
+            .ok_or_else(no_cluster)
     }
 
     /// Waits until no partition is moving, as far as this store knows.

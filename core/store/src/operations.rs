@@ -197,49 +197,83 @@ write_options!(PutMany);
 
 impl Get {
     pub(super) fn new(bucket: Bucket, key: Bytes) -> Self {
-        Self { bucket, key, options: ReadOptions::default() }
+        Self {
+            bucket,
+            key,
+            options: ReadOptions::default(),
+        }
     }
 }
 
 impl Read {
     pub(super) fn new(bucket: Bucket, key: Bytes) -> Self {
-        Self { bucket, key, options: ReadOptions::default() }
+        Self {
+            bucket,
+            key,
+            options: ReadOptions::default(),
+        }
     }
 }
 
 impl Put {
     pub(super) fn new(bucket: Bucket, key: Bytes, value: Bytes) -> Self {
-        Self { bucket, key, value, options: WriteOptions::default() }
+        Self {
+            bucket,
+            key,
+            value,
+            options: WriteOptions::default(),
+        }
     }
 }
 
 impl Delete {
     pub(super) fn new(bucket: Bucket, key: Bytes) -> Self {
-        Self { bucket, key, options: WriteOptions::default() }
+        Self {
+            bucket,
+            key,
+            options: WriteOptions::default(),
+        }
     }
 }
 
 impl<F> Merge<F> {
     pub(super) fn new(bucket: Bucket, key: Bytes, merge: F) -> Self {
-        Self { bucket, key, merge, options: WriteOptions::default() }
+        Self {
+            bucket,
+            key,
+            merge,
+            options: WriteOptions::default(),
+        }
     }
 }
 
 impl GetMany {
     pub(super) fn new(bucket: Bucket, keys: Vec<Bytes>) -> Self {
-        Self { bucket, keys, options: ReadOptions::default() }
+        Self {
+            bucket,
+            keys,
+            options: ReadOptions::default(),
+        }
     }
 }
 
 impl ReadMany {
     pub(super) fn new(bucket: Bucket, keys: Vec<Bytes>) -> Self {
-        Self { bucket, keys, options: ReadOptions::default() }
+        Self {
+            bucket,
+            keys,
+            options: ReadOptions::default(),
+        }
     }
 }
 
 impl PutMany {
     pub(super) fn new(bucket: Bucket, items: Vec<(Bytes, Bytes)>) -> Self {
-        Self { bucket, items, options: WriteOptions::default() }
+        Self {
+            bucket,
+            items,
+            options: WriteOptions::default(),
+        }
     }
 }
 
@@ -280,9 +314,14 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
             tokio::task::coop::consume_budget().await;
             return Ok((resolved, Fetched::Strong(found)));
         }
-        let request =
-            TransactRequest { stale, caller, ..resolved.request(bucket, [Call::get(key.clone())], deadline) };
-        let found = strong::transact(bucket, &resolved, request).await?.into_found()?;
+        let request = TransactRequest {
+            stale,
+            caller,
+            ..resolved.request(bucket, [Call::get(key.clone())], deadline)
+        };
+        let found = strong::transact(bucket, &resolved, request)
+            .await?
+            .into_found()?;
         return Ok((resolved, Fetched::Strong(found)));
     }
     let trace = bucket.env().trace();
@@ -301,12 +340,22 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
     let reading = bucket.store.driver.read(request).instrument(span);
     let (record, now) = timed(bucket, "read", (trace, deadline), reading).await?;
     let record = record.map(|bytes| encoding::decode(&bytes)).transpose()?;
-    bucket.store.absorb(record.as_ref().map(|record| record.clock.greatest()).unwrap_or_default());
+    bucket.store.absorb(
+        record
+            .as_ref()
+            .map(|record| record.clock.greatest())
+            .unwrap_or_default(),
+    );
     Ok((resolved, Fetched::Eventual(record, now.unix_ms())))
 }
 
 /// Writes a key and returns the receipt.
-async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOptions) -> Result<Receipt> {
+async fn store(
+    bucket: &Bucket,
+    key: &Bytes,
+    change: Payload,
+    options: &WriteOptions,
+) -> Result<Receipt> {
     bucket.check_key(key)?;
     if let Payload::Value(value) = &change {
         bucket.check_value(value)?;
@@ -333,7 +382,10 @@ async fn store(bucket: &Bucket, key: &Bytes, change: Payload, options: &WriteOpt
         return Ok(strong::receipt(&resolved, key, version));
     }
     // Boxed, so that the future of a strong write stays small.
-    Box::pin(store_eventual(bucket, &resolved, key, change, options, deadline)).await
+    Box::pin(store_eventual(
+        bucket, &resolved, key, change, options, deadline,
+    ))
+    .await
 }
 
 async fn store_eventual(
@@ -365,8 +417,18 @@ async fn store_eventual(
     };
     let span = tracing::debug_span!("write", trace = %request.trace, bucket = bucket.name());
     let mut may_repeat = true;
-    let Written { dot, seen, owners, fallbacks, now } = loop {
-        let writing = bucket.store.driver.write(request.clone()).instrument(span.clone());
+    let Written {
+        dot,
+        seen,
+        owners,
+        fallbacks,
+        now,
+    } = loop {
+        let writing = bucket
+            .store
+            .driver
+            .write(request.clone())
+            .instrument(span.clone());
         let error = match timed(bucket, "write", (request.trace, deadline), writing).await {
             Err(error) if error.kind() == ErrorKind::ClockSkew => error,
             written => break written?,
@@ -380,7 +442,10 @@ async fn store_eventual(
         request.floor = bucket.store.floor();
     };
     bucket.store.absorb(now);
-    let seen = CausalContext { clock: seen, write: Some(dot) };
+    let seen = CausalContext {
+        clock: seen,
+        write: Some(dot),
+    };
     Ok(Receipt {
         context: Context::seen(resolved.scope, key.clone(), seen),
         owners,
@@ -402,13 +467,21 @@ where
 {
     async fn run(self) -> Result<Option<Bytes>> {
         let limit = self.bucket.time_limit(self.options.timeout)?;
-        let entry = self.bucket.read_to_merge(self.key.clone(), &self.options).run().await?;
+        let entry = self
+            .bucket
+            .read_to_merge(self.key.clone(), &self.options)
+            .run()
+            .await?;
         let value = (self.merge)(entry.siblings())?;
         let change = value.clone().map_or(Payload::Tombstone, Payload::Value);
         let context = Some(entry.context().clone());
         let timeout = limit.left()?;
-        let options =
-            WriteOptions { context, timeout, ttl: self.options.ttl.or(entry.kept_ttl()), ..self.options };
+        let options = WriteOptions {
+            context,
+            timeout,
+            ttl: self.options.ttl.or(entry.kept_ttl()),
+            ..self.options
+        };
         store(&self.bucket, &self.key, change, &options).await?;
         Ok(value)
     }
@@ -419,7 +492,11 @@ impl IntoFuture for Get {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let Self { bucket, key, options } = self;
+            let Self {
+                bucket,
+                key,
+                options,
+            } = self;
             let found = fetch(&bucket, &key, &options).await;
             let value = found.and_then(|(resolved, fetched)| fetched.value(&resolved, key));
             value.map_err(|error| error.during("get"))
@@ -440,9 +517,14 @@ impl IntoFuture for Put {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            store(&self.bucket, &self.key, Payload::Value(self.value), &self.options)
-                .await
-                .map_err(|error| self.options.after_retry(error).during("put"))
+            store(
+                &self.bucket,
+                &self.key,
+                Payload::Value(self.value),
+                &self.options,
+            )
+            .await
+            .map_err(|error| self.options.after_retry(error).during("put"))
         })
     }
 }
@@ -475,7 +557,11 @@ impl IntoFuture for GetMany {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let Self { bucket, keys, options } = self;
+            let Self {
+                bucket,
+                keys,
+                options,
+            } = self;
             if let Some((_, results)) = many::read(&bucket, &keys, &options).await {
                 let value = |found: Option<FoundValue>| found.map(|found| found.value);
                 return results
@@ -484,7 +570,13 @@ impl IntoFuture for GetMany {
                     .collect();
             }
             let get = |key: Bytes, timeout| {
-                bucket.get(key).options(ReadOptions { timeout, ..options.clone() }).into_future()
+                bucket
+                    .get(key)
+                    .options(ReadOptions {
+                        timeout,
+                        ..options.clone()
+                    })
+                    .into_future()
             };
             each(&bucket, "get", options.timeout, keys, get).await
         })
@@ -496,7 +588,11 @@ impl IntoFuture for ReadMany {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let Self { bucket, keys, options } = self;
+            let Self {
+                bucket,
+                keys,
+                options,
+            } = self;
             if let Some((resolved, results)) = many::read(&bucket, &keys, &options).await {
                 let entry = |(key, found): (Bytes, Result<_>)| match found {
                     Ok(found) => Ok(strong::entry(&resolved, key, found)),
@@ -505,7 +601,13 @@ impl IntoFuture for ReadMany {
                 return keys.into_iter().zip(results).map(entry).collect();
             }
             let read = |key: Bytes, timeout| {
-                bucket.read(key).options(ReadOptions { timeout, ..options.clone() }).into_future()
+                bucket
+                    .read(key)
+                    .options(ReadOptions {
+                        timeout,
+                        ..options.clone()
+                    })
+                    .into_future()
             };
             each(&bucket, "read", options.timeout, keys, read).await
         })

@@ -56,7 +56,9 @@ pub(super) fn expiry(ttl: Option<Ttl>) -> Expiry {
 
 /// Rounds a time to live up to milliseconds.
 pub(super) fn milliseconds(ttl: Duration) -> u64 {
-    u64::try_from(ttl.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX).max(1)
+    u64::try_from(ttl.as_nanos().div_ceil(1_000_000))
+        .unwrap_or(u64::MAX)
+        .max(1)
 }
 
 /// Options of a write.
@@ -87,7 +89,9 @@ impl WriteOptions {
     /// Corrects the error of a write if it repeats another one.
     pub(crate) fn after_retry(&self, error: Error) -> Error {
         match &self.retry {
-            Some(request) if error.kind() != ErrorKind::ConditionFailed => after_retry(request, error),
+            Some(request) if error.kind() != ErrorKind::ConditionFailed => {
+                after_retry(request, error)
+            }
             _ => error,
         }
     }
@@ -100,7 +104,9 @@ pub fn after_retry(request: &str, error: Error) -> Error {
     if error.request().is_some() {
         return error;
     }
-    error.maybe_applied_if(true).with_request(Some(request.to_owned()))
+    error
+        .maybe_applied_if(true)
+        .with_request(Some(request.to_owned()))
 }
 
 /// Defines the options of all writes, including those that only strong buckets support.
@@ -177,7 +183,9 @@ impl TimeLimit {
     /// `Timeout` if the time limit has passed.
     pub fn left(self) -> Result<Option<Duration>> {
         match self.0.map(Deadline::remaining) {
-            Some(left) if left.is_zero() => Err(Error::new(ErrorKind::Timeout, "the deadline passed")),
+            Some(left) if left.is_zero() => {
+                Err(Error::new(ErrorKind::Timeout, "the deadline passed"))
+            }
             left => Ok(left),
         }
     }
@@ -191,9 +199,9 @@ pub(crate) fn level(
     n: u32,
 ) -> Result<Option<Level>> {
     match (consistency, count) {
-        (Some(_), Some(_)) => {
-            Err(Error::invalid(format!("consistency and {name} together: give one of them")))
-        }
+        (Some(_), Some(_)) => Err(Error::invalid(format!(
+            "consistency and {name} together: give one of them"
+        ))),
         (Some(named), None) => Ok(Some(Level::Consistency(named))),
         (None, Some(0)) => Err(Error::invalid(format!(
             "{name}=0: at least one owner must answer. Raise it, or leave it out"
@@ -209,10 +217,15 @@ pub(crate) fn level(
 /// Checks that a timeout is above zero and at most one day.
 pub(crate) fn check_timeout(timeout: Duration) -> Result<Duration> {
     if timeout.is_zero() {
-        return Err(Error::invalid("timeout=0: it must be above zero. Leave it out for the default"));
+        return Err(Error::invalid(
+            "timeout=0: it must be above zero. Leave it out for the default",
+        ));
     }
     if timeout > Duration::from_millis(TIMEOUT_MS_MAX) {
-        return Err(Error::invalid(format!("timeout={} s exceeds a day: check its unit", timeout.as_secs())));
+        return Err(Error::invalid(format!(
+            "timeout={} s exceeds a day: check its unit",
+            timeout.as_secs()
+        )));
     }
     Ok(timeout)
 }
@@ -223,10 +236,22 @@ mod tests {
 
     #[test]
     fn the_error_of_a_repeated_write_does_not_rule_out_the_first_attempt() {
-        let options = WriteOptions { retry: Some("request".to_owned()), ..WriteOptions::default() };
-        let unsent = options.after_retry(Error::new(ErrorKind::QuorumUnavailable, "no member answers"));
-        assert_eq!((unsent.maybe_applied(), unsent.request()), (true, Some("request")));
-        let refused = options.after_retry(Error::new(ErrorKind::ConditionFailed, "the key has no value"));
+        let options = WriteOptions {
+            retry: Some("request".to_owned()),
+            ..WriteOptions::default()
+        };
+        let unsent = options.after_retry(Error::new(
+            ErrorKind::QuorumUnavailable,
+            "no member answers",
+        ));
+        assert_eq!(
+            (unsent.maybe_applied(), unsent.request()),
+            (true, Some("request"))
+        );
+        let refused = options.after_retry(Error::new(
+            ErrorKind::ConditionFailed,
+            "the key has no value",
+        ));
         assert_eq!((refused.maybe_applied(), refused.request()), (false, None));
         let first = WriteOptions::default().after_retry(Error::new(ErrorKind::Timeout, "late"));
         assert!(!first.maybe_applied());

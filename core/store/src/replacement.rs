@@ -39,7 +39,11 @@ impl Replacement {
         };
         let mode = there.as_ref().map_or(0o600, |there| there.mode() & 0o777);
         let path = place.with_file_name(format!(".ringkeep-{unique:016x}"));
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(mode)
+            .open(&path)?;
         let begun = Self { file, path, place };
         if let Some(there) = there {
             // Set them again, because the umask may have removed some bits.
@@ -57,7 +61,10 @@ impl Replacement {
     pub fn finish(self) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, &self.place)?;
-        let directory = self.place.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let directory = self
+            .place
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty());
         File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
     }
 }

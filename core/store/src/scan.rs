@@ -49,7 +49,10 @@ enum Items {
     /// The leaders have already removed expired values.
     Strong(IntoIter<(Bytes, FoundValue)>),
     /// Values that expire before `now`, in Unix milliseconds, are hidden.
-    Eventual { records: IntoIter<(Bytes, Record)>, now: u64 },
+    Eventual {
+        records: IntoIter<(Bytes, Record)>,
+        now: u64,
+    },
 }
 
 impl Items {
@@ -64,11 +67,17 @@ impl Items {
         Some(match self {
             Self::Strong(values) => {
                 let (key, found) = values.next()?;
-                ScanItem { entry: strong::entry(resolved, key.clone(), Some(found)), key }
+                ScanItem {
+                    entry: strong::entry(resolved, key.clone(), Some(found)),
+                    key,
+                }
             }
             Self::Eventual { records, now } => {
                 let (key, record) = records.next()?;
-                ScanItem { entry: resolved.entry(key.clone(), Some(&record), *now), key }
+                ScanItem {
+                    entry: resolved.entry(key.clone(), Some(&record), *now),
+                    key,
+                }
             }
         })
     }
@@ -85,7 +94,9 @@ struct Page {
 
 impl fmt::Debug for Page {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Page").field("items", &self.items.len()).finish_non_exhaustive()
+        f.debug_struct("Page")
+            .field("items", &self.items.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -129,7 +140,10 @@ impl Scan {
     #[doc(hidden)]
     #[must_use]
     pub fn with_collections(self) -> Self {
-        Self { with_collections: true, ..self }
+        Self {
+            with_collections: true,
+            ..self
+        }
     }
 
     /// Returns the next item if it is already buffered. Does not wait.
@@ -207,7 +221,8 @@ impl Scan {
                     Leave it out",
                 ));
             }
-            let request = self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
+            let request =
+                self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
             let page = fetch(&self.bucket, &resolved, request, self.with_collections).await?;
             self.take(page);
             Ok(())
@@ -215,7 +230,12 @@ impl Scan {
     }
 
     /// The request for the page after the buffered one.
-    fn request(&self, resolved: &Resolved, deadline: Deadline, caller: Caller) -> Result<ScanRequest> {
+    fn request(
+        &self,
+        resolved: &Resolved,
+        deadline: Deadline,
+        caller: Caller,
+    ) -> Result<ScanRequest> {
         let options = &self.options.read;
         let left = u32::try_from(self.left()).unwrap_or(u32::MAX);
         let (level, need) = resolved.read_level(options, self.bucket.store.defaults.consistency)?;
@@ -227,7 +247,12 @@ impl Scan {
             inclusive: self.inclusive,
             prefix: self.options.prefix.clone(),
             end: self.options.end.clone(),
-            items_max: if sparse { self.page_items } else { self.page_items.min(left) }.max(1),
+            items_max: if sparse {
+                self.page_items
+            } else {
+                self.page_items.min(left)
+            }
+            .max(1),
             level,
             need,
             sloppy: resolved.sloppy(options.sloppy, self.bucket.store.defaults.sloppy, level)?,
@@ -239,7 +264,9 @@ impl Scan {
 
     /// How many items the limit allows after the buffered ones.
     fn left(&self) -> u64 {
-        let taken = self.given.saturating_add(self.page.as_ref().map_or(0, |page| page.items.len()) as u64);
+        let taken = self
+            .given
+            .saturating_add(self.page.as_ref().map_or(0, |page| page.items.len()) as u64);
         self.options.limit.unwrap_or(u64::MAX).saturating_sub(taken)
     }
 
@@ -276,7 +303,11 @@ impl Scan {
         self.page = Some(page);
         self.page_items = (self.page_items * 4).min(PAGE_ITEMS_MAX);
         // Many scans end within the first pages. For a client of this node, a task would be outside its account.
-        if !self.done && self.page_items >= AHEAD_ITEMS && self.left() > 0 && Scope::current().is_none() {
+        if !self.done
+            && self.page_items >= AHEAD_ITEMS
+            && self.left() > 0
+            && Scope::current().is_none()
+        {
             // If this fails, so does the next fetch, which returns the error.
             let _failed = self.fetch_ahead();
         }
@@ -294,21 +325,45 @@ async fn fetch(
     let measured = (request.trace, request.deadline);
     let scanning = bucket.store.driver.scan(request).instrument(span);
     let (listed, items, more, last) = match timed(bucket, "scan", measured, scanning).await? {
-        Scanned::Strong(Listed { mut items, more, .. }) => {
+        Scanned::Strong(Listed {
+            mut items, more, ..
+        }) => {
             // The position outlives the page, and a slice would keep it in memory.
-            let last = items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
+            let last = items
+                .last()
+                .map(|(key, _)| Bytes::copy_from_slice(key))
+                .unwrap_or_default();
             let listed = items.len();
             items.retain(|(_, found)| {
                 found.version > Time(0) && (with_collections || !is_collection(&found.value))
             });
             (listed, Items::Strong(items.into_iter()), more, last)
         }
-        Scanned::Eventual(ScannedPage { mut items, more, last, now }) => {
+        Scanned::Eventual(ScannedPage {
+            mut items,
+            more,
+            last,
+            now,
+        }) => {
             let listed = items.len();
             let now = now.unix_ms();
             items.retain(|(_, record)| resolved.has_value(record, now));
-            (listed, Items::Eventual { records: items.into_iter(), now }, more, last)
+            (
+                listed,
+                Items::Eventual {
+                    records: items.into_iter(),
+                    now,
+                },
+                more,
+                last,
+            )
         }
     };
-    Ok(Page { sparse: items.len() < listed, items, resolved: resolved.clone(), more, last })
+    Ok(Page {
+        sparse: items.len() < listed,
+        items,
+        resolved: resolved.clone(),
+        more,
+        last,
+    })
 }

@@ -41,10 +41,12 @@ pub(super) fn check_write(options: &WriteOptions, kind: Kind) -> Result<()> {
         Kind::Eventual if options.ttl == Some(Ttl::Keep) => {
             Err(only_strong("keeping the expiry needs a strong bucket"))
         }
-        Kind::Eventual if options.condition.is_some() => {
-            Err(only_strong("conditions such as if_absent need a strong bucket"))
+        Kind::Eventual if options.condition.is_some() => Err(only_strong(
+            "conditions such as if_absent need a strong bucket",
+        )),
+        Kind::Eventual if options.retry.is_some() => {
+            Err(only_strong("retry needs a strong bucket"))
         }
-        Kind::Eventual if options.retry.is_some() => Err(only_strong("retry needs a strong bucket")),
         _ => Ok(()),
     }
 }
@@ -63,7 +65,9 @@ pub(super) fn check_read(options: &ReadOptions) -> Result<bool> {
 }
 
 fn only_strong(text: &str) -> Error {
-    Error::invalid(format!("{text}; this one is eventual. Create it with kind=strong"))
+    Error::invalid(format!(
+        "{text}; this one is eventual. Create it with kind=strong"
+    ))
 }
 
 /// The transaction that runs a command if the condition in the options holds.
@@ -75,12 +79,18 @@ pub(super) fn conditional(
     deadline: Deadline,
 ) -> TransactRequest {
     let new = match options.condition.map(Condition::expected) {
-        Some(expected) => {
-            resolved.request(bucket, [Call::check(call.key().clone(), expected), call], deadline)
-        }
+        Some(expected) => resolved.request(
+            bucket,
+            [Call::check(call.key().clone(), expected), call],
+            deadline,
+        ),
         None => resolved.request(bucket, [call], deadline),
     };
-    TransactRequest { retry: options.retry.clone(), caller: caller(options.event_loop), ..new }
+    TransactRequest {
+        retry: options.retry.clone(),
+        caller: caller(options.event_loop),
+        ..new
+    }
 }
 
 /// The result of a transaction whose checks have held.
@@ -113,7 +123,9 @@ pub(super) fn found(reply: Reply) -> Result<Option<FoundValue>> {
 
 /// Whether a read can return this. Otherwise it takes the way of a transaction, which reports the error.
 fn is_string(found: &Option<FoundValue>) -> bool {
-    !found.as_ref().is_some_and(|found| is_collection(&found.value))
+    !found
+        .as_ref()
+        .is_some_and(|found| is_collection(&found.value))
 }
 
 pub(super) fn no_reply() -> Error {
@@ -122,7 +134,10 @@ pub(super) fn no_reply() -> Error {
 
 /// The packed numbers of a reply.
 pub(super) fn numbers<const N: usize>(reply: &Reply) -> Result<[u64; N]> {
-    reply.bytes().and_then(|bytes| ringkeep_commands::unpack(bytes).ok()).ok_or_else(no_reply)
+    reply
+        .bytes()
+        .and_then(|bytes| ringkeep_commands::unpack(bytes).ok())
+        .ok_or_else(no_reply)
 }
 
 /// Runs a request with one transaction.
@@ -131,20 +146,30 @@ pub(super) fn transact<'a>(
     resolved: &Resolved,
     request: TransactRequest,
 ) -> impl Future<Output = Result<Executed>> + use<'a> {
-    let calls = request.transactions.first().map(|only| Arc::clone(&only.calls)).unwrap_or_default();
+    let calls = request
+        .transactions
+        .first()
+        .map(|only| Arc::clone(&only.calls))
+        .unwrap_or_default();
     let measured = (request.trace, request.deadline);
     let checked = match resolved.kind {
         Kind::Strong => bucket.check_calls(&calls),
-        Kind::Eventual => {
-            Err(only_strong("atomic updates, locks, queues and rate limits need a strong bucket"))
-        }
+        Kind::Eventual => Err(only_strong(
+            "atomic updates, locks, queues and rate limits need a strong bucket",
+        )),
     };
     // This is no async function, because its future would hold the request twice.
     let doing = checked.map(|()| {
         let span = tracing::debug_span!("transact", trace = %request.trace, bucket = bucket.name());
         bucket.store.driver.transact(request).instrument(span)
     });
-    async move { executed(bucket, timed(bucket, "transact", measured, doing?).await?.only()?, &calls) }
+    async move {
+        executed(
+            bucket,
+            timed(bucket, "transact", measured, doing?).await?.only()?,
+            &calls,
+        )
+    }
 }
 
 /// Converts the outcome of a transaction with these commands.
@@ -155,9 +180,15 @@ pub(super) fn executed(
 ) -> Result<Executed> {
     bucket.store.absorb(now);
     match outcome {
-        Outcome::Done { version, replies } => Ok(Executed { version: version.map(Version::from), replies }),
+        Outcome::Done { version, replies } => Ok(Executed {
+            version: version.map(Version::from),
+            replies,
+        }),
         Outcome::Refused { index, found } => {
-            let key = calls.get(usize::from(index)).map(|check| check.key().clone()).unwrap_or_default();
+            let key = calls
+                .get(usize::from(index))
+                .map(|check| check.key().clone())
+                .unwrap_or_default();
             Err(condition_failed(key, found))
         }
         Outcome::Forgotten { .. } | Outcome::Unknown => {
@@ -173,27 +204,53 @@ fn condition_failed(key: Bytes, found: Option<FoundValue>) -> Error {
         Some(found) => format!("the key has version {}", found.version),
         None => "the key has no value".to_owned(),
     };
-    let shown = |value: Bytes| if is_collection(&value) { Bytes::new() } else { value };
+    let shown = |value: Bytes| {
+        if is_collection(&value) {
+            Bytes::new()
+        } else {
+            value
+        }
+    };
     let found = found.map(|found| (shown(found.value), found.version.0));
     Error::new(ErrorKind::ConditionFailed, text).with_detail(Detail::ConditionFailed { key, found })
 }
 
 /// The receipt of a write. A majority of the owners has certainly stored it.
 pub(super) fn receipt(resolved: &Resolved, key: &[u8], version: Option<Version>) -> Receipt {
-    let owners = resolved
-        .settings()
-        .map(|bucket| resolved.topology.replica_set(resolved.partition(key), bucket).present().len());
+    let owners = resolved.settings().map(|bucket| {
+        resolved
+            .topology
+            .replica_set(resolved.partition(key), bucket)
+            .present()
+            .len()
+    });
     let owners = u32::try_from(majority(owners.unwrap_or(1))).unwrap_or(u32::MAX);
-    Receipt { context: Context::none(), owners, fallbacks: 0, version }
+    Receipt {
+        context: Context::none(),
+        owners,
+        fallbacks: 0,
+        version,
+    }
 }
 
 /// The result of a read.
 pub(super) fn entry(resolved: &Resolved, key: Bytes, found: Option<FoundValue>) -> Entry {
     let version = found.as_ref().map(|found| Version::from(found.version));
-    let siblings = Vec::from_iter(found.map(|found| Value { bytes: found.value, expires: found.expires }));
+    let siblings = Vec::from_iter(found.map(|found| Value {
+        bytes: found.value,
+        expires: found.expires,
+    }));
     let shown = version.map(|_| 0);
     let resolver = resolved.resolver;
-    Entry { key, siblings, shown, deleted: false, resolver, context: Context::none(), version }
+    Entry {
+        key,
+        siblings,
+        shown,
+        deleted: false,
+        resolver,
+        context: Context::none(),
+        version,
+    }
 }
 
 /// See [`Bucket::incr`].
@@ -241,7 +298,12 @@ impl Bucket {
     /// Adds to a decimal integer and returns the sum. An absent key counts as 0. An existing value
     /// keeps its expiry. Only in strong buckets.
     pub fn incr(&self, key: impl Into<Bytes>, by: i64) -> Incr {
-        Incr { bucket: self.clone(), key: key.into(), by, options: WriteOptions::default() }
+        Incr {
+            bucket: self.clone(),
+            key: key.into(),
+            by,
+            options: WriteOptions::default(),
+        }
     }
 
     /// Appends to a value and returns its new length in bytes. An absent key counts as empty. An
@@ -258,7 +320,12 @@ impl Bucket {
     /// Gives a value a new time to live, without sending the value. Zero means that it never expires. The value
     /// gets a new version. Returns whether the key exists. Ignores the option `ttl`. Only in strong buckets.
     pub fn touch(&self, key: impl Into<Bytes>, ttl: Duration) -> Touch {
-        Touch { bucket: self.clone(), key: key.into(), ttl, options: WriteOptions::default() }
+        Touch {
+            bucket: self.clone(),
+            key: key.into(),
+            ttl,
+            options: WriteOptions::default(),
+        }
     }
 
     /// Replaces a value atomically. `change` receives the current value, or `None` if the key is
@@ -270,7 +337,12 @@ impl Bucket {
     where
         F: FnMut(Option<&Bytes>) -> Result<Option<Bytes>> + Send + 'static,
     {
-        Update { bucket: self.clone(), key: key.into(), change, options: WriteOptions::default() }
+        Update {
+            bucket: self.clone(),
+            key: key.into(),
+            change,
+            options: WriteOptions::default(),
+        }
     }
 
     /// Runs commands on keys with one tag at one moment, and returns their replies. Only for the crates of Ringkeep.
@@ -281,7 +353,11 @@ impl Bucket {
     pub async fn run(&self, calls: Calls) -> Result<Replies> {
         let deadline = self.deadline(None)?;
         let resolved = self.resolve_or_wait(deadline).await?;
-        Ok(transact(self, &resolved, resolved.request(self, calls, deadline)).await?.replies)
+        Ok(
+            transact(self, &resolved, resolved.request(self, calls, deadline))
+                .await?
+                .replies,
+        )
     }
 
     /// Reads a key of a strong bucket at once, if that needs no other node.
@@ -292,7 +368,10 @@ impl Bucket {
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
         self.check_key(key).ok()?;
-        self.store.driver.read_now(&resolved.topology, resolved.settings()?, key, caller).filter(is_string)
+        self.store
+            .driver
+            .read_now(&resolved.topology, resolved.settings()?, key, caller)
+            .filter(is_string)
     }
 
     /// Like `get` without options, but only if the value is at hand: this node is the only owner of a strong bucket's
@@ -302,10 +381,16 @@ impl Bucket {
     #[inline]
     pub fn get_now(&self, key: &[u8], event_loop: bool) -> Option<Option<Bytes>> {
         let topology = self.store.driver.topology()?;
-        let bucket = self.find(&topology).ok().filter(|bucket| bucket.kind == Kind::Strong)?;
+        let bucket = self
+            .find(&topology)
+            .ok()
+            .filter(|bucket| bucket.kind == Kind::Strong)?;
         self.check_key(key).ok()?;
-        let found =
-            self.store.driver.read_now(&topology, bucket, key, caller(event_loop)).filter(is_string)?;
+        let found = self
+            .store
+            .driver
+            .read_now(&topology, bucket, key, caller(event_loop))
+            .filter(is_string)?;
         Some(found.map(|found| found.value))
     }
 
@@ -314,7 +399,9 @@ impl Bucket {
         let key_bytes_max = self.store.driver.settings().limits.key_bytes as usize;
         calls.iter().try_for_each(|call| {
             call.validate(key_bytes_max)?;
-            call.values().iter().try_for_each(|value| self.check_value(value))
+            call.values()
+                .iter()
+                .try_for_each(|value| self.check_value(value))
         })
     }
 
@@ -323,13 +410,25 @@ impl Bucket {
         check_write(options, Kind::Strong)?;
         let deadline = self.deadline(options.timeout)?;
         let resolved = self.resolve_or_wait(deadline).await?;
-        let sending = transact(self, &resolved, conditional(self, &resolved, call, options, deadline));
+        let sending = transact(
+            self,
+            &resolved,
+            conditional(self, &resolved, call, options, deadline),
+        );
         Ok(sending.await?.last()?.0)
     }
 
     /// Runs a command that changes a key and replies with an integer. A new value gets the ttl of the options.
-    async fn change(&self, command: Command, arguments: &[Bytes], options: &WriteOptions) -> Result<i64> {
-        let call = || Call { expiry: expiry(options.ttl), ..command.call(arguments.iter().cloned()) };
+    async fn change(
+        &self,
+        command: Command,
+        arguments: &[Bytes],
+        options: &WriteOptions,
+    ) -> Result<i64> {
+        let call = || Call {
+            expiry: expiry(options.ttl),
+            ..command.call(arguments.iter().cloned())
+        };
         match self.command(call(), options).await? {
             Reply::Integer(number) => Ok(number),
             Reply::Error(text) => Err(self.explain_refusal(call().key(), &text)),
@@ -342,12 +441,16 @@ impl Bucket {
         let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
         Error::invalid(match text.strip_prefix("ERR ").unwrap_or(text) {
             NOT_AN_INTEGER => {
-                format!("the value of {key:?} is not a 64-bit integer: use another key for the counter")
+                format!(
+                    "the value of {key:?} is not a 64-bit integer: use another key for the counter"
+                )
             }
             OVERFLOW => format!("the sum at {key:?} exceeds 64 bits"),
             TOO_LONG => {
                 let most = self.store.driver.settings().limits.value_bytes;
-                format!("the value of {key:?} would have more than {most} bytes: continue under another key")
+                format!(
+                    "the value of {key:?} would have more than {most} bytes: continue under another key"
+                )
             }
             WRONG_TYPE => NOT_A_STRING.to_owned(),
             other => other.to_owned(),
@@ -359,8 +462,20 @@ impl IntoFuture for Incr {
     type Output = Result<i64>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
-        let Self { bucket, key, by, options } = self;
-        let arguments = [key, if by == 1 { Bytes::from_static(b"1") } else { by.to_string().into() }];
+        let Self {
+            bucket,
+            key,
+            by,
+            options,
+        } = self;
+        let arguments = [
+            key,
+            if by == 1 {
+                Bytes::from_static(b"1")
+            } else {
+                by.to_string().into()
+            },
+        ];
         Box::pin(async move {
             let sum = bucket.change(Command::IncrBy, &arguments, &options).await;
             sum.map_err(|error| options.after_retry(error).during("incr"))
@@ -372,11 +487,18 @@ impl IntoFuture for Append {
     type Output = Result<u64>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
-        let Self { bucket, key, value, options } = self;
+        let Self {
+            bucket,
+            key,
+            value,
+            options,
+        } = self;
         let arguments = [key, value];
         Box::pin(async move {
             let length = bucket.change(Command::Append, &arguments, &options).await;
-            length.map(i64::unsigned_abs).map_err(|error| options.after_retry(error).during("append"))
+            length
+                .map(i64::unsigned_abs)
+                .map_err(|error| options.after_retry(error).during("append"))
         })
     }
 }
@@ -386,10 +508,17 @@ impl IntoFuture for Touch {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         let ttl = self.ttl;
-        let Self { bucket, key, options, .. } = self.ttl(ttl);
+        let Self {
+            bucket,
+            key,
+            options,
+            ..
+        } = self.ttl(ttl);
         Box::pin(async move {
             let count = bucket.change(Command::Refresh, &[key], &options).await;
-            count.map(|count| count == 1).map_err(|error| options.after_retry(error).during("touch"))
+            count
+                .map(|count| count == 1)
+                .map_err(|error| options.after_retry(error).during("touch"))
         })
     }
 }
@@ -410,11 +539,16 @@ where
     F: FnMut(Option<&Bytes>) -> Result<Option<Bytes>> + Send + 'static,
 {
     async fn run(mut self) -> Result<Option<Bytes>> {
-        let begun = check_write(&self.options, Kind::Strong).and_then(|()| match self.options.condition {
-            Some(_) => Err(Error::invalid("update takes no condition: its function gets the present value")),
-            None => self.bucket.begin(self.options.timeout),
-        });
-        let transaction = begun.map_err(|error| self.options.after_retry(error))?.named("update");
+        let begun =
+            check_write(&self.options, Kind::Strong).and_then(|()| match self.options.condition {
+                Some(_) => Err(Error::invalid(
+                    "update takes no condition: its function gets the present value",
+                )),
+                None => self.bucket.begin(self.options.timeout),
+            });
+        let transaction = begun
+            .map_err(|error| self.options.after_retry(error))?
+            .named("update");
         if let Some(request) = &self.options.retry
             && !transaction.retry(request).await?
         {

@@ -39,9 +39,13 @@ impl Bucket {
     /// # Errors
     /// The error of `steps`, in which case nothing is written. `Timeout` if conflicts continue
     /// until the deadline. Otherwise as for a write.
-    pub async fn transaction<T>(&self, steps: impl AsyncFnMut(&mut Transaction) -> Result<T>) -> Result<T> {
+    pub async fn transaction<T>(
+        &self,
+        steps: impl AsyncFnMut(&mut Transaction) -> Result<T>,
+    ) -> Result<T> {
         let run = async { self.begin(None)?.repeat(steps).await };
-        run.await.map_err(|error: Error| error.during("transaction"))
+        run.await
+            .map_err(|error: Error| error.during("transaction"))
     }
 
     /// Repeats a transaction whose error had this [request](Error::request). The two calls take effect
@@ -62,7 +66,8 @@ impl Bucket {
             }
             transaction.repeat(steps).await.map(Some)
         };
-        run.await.map_err(|error: Error| error.during("transaction"))
+        run.await
+            .map_err(|error: Error| error.during("transaction"))
     }
 
     /// Starts a transaction that the caller commits. `timeout` covers the whole transaction.
@@ -122,8 +127,14 @@ struct Contention {
 impl Contention {
     /// The commands that reserve the keys for this time. Zero ends the reservation.
     fn reserve(&self, time_ms: u64) -> Vec<Call> {
-        let call = |(key, owner): (&Bytes, u64)| Command::Reserve.call([key.clone(), pack([owner, time_ms])]);
-        self.keys.iter().zip(self.owner.into_iter().cycle()).map(call).collect()
+        let call = |(key, owner): (&Bytes, u64)| {
+            Command::Reserve.call([key.clone(), pack([owner, time_ms])])
+        };
+        self.keys
+            .iter()
+            .zip(self.owner.into_iter().cycle())
+            .map(call)
+            .collect()
     }
 }
 
@@ -175,7 +186,10 @@ impl Steps {
     fn checks(&self) -> impl Iterator<Item = Call> {
         let expected = |found: &FoundValue| Expected::Version(found.version);
         self.seen.iter().map(move |(key, found)| {
-            Call::check(key.clone(), found.as_ref().map_or(Expected::Absent, expected))
+            Call::check(
+                key.clone(),
+                found.as_ref().map_or(Expected::Absent, expected),
+            )
         })
     }
 
@@ -184,13 +198,25 @@ impl Steps {
         let changed = self.changes.keys().chain(self.pushes.iter().map(Call::key));
         let changed = changed.take(if next.is_some() { 1 } else { usize::MAX });
         let mut keys = self.seen.keys().take(1).chain(changed).chain(next);
-        let Some(first) = keys.next() else { return Ok(()) };
-        let Some(other) = keys.find(|key| tag(key) != tag(first)) else { return Ok(()) };
+        let Some(first) = keys.next() else {
+            return Ok(());
+        };
+        let Some(other) = keys.find(|key| tag(key) != tag(first)) else {
+            return Ok(());
+        };
         // If the bucket is not known yet, its leader checks the keys.
-        if bucket.resolve().map_or(true, |resolved| resolved.topology.is_colocated(resolved.id)) {
+        if bucket
+            .resolve()
+            .map_or(true, |resolved| resolved.topology.is_colocated(resolved.id))
+        {
             return Ok(());
         }
-        let shown = |key: &[u8]| String::from_utf8_lossy(key).chars().take(64).collect::<String>();
+        let shown = |key: &[u8]| {
+            String::from_utf8_lossy(key)
+                .chars()
+                .take(64)
+                .collect::<String>()
+        };
         let first = shown(first);
         let other = shown(other);
         Err(Error::invalid(format!(
@@ -209,7 +235,11 @@ impl Transaction {
 
     /// The part of this call that a repetition must share. Its function may lead to other commands.
     fn naming(&self) -> Naming {
-        if self.operation == "update" { Naming::Key } else { Naming::Partition }
+        if self.operation == "update" {
+            Naming::Key
+        } else {
+            Naming::Partition
+        }
     }
 
     /// Runs `steps` until its changes take effect.
@@ -230,16 +260,25 @@ impl Transaction {
     /// `InvalidArgument` if the request belongs to another call. Otherwise as for a write.
     pub async fn retry(&self, request: &str) -> Result<bool> {
         let _turn = self.turn.lock().await;
-        self.cancel(request.to_owned()).await.map_err(|error| self.complete(error))
+        self.cancel(request.to_owned())
+            .await
+            .map_err(|error| self.complete(error))
     }
 
     /// Cancels the earlier call, unless it has taken effect. Returns whether it was canceled.
     async fn cancel(&self, request: String) -> Result<bool> {
-        *self.repeated.lock() = Repeated { request: Some(request.clone()), canceled: None };
+        *self.repeated.lock() = Repeated {
+            request: Some(request.clone()),
+            canceled: None,
+        };
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
         let trace = self.bucket.env().trace();
         let cancel = TransactRequest::cancel(resolved.id, request, self.deadline, trace);
-        let cancel = TransactRequest { naming: self.naming(), caller: Caller::EventLoop, ..cancel };
+        let cancel = TransactRequest {
+            naming: self.naming(),
+            caller: Caller::EventLoop,
+            ..cancel
+        };
         let canceled = transact(&self.bucket, &resolved, cancel).await?.version;
         self.repeated.lock().canceled = canceled;
         Ok(canceled.is_some())
@@ -249,7 +288,10 @@ impl Transaction {
     #[must_use]
     pub fn earlier_request(&self) -> Option<String> {
         let repeated = self.repeated.lock();
-        repeated.request.clone().filter(|_| repeated.canceled.is_none())
+        repeated
+            .request
+            .clone()
+            .filter(|_| repeated.canceled.is_none())
     }
 
     /// Adds the operation to an error, and says so if an earlier call may have taken effect.
@@ -268,7 +310,10 @@ impl Transaction {
     /// `ConditionFailed` if another writer has changed a key that was read before: see `conflicted`. Otherwise
     /// the same as for a read.
     pub async fn get(&self, key: impl Into<Bytes>) -> Result<Option<Bytes>> {
-        let found = self.find(key.into()).await.map_err(|error| self.complete(error))?;
+        let found = self
+            .find(key.into())
+            .await
+            .map_err(|error| self.complete(error))?;
         Ok(found.map(|found| found.value))
     }
 
@@ -313,7 +358,15 @@ impl Transaction {
                 return Ok(found.clone());
             }
             steps.check_tags(&self.bucket, Some(&key))?;
-            (steps.seen.len(), steps.seen.values().flatten().map(|found| found.version).max())
+            (
+                steps.seen.len(),
+                steps
+                    .seen
+                    .values()
+                    .flatten()
+                    .map(|found| found.version)
+                    .max(),
+            )
         };
         let get = || Call::get(key.clone());
         let mut found = None;
@@ -347,12 +400,22 @@ impl Transaction {
 
     async fn send(&self, calls: Vec<Call>) -> Result<Option<FoundValue>> {
         let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
-        let Repeated { request: retry, canceled } = self.repeated.lock().clone();
+        let Repeated {
+            request: retry,
+            canceled,
+        } = self.repeated.lock().clone();
         let canceled = canceled.map(Version::time);
         let new = resolved.request(&self.bucket, calls, self.deadline);
-        let request =
-            TransactRequest { naming: self.naming(), retry, canceled, caller: Caller::EventLoop, ..new };
-        transact(&self.bucket, &resolved, request).await?.into_found()
+        let request = TransactRequest {
+            naming: self.naming(),
+            retry,
+            canceled,
+            caller: Caller::EventLoop,
+            ..new
+        };
+        transact(&self.bucket, &resolved, request)
+            .await?
+            .into_found()
     }
 
     /// Names the cause that has used up most of the time, if a request fails because the deadline has passed.
@@ -373,7 +436,9 @@ impl Transaction {
             ),
         };
         let request = error.request().map(str::to_owned);
-        Error::new(ErrorKind::Timeout, text).maybe_applied_if(error.maybe_applied()).with_request(request)
+        Error::new(ErrorKind::Timeout, text)
+            .maybe_applied_if(error.maybe_applied())
+            .with_request(request)
     }
 
     /// Writes a value when the transaction commits. If it has read the key, the value keeps its expiry.
@@ -393,17 +458,31 @@ impl Transaction {
 
     /// Adds a job to a queue when the transaction commits. The name needs the `{tag}` of the keys.
     pub fn push(&self, queue: impl Into<Bytes>, value: impl Into<Bytes>, delay: Duration) {
-        self.steps.lock().pushes.push(crate::recipes::queue::push(queue.into(), value.into(), delay));
+        self.steps.lock().pushes.push(crate::recipes::queue::push(
+            queue.into(),
+            value.into(),
+            delay,
+        ));
     }
 
     pub(super) fn change(&self, key: Bytes, value: Option<Bytes>, ttl: Option<Ttl>) {
         let mut steps = self.steps.lock();
         let before = steps.changes.get(&key);
-        let was_read = steps.seen.contains_key(&key) || before.is_some_and(|change| change.was_read);
+        let was_read =
+            steps.seen.contains_key(&key) || before.is_some_and(|change| change.was_read);
         let keeps = was_read && value.is_some();
         planted!(ChangesDropExpiry => let keeps = false);
-        let kept = before.map_or(Some(Ttl::Keep), |change| change.ttl).filter(|_| keeps);
-        steps.changes.insert(key, StagedWrite { value, ttl: ttl.or(kept), was_read });
+        let kept = before
+            .map_or(Some(Ttl::Keep), |change| change.ttl)
+            .filter(|_| keeps);
+        steps.changes.insert(
+            key,
+            StagedWrite {
+                value,
+                ttl: ttl.or(kept),
+                was_read,
+            },
+        );
     }
 
     /// Checks that the transaction has not ended.
@@ -417,7 +496,9 @@ impl Transaction {
     fn open_steps(&self) -> Result<MutexGuard<'_, Steps>> {
         let steps = self.steps.lock();
         if steps.ended {
-            return Err(Error::invalid("the transaction has ended: begin a new transaction"));
+            return Err(Error::invalid(
+                "the transaction has ended: begin a new transaction",
+            ));
         }
         Ok(steps)
     }
@@ -434,7 +515,9 @@ impl Transaction {
 
     async fn write(&self) -> Result<bool> {
         let _turn = self.turn.lock().await;
-        let Some(steps) = self.end()? else { return self.after_conflict().await.map(|()| false) };
+        let Some(steps) = self.end()? else {
+            return self.after_conflict().await.map(|()| false);
+        };
         if steps.is_empty() {
             return Ok(true);
         }
@@ -461,19 +544,26 @@ impl Transaction {
         let mut contention = self.contention.lock();
         if contention.conflicts + 1 >= CONFLICTS_MAX {
             let room = RESERVED_MAX.saturating_sub(contention.keys.len());
-            contention.keys.extend(steps.seen.keys().take(room).cloned());
+            contention
+                .keys
+                .extend(steps.seen.keys().take(room).cloned());
         }
         if steps.conflicted {
             return Ok(None);
         }
         steps.check_tags(&self.bucket, None)?;
-        let changes =
-            std::mem::take(&mut steps.changes).into_iter().map(|(key, change)| match change.value {
+        let changes = std::mem::take(&mut steps.changes)
+            .into_iter()
+            .map(|(key, change)| match change.value {
                 Some(value) => Call::put(key, value, expiry(change.ttl)),
                 None => Call::delete(key),
             });
         let resolved = self.bucket.resolve().ok();
-        let changes = changes.map(|call| resolved.iter().fold(call, |call, resolved| resolved.change(call)));
+        let changes = changes.map(|call| {
+            resolved
+                .iter()
+                .fold(call, |call, resolved| resolved.change(call))
+        });
         let pushes = std::mem::take(&mut steps.pushes);
         let mut all = contention.reserve(0);
         all.extend(steps.checks().chain(changes).chain(pushes));
@@ -485,18 +575,31 @@ impl Transaction {
     /// has. A reader's token cannot.
     async fn reserve(&self) -> bool {
         let calls = {
-            let took = self.deadline.age().saturating_sub(self.steps.lock().earlier);
+            let took = self
+                .deadline
+                .age()
+                .saturating_sub(self.steps.lock().earlier);
             let mut contention = self.contention.lock();
             contention.conflicts += 1;
             if contention.conflicts >= CONFLICTS_MAX {
-                contention.owner.get_or_insert_with(|| self.bucket.env().random());
+                contention
+                    .owner
+                    .get_or_insert_with(|| self.bucket.env().random());
             }
             contention.reserve(milliseconds(took).saturating_mul(4).saturating_add(20))
         };
         let send = async {
             let resolved = self.bucket.resolve_or_wait(self.deadline).await?;
             let request = resolved.request(&self.bucket, calls.clone(), self.deadline);
-            transact(&self.bucket, &resolved, TransactRequest { caller: Caller::EventLoop, ..request }).await
+            transact(
+                &self.bucket,
+                &resolved,
+                TransactRequest {
+                    caller: Caller::EventLoop,
+                    ..request
+                },
+            )
+            .await
         };
         let is_reserved = !calls.is_empty() && send.await.is_ok();
         self.contention.lock().owner.take_if(|_| !is_reserved);
@@ -508,7 +611,8 @@ impl Transaction {
         let env = self.bucket.env();
         let mut backoff = self.steps.lock().backoff;
         if !self.reserve().await {
-            env.sleep(backoff.jittered(env).min(self.deadline.remaining())).await;
+            env.sleep(backoff.jittered(env).min(self.deadline.remaining()))
+                .await;
         }
         if self.deadline.passed() {
             return Err(Error::new(ErrorKind::Timeout, CONFLICTS));
@@ -523,6 +627,7 @@ const CONFLICTS: &str = "other writers changed the same keys until the deadline 
 
 /// The error of a read that would break the snapshot.
 fn outdated() -> Error {
-    let text = "another writer has changed a key that the transaction has read, so it will run again";
+    let text =
+        "another writer has changed a key that the transaction has read, so it will run again";
     Error::new(ErrorKind::ConditionFailed, text)
 }

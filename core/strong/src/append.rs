@@ -59,7 +59,10 @@ impl Appender {
         request: Option<(RequestId, &[u8])>,
         shares_write: bool,
     ) -> Result<Option<(Lsn, Position)>> {
-        let position = Position { term: state.hard_state.current_term, version };
+        let position = Position {
+            term: state.hard_state.current_term,
+            version,
+        };
         let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
         // The reads of watchers wait for the lock of the shard.
         self.deps.sessions.changed(id.bucket, version, info.keys());
@@ -67,20 +70,28 @@ impl Appender {
             .0
             .iter()
             .map(|(key, record)| (key, record.as_ref().and_then(|one| one.expiry?.countdown)));
-        let locks = locks.filter(|(key, lock)| lock.is_some() || state.checkpoints.contains_key(*key));
+        let locks =
+            locks.filter(|(key, lock)| lock.is_some() || state.checkpoints.contains_key(*key));
         let locks: Vec<_> = locks.map(|(key, lock)| (key.clone(), lock)).collect();
         let dated = |record: Record| Record {
-            version: Some(record.version).filter(|kept| *kept > Time(0)).unwrap_or(version),
+            version: Some(record.version)
+                .filter(|kept| *kept > Time(0))
+                .unwrap_or(version),
             ..record
         };
-        let changes = changes.0.into_iter().map(|(key, record)| (key, record.map(dated)));
+        let changes = changes
+            .0
+            .into_iter()
+            .map(|(key, record)| (key, record.map(dated)));
         // No request is answered before the next sync, or before a follower has answered the next message. Both write
         // the buffer. Learners alone delay no answer.
         let is_alone = state.leading.as_ref().is_none_or(Leading::is_majority);
         let waits = self.deps.engine().durability() == Durability::Sync || is_alone && shares_write;
         match state.lead(id, info, changes, waits || !is_alone, self.deps.engine()) {
             Ok(lsn) => {
-                locks.iter().for_each(|(key, lock)| self.checkpoints.track_lock(id, state, key, *lock));
+                locks
+                    .iter()
+                    .for_each(|(key, lock)| self.checkpoints.track_lock(id, state, key, *lock));
                 if let Some(leading) = &mut state.leading {
                     self.replicator.unannounced.add(id, leading);
                     if !waits {
@@ -93,8 +104,9 @@ impl Appender {
                 // Unless the disk was full, the batch may or may not have been stored. Step down,
                 // because another owner may have a working disk.
                 let uncertain = error.kind() != ErrorKind::StorageFull;
-                let stays =
-                    |leading: &mut Leading| !uncertain && (leading.full || leading.followers().is_empty());
+                let stays = |leading: &mut Leading| {
+                    !uncertain && (leading.full || leading.followers().is_empty())
+                };
                 if !state.leading.as_mut().is_some_and(stays) {
                     state.leading = None;
                 }
@@ -110,14 +122,18 @@ impl Appender {
         (lsn, position): (Lsn, Position),
         deadline: Deadline,
     ) -> Result<()> {
-        let mut unstored =
-            Unstored { appender: self, batches: smallvec![(Arc::clone(shard), lsn, position)] };
+        let mut unstored = Unstored {
+            appender: self,
+            batches: smallvec![(Arc::clone(shard), lsn, position)],
+        };
         deadline.limit(unstored.store()).await?
     }
 
     /// Waits for the local disk, then counts this node as one owner that has these batches.
     async fn store(&self, batches: &[(Arc<Shard>, Lsn, Position)]) -> Result<()> {
-        let Some((_, last, _)) = batches.last() else { return Ok(()) };
+        let Some((_, last, _)) = batches.last() else {
+            return Ok(());
+        };
         let written = match self.deps.engine().acknowledged(*last) {
             Some(stored) => stored.await.map(Ok)?,
             None => self.deps.engine().write_buffered(),
@@ -126,7 +142,9 @@ impl Appender {
             let mut state = shard.state.lock();
             let is_same = |leading: &mut Leading| leading.term == position.term;
             // The next leader stores a batch of its own, and with it this one.
-            state.leading.take_if(|leading| written.is_err() && is_same(leading));
+            state
+                .leading
+                .take_if(|leading| written.is_err() && is_same(leading));
             if let Some(leading) = &mut state.leading
                 && is_same(leading)
             {
@@ -146,11 +164,17 @@ pub(crate) struct Unstored<'a> {
 
 impl<'a> Unstored<'a> {
     pub(crate) fn new(appender: &'a Arc<Appender>) -> Self {
-        Self { appender, batches: SmallVec::new() }
+        Self {
+            appender,
+            batches: SmallVec::new(),
+        }
     }
 
     pub(crate) async fn store(&mut self) -> Result<()> {
-        self.appender.store(&self.batches).await.map(|()| self.batches.clear())
+        self.appender
+            .store(&self.batches)
+            .await
+            .map(|()| self.batches.clear())
     }
 }
 
@@ -160,7 +184,10 @@ impl Drop for Unstored<'_> {
             let appender = Arc::clone(self.appender);
             let batches = std::mem::take(&mut self.batches);
             // If the disk fails, the next write reports it.
-            self.appender.deps.env.spawn(async move { drop(appender.store(&batches).await) });
+            self.appender
+                .deps
+                .env
+                .spawn(async move { drop(appender.store(&batches).await) });
         }
     }
 }

@@ -48,7 +48,11 @@ impl Backlog {
     /// Creates an empty backlog that continues after `base`. Number 0 is reserved for the very
     /// first batch of a shard, so a loaded backlog that contains it is complete. Number 1 marks the base.
     pub(crate) fn after(base: Position) -> Self {
-        Self { base, next: if base == Position::default() { 0 } else { 2 }, ..Self::default() }
+        Self {
+            base,
+            next: if base == Position::default() { 0 } else { 2 },
+            ..Self::default()
+        }
     }
 
     /// Builds the backlog from the entries found on disk, which may be in any order.
@@ -56,10 +60,14 @@ impl Backlog {
     /// # Errors
     /// `Corruption` if an entry cannot be decoded.
     pub(crate) fn load(entries: impl Iterator<Item = Bytes>) -> Result<Self> {
-        let mut found = entries.map(|entry| decode(&entry)).collect::<Result<Vec<_>>>()?;
+        let mut found = entries
+            .map(|entry| decode(&entry))
+            .collect::<Result<Vec<_>>>()?;
         found.sort_unstable_by_key(|(number, _)| *number);
         let mut backlog = Self::default();
-        let Some((first, oldest)) = found.first() else { return Ok(backlog) };
+        let Some((first, oldest)) = found.first() else {
+            return Ok(backlog);
+        };
         let first_stored = *first;
         if *first > 0 {
             // The position before this batch is unknown, so the batch only marks where the backlog
@@ -73,10 +81,16 @@ impl Backlog {
                 backlog.push(info);
             } else {
                 // An entry is missing on disk. The batches before the gap are useless.
-                backlog = Self { next: number + 1, ..Self::after(info.position()) };
+                backlog = Self {
+                    next: number + 1,
+                    ..Self::after(info.position())
+                };
             }
         }
-        Ok(Self { first_stored, ..backlog })
+        Ok(Self {
+            first_stored,
+            ..backlog
+        })
     }
 
     /// The position of the last batch, which is the log position of the replica.
@@ -93,7 +107,11 @@ impl Backlog {
     pub(crate) fn later_than(&self, version: Time) -> vec_deque::Iter<'_, BatchInfo> {
         // Versions increase with each batch. Search from the end, because most callers need few batches, and
         // the older ones are not in the CPU cache.
-        let later = self.batches.iter().rev().take_while(|batch| batch.position().version > version);
+        let later = self
+            .batches
+            .iter()
+            .rev()
+            .take_while(|batch| batch.position().version > version);
         self.batches.range(self.batches.len() - later.count()..)
     }
 
@@ -105,16 +123,22 @@ impl Backlog {
             bytes <= bytes_max
         };
         let dropped = self.batches.len() - self.batches.iter().rev().take_while(fits).count();
-        let before = dropped.checked_sub(1).and_then(|last| self.batches.get(last));
+        let before = dropped
+            .checked_sub(1)
+            .and_then(|last| self.batches.get(last));
         before.map_or(self.base, BatchInfo::position)
     }
 
     /// The batches after a position. `None` if the position is not in this replica's history, or is
     /// older than the backlog.
-    pub(crate) fn since(&self, position: Position) -> Option<impl Iterator<Item = &BatchInfo> + Clone> {
+    pub(crate) fn since(
+        &self,
+        position: Position,
+    ) -> Option<impl Iterator<Item = &BatchInfo> + Clone> {
         let later = self.later_than(position.version);
-        let before =
-            (self.batches.len() - later.len()).checked_sub(1).and_then(|last| self.batches.get(last));
+        let before = (self.batches.len() - later.len())
+            .checked_sub(1)
+            .and_then(|last| self.batches.get(last));
         (before.map_or(self.base, BatchInfo::position) == position).then_some(later)
     }
 
@@ -122,7 +146,10 @@ impl Backlog {
     pub(crate) fn ends(&self) -> Vec<Position> {
         let mut ends: Vec<Position> = Vec::new();
         let known = self.batches.iter().rev().map(BatchInfo::position);
-        for position in known.chain([self.base]).filter(|position| *position != Position::default()) {
+        for position in known
+            .chain([self.base])
+            .filter(|position| *position != Position::default())
+        {
             if ends.last().is_none_or(|end| end.term != position.term) {
                 ends.push(position);
             }
@@ -152,7 +179,8 @@ impl Backlog {
 
     /// Whether the batches take more than this many times their memory.
     pub(crate) fn exceeds(&self, times: usize) -> bool {
-        self.bytes_max.is_some_and(|most| self.bytes > times * most) && self.batches.len() > times * KEPT_MIN
+        self.bytes_max.is_some_and(|most| self.bytes > times * most)
+            && self.batches.len() > times * KEPT_MIN
     }
 
     fn pop(&mut self) {
@@ -166,7 +194,8 @@ impl Backlog {
     /// because a node without a disk has them in memory, too. The entry of the base stays.
     pub(crate) fn surplus(&self) -> Range<u64> {
         let base = self.next.saturating_sub(self.batches.len() as u64 + 1);
-        self.first_stored.max(self.next.saturating_sub(STORED as u64))..base
+        self.first_stored
+            .max(self.next.saturating_sub(STORED as u64))..base
     }
 
     /// Follows each write. Drops the batches before the last `STORED`, and large ones up to the version `known`. `is_needed` gets the
@@ -196,7 +225,9 @@ impl Backlog {
 
     /// Removes the batches after a position that `since` knows, and returns them.
     pub(crate) fn truncate(&mut self, position: Position) -> VecDeque<BatchInfo> {
-        let taken = self.batches.split_off(self.batches.len() - self.later_than(position.version).len());
+        let taken = self
+            .batches
+            .split_off(self.batches.len() - self.later_than(position.version).len());
         self.bytes -= taken.iter().map(bytes_of).sum::<usize>();
         self.next -= taken.len() as u64;
         taken
@@ -210,7 +241,9 @@ pub(crate) fn bytes_of(info: &BatchInfo) -> usize {
 
 /// Decodes an entry on disk: its number, then the batch.
 fn decode(bytes: &Bytes) -> Result<(u64, BatchInfo)> {
-    let number = bytes.first_chunk::<8>().map(|bytes| u64::from_le_bytes(*bytes));
+    let number = bytes
+        .first_chunk::<8>()
+        .map(|bytes| u64::from_le_bytes(*bytes));
     let number = number.ok_or_else(|| Error::corrupt("a batch of a shard is damaged"))?;
     Ok((number, BatchInfo::decode(bytes.slice(8..))?))
 }
@@ -230,22 +263,37 @@ mod tests {
 
     fn encode(number: u64, info: &BatchInfo) -> Bytes {
         let mut batch = Batch::new();
-        let shard = ShardId { partition: PartitionId(0), bucket: BucketId(0) };
+        let shard = ShardId {
+            partition: PartitionId(0),
+            bucket: BucketId(0),
+        };
         crate::keys::put_entry(&mut batch, shard, 0, number, info);
         batch.operations()[0].value.clone().unwrap()
     }
 
     fn position(round: u32, version: u64) -> Position {
-        Position { term: Term { round, ..Term::default() }, version: Time(version) }
+        Position {
+            term: Term {
+                round,
+                ..Term::default()
+            },
+            version: Time(version),
+        }
     }
 
     fn info(round: u32, version: u64) -> BatchInfo {
-        BatchInfo::new(position(round, version), [Bytes::from(version.to_string())].iter(), None)
+        BatchInfo::new(
+            position(round, version),
+            [Bytes::from(version.to_string())].iter(),
+            None,
+        )
     }
 
     fn backlog(batches: &[(u32, u64)]) -> Backlog {
         let mut backlog = Backlog::default();
-        batches.iter().for_each(|(round, version)| backlog.push(info(*round, *version)));
+        batches
+            .iter()
+            .for_each(|(round, version)| backlog.push(info(*round, *version)));
         backlog
     }
 
@@ -255,9 +303,14 @@ mod tests {
         assert_eq!(late.ends(), [position(3, 6), position(1, 2)]);
         assert_eq!(late.since(position(1, 2)).unwrap().count(), 2);
         assert!(late.since(position(2, 2)).is_none() && late.since(position(1, 4)).is_none());
-        (7..).take(STORED - 2).for_each(|version| late.push(info(3, version)));
+        (7..)
+            .take(STORED - 2)
+            .for_each(|version| late.push(info(3, version)));
         late.trim(Time(0), |_, oldest| oldest > position(1, 1));
-        assert!(late.since(position(1, 1)).is_some(), "a follower lacks the rest");
+        assert!(
+            late.since(position(1, 1)).is_some(),
+            "a follower lacks the rest"
+        );
         late.trim(Time(0), |_, _| false);
         assert!(late.since(position(1, 1)).is_none(), "forgotten");
         assert_eq!(late.since(position(3, 5)).unwrap().count(), STORED - 1);
@@ -273,11 +326,20 @@ mod tests {
             encode(number, &info(round, version))
         };
         let loaded = Backlog::load(entries(0).map(stored)).unwrap();
-        assert_eq!((loaded.position(), loaded.base, loaded.next()), (whole.position(), whole.base, 3));
+        assert_eq!(
+            (loaded.position(), loaded.base, loaded.next()),
+            (whole.position(), whole.base, 3)
+        );
         let part = Backlog::load(entries(1).map(stored)).unwrap();
-        assert_eq!((part.position(), part.base, part.next()), (whole.position(), position(1, 2), 3));
+        assert_eq!(
+            (part.position(), part.base, part.next()),
+            (whole.position(), position(1, 2), 3)
+        );
         let damaged = Backlog::load([0, 2].into_iter().map(stored)).unwrap();
-        assert_eq!((damaged.position(), damaged.base, damaged.next()), (position(2, 3), position(2, 3), 3));
+        assert_eq!(
+            (damaged.position(), damaged.base, damaged.next()),
+            (position(2, 3), position(2, 3), 3)
+        );
         assert!(Backlog::load([Bytes::from_static(b"short")].into_iter()).is_err());
     }
 

@@ -28,18 +28,27 @@ impl Leader {
             return Ok(());
         };
         for _ in 0..HOPS {
-            let epoch = topology
-                .required_epoch(self.replicas.owners_changed(shard, &*current(self.deps.source.as_ref())?));
-            let timeout_ms = u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
+            let epoch = topology.required_epoch(
+                self.replicas
+                    .owners_changed(shard, &*current(self.deps.source.as_ref())?),
+            );
+            let timeout_ms =
+                u32::try_from(self.limits.peer_timeout.as_millis()).unwrap_or(u32::MAX);
             let ask = Transact::new(
                 shard.bucket,
                 epoch,
                 timeout_ms,
                 [Transaction::new(shard.partition, [])].into(),
             );
-            let response =
-                self.deps.peers.call(leader, Request::Transact(ask), deadline).await?.into_result()?;
-            let Response::Transacted(mut answers) = response else { break };
+            let response = self
+                .deps
+                .peers
+                .call(leader, Request::Transact(ask), deadline)
+                .await?
+                .into_result()?;
+            let Response::Transacted(mut answers) = response else {
+                break;
+            };
             match answers.pop() {
                 Some(Answer::Transacted(_)) => return Ok(()),
                 Some(Answer::NotLeader(other)) => leader = other,
@@ -52,5 +61,8 @@ impl Leader {
 }
 
 pub(crate) fn behind() -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, "the shard has no leader yet, or is being copied")
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "the shard has no leader yet, or is being copied",
+    )
 }

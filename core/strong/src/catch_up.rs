@@ -32,7 +32,11 @@ const URGENT_PAGE_BYTES: usize = 1 << 20;
 
 /// The size of the pages of a catch-up.
 fn page_bytes(urgent: bool) -> usize {
-    if urgent { URGENT_PAGE_BYTES } else { PAGE_BYTES }
+    if urgent {
+        URGENT_PAGE_BYTES
+    } else {
+        PAGE_BYTES
+    }
 }
 
 /// The keys from `from` to just before `end`. `None` is after all keys.
@@ -54,10 +58,25 @@ type Scanned = (Vec<(Bytes, Bytes)>, Option<Bytes>);
 /// Reads about one page of the entries whose engine keys have this prefix.
 fn scan(prefix: &Bytes, range: Range<'_>, bytes: usize, engine: &dyn Engine) -> Result<Scanned> {
     let engine_key = |key: &Bytes| Bytes::from([&**prefix, key].concat());
-    let end = range.end.map_or_else(|| prefix_bounds(prefix).to, engine_key);
-    let page = engine.scan(&engine_key(range.from), &end, bytes / (2 * RECORD_BYTES), bytes)?;
-    let stop = page.items.last().filter(|_| page.more).map(|(key, _)| keys::user_key(after(key)));
-    let items = page.items.into_iter().map(|(key, value)| (keys::user_key(key), value)).collect();
+    let end = range
+        .end
+        .map_or_else(|| prefix_bounds(prefix).to, engine_key);
+    let page = engine.scan(
+        &engine_key(range.from),
+        &end,
+        bytes / (2 * RECORD_BYTES),
+        bytes,
+    )?;
+    let stop = page
+        .items
+        .last()
+        .filter(|_| page.more)
+        .map(|(key, _)| keys::user_key(after(key)));
+    let items = page
+        .items
+        .into_iter()
+        .map(|(key, value)| (keys::user_key(key), value))
+        .collect();
     Ok((items, stop.filter(|stop| range.contains(stop))))
 }
 
@@ -68,10 +87,25 @@ pub(crate) fn digest(
     urgent: bool,
     engine: &dyn Engine,
 ) -> Result<Digest> {
-    let range = Range { from: &from, end: None };
-    let (items, stop) = scan(&keys::record(id, generation, &[]), range, page_bytes(urgent), engine)?;
-    let hashes = items.iter().map(|(key, record)| (Bytes::copy_from_slice(key), xxh3_64(record))).collect();
-    Ok(Digest { from, hashes, more: stop.is_some() })
+    let range = Range {
+        from: &from,
+        end: None,
+    };
+    let (items, stop) = scan(
+        &keys::record(id, generation, &[]),
+        range,
+        page_bytes(urgent),
+        engine,
+    )?;
+    let hashes = items
+        .iter()
+        .map(|(key, record)| (Bytes::copy_from_slice(key), xxh3_64(record)))
+        .collect();
+    Ok(Digest {
+        from,
+        hashes,
+        more: stop.is_some(),
+    })
 }
 
 /// The records of a page so far.
@@ -89,14 +123,34 @@ impl Source<'_> {
     pub(crate) fn page(&self, progress: &Progress, since: Position, urgent: bool) -> Result<Part> {
         let bytes_max = self.bytes_max;
         let page_bytes = page_bytes(urgent);
-        let mut builder = Builder { source: self, records: Vec::new(), bytes: 0, page_bytes, bytes_max };
-        let mut page = Page { token: progress.token, urgent, ..Page::default() };
+        let mut builder = Builder {
+            source: self,
+            records: Vec::new(),
+            bytes: 0,
+            page_bytes,
+            bytes_max,
+        };
+        let mut page = Page {
+            token: progress.token,
+            urgent,
+            ..Page::default()
+        };
         for (index, section) in progress.sections.iter().enumerate() {
-            let range =
-                Range { from: &section.from, end: progress.sections.get(index + 1).map(|next| &next.from) };
-            let known = section.position.filter(|position| self.state.knows_changes_since(*position));
+            let range = Range {
+                from: &section.from,
+                end: progress.sections.get(index + 1).map(|next| &next.from),
+            };
+            let known = section
+                .position
+                .filter(|position| self.state.knows_changes_since(*position));
             page.compare = known.is_none();
-            page.to = match (known, progress.digest.as_ref().filter(|digest| digest.from == section.from)) {
+            page.to = match (
+                known,
+                progress
+                    .digest
+                    .as_ref()
+                    .filter(|digest| digest.from == section.from),
+            ) {
                 (Some(position), _) => builder.add_changed(range, position, &progress.diverged)?,
                 (None, Some(digest)) => builder.add_different(range, digest)?,
                 (None, None) => Some(section.from.clone()),
@@ -109,7 +163,13 @@ impl Source<'_> {
         let backlog = &self.state.backlog;
         let position = backlog.position();
         let records = builder.records;
-        let mut part = Part { since, position, page: None, batches: Vec::new(), records };
+        let mut part = Part {
+            since,
+            position,
+            page: None,
+            batches: Vec::new(),
+            records,
+        };
         if page.to.is_none() {
             // The follower continues with the leader's last batches.
             let room = bytes_max.saturating_sub(builder.bytes) / 2;
@@ -120,9 +180,17 @@ impl Source<'_> {
                 bytes += backlog::bytes_of(info);
                 bytes <= room
             };
-            page.outcomes = self.state.outcomes.until(part.since.version).take_while(fits).collect();
+            page.outcomes = self
+                .state
+                .outcomes
+                .until(part.since.version)
+                .take_while(fits)
+                .collect();
         }
-        Ok(Part { page: Some(Box::new(page)), ..part })
+        Ok(Part {
+            page: Some(Box::new(page)),
+            ..part
+        })
     }
 }
 
@@ -144,7 +212,9 @@ impl Builder<'_> {
         since: Position,
         diverged: &[Bytes],
     ) -> Result<Option<Bytes>> {
-        let Source { id, state, engine, .. } = *self.source;
+        let Source {
+            id, state, engine, ..
+        } = *self.source;
         let mut listed = Vec::new();
         let mut stop = None;
         let mut enough = self.bytes_max;
@@ -157,11 +227,26 @@ impl Builder<'_> {
             (listed, stop) = scan(&prefix, range, self.page_bytes, engine)?;
             enough = self.bytes + self.page_bytes;
         }
-        let listed = listed.iter().filter(|(_, entry)| changed::version_of(entry) > since.version);
-        let recent = state.backlog.later_than(since.version).flat_map(BatchInfo::keys);
-        let all = listed.map(|(key, _)| key).chain(diverged).map(|key| &**key).chain(recent);
-        let range = Range { end: stop.as_ref().or(range.end), ..range };
-        for key in all.filter(|key| range.contains(key)).collect::<BTreeSet<_>>() {
+        let listed = listed
+            .iter()
+            .filter(|(_, entry)| changed::version_of(entry) > since.version);
+        let recent = state
+            .backlog
+            .later_than(since.version)
+            .flat_map(BatchInfo::keys);
+        let all = listed
+            .map(|(key, _)| key)
+            .chain(diverged)
+            .map(|key| &**key)
+            .chain(recent);
+        let range = Range {
+            end: stop.as_ref().or(range.end),
+            ..range
+        };
+        for key in all
+            .filter(|key| range.contains(key))
+            .collect::<BTreeSet<_>>()
+        {
             if self.bytes >= enough || !self.add(self.source.read(key)?) {
                 return Ok(Some(Bytes::copy_from_slice(key)));
             }
@@ -171,19 +256,45 @@ impl Builder<'_> {
 
     /// Adds the keys of a range whose hashes differ. Returns where the page ends, if in this range.
     fn add_different(&mut self, range: Range<'_>, digest: &Digest) -> Result<Option<Bytes>> {
-        let Source { id, state, engine, .. } = *self.source;
-        let last = digest.hashes.last().filter(|_| digest.more).map(|(key, _)| after(key));
+        let Source {
+            id, state, engine, ..
+        } = *self.source;
+        let last = digest
+            .hashes
+            .last()
+            .filter(|_| digest.more)
+            .map(|(key, _)| after(key));
         let last = last.filter(|last| range.contains(last));
-        let range = Range { end: last.as_ref().or(range.end), ..range };
-        let (own, stop) =
-            scan(&keys::record(id, state.hard_state.generation, &[]), range, self.page_bytes, engine)?;
-        let range = Range { end: stop.as_ref().or(range.end), ..range };
-        let mut theirs: BTreeMap<_, _> =
-            digest.hashes.iter().filter(|(key, _)| range.contains(key)).cloned().collect_map();
-        let differs =
-            |(key, record): &(Bytes, Bytes)| theirs.remove(key).is_none_or(|hash| hash != xxh3_64(record));
-        let mut different: BTreeMap<_, _> =
-            own.into_iter().filter(differs).map(|(key, record)| (key, Some(record))).collect_map();
+        let range = Range {
+            end: last.as_ref().or(range.end),
+            ..range
+        };
+        let (own, stop) = scan(
+            &keys::record(id, state.hard_state.generation, &[]),
+            range,
+            self.page_bytes,
+            engine,
+        )?;
+        let range = Range {
+            end: stop.as_ref().or(range.end),
+            ..range
+        };
+        let mut theirs: BTreeMap<_, _> = digest
+            .hashes
+            .iter()
+            .filter(|(key, _)| range.contains(key))
+            .cloned()
+            .collect_map();
+        let differs = |(key, record): &(Bytes, Bytes)| {
+            theirs
+                .remove(key)
+                .is_none_or(|hash| hash != xxh3_64(record))
+        };
+        let mut different: BTreeMap<_, _> = own
+            .into_iter()
+            .filter(differs)
+            .map(|(key, record)| (key, Some(record)))
+            .collect_map();
         different.extend(theirs.into_keys().map(|key| (key, None)));
         for (key, record) in different {
             if !self.add((key.clone(), record)) {

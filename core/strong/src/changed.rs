@@ -56,7 +56,12 @@ pub(crate) struct Noted {
 
 impl ChangedKeys {
     /// Reads the span. It is void if batches have left the backlog without being noted.
-    pub(crate) fn load(id: ShardId, generation: u64, base: Position, engine: &dyn Engine) -> Result<Self> {
+    pub(crate) fn load(
+        id: ShardId,
+        generation: u64,
+        base: Position,
+        engine: &dyn Engine,
+    ) -> Result<Self> {
         let Some(bytes) = engine.get(&keys::changed_span(id, generation))? else {
             return Ok(Self::default());
         };
@@ -64,13 +69,21 @@ impl ChangedKeys {
         if span.last().is_some_and(|end| end.version < base.version) {
             span.clear();
         }
-        Ok(Self { span, is_stored: true, noted: SURPLUS_MAX, measured: 0 })
+        Ok(Self {
+            span,
+            is_stored: true,
+            noted: SURPLUS_MAX,
+            measured: 0,
+        })
     }
 
     /// Makes the list void in an engine batch. Its entries are deleted later.
     pub(crate) fn give_up(id: ShardId, generation: u64, batch: &mut Batch) -> Noted {
         batch.put(keys::changed_span(id, generation), encode_positions(&[]));
-        Noted { span: Vec::new(), keys: 0 }
+        Noted {
+            span: Vec::new(),
+            keys: 0,
+        }
     }
 
     pub(crate) fn add(&mut self, noted: Option<Noted>) {
@@ -91,24 +104,39 @@ impl State {
     /// The span of the list, if it reaches the backlog.
     fn span(&self) -> &[Position] {
         let span = &self.changed.span;
-        if span.last().is_some_and(|end| end.version >= self.backlog.base().version) { span } else { &[] }
+        if span
+            .last()
+            .is_some_and(|end| end.version >= self.backlog.base().version)
+        {
+            span
+        } else {
+            &[]
+        }
     }
 
     /// The last position of each known term, latest first.
     fn ends(&self) -> impl Iterator<Item = Position> {
-        self.backlog.ends().into_iter().chain(self.span().iter().rev().copied())
+        self.backlog
+            .ends()
+            .into_iter()
+            .chain(self.span().iter().rev().copied())
     }
 
     /// The latest position that this replica shares with another one, given the last position of each of the
     /// other's terms. Replicas that share a batch share all batches before it.
     pub(crate) fn common(&self, ends: &[Position]) -> Option<Position> {
-        ends.iter().find_map(|end| Some(self.ends().find(|own| own.term == end.term)?.min(*end)))
+        ends.iter()
+            .find_map(|end| Some(self.ends().find(|own| own.term == end.term)?.min(*end)))
     }
 
     /// Whether the backlog and the list together have all keys that changed after a position.
     pub(crate) fn knows_changes_since(&self, position: Position) -> bool {
-        let is_listed = self.span().first().is_some_and(|first| first.version <= position.version);
-        self.backlog.since(position).is_some() || is_listed && self.common(&[position]) == Some(position)
+        let is_listed = self
+            .span()
+            .first()
+            .is_some_and(|first| first.version <= position.version);
+        self.backlog.since(position).is_some()
+            || is_listed && self.common(&[position]) == Some(position)
     }
 
     /// The version that must be noted before `added` batches replace the last `removed` ones.
@@ -118,14 +146,24 @@ impl State {
             Some(index) => added.get(index),
             None => self.backlog.back(removed + STORED - 1 - added.len()),
         };
-        let crowded = self.backlog.back(removed + self.backlog.len() / 2).filter(|_| self.backlog.exceeds(2));
-        let due = oldest.into_iter().chain(crowded).map(|batch| batch.position().version).max();
+        let crowded = self
+            .backlog
+            .back(removed + self.backlog.len() / 2)
+            .filter(|_| self.backlog.exceeds(2));
+        let due = oldest
+            .into_iter()
+            .chain(crowded)
+            .map(|batch| batch.position().version)
+            .max();
         due.filter(|version| *version > self.known_version())
     }
 
     /// The batches up to this version are in the list, or on all owners.
     pub(crate) fn known_version(&self) -> Time {
-        self.span().last().map_or(Time(0), |end| end.version).max(self.replicated)
+        self.span()
+            .last()
+            .map_or(Time(0), |end| end.version)
+            .max(self.replicated)
     }
 
     /// Whether keys must be noted before these batches are appended.
@@ -142,7 +180,11 @@ impl State {
         batch: &mut Batch,
     ) -> Option<Noted> {
         let removed = self.backlog.later_than(since.version).len();
-        let is_cut = removed > 0 && self.span().last().is_some_and(|end| end.version > since.version);
+        let is_cut = removed > 0
+            && self
+                .span()
+                .last()
+                .is_some_and(|end| end.version > since.version);
         let due = self.due(removed, added).or(is_cut.then_some(Time(0)));
         let due = due?;
         let mut span = self.span().to_vec();
@@ -152,12 +194,19 @@ impl State {
             extend(&mut span, since);
         }
         if span.is_empty() {
-            let known = self.backlog.back(self.backlog.later_than(self.replicated.min(since.version)).len());
+            let known = self.backlog.back(
+                self.backlog
+                    .later_than(self.replicated.min(since.version))
+                    .len(),
+            );
             span.push(known.map_or(self.backlog.base(), BatchInfo::position));
         }
         let kept = self.backlog.later_than(span.last()?.version);
         let mut versions = BTreeMap::new();
-        for info in kept.take_while(|info| info.position().version <= since.version).chain(added) {
+        for info in kept
+            .take_while(|info| info.position().version <= since.version)
+            .chain(added)
+        {
             if info.position().version > due && versions.len() >= AHEAD_KEYS {
                 break;
             }
@@ -171,7 +220,10 @@ impl State {
             batch.put(keys::changed(id, generation, key), version);
         }
         batch.put(keys::changed_span(id, generation), encode_positions(&span));
-        Some(Noted { span, keys: versions.len() })
+        Some(Noted {
+            span,
+            keys: versions.len(),
+        })
     }
 }
 
@@ -185,7 +237,12 @@ fn extend(span: &mut Vec<Position>, position: Position) {
 
 /// The version in an entry of the list. A damaged one counts as recent.
 pub(crate) fn version_of(entry: &Bytes) -> Time {
-    Time(entry.first_chunk().copied().map_or(u64::MAX, u64::from_le_bytes))
+    Time(
+        entry
+            .first_chunk()
+            .copied()
+            .map_or(u64::MAX, u64::from_le_bytes),
+    )
 }
 
 /// Deletes lists of changed keys in the background.
@@ -197,7 +254,10 @@ pub(crate) struct Pruner {
 
 impl Pruner {
     pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
-        Arc::new(Self { deps: Arc::clone(&replicas.deps), replicas: Arc::clone(replicas) })
+        Arc::new(Self {
+            deps: Arc::clone(&replicas.deps),
+            replicas: Arc::clone(replicas),
+        })
     }
 
     /// Deletes the lists that no owner needs any more, and those that have outgrown their shard. Runs for as long
@@ -215,14 +275,22 @@ impl Pruner {
     async fn prune(&self, shard: &Shard) -> Result<()> {
         let (generation, is_due) = {
             let state = shard.writable()?;
-            (state.hard_state.generation, state.changed.noted >= state.changed.measured.max(SURPLUS_MAX))
+            (
+                state.hard_state.generation,
+                state.changed.noted >= state.changed.measured.max(SURPLUS_MAX),
+            )
         };
         let id = shard.id;
         let mut is_too_long = false;
         if is_due {
-            let entries = self.count(keys::changed(id, generation, &[]), usize::MAX).await?;
+            let entries = self
+                .count(keys::changed(id, generation, &[]), usize::MAX)
+                .await?;
             let enough = entries.saturating_sub(SURPLUS_MAX) / 2;
-            is_too_long = self.count(keys::record(id, generation, &[]), enough).await? < enough;
+            is_too_long = self
+                .count(keys::record(id, generation, &[]), enough)
+                .await?
+                < enough;
             let changed = &mut shard.writable()?.changed;
             changed.noted = 0;
             changed.measured = entries;
@@ -232,20 +300,31 @@ impl Pruner {
             let began = self.deps.env.now();
             {
                 let mut state = shard.writable()?;
-                let is_needed = state.span().last().is_some_and(|end| end.version > state.replicated);
+                let is_needed = state
+                    .span()
+                    .last()
+                    .is_some_and(|end| end.version > state.replicated);
                 if is_needed && !std::mem::take(&mut is_too_long) {
                     return Ok(());
                 }
-                let page = self.deps.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, usize::MAX)?;
+                let page =
+                    self.deps
+                        .engine()
+                        .scan(&bounds.from, &bounds.to, PAGE_KEYS, usize::MAX)?;
                 let mut batch = Batch::new();
                 ChangedKeys::give_up(id, generation, &mut batch);
-                page.items.iter().for_each(|(key, _)| batch.delete(key.clone()));
+                page.items
+                    .iter()
+                    .for_each(|(key, _)| batch.delete(key.clone()));
                 let last = page.items.last().filter(|_| page.more);
                 if last.is_none() {
                     batch.delete(keys::changed_span(id, generation));
                 }
                 self.deps.engine().apply(batch.freeing_space())?;
-                state.changed = ChangedKeys { is_stored: last.is_some(), ..ChangedKeys::default() };
+                state.changed = ChangedKeys {
+                    is_stored: last.is_some(),
+                    ..ChangedKeys::default()
+                };
                 let Some((last, _)) = last else { return Ok(()) };
                 bounds.from = after(last);
             }
@@ -259,9 +338,14 @@ impl Pruner {
         let mut count = 0;
         while count < enough {
             let began = self.deps.env.now();
-            let page = self.deps.engine().scan(&bounds.from, &bounds.to, PAGE_KEYS, 1 << 20)?;
+            let page = self
+                .deps
+                .engine()
+                .scan(&bounds.from, &bounds.to, PAGE_KEYS, 1 << 20)?;
             count += page.items.len();
-            let Some((last, _)) = page.items.last().filter(|_| page.more) else { break };
+            let Some((last, _)) = page.items.last().filter(|_| page.more) else {
+                break;
+            };
             bounds.from = after(last);
             self.deps.throttle.rest(began).await;
         }

@@ -91,8 +91,18 @@ mod tests {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let engine = MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap();
         let shard = |partition| {
-            let id = ShardId { partition: PartitionId(partition), bucket: BucketId(1) };
-            Arc::new(Shard::load(id, &engine, &crate::outcomes::Outcomes::new(1 << 20, 1 << 20)).unwrap())
+            let id = ShardId {
+                partition: PartitionId(partition),
+                bucket: BucketId(1),
+            };
+            Arc::new(
+                Shard::load(
+                    id,
+                    &engine,
+                    &crate::outcomes::Outcomes::new(1 << 20, 1 << 20),
+                )
+                .unwrap(),
+            )
         };
         let channel = Arc::new(Channel::default());
         let (sender, taken) = tokio::sync::oneshot::channel();

@@ -54,16 +54,22 @@ impl Replicator {
             self.deps.env.sleep(INTERVAL).await;
             let ids = std::mem::take(&mut *self.unannounced.shards.lock());
             for id in ids {
-                let Some(shard) = self.replicas.get(id) else { continue };
+                let Some(shard) = self.replicas.get(id) else {
+                    continue;
+                };
                 let mut guard = shard.state.lock();
                 let state = &mut *guard;
                 // Batches may wait for a holder that has failed.
                 if let Some(leading) = &mut state.leading {
                     leading.expire_leases(self.deps.env.uptime());
                 }
-                let Some(committed) = state.leading.as_ref().map(Leading::committed) else { continue };
+                let Some(committed) = state.leading.as_ref().map(Leading::committed) else {
+                    continue;
+                };
                 state.commit(id, committed, self.deps.engine());
-                let Some(leading) = &mut state.leading else { continue };
+                let Some(leading) = &mut state.leading else {
+                    continue;
+                };
                 leading.announced = committed;
                 leading.is_unannounced = false;
                 self.notify(&shard, leading);
@@ -92,7 +98,8 @@ impl State {
 
     /// The version up to which this replica knows that its batches are committed.
     fn known_committed(&self) -> Time {
-        self.committed.max(self.leading.as_ref().map_or(Time(0), Leading::committed))
+        self.committed
+            .max(self.leading.as_ref().map_or(Time(0), Leading::committed))
     }
 
     /// Whether the last change of a key in this replica is known to be committed.
@@ -100,7 +107,11 @@ impl State {
         planted!(HolderReadsUncommitted => return true);
         let committed = self.known_committed();
         self.backlog.base().version <= committed
-            && !self.backlog.later_than(committed).flat_map(BatchInfo::keys).any(|changed| changed == key)
+            && !self
+                .backlog
+                .later_than(committed)
+                .flat_map(BatchInfo::keys)
+                .any(|changed| changed == key)
     }
 
     /// Whether no later leader can take back what these reads have found.
@@ -113,10 +124,17 @@ impl State {
         // An absent key has no version. A batch that has left the backlog may have deleted it.
         let knows_all = self.backlog.base().version <= committed;
         let keys: BTreeSet<&[u8]> = reads.iter().map(|read| &**read.key()).collect();
-        replies
-            .iter()
-            .all(|reply| if let Reply::Value(found) = reply { found.version <= committed } else { knows_all })
-            && !self.backlog.later_than(committed).flat_map(BatchInfo::keys).any(|key| keys.contains(key))
+        replies.iter().all(|reply| {
+            if let Reply::Value(found) = reply {
+                found.version <= committed
+            } else {
+                knows_all
+            }
+        }) && !self
+            .backlog
+            .later_than(committed)
+            .flat_map(BatchInfo::keys)
+            .any(|key| keys.contains(key))
     }
 }
 
@@ -126,5 +144,9 @@ impl State {
 /// Errors from the storage engine.
 pub(crate) fn load(id: ShardId, generation: u64, engine: &dyn Engine) -> Result<Time> {
     let stored = engine.get(&keys::committed(id, generation))?;
-    Ok(Time(stored.and_then(|bytes| bytes.first_chunk().copied()).map_or(0, u64::from_le_bytes)))
+    Ok(Time(
+        stored
+            .and_then(|bytes| bytes.first_chunk().copied())
+            .map_or(0, u64::from_le_bytes),
+    ))
 }

@@ -110,11 +110,20 @@ impl Elections {
         }
         for _ in 0..ELECTIONS_MAX {
             let topology = current(self.deps.source.as_ref())?;
-            let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
+            let bucket = topology
+                .buckets
+                .get(&shard.id.bucket)
+                .ok_or_else(|| gone(shard.id.bucket))?;
             let electorate = Electorate::of(shard.id, &topology, bucket);
             let epoch = electorate.epoch;
             let owners = &electorate.owners;
-            if shard.state.lock().leading.as_ref().is_some_and(|leading| self.stays(leading, epoch)) {
+            if shard
+                .state
+                .lock()
+                .leading
+                .as_ref()
+                .is_some_and(|leading| self.stays(leading, epoch))
+            {
                 return Ok(None);
             }
             if !owners.contains(&self.deps.number) {
@@ -134,26 +143,47 @@ impl Elections {
                     return Ok(None);
                 }
             });
-            let poll = self.poll(shard, &topology, &electorate, None, deadline).await?;
-            if let Some(newer) =
-                poll.votes.values().map(|vote| vote.current_term.epoch).find(|newer| *newer > epoch)
+            let poll = self
+                .poll(shard, &topology, &electorate, None, deadline)
+                .await?;
+            if let Some(newer) = poll
+                .votes
+                .values()
+                .map(|vote| vote.current_term.epoch)
+                .find(|newer| *newer > epoch)
             {
                 self.deps.source.refresh(newer, deadline).await?;
                 continue;
             }
             // A leader that promotes its learners stays the leader.
-            let leads = poll.votes.get(&self.deps.number).is_some_and(|own| own.leads);
-            let leader = if leads { self.deps.number } else { poll.choose(self.deps.number)? };
+            let leads = poll
+                .votes
+                .get(&self.deps.number)
+                .is_some_and(|own| own.leads);
+            let leader = if leads {
+                self.deps.number
+            } else {
+                poll.choose(self.deps.number)?
+            };
             if leader != self.deps.number {
-                *turn = Some(FoundLeader { leader, at: self.deps.env.now() });
+                *turn = Some(FoundLeader {
+                    leader,
+                    at: self.deps.env.now(),
+                });
                 return Ok(Some(leader));
             }
             if self.campaign(shard, &topology, &poll, deadline).await? {
                 *turn = None;
                 return Ok(None);
             }
-            let pause = self.deps.env.random_below(u64::try_from(PAUSE.as_micros()).unwrap_or(1));
-            self.deps.env.sleep(Duration::from_micros(pause).min(deadline.remaining())).await;
+            let pause = self
+                .deps
+                .env
+                .random_below(u64::try_from(PAUSE.as_micros()).unwrap_or(1));
+            self.deps
+                .env
+                .sleep(Duration::from_micros(pause).min(deadline.remaining()))
+                .await;
         }
         Err(Error::new(
             ErrorKind::QuorumUnavailable,
@@ -177,17 +207,45 @@ impl Elections {
         term: Option<Term>,
         deadline: Deadline,
     ) -> Result<Poll> {
-        let Electorate { epoch, owners, needed, .. } = electorate;
+        let Electorate {
+            epoch,
+            owners,
+            needed,
+            ..
+        } = electorate;
         let epoch = *epoch;
         let trial = term.is_none();
-        let term = term.unwrap_or(Term { epoch, round: u32::MAX, leader: self.deps.number });
+        let term = term.unwrap_or(Term {
+            epoch,
+            round: u32::MAX,
+            leader: self.deps.number,
+        });
         let position = shard.state.lock().backlog.position();
-        let ballot = Ballot { epoch: topology.required_epoch(epoch), shard: shard.id, term, position, trial };
+        let ballot = Ballot {
+            epoch: topology.required_epoch(epoch),
+            shard: shard.id,
+            term,
+            position,
+            trial,
+        };
         let votes = BTreeMap::new();
         let failures = BTreeMap::new();
-        let mut poll = Poll { electorate: electorate.clone(), votes, failures };
+        let mut poll = Poll {
+            electorate: electorate.clone(),
+            votes,
+            failures,
+        };
         if owners.contains(&self.deps.number) {
-            let mut own = shard.vote(&Ballot { trial: true, ..ballot }, epoch, self.deps.engine())?.value;
+            let mut own = shard
+                .vote(
+                    &Ballot {
+                        trial: true,
+                        ..ballot
+                    },
+                    epoch,
+                    self.deps.engine(),
+                )?
+                .value;
             own.can_lead &= self.replicas.can_lead();
             poll.votes.insert(self.deps.number, own);
         }
@@ -208,9 +266,13 @@ impl Elections {
             match answer {
                 Ok(Response::Vote(vote)) => drop(poll.votes.insert(node, vote)),
                 Ok(Response::Failed(error)) | Err(error) => {
-                    poll.failures.insert(format!("n{node}"), error.message().to_owned());
+                    poll.failures
+                        .insert(format!("n{node}"), error.message().to_owned());
                 }
-                Ok(_) => drop(poll.failures.insert(format!("n{node}"), "an unexpected answer".to_owned())),
+                Ok(_) => drop(
+                    poll.failures
+                        .insert(format!("n{node}"), "an unexpected answer".to_owned()),
+                ),
             }
             let mut missing = owners.iter().filter(|node| !poll.votes.contains_key(node));
             let rest_is_down = missing.all(|node| !self.deps.peers.is_healthy(*node));
@@ -233,14 +295,29 @@ impl Elections {
         deadline: Deadline,
     ) -> Result<Survey> {
         let electorate = Electorate::of(id, topology, bucket);
-        let poll = self.poll(&*self.replicas.polled(id)?, topology, &electorate, None, deadline).await?;
+        let poll = self
+            .poll(
+                &*self.replicas.polled(id)?,
+                topology,
+                &electorate,
+                None,
+                deadline,
+            )
+            .await?;
         let unused = |vote: &&Vote| {
-            vote.position == Position::default() && vote.granted && vote.replica_state == ReplicaState::Whole
+            vote.position == Position::default()
+                && vote.granted
+                && vote.replica_state == ReplicaState::Whole
         };
         let is_unused = poll.votes.values().filter(unused).count() >= electorate.needed;
-        let is_joint =
-            poll.votes.values().any(|vote| vote.leads && vote.current_term.round >= Term::JOINT_ROUND);
-        Ok(Survey { is_unused, is_joint })
+        let is_joint = poll
+            .votes
+            .values()
+            .any(|vote| vote.leads && vote.current_term.round >= Term::JOINT_ROUND);
+        Ok(Survey {
+            is_unused,
+            is_joint,
+        })
     }
 
     /// Requests votes in a new term and becomes the leader if a majority grants them.
@@ -256,16 +333,29 @@ impl Elections {
             .values()
             .map(|vote| vote.current_term)
             .filter(|term| term.epoch == poll.electorate.epoch);
-        let round = same.map(|term| term.round).max().unwrap_or(0).saturating_add(1);
-        let mut term = Term { epoch: poll.electorate.epoch, round, leader: self.deps.number };
+        let round = same
+            .map(|term| term.round)
+            .max()
+            .unwrap_or(0)
+            .saturating_add(1);
+        let mut term = Term {
+            epoch: poll.electorate.epoch,
+            round,
+            leader: self.deps.number,
+        };
         let current_term = {
             let mut state = shard.writable()?;
-            if poll.electorate.is_moving && !self.needs_learners(shard.id, &state, &poll.electorate)? {
+            if poll.electorate.is_moving
+                && !self.needs_learners(shard.id, &state, &poll.electorate)?
+            {
                 term.round = round.max(Term::JOINT_ROUND);
             }
             let alone = poll.electorate.owners.len() == 1;
-            let became_partial =
-                state.is_partial() && !poll.votes.get(&self.deps.number).is_some_and(|own| own.is_partial);
+            let became_partial = state.is_partial()
+                && !poll
+                    .votes
+                    .get(&self.deps.number)
+                    .is_some_and(|own| own.is_partial);
             planted!(PartialReplicasLead => let became_partial = false);
             if state.hard_state.current_term >= term
                 || state.hard_state.replica_state == ReplicaState::Incomplete && !alone
@@ -280,7 +370,11 @@ impl Elections {
             // The candidate's own promise may reach the disk at the same time as those of the voters.
             let stored = async {
                 match current_term {
-                    Some(current_term) => deadline.limit(self.deps.engine().synced(current_term)).await?,
+                    Some(current_term) => {
+                        deadline
+                            .limit(self.deps.engine().synced(current_term))
+                            .await?
+                    }
                     None => Ok(()),
                 }
             };
@@ -294,7 +388,10 @@ impl Elections {
             let mut state = shard.state.lock();
             let now = self.deps.env.uptime();
             state.granted.expire(now);
-            votes.votes.values().for_each(|vote| state.granted.adopt(&vote.holders, now));
+            votes
+                .votes
+                .values()
+                .for_each(|vote| state.granted.adopt(&vote.holders, now));
         }
         self.begin(shard, &poll.electorate, term, deadline).await
     }
@@ -308,10 +405,18 @@ impl Elections {
             return Ok(false);
         }
         let is_only_owner = electorate.owners.len() == 1 && !electorate.has_lost;
-        let is_used =
-            is_only_owner || state.committed.max(leading.map_or(Time(0), Leading::committed)) > Time(0);
+        let is_used = is_only_owner
+            || state
+                .committed
+                .max(leading.map_or(Time(0), Leading::committed))
+                > Time(0);
         let bounds = keys::records(id, state.hard_state.generation);
-        Ok(is_used && self.deps.engine().scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?.more)
+        Ok(is_used
+            && self
+                .deps
+                .engine()
+                .scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?
+                .more)
     }
 
     /// Starts to lead by writing an empty batch. Once that is committed, so are all inherited
@@ -327,7 +432,11 @@ impl Elections {
             let needed = match self.begin_now(shard, electorate, term)? {
                 Begun::Leads(None) => return Ok(true),
                 Begun::Leads(Some(batch)) => {
-                    return self.appender.stored_within(shard, batch, deadline).await.map(|()| true);
+                    return self
+                        .appender
+                        .stored_within(shard, batch, deadline)
+                        .await
+                        .map(|()| true);
                 }
                 Begun::Deposed => return Ok(false),
                 Begun::Lease(needed) => needed,
@@ -336,9 +445,17 @@ impl Elections {
         }
     }
 
-    fn begin_now(self: &Arc<Self>, shard: &Arc<Shard>, electorate: &Electorate, term: Term) -> Result<Begun> {
+    fn begin_now(
+        self: &Arc<Self>,
+        shard: &Arc<Shard>,
+        electorate: &Electorate,
+        term: Term,
+    ) -> Result<Begun> {
         let topology = &*current(self.deps.source.as_ref())?;
-        let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
+        let bucket = topology
+            .buckets
+            .get(&shard.id.bucket)
+            .ok_or_else(|| gone(shard.id.bucket))?;
         if Electorate::of(shard.id, topology, bucket) != *electorate {
             // The owners changed since the votes were counted.
             return Ok(Begun::Deposed);
@@ -347,14 +464,18 @@ impl Elections {
         let state = &mut *guard;
         // The data may have been found damaged since this node asked for votes. Another owner has
         // to lead then.
-        let damaged =
-            state.hard_state.replica_state == ReplicaState::Incomplete && electorate.owners.len() > 1;
+        let damaged = state.hard_state.replica_state == ReplicaState::Incomplete
+            && electorate.owners.len() > 1;
         if state.hard_state.current_term != term || damaged {
             return Ok(Begun::Deposed);
         }
         if state.hard_state.replica_state == ReplicaState::Incomplete || state.is_partial() {
             // The records belong to no position. Start a new log, so that all other replicas compare theirs.
-            let version = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
+            let version = self
+                .deps
+                .hlc
+                .read(self.deps.env.reading())
+                .max(state.backlog.position().version);
             state.replace_log(
                 shard.id,
                 Backlog::after(Position { term, version }),
@@ -369,22 +490,31 @@ impl Elections {
         };
         // The election has shown that no other replica has more committed data.
         if state.hard_state.replica_state != ReplicaState::Whole {
-            let hard_state = HardState { replica_state: ReplicaState::Whole, ..state.hard_state };
+            let hard_state = HardState {
+                replica_state: ReplicaState::Whole,
+                ..state.hard_state
+            };
             let mut batch = Batch::new();
             batch.put(keys::hard_state(shard.id), hard_state.encode());
             self.deps.engine().apply(batch)?;
             state.hard_state = hard_state;
         }
         let mut sets = topology.replica_set(shard.id.partition, bucket).sets();
-        sets.iter_mut().for_each(|set| set.retain(|node| !topology.is_removed(*node)));
+        sets.iter_mut()
+            .for_each(|set| set.retain(|node| !topology.is_removed(*node)));
         sets.retain(|set| !set.is_empty());
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         let now = self.deps.env.uptime();
-        leading.inherit_leases(self.local_reads.holders(shard.id, state, topology, now), now);
+        leading.inherit_leases(
+            self.local_reads.holders(shard.id, state, topology, now),
+            now,
+        );
         leading.full = !has_space(self.deps.engine());
         state.leading = Some(leading);
         state.is_current = true;
-        let written = self.appender.write(shard.id, state, first, WriteSet::default(), None, false);
+        let written = self
+            .appender
+            .write(shard.id, state, first, WriteSet::default(), None, false);
         // Without a batch of its own term, a leader cannot commit.
         let unstored = written.inspect_err(|_| state.leading = None)?;
         if let Some(leading) = &mut state.leading {
@@ -402,7 +532,9 @@ impl Elections {
         let epoch = self.replicas.owners_changed(ballot.shard, &topology);
         let candidate = ballot.term.leader;
         if topology.is_removed(candidate) {
-            return Err(Error::invalid(format!("n{candidate} was removed from the cluster")));
+            return Err(Error::invalid(format!(
+                "n{candidate} was removed from the cluster"
+            )));
         }
         let shard = if ballot.trial {
             self.replicas.polled(ballot.shard)?
@@ -415,10 +547,19 @@ impl Elections {
         }
         let reaches_majority = self.replicas.reaches_majority(ballot.shard, &topology);
         // After its vote, the replica grants no more leases of earlier terms.
-        let holders =
-            self.local_reads.holders(shard.id, &shard.state.lock(), &topology, self.deps.env.uptime());
+        let holders = self.local_reads.holders(
+            shard.id,
+            &shard.state.lock(),
+            &topology,
+            self.deps.env.uptime(),
+        );
         planted!(VotesNameNoHolders => let holders = Vec::new());
-        Ok(Vote { reaches_majority, can_lead: self.replicas.can_lead(), holders, ..value })
+        Ok(Vote {
+            reaches_majority,
+            can_lead: self.replicas.can_lead(),
+            holders,
+            ..value
+        })
     }
 }
 

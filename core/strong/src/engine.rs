@@ -45,8 +45,13 @@ impl BucketEngine for Strong {
     }
 
     fn metrics(&self) -> Vec<(&'static str, u64)> {
-        let own = [("shards_led", self.replicas.led() as u64), ("local_reads", self.local_reads.answered())];
-        own.into_iter().chain(self.replicas.caches.metrics()).collect()
+        let own = [
+            ("shards_led", self.replicas.led() as u64),
+            ("local_reads", self.local_reads.answered()),
+        ];
+        own.into_iter()
+            .chain(self.replicas.caches.metrics())
+            .collect()
     }
 
     fn hand_over(self: Arc<Self>) -> BoxFuture<'static, ()> {

@@ -14,8 +14,8 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
 use ringkeep_commands::collections::{Pages, anchor_value};
 use ringkeep_commands::{
-    self as commands, COLOCATED_KEYS_MAX, Call, Command, Done, Extension, FoundValue, Inner, KEYS_MAX, Lines,
-    Outcome, Reply, ShardRules, View, check_key, check_value, needs_leader,
+    self as commands, COLOCATED_KEYS_MAX, Call, Command, Done, Extension, FoundValue, Inner,
+    KEYS_MAX, Lines, Outcome, Reply, ShardRules, View, check_key, check_value, needs_leader,
 };
 use ringkeep_storage::key::after;
 
@@ -54,7 +54,11 @@ impl WriteSet {
     }
 
     fn insert(&mut self, key: &Bytes, record: Option<Record>, rules: Rules) -> Result<()> {
-        let most = if rules.colocated { COLOCATED_KEYS_MAX } else { KEYS_MAX };
+        let most = if rules.colocated {
+            COLOCATED_KEYS_MAX
+        } else {
+            KEYS_MAX
+        };
         match self.find(key) {
             Ok(at) => self.0[at].1 = record,
             Err(_) if self.0.len() == most => {
@@ -129,12 +133,30 @@ pub(crate) fn execute_at<'a>(
     let writes = WriteSet::default();
     let expired = WriteSet::default();
     let is_large = rules.colocated && (calls.iter().any(Call::writes) || !account::is_reader());
-    let work_max = if is_large { COLOCATED_WORK_BYTES_MAX } else { WORK_BYTES_MAX };
-    let mut view = ShardView { policy, rules, read, leader, writes, expired, worked: 0, work_max };
-    let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply, calls.len() > 1));
+    let work_max = if is_large {
+        COLOCATED_WORK_BYTES_MAX
+    } else {
+        WORK_BYTES_MAX
+    };
+    let mut view = ShardView {
+        policy,
+        rules,
+        read,
+        leader,
+        writes,
+        expired,
+        worked: 0,
+        work_max,
+    };
+    let outcome = commands::execute(calls, &mut view, |reply| {
+        reserve(room, reply, calls.len() > 1)
+    });
     if let Ok(Outcome::Refused { found: None, .. }) = outcome {
         // A cache deletes with `if_present` to learn whether there was a value.
-        for call in calls.iter().filter(|call| matches!(call.command, Command::Del | Command::Delete)) {
+        for call in calls
+            .iter()
+            .filter(|call| matches!(call.command, Command::Del | Command::Delete))
+        {
             view.invalidate(call.key())?;
         }
     }
@@ -175,7 +197,11 @@ pub(crate) fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Resu
     *room = left.unwrap_or(0);
     left.ok_or_else(too_many_replies)?;
     // Several values are copied into one message.
-    account::hold(if has_others || reply.bytes().is_none() { 2 * bytes } else { bytes })
+    account::hold(if has_others || reply.bytes().is_none() {
+        2 * bytes
+    } else {
+        bytes
+    })
 }
 
 pub(crate) fn too_many_replies() -> Error {
@@ -191,7 +217,10 @@ impl ShardView<'_> {
             None if Inner::Computing.has(key) && self.expired.find(key).is_ok() => (None, false),
             None => ((self.read)(key)?, true),
         };
-        self.work(usize::from(is_stored) * LOOKUP_BYTES + record.as_ref().map_or(0, |one| one.value.len()))?;
+        self.work(
+            usize::from(is_stored) * LOOKUP_BYTES
+                + record.as_ref().map_or(0, |one| one.value.len()),
+        )?;
         match record {
             Some(record) if is_stored => self.unexpired(key, record),
             record => Ok(record),
@@ -203,8 +232,13 @@ impl ShardView<'_> {
         if record.expiry.is_some() && (self.policy)().has_expired(&record) {
             if let Some(pages) = Pages::of(&record.value) {
                 let value = anchor_value((self.policy)().now_ms, b"");
-                let anchor = Record { version: Time(0), expiry: None, value };
-                self.expired.insert(&pages.anchor(0)?, Some(anchor), self.rules)?;
+                let anchor = Record {
+                    version: Time(0),
+                    expiry: None,
+                    value,
+                };
+                self.expired
+                    .insert(&pages.anchor(0)?, Some(anchor), self.rules)?;
             }
             self.invalidate(key)?;
             return self.expired.insert(key, None, self.rules).map(|()| None);
@@ -214,15 +248,24 @@ impl ShardView<'_> {
 
     /// The key of the lock of `get_or_set` for a key of the application. Only the leader needs it.
     fn computing(&self, key: &[u8]) -> Option<Bytes> {
-        if self.leader.is_none() || is_inner(key) { None } else { Inner::Computing.key(key, []).ok() }
+        if self.leader.is_none() || is_inner(key) {
+            None
+        } else {
+            Inner::Computing.key(key, []).ok()
+        }
     }
 
     fn has_waiters(&self) -> bool {
-        self.leader.as_ref().is_some_and(|leader| !leader.lines.is_empty())
+        self.leader
+            .as_ref()
+            .is_some_and(|leader| !leader.lines.is_empty())
     }
 
     fn expiry(&mut self, key: &Bytes, expiry: commands::Expiry) -> Result<Option<Expiry>> {
-        let at = |at_ms| Expiry { at_ms, countdown: None };
+        let at = |at_ms| Expiry {
+            at_ms,
+            countdown: None,
+        };
         let after = |ttl_ms: u64| at((self.policy)().now_ms.saturating_add(ttl_ms));
         Ok(match expiry {
             commands::Expiry::Bucket => self.rules.ttl_ms.map(after),
@@ -251,13 +294,21 @@ impl View for ShardView<'_> {
         Ok(self.record(key)?.map(Record::into_found))
     }
 
-    fn range(&mut self, from: &Bytes, to: &Bytes, limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
+    fn range(
+        &mut self,
+        from: &Bytes,
+        to: &Bytes,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, FoundValue)>> {
         let scan = self.leader.as_ref().ok_or_else(needs_leader)?.scan;
         let mut found = Vec::new();
         let mut from = from.clone();
         while found.len() < limit && from < *to {
             let (stored, more) = scan(&from, to, limit - found.len())?;
-            let end = stored.last().filter(|_| more).map_or_else(|| to.clone(), |(last, _)| after(last));
+            let end = stored
+                .last()
+                .filter(|_| more)
+                .map_or_else(|| to.clone(), |(last, _)| after(last));
             self.work(LOOKUP_BYTES)?;
             let mut page = BTreeMap::new();
             for (key, record) in stored {
@@ -265,9 +316,19 @@ impl View for ShardView<'_> {
                 page.insert(key.clone(), self.unexpired(&key, record)?);
             }
             let (Ok(first) | Err(first)) = self.writes.find(&from);
-            page.extend(self.writes.0.iter().skip(first).take_while(|(key, _)| *key < end).cloned());
+            page.extend(
+                self.writes
+                    .0
+                    .iter()
+                    .skip(first)
+                    .take_while(|(key, _)| *key < end)
+                    .cloned(),
+            );
             self.work(RECORD_BYTES * page.len())?;
-            found.extend(page.into_iter().filter_map(|(key, record)| Some((key, record?.into_found()))));
+            found.extend(
+                page.into_iter()
+                    .filter_map(|(key, record)| Some((key, record?.into_found()))),
+            );
             from = end;
         }
         found.truncate(limit);
@@ -281,7 +342,13 @@ impl View for ShardView<'_> {
     }
 
     fn random(&self) -> Result<u64> {
-        Ok(self.leader.as_ref().ok_or_else(needs_leader)?.rules.env.random())
+        Ok(self
+            .leader
+            .as_ref()
+            .ok_or_else(needs_leader)?
+            .rules
+            .env
+            .random())
     }
 
     fn invalidate(&mut self, key: &Bytes) -> Result<()> {
@@ -295,7 +362,9 @@ impl View for ShardView<'_> {
     }
 
     fn run_extension(&mut self, call: &Call) -> Done {
-        let &LeaderParts { extension, rules, .. } = self.leader.as_ref().ok_or_else(needs_leader)?;
+        let &LeaderParts {
+            extension, rules, ..
+        } = self.leader.as_ref().ok_or_else(needs_leader)?;
         extension.run(self, call, rules)
     }
 
@@ -329,7 +398,15 @@ impl View for ShardView<'_> {
         check_value(&value, self.rules.value_bytes_max.max(own_bytes))?;
         self.work(value.len())?;
         let expiry = self.expiry(key, expiry)?;
-        self.writes.insert(key, Some(Record { version: Time(0), expiry, value }), self.rules)
+        self.writes.insert(
+            key,
+            Some(Record {
+                version: Time(0),
+                expiry,
+                value,
+            }),
+            self.rules,
+        )
     }
 
     fn delete(&mut self, key: &Bytes) -> Result<()> {
@@ -342,15 +419,27 @@ impl View for ShardView<'_> {
     }
 
     fn checkpoint(&mut self, key: &Bytes) -> Result<()> {
-        let Some(lock @ Record { expiry: Some(expiry @ Expiry { countdown: Some(_), .. }), .. }) =
-            self.record(key)?
+        let Some(
+            lock @ Record {
+                expiry:
+                    Some(
+                        expiry @ Expiry {
+                            countdown: Some(_), ..
+                        },
+                    ),
+                ..
+            },
+        ) = self.record(key)?
         else {
             return Ok(());
         };
         let policy = (self.policy)();
         self.writes.insert(
             key,
-            Some(Record { expiry: Some(policy.countdown(policy.left_ms(expiry))), ..lock }),
+            Some(Record {
+                expiry: Some(policy.countdown(policy.left_ms(expiry))),
+                ..lock
+            }),
             self.rules,
         )
     }
@@ -362,19 +451,54 @@ mod tests {
     use ringkeep_commands::Expiry::{AfterMs, AtMs, Bucket, Keep, Never};
     use ringkeep_commands::{Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
 
-    const POLICY: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 0 };
-    const RULES: Rules =
-        Rules { ttl_ms: None, value_bytes_max: 8, update_bytes_max: 1 << 20, colocated: false };
+    const POLICY: ExpiryPolicy = ExpiryPolicy {
+        now_ms: 1_000,
+        timer: 1,
+        uptime_ms: 50,
+        elected_ms: 0,
+    };
+    const RULES: Rules = Rules {
+        ttl_ms: None,
+        value_bytes_max: 8,
+        update_bytes_max: 1 << 20,
+        colocated: false,
+    };
 
     /// A store with `a` = 1 at version 5, `soon` = 1 for 50 ms, a lock, and `old`, which has expired.
     fn stored(name: &[u8]) -> Option<Record> {
-        let record =
-            |value: &'static str, expiry| Some(Record { version: Time(5), expiry, value: value.into() });
+        let record = |value: &'static str, expiry| {
+            Some(Record {
+                version: Time(5),
+                expiry,
+                value: value.into(),
+            })
+        };
         match name {
             b"a" => record("1", None),
-            b"soon" => record("1", Some(Expiry { at_ms: 1_050, countdown: None })),
-            b"lock" => record("1", Some(ExpiryPolicy { uptime_ms: 20, ..POLICY }.countdown(100))),
-            b"old" => record("9", Some(Expiry { at_ms: 1_000, countdown: None })),
+            b"soon" => record(
+                "1",
+                Some(Expiry {
+                    at_ms: 1_050,
+                    countdown: None,
+                }),
+            ),
+            b"lock" => record(
+                "1",
+                Some(
+                    ExpiryPolicy {
+                        uptime_ms: 20,
+                        ..POLICY
+                    }
+                    .countdown(100),
+                ),
+            ),
+            b"old" => record(
+                "9",
+                Some(Expiry {
+                    at_ms: 1_000,
+                    countdown: None,
+                }),
+            ),
             _ => None,
         }
     }
@@ -384,24 +508,37 @@ mod tests {
         let call = |line: &str| {
             let mut words = line.split(' ');
             let name = words.next().unwrap().to_lowercase();
-            let command = Command::ALL.iter().find(|command| command.spec().name == name).unwrap();
+            let command = Command::ALL
+                .iter()
+                .find(|command| command.spec().name == name)
+                .unwrap();
             command.call(words.map(|word| Bytes::from(word.to_owned())))
         };
         lines.split("; ").map(call).collect()
     }
 
     fn run(rules: Rules, calls: &[Call]) -> Result<(Outcome, WriteSet)> {
-        execute(calls, &|| POLICY, rules, &mut 1_000, &mut |name| Ok(stored(name)))
+        execute(calls, &|| POLICY, rules, &mut 1_000, &mut |name| {
+            Ok(stored(name))
+        })
     }
 
     /// The replies, and the changes as `key=value` or `key`.
     fn done(calls: &[Call]) -> (Vec<Reply>, Vec<String>) {
-        let (Outcome::Done { replies, .. }, writes) = run(RULES, calls).unwrap() else { panic!("refused") };
+        let (Outcome::Done { replies, .. }, writes) = run(RULES, calls).unwrap() else {
+            panic!("refused")
+        };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         let shown = |(key, record): (Bytes, Option<Record>)| {
-            text(&key) + &record.map(|record| format!("={}", text(&record.value))).unwrap_or_default()
+            text(&key)
+                + &record
+                    .map(|record| format!("={}", text(&record.value)))
+                    .unwrap_or_default()
         };
-        (replies.into_vec(), writes.0.into_iter().map(shown).collect())
+        (
+            replies.into_vec(),
+            writes.0.into_iter().map(shown).collect(),
+        )
     }
 
     #[test]
@@ -410,17 +547,28 @@ mod tests {
         all.push(Call::check("a", Expected::Absent));
         let (replies, changes) = done(&all);
         assert_eq!(replies[..3], [5, -2, 3].map(Reply::Integer));
-        assert_eq!((replies[3].bytes().unwrap(), changes), (&"-2x".into(), vec!["a".to_owned()]));
+        assert_eq!(
+            (replies[3].bytes().unwrap(), changes),
+            (&"-2x".into(), vec!["a".to_owned()])
+        );
     }
 
     #[test]
     fn a_failed_check_undoes_earlier_commands_and_shows_the_present_value() {
         let check = |expected| Call::check("a", expected);
-        assert!(done(&[check(Expected::Version(Time(5))), check(Expected::Present)]).1.is_empty());
+        assert!(
+            done(&[check(Expected::Version(Time(5))), check(Expected::Present)])
+                .1
+                .is_empty()
+        );
         for expected in [Expected::Absent, Expected::Version(Time(4))] {
-            let (outcome, writes) = run(RULES, &[Call::put("b", "1", Never), check(expected)]).unwrap();
+            let (outcome, writes) =
+                run(RULES, &[Call::put("b", "1", Never), check(expected)]).unwrap();
             let found = stored(b"a").map(Record::into_found);
-            assert_eq!((outcome, writes), (Outcome::Refused { index: 1, found }, WriteSet::default()));
+            assert_eq!(
+                (outcome, writes),
+                (Outcome::Refused { index: 1, found }, WriteSet::default())
+            );
         }
     }
 
@@ -434,18 +582,45 @@ mod tests {
             assert_eq!(done(&calls(line)), (vec![reply], vec![change.to_owned()]));
         }
         let (outcome, writes) = run(RULES, &[Call::check("old", Expected::Present)]).unwrap();
-        assert_eq!((outcome, writes.0.len()), (Outcome::Refused { index: 0, found: None }, 1));
+        assert_eq!(
+            (outcome, writes.0.len()),
+            (
+                Outcome::Refused {
+                    index: 0,
+                    found: None
+                },
+                1
+            )
+        );
     }
 
     #[test]
     fn expiry_comes_from_the_call_or_the_bucket_and_outlives_changes() {
         let expires = |calls: &[Call]| {
-            let (_, writes) = run(Rules { ttl_ms: Some(90), ..RULES }, calls).unwrap();
-            writes.0[0].1.as_ref().unwrap().expiry.map(|expiry| expiry.at_ms)
+            let (_, writes) = run(
+                Rules {
+                    ttl_ms: Some(90),
+                    ..RULES
+                },
+                calls,
+            )
+            .unwrap();
+            writes.0[0]
+                .1
+                .as_ref()
+                .unwrap()
+                .expiry
+                .map(|expiry| expiry.at_ms)
         };
         let put = |expiry| Call::put("b", "1", expiry);
-        let with = |expiry, command: Command| Call { expiry, ..command.call(["b".into()]) };
-        assert_eq!([Never, Bucket, Keep].map(|one| expires(&[put(one)])), [None, Some(1_090), Some(1_090)]);
+        let with = |expiry, command: Command| Call {
+            expiry,
+            ..command.call(["b".into()])
+        };
+        assert_eq!(
+            [Never, Bucket, Keep].map(|one| expires(&[put(one)])),
+            [None, Some(1_090), Some(1_090)]
+        );
         for calls in [
             [put(AfterMs(7)), with(AfterMs(9), Command::Incr)],
             [put(AfterMs(7)), put(Keep)],
@@ -471,35 +646,59 @@ mod tests {
 
     #[test]
     fn commands_on_large_values_are_refused_after_a_bounded_number_of_bytes() {
-        let large = Record { version: Time(5), expiry: None, value: vec![0; 4 << 20].into() };
-        let rules = Rules { value_bytes_max: 8 << 20, ..RULES };
+        let large = Record {
+            version: Time(5),
+            expiry: None,
+            value: vec![0; 4 << 20].into(),
+        };
+        let rules = Rules {
+            value_bytes_max: 8 << 20,
+            ..RULES
+        };
         for call in calls("CHECK a *; APPEND a x; SETRANGE a 8000000 x") {
             let mut reads = 0;
             let mut read = |_: &[u8]| {
                 reads += 1;
                 Ok(Some(large.clone()))
             };
-            let error =
-                execute(&vec![call; 1_024], &|| POLICY, rules, &mut 0, &mut read).map(drop).unwrap_err();
-            assert!(error.message().contains("split it") && reads < 10, "{reads} reads: {error}");
+            let error = execute(&vec![call; 1_024], &|| POLICY, rules, &mut 0, &mut read)
+                .map(drop)
+                .unwrap_err();
+            assert!(
+                error.message().contains("split it") && reads < 10,
+                "{reads} reads: {error}"
+            );
         }
     }
 
     #[test]
     fn a_checkpoint_stores_the_remaining_time_of_a_lock_and_keeps_its_version() {
         assert!(done(&calls("CHECKPOINT a; CHECKPOINT soon")).1.is_empty());
-        let stored = Record { version: Time(5), expiry: Some(POLICY.countdown(70)), value: "1".into() };
-        assert_eq!(run(RULES, &calls("CHECKPOINT lock")).unwrap().1.0[..], [("lock".into(), Some(stored))]);
+        let stored = Record {
+            version: Time(5),
+            expiry: Some(POLICY.countdown(70)),
+            value: "1".into(),
+        };
+        assert_eq!(
+            run(RULES, &calls("CHECKPOINT lock")).unwrap().1.0[..],
+            [("lock".into(), Some(stored))]
+        );
     }
 
     #[test]
     fn a_command_that_fails_changes_nothing_and_the_others_run() {
         for value in ["x", "+1", "01", "-0", ""] {
             let (replies, changes) = done(&calls(&format!("SET b {value}; INCR b; INCR a")));
-            assert_eq!(replies, [Reply::Ok, Reply::error(NOT_AN_INTEGER), Reply::Integer(2)]);
+            assert_eq!(
+                replies,
+                [Reply::Ok, Reply::error(NOT_AN_INTEGER), Reply::Integer(2)]
+            );
             assert_eq!(changes, ["a=2".to_owned(), format!("b={value}")]);
         }
-        for (line, error) in [("INCRBY a 9223372036854775807", OVERFLOW), ("APPEND a 12345678", TOO_LONG)] {
+        for (line, error) in [
+            ("INCRBY a 9223372036854775807", OVERFLOW),
+            ("APPEND a 12345678", TOO_LONG),
+        ] {
             assert_eq!(done(&calls(line)), (vec![Reply::error(error)], Vec::new()));
         }
         let error = run(RULES, &calls("INCR a; SET b 123456789")).unwrap_err();

@@ -44,7 +44,9 @@ impl<'a> Group<'a> {
     /// Adds an update if it only extends the log of its shard, or changes nothing.
     fn add(&mut self, shard: &'a Shard, update: &'a Update, applied: &mut Applied) -> bool {
         // Do not wait for a lock here: its owner may wait for a shard of this group.
-        let Some(mut state) = shard.state.try_lock() else { return false };
+        let Some(mut state) = shard.state.try_lock() else {
+            return false;
+        };
         state.hear(update);
         if !state.continues(update) {
             return false;
@@ -69,7 +71,9 @@ impl<'a> Group<'a> {
             let written = engine.apply(std::mem::take(&mut self.batch));
             let lsn = written.inspect_err(|_| applied.answers.truncate(self.first))?;
             applied.stored = applied.stored.max(Some(lsn));
-            shards.into_iter().for_each(|(mut state, update)| state.extended(update, lsn));
+            shards
+                .into_iter()
+                .for_each(|(mut state, update)| state.extended(update, lsn));
         }
         self.first = applied.answers.len();
         Ok(())
@@ -105,9 +109,17 @@ impl Receiver {
     pub async fn update(&self, updates: &[Update]) -> Result<Vec<Updated>> {
         let engine = self.deps.engine();
         let began = self.deps.env.now();
-        let Applied { answers, stored, synced, .. } = self.apply(updates)?;
+        let Applied {
+            answers,
+            stored,
+            synced,
+            ..
+        } = self.apply(updates)?;
         self.updated.notify_waiters();
-        if updates.iter().any(|update| update.page.as_ref().is_some_and(|page| !page.urgent)) {
+        if updates
+            .iter()
+            .any(|update| update.page.as_ref().is_some_and(|page| !page.urgent))
+        {
             self.deps.throttle.rest(began).await;
         } else {
             self.deps.throttle.note_request();
@@ -123,7 +135,10 @@ impl Receiver {
 
     fn apply(&self, updates: &[Update]) -> Result<Applied> {
         // Find all shards before one is locked, because loading one takes other locks.
-        let shards: Vec<_> = updates.iter().map(|update| self.replicas.shard(update.shard)).collect();
+        let shards: Vec<_> = updates
+            .iter()
+            .map(|update| self.replicas.shard(update.shard))
+            .collect();
         let mut applied = Applied::default();
         let mut group = Group::default();
         applied.answers.reserve(updates.len());
@@ -136,10 +151,16 @@ impl Receiver {
             self.apply_one(shard, update, &topology, &mut applied, &mut group)
         });
         let ended = ended.and(group.write(&mut applied, self.deps.engine()));
-        let is_full =
-            applied.is_full || ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull);
+        let is_full = applied.is_full
+            || ended
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::StorageFull);
         self.has_refused_updates.store(is_full, Ordering::Relaxed);
-        if applied.answers.is_empty() { ended.map(|()| applied) } else { Ok(applied) }
+        if applied.answers.is_empty() {
+            ended.map(|()| applied)
+        } else {
+            Ok(applied)
+        }
     }
 
     fn apply_one<'a>(
@@ -151,7 +172,9 @@ impl Receiver {
         group: &mut Group<'a>,
     ) -> Result<()> {
         if topology.is_removed(update.term.leader) {
-            applied.answers.push(Updated::Refused { current_term: update.term });
+            applied.answers.push(Updated::Refused {
+                current_term: update.term,
+            });
             return Ok(());
         }
         if !applied.is_full && group.add(shard, update, applied) {
@@ -164,16 +187,26 @@ impl Receiver {
                 "the disk is damaged, and not repaired yet",
             ));
         }
-        let epoch = || Ok(self.replicas.owners_changed(update.shard, &*current(self.deps.source.as_ref())?));
+        let epoch = || {
+            Ok(self
+                .replicas
+                .owners_changed(update.shard, &*current(self.deps.source.as_ref())?))
+        };
         let answer = match shard.update(update, epoch, self.deps.engine()) {
             // The updates of other shards must not wait for this one.
             Err(error) if error.kind() == ErrorKind::StorageFull && update.page.is_none() => {
                 applied.is_full = true;
-                Answer { value: Updated::Full, stored: None, synced: None }
+                Answer {
+                    value: Updated::Full,
+                    stored: None,
+                    synced: None,
+                }
             }
             answer => answer?,
         };
-        if matches!(answer.value, Updated::CatchingUp(_)) && self.replicas.has_vote(update.shard, topology) {
+        if matches!(answer.value, Updated::CatchingUp(_))
+            && self.replicas.has_vote(update.shard, topology)
+        {
             self.replicas.note_incomplete(update.shard);
         }
         applied.stored = applied.stored.max(answer.stored);
@@ -200,16 +233,25 @@ mod tests {
     /// An update that changes a key from one version to the next.
     fn update(strong: &Strong, shard: ShardId, version: u64) -> Update {
         let term = Term {
-            epoch: strong.replicas.owners_changed(shard, &strong.replicas.deps.source.current().unwrap()),
+            epoch: strong
+                .replicas
+                .owners_changed(shard, &strong.replicas.deps.source.current().unwrap()),
             round: 1,
             leader: NodeNumber(1),
         };
-        let at = |version| Position { term, version: Time(version) };
+        let at = |version| Position {
+            term,
+            version: Time(version),
+        };
         let key = Bytes::from_static(b"k");
         Update {
             shard,
             term,
-            since: if version == 1 { Position::default() } else { at(version - 1) },
+            since: if version == 1 {
+                Position::default()
+            } else {
+                at(version - 1)
+            },
             version: Time(version),
             latest: true,
             uses_reserve: false,
@@ -230,20 +272,42 @@ mod tests {
             let state = replica.state.lock();
             (state.backlog.position().version, state.written)
         };
-        let first: Vec<_> = (1..4).map(|number| update(&strong, shard(number), 1)).collect();
-        assert_eq!(strong.receiver.update(&first).await.unwrap(), vec![Updated::Done; 3]);
-        assert!(position(1).1 < position(2).1, "each replica first promises to follow the leader");
+        let first: Vec<_> = (1..4)
+            .map(|number| update(&strong, shard(number), 1))
+            .collect();
+        assert_eq!(
+            strong.receiver.update(&first).await.unwrap(),
+            vec![Updated::Done; 3]
+        );
+        assert!(
+            position(1).1 < position(2).1,
+            "each replica first promises to follow the leader"
+        );
         // A shard cannot be in the same write twice.
-        let next = [(1, 2), (2, 2), (1, 3), (3, 2)].map(|(number, to)| update(&strong, shard(number), to));
-        assert_eq!(strong.receiver.update(&next).await.unwrap(), vec![Updated::Done; 4]);
-        assert_eq!([1, 2, 3].map(|number| position(number).0), [Time(3), Time(2), Time(2)]);
+        let next =
+            [(1, 2), (2, 2), (1, 3), (3, 2)].map(|(number, to)| update(&strong, shard(number), to));
+        assert_eq!(
+            strong.receiver.update(&next).await.unwrap(),
+            vec![Updated::Done; 4]
+        );
+        assert_eq!(
+            [1, 2, 3].map(|number| position(number).0),
+            [Time(3), Time(2), Time(2)]
+        );
         assert!(position(2).1 < position(1).1 && position(1).1 < position(3).1);
-        let last: Vec<_> =
-            [(1, 4), (2, 3), (3, 3)].map(|(number, to)| update(&strong, shard(number), to)).into();
-        assert_eq!(strong.receiver.update(&last).await.unwrap(), vec![Updated::Done; 3]);
+        let last: Vec<_> = [(1, 4), (2, 3), (3, 3)]
+            .map(|(number, to)| update(&strong, shard(number), to))
+            .into();
+        assert_eq!(
+            strong.receiver.update(&last).await.unwrap(),
+            vec![Updated::Done; 3]
+        );
         assert!(position(1).1 == position(2).1 && position(2).1 == position(3).1);
         // Repeated updates change nothing.
-        assert_eq!(strong.receiver.update(&last).await.unwrap(), vec![Updated::Done; 3]);
+        assert_eq!(
+            strong.receiver.update(&last).await.unwrap(),
+            vec![Updated::Done; 3]
+        );
         assert_eq!(position(1).0, Time(4));
     }
 }

@@ -71,7 +71,11 @@ pub(crate) fn read(
     user: &[u8],
     engine: &dyn Engine,
 ) -> Result<Option<Record>> {
-    engine.get(&lookup(shard, generation, user))?.as_ref().map(Record::decode).transpose()
+    engine
+        .get(&lookup(shard, generation, user))?
+        .as_ref()
+        .map(Record::decode)
+        .transpose()
 }
 
 /// Reads the first records with `from <= key < to`.
@@ -82,9 +86,16 @@ pub(crate) fn scan(
     limit: usize,
     engine: &dyn Engine,
 ) -> Result<Page> {
-    let page =
-        engine.scan(&lookup(shard, generation, from), &lookup(shard, generation, to), limit, 1 << 20)?;
-    let records = page.items.into_iter().map(|(key, value)| Ok((user_key(key), Record::decode(&value)?)));
+    let page = engine.scan(
+        &lookup(shard, generation, from),
+        &lookup(shard, generation, to),
+        limit,
+        1 << 20,
+    )?;
+    let records = page
+        .items
+        .into_iter()
+        .map(|(key, value)| Ok((user_key(key), Record::decode(&value)?)));
     Ok((records.collect::<Result<_>>()?, page.more))
 }
 
@@ -97,7 +108,9 @@ pub(crate) fn put_record(
     user: &[u8],
     record: Option<Bytes>,
 ) {
-    if let Some(at_ms) = record.as_ref().and_then(|bytes| first_check_ms(user, &Record::decode(bytes).ok()?))
+    if let Some(at_ms) = record
+        .as_ref()
+        .and_then(|bytes| first_check_ms(user, &Record::decode(bytes).ok()?))
     {
         put_expiry(batch, at_ms, shard, user);
     }
@@ -130,7 +143,9 @@ pub(crate) fn delete_expiry(
     engine: &dyn Engine,
 ) {
     let stored = engine.get(&lookup(shard, generation, user)).ok().flatten();
-    if let Some(at_ms) = stored.and_then(|bytes| first_check_ms(user, &Record::decode(&bytes).ok()?)) {
+    if let Some(at_ms) =
+        stored.and_then(|bytes| first_check_ms(user, &Record::decode(&bytes).ok()?))
+    {
         let key = expiry(batch, at_ms, shard, user);
         batch.delete(key);
     }
@@ -141,24 +156,45 @@ pub(crate) fn delete_expiry(
 /// # Errors
 /// `Corruption` if the key is too short.
 pub(crate) fn split_expiry(key: &[u8]) -> Result<(u64, ShardId, Bytes)> {
-    let mut rest = key.get(1..).filter(|rest| rest.len() >= 8 + 2 + 4).ok_or_else(|| {
-        Error::corrupt(format!("an entry of the index by time has the damaged key {key:02x?}"))
-    })?;
+    let mut rest = key
+        .get(1..)
+        .filter(|rest| rest.len() >= 8 + 2 + 4)
+        .ok_or_else(|| {
+            Error::corrupt(format!(
+                "an entry of the index by time has the damaged key {key:02x?}"
+            ))
+        })?;
     let at_ms = rest.get_u64();
     let partition = PartitionId(rest.get_u16());
     let bucket = BucketId(rest.get_u32());
-    Ok((at_ms, ShardId { partition, bucket }, Bytes::copy_from_slice(rest)))
+    Ok((
+        at_ms,
+        ShardId { partition, bucket },
+        Bytes::copy_from_slice(rest),
+    ))
 }
 
 /// The key range of the entries that are due at this time.
 pub(crate) fn expiries_until(now_ms: u64) -> Bounds {
     let to = [&[EXPIRIES][..], &now_ms.saturating_add(1).to_be_bytes()].concat();
-    Bounds { from: Bytes::from_static(&[EXPIRIES]), to: to.into() }
+    Bounds {
+        from: Bytes::from_static(&[EXPIRIES]),
+        to: to.into(),
+    }
 }
 
 /// Adds the backlog entry with this number to an engine batch.
-pub(crate) fn put_entry(batch: &mut Batch, shard: ShardId, generation: u64, number: u64, info: &BatchInfo) {
-    let key = batch.concat(&[&prefix(shard, generation, BACKLOG), &backlog::slot(number).to_be_bytes()]);
+pub(crate) fn put_entry(
+    batch: &mut Batch,
+    shard: ShardId,
+    generation: u64,
+    number: u64,
+    info: &BatchInfo,
+) {
+    let key = batch.concat(&[
+        &prefix(shard, generation, BACKLOG),
+        &backlog::slot(number).to_be_bytes(),
+    ]);
     let entry = batch.concat(&[&number.to_le_bytes(), info.encoded()]);
     batch.put(key, entry);
 }
@@ -176,7 +212,12 @@ pub(crate) fn records(shard: ShardId, generation: u64) -> Bounds {
 
 /// The engine key of a batch in the backlog.
 pub(crate) fn batch(shard: ShardId, generation: u64, number: u64) -> Bytes {
-    [&prefix(shard, generation, BACKLOG)[..], &backlog::slot(number).to_be_bytes()].concat().into()
+    [
+        &prefix(shard, generation, BACKLOG)[..],
+        &backlog::slot(number).to_be_bytes(),
+    ]
+    .concat()
+    .into()
 }
 
 /// The key range of all batches in the backlog.
@@ -238,7 +279,10 @@ const HARD_STATE: &str = "strong/";
 
 /// The engine key of a shard's hard state.
 pub(crate) fn hard_state(shard: ShardId) -> Bytes {
-    key::meta_key(&format!("{HARD_STATE}{:05}/{:010}", shard.partition.0, shard.bucket.0))
+    key::meta_key(&format!(
+        "{HARD_STATE}{:05}/{:010}",
+        shard.partition.0, shard.bucket.0
+    ))
 }
 
 /// Lists the shards that have hard state in an engine.
@@ -266,7 +310,9 @@ pub(crate) fn stored(engine: &dyn Engine) -> Result<Vec<ShardId>> {
 /// # Errors
 /// `Corruption` if the key is not one that `hard_state` returns.
 pub(crate) fn shard_of(key: &Bytes) -> Result<ShardId> {
-    let text = key.get(1 + HARD_STATE.len()..).and_then(|name| std::str::from_utf8(name).ok());
+    let text = key
+        .get(1 + HARD_STATE.len()..)
+        .and_then(|name| std::str::from_utf8(name).ok());
     let parts = text.and_then(|text| text.split_once('/'));
     let parsed = parts.and_then(|(partition, bucket)| {
         Some(ShardId {
@@ -274,7 +320,11 @@ pub(crate) fn shard_of(key: &Bytes) -> Result<ShardId> {
             bucket: BucketId(bucket.parse().ok()?),
         })
     });
-    parsed.ok_or_else(|| Error::corrupt(format!("the hard state of a shard has the damaged key {key:?}")))
+    parsed.ok_or_else(|| {
+        Error::corrupt(format!(
+            "the hard state of a shard has the damaged key {key:?}"
+        ))
+    })
 }
 
 const VERSION: u8 = 1;
@@ -293,7 +343,11 @@ impl HardState {
             return Self::decode(&bytes);
         }
         let generation = new_generation(engine);
-        Ok(Self { current_term: Term::default(), generation, replica_state: ReplicaState::Whole })
+        Ok(Self {
+            current_term: Term::default(),
+            generation,
+            replica_state: ReplicaState::Whole,
+        })
     }
 
     pub(crate) fn encode(&self) -> Bytes {
@@ -301,7 +355,11 @@ impl HardState {
         bytes.put_u8(VERSION);
         bytes.put_u8(self.replica_state as u8);
         bytes.put_u64(self.generation);
-        let Term { epoch, round, leader } = self.current_term;
+        let Term {
+            epoch,
+            round,
+            leader,
+        } = self.current_term;
         bytes.put_u32(epoch.era);
         bytes.put_u64(epoch.number);
         bytes.put_u32(round);
@@ -314,7 +372,11 @@ impl HardState {
     /// # Errors
     /// `Corruption` if the bytes are invalid.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self> {
-        let fault = || Error::corrupt(format!("the hard state of a shard is damaged: {bytes:02x?}"));
+        let fault = || {
+            Error::corrupt(format!(
+                "the hard state of a shard is damaged: {bytes:02x?}"
+            ))
+        };
         let fixed: &[u8; HARD_STATE_BYTES] = bytes.as_ref().try_into().map_err(|_| fault())?;
         let [version, replica_state, rest @ ..] = fixed;
         let (generation, rest) = rest.split_first_chunk::<8>().ok_or_else(fault)?;
@@ -326,10 +388,21 @@ impl HardState {
         if *version != VERSION {
             return Err(fault());
         }
-        let epoch = Epoch { era: u32::from_be_bytes(*era), number: u64::from_be_bytes(*number) };
+        let epoch = Epoch {
+            era: u32::from_be_bytes(*era),
+            number: u64::from_be_bytes(*number),
+        };
         let leader = NodeNumber(u32::from_be_bytes(*leader));
-        let current_term = Term { epoch, round: u32::from_be_bytes(*round), leader };
-        Ok(Self { current_term, generation: u64::from_be_bytes(*generation), replica_state })
+        let current_term = Term {
+            epoch,
+            round: u32::from_be_bytes(*round),
+            leader,
+        };
+        Ok(Self {
+            current_term,
+            generation: u64::from_be_bytes(*generation),
+            replica_state,
+        })
     }
 }
 
@@ -337,13 +410,28 @@ impl HardState {
 mod tests {
     use super::*;
 
-    const SHARD: ShardId = ShardId { partition: PartitionId(258), bucket: BucketId(7) };
+    const SHARD: ShardId = ShardId {
+        partition: PartitionId(258),
+        bucket: BucketId(7),
+    };
 
     #[test]
     fn notes_are_read_as_they_were_written() {
-        let current_term = Term { epoch: Epoch { era: 1, number: 2 }, round: 3, leader: NodeNumber(4) };
-        for replica_state in [ReplicaState::Whole, ReplicaState::Doubted, ReplicaState::Incomplete] {
-            let hard_state = HardState { current_term, generation: 5, replica_state };
+        let current_term = Term {
+            epoch: Epoch { era: 1, number: 2 },
+            round: 3,
+            leader: NodeNumber(4),
+        };
+        for replica_state in [
+            ReplicaState::Whole,
+            ReplicaState::Doubted,
+            ReplicaState::Incomplete,
+        ] {
+            let hard_state = HardState {
+                current_term,
+                generation: 5,
+                replica_state,
+            };
             assert_eq!(HardState::decode(&hard_state.encode()).unwrap(), hard_state);
         }
         assert!(HardState::decode(&Bytes::from_static(b"short")).is_err());
@@ -362,7 +450,17 @@ mod tests {
         assert!(inside(&batches(SHARD, 1), &entry) && !inside(&batches(SHARD, 1), &one));
         assert!(inside(&generation(SHARD, 1), &one) && inside(&generation(SHARD, 1), &entry));
         assert!(!inside(&generation(SHARD, 1), &two));
-        assert!([&one, &two, &entry].into_iter().all(|key| inside(&shard(SHARD), key)));
-        assert!(!inside(&shard(ShardId { bucket: BucketId(8), ..SHARD }), &one));
+        assert!(
+            [&one, &two, &entry]
+                .into_iter()
+                .all(|key| inside(&shard(SHARD), key))
+        );
+        assert!(!inside(
+            &shard(ShardId {
+                bucket: BucketId(8),
+                ..SHARD
+            }),
+            &one
+        ));
     }
 }

@@ -25,17 +25,25 @@ struct Kept {
 
 impl Kept {
     fn find(&self, hash: u64) -> Option<usize> {
-        self.outcomes.iter().rposition(|(_, other, _)| *other == hash)
+        self.outcomes
+            .iter()
+            .rposition(|(_, other, _)| *other == hash)
     }
 
     fn remove(&mut self, index: usize) {
-        self.bytes -= self.outcomes.remove(index).map_or(0, |(.., outcome)| ENTRY_BYTES + outcome.len());
+        self.bytes -= self
+            .outcomes
+            .remove(index)
+            .map_or(0, |(.., outcome)| ENTRY_BYTES + outcome.len());
     }
 }
 
 impl LargeOutcomes {
     pub(crate) fn new(bytes_max: usize) -> Self {
-        Self { bytes_max, tokens: BTreeMap::new() }
+        Self {
+            bytes_max,
+            tokens: BTreeMap::new(),
+        }
     }
 
     pub(crate) fn insert(&mut self, token: u64, second: u32, hash: u64, outcome: Bytes) {
@@ -53,7 +61,9 @@ impl LargeOutcomes {
 
     pub(crate) fn get(&self, token: u64, hash: u64) -> Option<Bytes> {
         let kept = self.tokens.get(&token)?;
-        kept.outcomes.get(kept.find(hash)?).map(|(.., outcome)| outcome.clone())
+        kept.outcomes
+            .get(kept.find(hash)?)
+            .map(|(.., outcome)| outcome.clone())
     }
 
     pub(crate) fn remove(&mut self, token: u64, hash: u64) {
@@ -67,7 +77,11 @@ impl LargeOutcomes {
     /// Removes the outcomes that arrived before this second.
     pub(crate) fn remove_before(&mut self, second: u32) {
         self.tokens.retain(|_, kept| {
-            while kept.outcomes.front().is_some_and(|(arrived, ..)| *arrived < second) {
+            while kept
+                .outcomes
+                .front()
+                .is_some_and(|(arrived, ..)| *arrived < second)
+            {
                 kept.remove(0);
             }
             !kept.outcomes.is_empty()

@@ -180,7 +180,11 @@ impl Leading {
                 });
             }
         }
-        let learners = if sets.len() > 1 && term.round < Term::JOINT_ROUND { sets.pop() } else { None };
+        let learners = if sets.len() > 1 && term.round < Term::JOINT_ROUND {
+            sets.pop()
+        } else {
+            None
+        };
         let is_alone = sets.iter().flatten().all(|node| *node == me);
         Self {
             term,
@@ -209,7 +213,10 @@ impl Leading {
 
     /// Whether this node commits without any follower. It may still have learners.
     pub(crate) fn is_majority(&self) -> bool {
-        self.sets.iter().flatten().all(|node| *node == self.term.leader)
+        self.sets
+            .iter()
+            .flatten()
+            .all(|node| *node == self.term.leader)
     }
 
     /// Whether the shard has no other owner, given the epoch in which its owners last changed.
@@ -222,26 +229,42 @@ impl Leading {
     }
 
     pub(crate) fn follower(&mut self, node: NodeNumber) -> Option<&mut Follower> {
-        self.followers.iter_mut().find(|follower| follower.node == node)
+        self.followers
+            .iter_mut()
+            .find(|follower| follower.node == node)
     }
 
     /// The number of followers that lack batches, or do not know yet that they are committed.
     pub(crate) fn behind(&self, position: Position) -> usize {
-        self.followers.iter().filter(|follower| follower.lacks(position, 0, position.version)).count()
+        self.followers
+            .iter()
+            .filter(|follower| follower.lacks(position, 0, position.version))
+            .count()
     }
 
     /// The version up to which all batches are committed. Inherited batches count only with the first one
     /// of this term: until then, a majority may have them and still elect a leader without them.
     pub(crate) fn committed(&self) -> Time {
-        if self.committed >= self.first { self.committed } else { Time(0) }
+        if self.committed >= self.first {
+            self.committed
+        } else {
+            Time(0)
+        }
     }
 
     /// The followers that lack more than the batches that are on their way to them: those that catch up or fail,
     /// and those that lack a batch from before `due`, or several megabytes.
-    pub(crate) fn behind_followers(&self, backlog: &Backlog, due: Time) -> impl Iterator<Item = &Follower> {
+    pub(crate) fn behind_followers(
+        &self,
+        backlog: &Backlog,
+        due: Time,
+    ) -> impl Iterator<Item = &Follower> {
         let due = due.max(self.milestones.0).min(self.committed);
         let is_behind = move |one: &&Follower| {
-            let next = backlog.later_than(one.position.version).next().map(|info| info.position().version);
+            let next = backlog
+                .later_than(one.position.version)
+                .next()
+                .map(|info| info.position().version);
             !one.is_following()
                 || one.is_failing && one.stored < backlog.position().version
                 || next.is_some_and(|next| next <= due)
@@ -251,7 +274,11 @@ impl Leading {
 
     /// The version up to which all owners have the batches. `own` is the leader's last one.
     pub(crate) fn replicated(&self, own: Time) -> Time {
-        self.followers.iter().map(|follower| follower.stored).min().unwrap_or(own)
+        self.followers
+            .iter()
+            .map(|follower| follower.stored)
+            .min()
+            .unwrap_or(own)
     }
 
     /// Whether to keep the oldest batch of the backlog: it is not committed, or a follower needs it next and is
@@ -263,11 +290,16 @@ impl Leading {
             }
             Mode::Following | Mode::Asking => false,
             Mode::CatchingUp(progress) => {
-                progress.sections.first().is_some_and(|first| first.position == Some(backlog.base()))
+                progress
+                    .sections
+                    .first()
+                    .is_some_and(|first| first.position == Some(backlog.base()))
                     && backlog.len() <= backlog::KEPT_CATCHING_UP
             }
         };
-        self.uncommitted.front().is_some_and(|(version, _)| *version <= oldest.version)
+        self.uncommitted
+            .front()
+            .is_some_and(|(version, _)| *version <= oldest.version)
             || self.followers.iter().any(is_next)
     }
 
@@ -284,7 +316,10 @@ impl Leading {
 
     /// The records of a batch that is not committed yet.
     pub(crate) fn uncommitted(&self, version: Time) -> Option<&BatchRecords> {
-        let index = self.uncommitted.binary_search_by_key(&version, |(version, _)| *version).ok()?;
+        let index = self
+            .uncommitted
+            .binary_search_by_key(&version, |(version, _)| *version)
+            .ok()?;
         self.uncommitted.get(index).map(|(_, records)| records)
     }
 
@@ -303,14 +338,17 @@ impl Leading {
 
     /// Whether nothing can be committed until this follower, or another one, has caught up.
     pub(crate) fn depends_on(&self, node: NodeNumber) -> bool {
-        self.sets.iter().any(|set| set.contains(&node) && !self.has_majority_in_sync(set))
+        self.sets
+            .iter()
+            .any(|set| set.contains(&node) && !self.has_majority_in_sync(set))
     }
 
     /// Whether there are learners, and all of them that are up have caught up.
     pub(crate) fn may_promote(&self, is_up: impl Fn(NodeNumber) -> bool) -> bool {
         // A follower can be in sync while it still works through the batches of earlier terms.
         let has_caught_up = |node: &NodeNumber| {
-            self.get(*node).is_none_or(|one| one.is_in_sync() && one.stored >= self.first)
+            self.get(*node)
+                .is_none_or(|one| one.is_in_sync() && one.stored >= self.first)
         };
         self.learners.as_ref().is_some_and(|next| {
             let is_ready =
@@ -322,7 +360,9 @@ impl Leading {
 
     /// Whether a learner that answers is catching up.
     pub(crate) fn is_teaching(&self) -> bool {
-        self.followers.iter().any(|one| self.is_learner(one.node) && !one.is_following() && !one.is_failing)
+        self.followers
+            .iter()
+            .any(|one| self.is_learner(one.node) && !one.is_following() && !one.is_failing)
     }
 
     /// Whether no majority includes this follower yet.
@@ -340,7 +380,10 @@ impl Leading {
     fn agreed<T: Ord + Copy>(&self, own: T, of: impl Fn(&Follower) -> T) -> T {
         let reached = |set: &Nodes| {
             let value = |node: &NodeNumber| {
-                self.followers.iter().find(|follower| follower.node == *node).map_or(own, &of)
+                self.followers
+                    .iter()
+                    .find(|follower| follower.node == *node)
+                    .map_or(own, &of)
             };
             let values = || set.iter().map(value);
             let is_agreed =
@@ -360,9 +403,16 @@ impl Leading {
     /// Whether the sender of a request and this leader are a majority that follows this term.
     fn is_majority_with(&self, sender: Sender) -> bool {
         planted!(SenderOfAnyTerm => let sender = Sender { term: self.term, ..sender });
-        let count =
-            |set: &Nodes| set.iter().filter(|node| [sender.node, self.term.leader].contains(node)).count();
-        sender.term == self.term && self.sets.iter().all(|set| count(set) >= majority(set.len()))
+        let count = |set: &Nodes| {
+            set.iter()
+                .filter(|node| [sender.node, self.term.leader].contains(node))
+                .count()
+        };
+        sender.term == self.term
+            && self
+                .sets
+                .iter()
+                .all(|set| count(set) >= majority(set.len()))
     }
 
     /// Begins a read. It needs no read index if its sender has confirmed the leader. That holds for no other read,
@@ -377,7 +427,10 @@ impl Leading {
     pub(crate) fn commits_with(&self, sender: Sender, backlog: &Backlog) -> bool {
         // The acknowledgement of the sender's previous write may still be on its way.
         let keeps_up = |one: &Follower| {
-            one.is_in_sync() && backlog.back(2).is_none_or(|third| third.position().version <= one.stored)
+            one.is_in_sync()
+                && backlog
+                    .back(2)
+                    .is_none_or(|third| third.position().version <= one.stored)
         };
         let has_other_holders = self.holders.nodes().any(|holder| holder != sender.node);
         planted!(AnswersEarlyDespiteLease => let has_other_holders = false);
@@ -400,7 +453,11 @@ impl Leading {
 
     /// The last read index that each follower should confirm. Others are not worth a message any more.
     pub(crate) fn awaited_read_index(&self) -> u64 {
-        if self.confirmed < self.read_index { self.read_index } else { self.probed }
+        if self.confirmed < self.read_index {
+            self.read_index
+        } else {
+            self.probed
+        }
     }
 
     /// Whether everything up to this version is committed and a majority has confirmed the last
@@ -413,9 +470,18 @@ impl Leading {
 
     /// Returns a receiver that completes once `is_settled` holds for this version and the current
     /// read index. It fails if the leadership ends first.
-    pub(crate) fn wait(&mut self, version: Time, since: tokio::time::Instant) -> oneshot::Receiver<()> {
+    pub(crate) fn wait(
+        &mut self,
+        version: Time,
+        since: tokio::time::Instant,
+    ) -> oneshot::Receiver<()> {
         let (done, receiver) = oneshot::channel();
-        self.waiting.push_back(Waiting { version, read_index: self.read_index, since, done });
+        self.waiting.push_back(Waiting {
+            version,
+            read_index: self.read_index,
+            since,
+            done,
+        });
         receiver
     }
 
@@ -429,7 +495,9 @@ impl Leading {
 
     /// Records a follower's answer: it holds everything up to `position`, and confirms `read_index`.
     pub(crate) fn followed(&mut self, node: NodeNumber, position: Position, read_index: u64) {
-        let Some(follower) = self.follower(node) else { return };
+        let Some(follower) = self.follower(node) else {
+            return;
+        };
         follower.stored = follower.stored.max(position.version);
         follower.read_index = follower.read_index.max(read_index);
         follower.position = position;
@@ -457,12 +525,15 @@ impl Leading {
         now: Duration,
     ) -> bool {
         self.expire_leases(now);
-        let Some(follower) = self.follower(node) else { return false };
+        let Some(follower) = self.follower(node) else {
+            return false;
+        };
         if follower.stored >= follower.offered.0 {
             follower.offered = (latest, now);
         }
         let is_cut_off = follower.is_failing && follower.stored < latest;
-        let keeps_up = follower.is_following() && !is_cut_off && now < follower.offered.1 + HOLDER_LAG_MAX;
+        let keeps_up =
+            follower.is_following() && !is_cut_off && now < follower.offered.1 + HOLDER_LAG_MAX;
         planted!(StuckHoldersRenew => let keeps_up = true);
         if keeps_up {
             self.holders.add(node, process, now + GRANTED);
@@ -494,28 +565,41 @@ impl Leading {
     }
 
     fn has_waited(&self, now: tokio::time::Instant, longest: Duration) -> bool {
-        self.waiting.front().is_some_and(|one| now.saturating_duration_since(one.since) >= longest)
+        self.waiting
+            .front()
+            .is_some_and(|one| now.saturating_duration_since(one.since) >= longest)
     }
 
     fn advances(&self, now: tokio::time::Instant, longest: Duration) -> bool {
-        self.advanced.is_some_and(|advanced| now.saturating_duration_since(advanced) < longest)
+        self.advanced
+            .is_some_and(|advanced| now.saturating_duration_since(advanced) < longest)
     }
 
     /// Completes all requests whose conditions are met. Versions and read indexes rise along the queue.
     fn release(&mut self) {
         let agreed = self.agreed(self.stored, |follower| follower.stored);
         // A holder that is no follower was removed from the cluster, but may still run.
-        let held = self.holders.nodes().map(|node| self.get(node).map_or(Time(0), |holder| holder.stored));
+        let held = self
+            .holders
+            .nodes()
+            .map(|node| self.get(node).map_or(Time(0), |holder| holder.stored));
         let committed = held.fold(agreed, Time::min).max(self.committed);
         planted!(CommitsWithoutHolders => let committed = agreed);
         let confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
         self.committed = committed;
         self.confirmed = confirmed;
-        while self.uncommitted.front().is_some_and(|(version, _)| *version <= committed) {
+        while self
+            .uncommitted
+            .front()
+            .is_some_and(|(version, _)| *version <= committed)
+        {
             self.uncommitted.pop_front();
         }
         planted!(AnswersUncommitted => let committed = Time(u64::MAX));
-        while self.waiting.front().is_some_and(|one| one.version <= committed && one.read_index <= confirmed)
+        while self
+            .waiting
+            .front()
+            .is_some_and(|one| one.version <= committed && one.read_index <= confirmed)
         {
             if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
                 // Callers that have timed out no longer listen.
@@ -534,8 +618,15 @@ mod tests {
     }
 
     fn leading_in(round: u32, sets: &[&[u32]]) -> Leading {
-        let sets = sets.iter().map(|set| set.iter().map(|node| NodeNumber(*node)).collect()).collect();
-        let term = Term { leader: NodeNumber(1), round, ..Term::default() };
+        let sets = sets
+            .iter()
+            .map(|set| set.iter().map(|node| NodeNumber(*node)).collect())
+            .collect();
+        let term = Term {
+            leader: NodeNumber(1),
+            round,
+            ..Term::default()
+        };
         Leading::new(term, Time(1), Position::default(), sets, 0)
     }
 
@@ -547,9 +638,16 @@ mod tests {
         assert!(alone.is_settled(Time(1)));
         let mut joint = leading(&[&[1, 2, 3], &[1, 3, 4]]);
         joint.stored(Time(5));
-        let at = |version| Position { term: Term::default(), version: Time(version) };
+        let at = |version| Position {
+            term: Term::default(),
+            version: Time(version),
+        };
         joint.followed(NodeNumber(2), at(5), 0);
-        assert_eq!(joint.committed, Time(0), "the next owners have confirmed nothing");
+        assert_eq!(
+            joint.committed,
+            Time(0),
+            "the next owners have confirmed nothing"
+        );
         joint.followed(NodeNumber(4), at(3), 0);
         assert_eq!(joint.committed, Time(3));
         joint.followed(NodeNumber(3), at(4), 0);
@@ -562,13 +660,30 @@ mod tests {
         leading.first = Time(3);
         leading.stored(Time(5));
         assert!(leading.is_settled(Time(5)) && !leading.depends_on(NodeNumber(2)));
-        leading.followed(NodeNumber(2), Position { term: leading.term, version: Time(1) }, 0);
+        leading.followed(
+            NodeNumber(2),
+            Position {
+                term: leading.term,
+                version: Time(1),
+            },
+            0,
+        );
         assert!(
             !leading.may_promote(|node| node != NodeNumber(3)),
             "it has only the first of the old batches"
         );
-        leading.followed(NodeNumber(2), Position { term: leading.term, version: Time(5) }, 0);
-        assert!(!leading.may_promote(|_| true), "the other learner is up, and lacks the data");
+        leading.followed(
+            NodeNumber(2),
+            Position {
+                term: leading.term,
+                version: Time(5),
+            },
+            0,
+        );
+        assert!(
+            !leading.may_promote(|_| true),
+            "the other learner is up, and lacks the data"
+        );
         assert!(leading.may_promote(|node| node != NodeNumber(3)));
     }
 
@@ -576,7 +691,10 @@ mod tests {
     async fn a_read_waits_for_a_confirmation_from_after_its_arrival() {
         let mut leading = leading(&[&[1, 2, 3]]);
         leading.stored(Time(1));
-        let at = Position { term: leading.term, version: Time(1) };
+        let at = Position {
+            term: leading.term,
+            version: Time(1),
+        };
         leading.followed(NodeNumber(2), at, leading.read_index());
         assert!(leading.is_settled(Time(1)));
         let earlier = leading.read_index();
@@ -585,7 +703,10 @@ mod tests {
         let env = ringkeep_base::Env::system(tokio::runtime::Handle::current()).unwrap();
         let mut done = leading.wait(Time(1), env.now());
         leading.followed(NodeNumber(3), at, earlier);
-        assert!(done.try_recv().is_err(), "the update started before the read, so it cannot confirm it");
+        assert!(
+            done.try_recv().is_err(),
+            "the update started before the read, so it cannot confirm it"
+        );
         leading.followed(NodeNumber(2), at, leading.read_index());
         done.try_recv().unwrap();
     }

@@ -44,24 +44,49 @@ impl Holders {
 
     /// Records a lease, or extends it.
     pub(crate) fn add(&mut self, node: NodeNumber, process: u64, until: Duration) {
-        match self.0.iter_mut().find(|holder| (holder.node, holder.process) == (node, process)) {
+        match self
+            .0
+            .iter_mut()
+            .find(|holder| (holder.node, holder.process) == (node, process))
+        {
             Some(holder) => holder.until = holder.until.max(until),
-            None => self.0.push(Holder { node, process, until }),
+            None => self.0.push(Holder {
+                node,
+                process,
+                until,
+            }),
         }
     }
 
     /// Records the holders that a vote has named.
     pub(crate) fn adopt(&mut self, named: &[LeaseHolder], now: Duration) {
-        for LeaseHolder { node, process, left_ms } in named {
-            self.add(*node, *process, now + Duration::from_millis((*left_ms).into()).min(GRANTED));
+        for LeaseHolder {
+            node,
+            process,
+            left_ms,
+        } in named
+        {
+            self.add(
+                *node,
+                *process,
+                now + Duration::from_millis((*left_ms).into()).min(GRANTED),
+            );
         }
     }
 
     /// The holders for a vote.
     pub(crate) fn named(&self, now: Duration) -> Vec<LeaseHolder> {
-        let named = |&Holder { node, process, until }: &Holder| {
+        let named = |&Holder {
+                         node,
+                         process,
+                         until,
+                     }: &Holder| {
             let left_ms = until.checked_sub(now)?.as_nanos().div_ceil(1_000_000);
-            Some(LeaseHolder { node, process, left_ms: u16::try_from(left_ms).unwrap_or(u16::MAX) })
+            Some(LeaseHolder {
+                node,
+                process,
+                left_ms: u16::try_from(left_ms).unwrap_or(u16::MAX),
+            })
         };
         self.0.iter().filter_map(named).collect()
     }
@@ -73,7 +98,8 @@ impl Holders {
 
     /// Forgets a lease that its holder has returned.
     pub(crate) fn release(&mut self, node: NodeNumber, process: u64) {
-        self.0.retain(|holder| (holder.node, holder.process) != (node, process));
+        self.0
+            .retain(|holder| (holder.node, holder.process) != (node, process));
     }
 }
 
@@ -99,7 +125,13 @@ impl HeldLease {
     pub(crate) fn renew(&mut self, term: Term, version: Time, asked: Duration) {
         let until = asked + HELD;
         planted!(HolderIgnoresDrift => let until = asked + GRANTED);
-        self.grants = [Grant { position: Position { term, version }, until }, self.grants[0]];
+        self.grants = [
+            Grant {
+                position: Position { term, version },
+                until,
+            },
+            self.grants[0],
+        ];
     }
 
     /// Whether a replica at this position has all batches that any leader has committed.
@@ -120,9 +152,15 @@ mod tests {
 
     #[test]
     fn a_lease_counts_in_its_term_once_the_replica_has_the_batches_of_its_grant() {
-        let term = Term { round: 1, ..Term::default() };
+        let term = Term {
+            round: 1,
+            ..Term::default()
+        };
         let mut lease = HeldLease::default();
-        let at = |version| Position { term, version: Time(version) };
+        let at = |version| Position {
+            term,
+            version: Time(version),
+        };
         assert!(!lease.is_valid(Term::default(), Position::default(), Duration::ZERO));
         lease.renew(term, Time(5), Duration::ZERO);
         lease.renew(term, Time(7), 100 * MS);
@@ -140,11 +178,28 @@ mod tests {
         holders.add(node, 2, GRANTED + MS);
         holders.release(node, 1);
         let named = holders.named(MS / 2);
-        assert_eq!(named, [LeaseHolder { node, process: 2, left_ms: 501 }]);
+        assert_eq!(
+            named,
+            [LeaseHolder {
+                node,
+                process: 2,
+                left_ms: 501
+            }]
+        );
         holders.expire(GRANTED + MS);
         assert!(holders.is_empty());
-        holders.adopt(&[LeaseHolder { node, process: 2, left_ms: u16::MAX }], MS);
+        holders.adopt(
+            &[LeaseHolder {
+                node,
+                process: 2,
+                left_ms: u16::MAX,
+            }],
+            MS,
+        );
         holders.expire(GRANTED + MS);
-        assert!(holders.is_empty(), "a vote cannot stall a leader for longer than a lease lasts");
+        assert!(
+            holders.is_empty(),
+            "a vote cannot stall a leader for longer than a lease lasts"
+        );
     }
 }

@@ -202,8 +202,17 @@ impl Limits {
     }
 
     fn rules(&self, bucket: &BucketSettings) -> Rules {
-        let Self { value_bytes_max, update_bytes_max, .. } = *self;
-        Rules { ttl_ms: bucket.ttl_ms, value_bytes_max, update_bytes_max, colocated: bucket.colocated }
+        let Self {
+            value_bytes_max,
+            update_bytes_max,
+            ..
+        } = *self;
+        Rules {
+            ttl_ms: bucket.ttl_ms,
+            value_bytes_max,
+            update_bytes_max,
+            colocated: bucket.colocated,
+        }
     }
 }
 

@@ -90,7 +90,8 @@ impl Leader {
         let mut expired = BTreeMap::<_, Vec<_>>::new();
         while let Some((_, index)) = keys.first() {
             let cursor = &mut cursors[index];
-            if page.items.len() >= listing.items_max as usize || bytes >= listing.bytes_max as usize {
+            if page.items.len() >= listing.items_max as usize || bytes >= listing.bytes_max as usize
+            {
                 page.more = true;
                 break;
             }
@@ -99,10 +100,18 @@ impl Leader {
             let left = listing.items_max as usize - page.items.len();
             let items = |taken| refill(taken, merged, left).max(skipped).min(PIECE_ITEMS);
             let following = self.next_key(cursor, items, chunk_bytes)?;
-            let Some(key) = keys.replace_first(following) else { continue };
+            let Some(key) = keys.replace_first(following) else {
+                continue;
+            };
             let is_large = record.is_none();
             let record = match record {
-                None => cursor.shard.state.lock().read(cursor.shard.id, &key, self.deps.engine())?,
+                None => {
+                    cursor
+                        .shard
+                        .state
+                        .lock()
+                        .read(cursor.shard.id, &key, self.deps.engine())?
+                }
                 record => record,
             };
             match record {
@@ -110,7 +119,8 @@ impl Leader {
                     expired.entry(cursor.shard.id).or_default().push(key);
                     skipped += 1;
                     if skipped % EXPIRED_MAX == 0 {
-                        self.expire_all(std::mem::take(&mut expired), deadline).await?;
+                        self.expire_all(std::mem::take(&mut expired), deadline)
+                            .await?;
                         if deadline.passed() {
                             // The next scan has fewer of them to skip.
                             return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
@@ -137,7 +147,14 @@ impl Leader {
     #[must_use]
     pub fn lists(&self, id: ShardId, topology: &Topology) -> bool {
         let shard = self.replicas.get(id);
-        let term = shard.and_then(|shard| shard.state.lock().leading.as_ref().map(|leading| leading.term));
+        let term = shard.and_then(|shard| {
+            shard
+                .state
+                .lock()
+                .leading
+                .as_ref()
+                .map(|leading| leading.term)
+        });
         term.is_some_and(|term| term.epoch == self.replicas.owners_changed(id, topology))
     }
 
@@ -147,8 +164,12 @@ impl Leader {
         let topology = current(self.deps.source.as_ref())?;
         let mut unused = Vec::new();
         for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
-            let id = ShardId { partition, bucket: listing.bucket };
-            if !self.replicas.leads(id) && self.deps.engine().get(&keys::hard_state(id))?.is_none() {
+            let id = ShardId {
+                partition,
+                bucket: listing.bucket,
+            };
+            if !self.replicas.leads(id) && self.deps.engine().get(&keys::hard_state(id))?.is_none()
+            {
                 unused.push(partition);
             }
         }
@@ -156,11 +177,17 @@ impl Leader {
             // This node may just have deleted a replica.
             return Ok(Vec::new());
         }
-        let bucket = topology.buckets.get(&listing.bucket).ok_or_else(|| gone(listing.bucket))?;
+        let bucket = topology
+            .buckets
+            .get(&listing.bucket)
+            .ok_or_else(|| gone(listing.bucket))?;
         unused.retain(|partition| {
             (topology.changed_for(*partition, bucket)..=topology.epoch).contains(&listing.epoch)
                 && topology.is_at_rest(*partition)
-                && topology.replica_set(*partition, bucket).present().contains(&self.deps.number)
+                && topology
+                    .replica_set(*partition, bucket)
+                    .present()
+                    .contains(&self.deps.number)
         });
         Ok(unused)
     }
@@ -168,14 +195,26 @@ impl Leader {
     /// Creates a cursor at the start of the range for each shard that this node leads.
     fn cursors(&self, listing: &Listing) -> Result<Vec<Cursor>> {
         let topology = current(self.deps.source.as_ref())?;
-        let bucket = topology.buckets.get(&listing.bucket).ok_or_else(|| gone(listing.bucket))?;
+        let bucket = topology
+            .buckets
+            .get(&listing.bucket)
+            .ok_or_else(|| gone(listing.bucket))?;
         let mut cursors = Vec::new();
         for partition in topology.partitions_with(listing.bucket, &listing.prefix) {
-            let id = ShardId { partition, bucket: listing.bucket };
-            let Some(shard) = self.replicas.get(id) else { continue };
+            let id = ShardId {
+                partition,
+                bucket: listing.bucket,
+            };
+            let Some(shard) = self.replicas.get(id) else {
+                continue;
+            };
             let state = shard.state.lock();
             let epoch = topology.changed_for(partition, bucket);
-            let Some(leading) = state.leading.as_ref().filter(|leading| leading.term.epoch == epoch) else {
+            let Some(leading) = state
+                .leading
+                .as_ref()
+                .filter(|leading| leading.term.epoch == epoch)
+            else {
                 continue;
             };
             let term = leading.term;
@@ -194,7 +233,15 @@ impl Leader {
                 end = end.min(keys::record(id, generation, inner::MARK));
             }
             let next = next.filter(|next| *next < end);
-            cursors.push(Cursor { shard, term, expiry_policy, ready: Vec::new(), next, end, taken: 0 });
+            cursors.push(Cursor {
+                shard,
+                term,
+                expiry_policy,
+                ready: Vec::new(),
+                next,
+                end,
+                taken: 0,
+            });
         }
         Ok(cursors)
     }
@@ -210,15 +257,27 @@ impl Leader {
             && let Some(from) = cursor.next.take()
         {
             let state = cursor.shard.state.lock();
-            let page = self.deps.engine().scan_small(&from, &cursor.end, items(cursor.taken), bytes_max)?;
+            let page = self.deps.engine().scan_small(
+                &from,
+                &cursor.end,
+                items(cursor.taken),
+                bytes_max,
+            )?;
             drop(state);
-            cursor.next = page.items.last().filter(|_| page.more).map(|(key, _)| after(key));
+            cursor.next = page
+                .items
+                .last()
+                .filter(|_| page.more)
+                .map(|(key, _)| after(key));
             account::work(SEEK_WORK);
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
             for (key, bytes) in page.items.into_iter().rev() {
                 account::hold(ITEM_BYTES + key.len() + bytes.as_ref().map_or(0, Bytes::len))?;
-                cursor.ready.push((keys::user_key(key), bytes.as_ref().map(Record::decode).transpose()?));
+                cursor.ready.push((
+                    keys::user_key(key),
+                    bytes.as_ref().map(Record::decode).transpose()?,
+                ));
             }
         }
         Ok(cursor.ready.last_mut().map(|(key, _)| std::mem::take(key)))
@@ -230,7 +289,9 @@ impl Leader {
         expired: BTreeMap<ShardId, Vec<Bytes>>,
         deadline: Deadline,
     ) -> Result<()> {
-        let expiring = expired.iter().map(|(shard, keys)| self.expire(*shard, keys, deadline));
+        let expiring = expired
+            .iter()
+            .map(|(shard, keys)| self.expire(*shard, keys, deadline));
         join_all(expiring).await.into_iter().collect()
     }
 
@@ -242,10 +303,14 @@ impl Leader {
         keys: &[Bytes],
         deadline: Deadline,
     ) -> Result<()> {
-        let (anchors, keys): (Vec<_>, Vec<_>) = keys.iter().cloned().partition(|key| is_anchor(key));
+        let (anchors, keys): (Vec<_>, Vec<_>) =
+            keys.iter().cloned().partition(|key| is_anchor(key));
         for anchor in anchors.iter().take_while(|_| !deadline.passed()) {
             let collect = |pages| [Command::Collect.call([anchor.clone(), pack([pages])])];
-            match self.transact_own(shard, collect(COLLECTED_MAX), deadline).await {
+            match self
+                .transact_own(shard, collect(COLLECTED_MAX), deadline)
+                .await
+            {
                 // The pages are too large for one transaction.
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => {
                     self.transact_own(shard, collect(2), deadline).await?;
@@ -256,7 +321,10 @@ impl Leader {
         }
         for keys in keys.chunks(KEYS_MAX) {
             // Reading an expired value deletes it.
-            let calls: Vec<_> = keys.iter().map(|key| Command::Exists.call([key.clone()])).collect();
+            let calls: Vec<_> = keys
+                .iter()
+                .map(|key| Command::Exists.call([key.clone()]))
+                .collect();
             match self.transact_own(shard, &calls[..], deadline).await {
                 // The values are too large for one transaction.
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => {
@@ -278,7 +346,10 @@ impl Leader {
         for cursor in cursors {
             let mut guard = cursor.shard.state.lock();
             let version = guard.backlog.position().version;
-            let leading = guard.leading.as_mut().filter(|leading| leading.term == cursor.term);
+            let leading = guard
+                .leading
+                .as_mut()
+                .filter(|leading| leading.term == cursor.term);
             let leading = leading.ok_or_else(deposed)?;
             leading.next_read_index();
             if !leading.is_settled(version) {
@@ -304,5 +375,8 @@ async fn pause(read: &mut usize, keys: usize) {
 }
 
 fn deposed() -> Error {
-    Error::new(ErrorKind::QuorumUnavailable, "another owner has become the leader of some keys")
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "another owner has become the leader of some keys",
+    )
 }

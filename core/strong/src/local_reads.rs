@@ -99,7 +99,11 @@ impl LocalReads {
     ) -> Vec<LeaseHolder> {
         let mut holders = state.granted.clone();
         planted!(RestartForgetsLeases => return holders.named(now));
-        if let Some(bucket) = topology.buckets.get(&id.bucket).filter(|bucket| bucket.has_had_local_reads) {
+        if let Some(bucket) = topology
+            .buckets
+            .get(&id.bucket)
+            .filter(|bucket| bucket.has_had_local_reads)
+        {
             for owner in topology.replica_set(id.partition, bucket).present() {
                 holders.add(owner, 0, self.forgotten_until);
             }
@@ -110,11 +114,17 @@ impl LocalReads {
     /// Reads a key of a bucket with `local_reads` from this node's replica, if that is linearizable and does not
     /// block an event loop. Otherwise returns `None`. The node then asks for a lease in the background.
     #[must_use]
-    pub fn read_leased(&self, id: ShardId, key: &[u8], caller: Caller) -> Option<Option<FoundValue>> {
+    pub fn read_leased(
+        &self,
+        id: ShardId,
+        key: &[u8],
+        caller: Caller,
+    ) -> Option<Option<FoundValue>> {
         let shard = self.replicas.get(id)?;
         self.under_lease(&shard, |state| {
             let record = state.read_for(caller, id, key, self.deps.engine())?;
-            self.is_final(state, key, record.as_ref()).then(|| record.map(Record::into_found))
+            self.is_final(state, key, record.as_ref())
+                .then(|| record.map(Record::into_found))
         })
     }
 
@@ -126,18 +136,28 @@ impl LocalReads {
         rules: Rules,
         room: &mut usize,
     ) -> Option<Outcome> {
-        let needs_leader = |call: &Call| matches!(call.command, Command::Snapshot | Command::GetLatest);
+        let needs_leader =
+            |call: &Call| matches!(call.command, Command::Snapshot | Command::GetLatest);
         if calls.is_empty() || calls.iter().any(|call| call.writes() || needs_leader(call)) {
             return None;
         }
         self.under_lease(&*self.replicas.owned(id)?, |state| {
             let mut read = |key: &[u8]| match state.read(id, key, self.deps.engine())? {
                 record if self.is_final(state, key, record.as_ref()) => Ok(record),
-                _ => Err(Error::new(ErrorKind::QuorumUnavailable, "only the leader knows this key")),
+                _ => Err(Error::new(
+                    ErrorKind::QuorumUnavailable,
+                    "only the leader knows this key",
+                )),
             };
             let mut left = *room;
-            let (outcome, _) =
-                execute(calls, &|| self.replicas.expiry_policy(0), rules, &mut left, &mut read).ok()?;
+            let (outcome, _) = execute(
+                calls,
+                &|| self.replicas.expiry_policy(0),
+                rules,
+                &mut left,
+                &mut read,
+            )
+            .ok()?;
             *room = left;
             Some(outcome)
         })
@@ -149,7 +169,10 @@ impl LocalReads {
         // The replica cannot change under the lock. So the read takes effect now, even if the process pauses next.
         let now = self.deps.env.uptime();
         self.note_read(shard.id, &mut state, now);
-        let has_lease = state.lease.is_valid(state.hard_state.current_term, state.backlog.position(), now);
+        let has_lease =
+            state
+                .lease
+                .is_valid(state.hard_state.current_term, state.backlog.position(), now);
         if !has_lease || !state.is_consistent() || self.replicas.is_closing() {
             return None;
         }
@@ -186,30 +209,54 @@ impl LocalReads {
     }
 
     async fn renew_once(self: Arc<Self>) {
-        let Some(topology) = self.deps.source.current() else { return };
+        let Some(topology) = self.deps.source.current() else {
+            return;
+        };
         let asked = self.deps.env.uptime();
         let wanted = self.wanted.lock().clone();
-        let mut renewals: Vec<_> =
-            wanted.into_iter().filter_map(|id| self.begin_renewal(id, &topology, asked)).collect();
+        let mut renewals: Vec<_> = wanted
+            .into_iter()
+            .filter_map(|id| self.begin_renewal(id, &topology, asked))
+            .collect();
         let mut shards = BTreeMap::<NodeNumber, Vec<_>>::new();
-        for Renewal { shard, term, grantors, .. } in &renewals {
-            grantors.iter().for_each(|node| shards.entry(*node).or_default().push((shard.id, *term)));
+        for Renewal {
+            shard,
+            term,
+            grantors,
+            ..
+        } in &renewals
+        {
+            grantors
+                .iter()
+                .for_each(|node| shards.entry(*node).or_default().push((shard.id, *term)));
         }
         let ask = |(node, shards)| self.ask_grantor(node, shards, false, self.limits.peer_timeout);
         let mut calls: FuturesUnordered<_> = shards.into_iter().map(ask).collect();
         while let Some((node, answers)) = calls.next().await {
-            let of_node = renewals.iter_mut().filter(|renewal| renewal.grantors.contains(&node));
-            of_node.zip(answers).for_each(|(renewal, answer)| renewal.count(answer, asked));
+            let of_node = renewals
+                .iter_mut()
+                .filter(|renewal| renewal.grantors.contains(&node));
+            of_node
+                .zip(answers)
+                .for_each(|(renewal, answer)| renewal.count(answer, asked));
         }
     }
 
     /// Prepares the request for one shard, and counts this node's own grant. `None` if there can be no lease now.
     fn begin_renewal(&self, id: ShardId, topology: &Topology, now: Duration) -> Option<Renewal> {
         let me = self.deps.number;
-        let bucket = topology.buckets.get(&id.bucket).filter(|bucket| bucket.local_reads);
+        let bucket = topology
+            .buckets
+            .get(&id.bucket)
+            .filter(|bucket| bucket.local_reads);
         let shard = self.replicas.get(id);
         let mut state = shard.as_ref().map(|shard| shard.state.lock());
-        let is_read = |state: &State| state.lease.last_read.is_some_and(|at| now < at + IDLE_TIMEOUT);
+        let is_read = |state: &State| {
+            state
+                .lease
+                .last_read
+                .is_some_and(|at| now < at + IDLE_TIMEOUT)
+        };
         if bucket.is_none() || !state.as_deref().is_some_and(is_read) {
             if let Some(state) = &mut state {
                 state.lease.last_read = None;
@@ -223,18 +270,31 @@ impl LocalReads {
         shard.used.store(true, Ordering::Relaxed);
         let term = state.hard_state.current_term;
         let version = state.backlog.position().version;
-        let own = if state.leading.is_some() { LeaseAnswer::Leads { version } } else { LeaseAnswer::Follows };
+        let own = if state.leading.is_some() {
+            LeaseAnswer::Leads { version }
+        } else {
+            LeaseAnswer::Follows
+        };
         drop(state);
         let mut grantors = topology.replica_set(id.partition, bucket).present();
         // The next owners take over without a further commit once a joint term has had one. They know of no lease.
         let is_joint = term.round >= Term::JOINT_ROUND;
-        if is_joint || term.epoch != topology.changed_for(id.partition, bucket) || !grantors.contains(&me) {
+        if is_joint
+            || term.epoch != topology.changed_for(id.partition, bucket)
+            || !grantors.contains(&me)
+        {
             return None;
         }
         let missing = majority(grantors.len());
         let is_needed = |node| missing > 2 || term.leader == me || term.leader == node;
         grantors.retain(|node| *node != me && is_needed(*node) && !topology.is_removed(*node));
-        let mut renewal = Renewal { shard, term, grantors, missing, version: None };
+        let mut renewal = Renewal {
+            shard,
+            term,
+            grantors,
+            missing,
+            version: None,
+        };
         renewal.count(own, now);
         Some(renewal)
     }
@@ -247,8 +307,17 @@ impl LocalReads {
         releases: bool,
         timeout: Duration,
     ) -> (NodeNumber, Vec<LeaseAnswer>) {
-        let request = Request::Lease(LeaseRequest { process: self.process, releases, shards });
-        match self.deps.peers.call(node, request, self.deps.env.deadline(timeout)).await {
+        let request = Request::Lease(LeaseRequest {
+            process: self.process,
+            releases,
+            shards,
+        });
+        match self
+            .deps
+            .peers
+            .call(node, request, self.deps.env.deadline(timeout))
+            .await
+        {
             Ok(Response::Leased(answers)) => (node, answers),
             _ => (node, Vec::new()),
         }
@@ -256,12 +325,20 @@ impl LocalReads {
 
     /// Returns all leases, so that no write waits for this node once it is gone. Call `begin_closing` first.
     pub(crate) async fn release_leases(&self) {
-        let Some(topology) = self.deps.source.current() else { return };
+        let Some(topology) = self.deps.source.current() else {
+            return;
+        };
         let mut shards = BTreeMap::<NodeNumber, Vec<_>>::new();
         for id in self.wanted.lock().iter() {
-            let owners =
-                topology.buckets.get(&id.bucket).map(|bucket| topology.leaders(id.partition, bucket));
-            for node in owners.into_iter().flatten().filter(|node| *node != self.deps.number) {
+            let owners = topology
+                .buckets
+                .get(&id.bucket)
+                .map(|bucket| topology.leaders(id.partition, bucket));
+            for node in owners
+                .into_iter()
+                .flatten()
+                .filter(|node| *node != self.deps.number)
+            {
                 shards.entry(node).or_default().push((*id, Term::default()));
             }
         }
@@ -272,21 +349,33 @@ impl LocalReads {
     /// Answers a request of another owner, which asks for leases or returns them.
     #[must_use]
     pub fn answer_lease(&self, holder: NodeNumber, request: &LeaseRequest) -> Vec<LeaseAnswer> {
-        let Some(topology) = self.deps.source.current() else { return Vec::new() };
+        let Some(topology) = self.deps.source.current() else {
+            return Vec::new();
+        };
         let answer = |&(id, term): &(ShardId, Term)| {
-            let bucket = topology.buckets.get(&id.bucket).filter(|bucket| bucket.local_reads)?;
+            let bucket = topology
+                .buckets
+                .get(&id.bucket)
+                .filter(|bucket| bucket.local_reads)?;
             let owners = topology.leaders(id.partition, bucket);
             let are_owners = owners.contains(&holder) && owners.contains(&self.deps.number);
             let shard = are_owners.then(|| self.replicas.shard(id).ok())??;
             let mut state = shard.writable().ok()?;
             if request.releases {
                 state.granted.release(holder, request.process);
-                state.leading.as_mut()?.release_lease(holder, request.process);
+                state
+                    .leading
+                    .as_mut()?
+                    .release_lease(holder, request.process);
                 return None;
             }
             state.grant(holder, request.process, term, self.deps.env.uptime())
         };
-        request.shards.iter().map(|shard| answer(shard).unwrap_or(LeaseAnswer::Refused)).collect()
+        request
+            .shards
+            .iter()
+            .map(|shard| answer(shard).unwrap_or(LeaseAnswer::Refused))
+            .collect()
     }
 }
 
@@ -313,14 +402,24 @@ impl Renewal {
         self.missing = self.missing.saturating_sub(1);
         planted!(LeaderAloneGrants => self.missing = 0);
         if let Some(version) = self.version.take_if(|_| self.missing == 0) {
-            self.shard.state.lock().lease.renew(self.term, version, asked);
+            self.shard
+                .state
+                .lock()
+                .lease
+                .renew(self.term, version, asked);
         }
     }
 }
 
 impl State {
     /// Grants a lease, unless the holder follows another term or does not keep up.
-    fn grant(&mut self, holder: NodeNumber, process: u64, term: Term, now: Duration) -> Option<LeaseAnswer> {
+    fn grant(
+        &mut self,
+        holder: NodeNumber,
+        process: u64,
+        term: Term,
+        now: Duration,
+    ) -> Option<LeaseAnswer> {
         self.granted.expire(now);
         planted!(GrantsInLaterTerms => let term = term.max(self.hard_state.current_term));
         // A replica without batches may confirm that the shard is unused. It then moves without a commit.
@@ -329,7 +428,11 @@ impl State {
             return None;
         }
         let version = self.backlog.position().version;
-        let answer = match self.leading.as_mut().map(|one| one.grant_lease(holder, process, version, now)) {
+        let answer = match self
+            .leading
+            .as_mut()
+            .map(|one| one.grant_lease(holder, process, version, now))
+        {
             Some(true) => LeaseAnswer::Leads { version },
             Some(false) => return None,
             None => LeaseAnswer::Follows,

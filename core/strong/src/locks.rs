@@ -50,12 +50,22 @@ impl Checkpoints {
     }
 
     /// Plans the next checkpoint of a key that this leader has stored. `None` if it is not a lock.
-    pub(crate) fn track_lock(&self, id: ShardId, state: &mut State, key: &Bytes, lock: Option<Countdown>) {
+    pub(crate) fn track_lock(
+        &self,
+        id: ShardId,
+        state: &mut State,
+        key: &Bytes,
+        lock: Option<Countdown>,
+    ) {
         let Some(Countdown { left_ms, .. }) = lock else {
             state.checkpoints.remove(key);
             return;
         };
-        let due_ms = self.deps.env.uptime_ms().saturating_add(checkpoint_interval_ms(left_ms));
+        let due_ms = self
+            .deps
+            .env
+            .uptime_ms()
+            .saturating_add(checkpoint_interval_ms(left_ms));
         self.plan_checkpoint(id, state, key, due_ms);
     }
 
@@ -65,14 +75,19 @@ impl Checkpoints {
             self.with_locks.lock().insert(id);
         }
         // The key may be a slice of a large message.
-        state.checkpoints.insert(Bytes::copy_from_slice(key), due_ms);
+        state
+            .checkpoints
+            .insert(Bytes::copy_from_slice(key), due_ms);
     }
 
     /// Stores the remaining time of the locks whose checkpoint is due at this uptime, and deletes those that
     /// have ended. Failed checkpoints are repeated later.
     pub(crate) async fn store_due(&self, leader: &Arc<Leader>, uptime_ms: u64) {
         let ids: Vec<ShardId> = self.with_locks.lock().iter().copied().collect();
-        let due: Vec<_> = ids.into_iter().map(|id| (id, self.take_due_locks(id, uptime_ms))).collect();
+        let due: Vec<_> = ids
+            .into_iter()
+            .map(|id| (id, self.take_due_locks(id, uptime_ms)))
+            .collect();
         let due = stream::iter(due.into_iter().filter(|(_, calls)| !calls.is_empty()));
         due.for_each_concurrent(CONCURRENCY, |(shard, calls)| async move {
             let deadline = self.deps.env.deadline(self.limits.peer_timeout);
@@ -100,7 +115,11 @@ impl Checkpoints {
             self.with_locks.lock().remove(&id);
         }
         let mut calls = Vec::new();
-        for (key, due_ms) in state.checkpoints.iter_mut().filter(|(_, due_ms)| **due_ms <= uptime_ms) {
+        for (key, due_ms) in state
+            .checkpoints
+            .iter_mut()
+            .filter(|(_, due_ms)| **due_ms <= uptime_ms)
+        {
             *due_ms = uptime_ms.saturating_add(INTERVAL_MS_MIN);
             calls.push(Command::Checkpoint.call([key.clone()]));
         }

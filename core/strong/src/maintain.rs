@@ -87,13 +87,16 @@ struct Work {
 
 /// The first key that a follower's catch-up has still to copy or compare, if any.
 fn compared_from(state: &State, follower: &Follower) -> Option<Bytes> {
-    let is_listed = |position: Option<Position>| position.is_some_and(|at| state.knows_changes_since(at));
+    let is_listed =
+        |position: Option<Position>| position.is_some_and(|at| state.knows_changes_since(at));
     match &follower.mode {
         Mode::Following => None,
         Mode::Asking => (!is_listed(Some(follower.position))).then(Bytes::new),
-        Mode::CatchingUp(progress) => {
-            progress.sections.iter().find(|one| !is_listed(one.position)).map(|one| one.from.clone())
-        }
+        Mode::CatchingUp(progress) => progress
+            .sections
+            .iter()
+            .find(|one| !is_listed(one.position))
+            .map(|one| one.from.clone()),
     }
 }
 
@@ -122,8 +125,11 @@ impl Maintenance {
         checkpoints: &Arc<Checkpoints>,
     ) -> Result<Arc<Self>> {
         let topology = replicas.deps.source.current();
-        let is_shared =
-            |id: &ShardId| topology.as_ref().is_some_and(|topology| replicas.has_other_owners(*id, topology));
+        let is_shared = |id: &ShardId| {
+            topology
+                .as_ref()
+                .is_some_and(|topology| replicas.has_other_owners(*id, topology))
+        };
         Ok(Arc::new(Self {
             deps: Arc::clone(&replicas.deps),
             limits: replicas.limits,
@@ -149,19 +155,36 @@ impl Maintenance {
         let mut review = self.deps.env.deadline(FULL_DISK_INTERVAL);
         loop {
             let newer = |topology: &Option<Arc<Topology>>| {
-                topology.as_ref().map(|topology| topology.epoch).filter(|epoch| *epoch > latest)
+                topology
+                    .as_ref()
+                    .map(|topology| topology.epoch)
+                    .filter(|epoch| *epoch > latest)
             };
-            latest =
-                self.deps.env.deadline(POLL_INTERVAL).limit(topologies.wait(newer)).await.unwrap_or(latest);
+            latest = self
+                .deps
+                .env
+                .deadline(POLL_INTERVAL)
+                .limit(topologies.wait(newer))
+                .await
+                .unwrap_or(latest);
             if unload.passed() {
                 self.replicas.unload();
                 unload = self.deps.env.deadline(UNLOAD_INTERVAL);
             }
             self.leader.snapshots.expire();
             let _repeated_later = self.sweeper.sweep().await;
-            self.checkpoints.store_due(&self.leader, self.deps.env.uptime_ms()).await;
-            let Ok(topology) = current(self.deps.source.as_ref()) else { continue };
-            if !topology.buckets.values().any(|bucket| bucket.kind == Kind::Strong) && work.due.is_empty() {
+            self.checkpoints
+                .store_due(&self.leader, self.deps.env.uptime_ms())
+                .await;
+            let Ok(topology) = current(self.deps.source.as_ref()) else {
+                continue;
+            };
+            if !topology
+                .buckets
+                .values()
+                .any(|bucket| bucket.kind == Kind::Strong)
+                && work.due.is_empty()
+            {
                 continue;
             }
             if review.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
@@ -171,7 +194,11 @@ impl Maintenance {
             }
             let down = self.deps.peers.down();
             let departing = topology.departing.clone();
-            let now = ClusterView { epoch: topology.epoch, down, departing };
+            let now = ClusterView {
+                epoch: topology.epoch,
+                down,
+                departing,
+            };
             // If the engine cannot be read, try again in the next round.
             if now != seen
                 && let Ok(stored) = self.replicas.stored()
@@ -179,7 +206,11 @@ impl Maintenance {
                 if seen == ClusterView::default() {
                     work.unconfirmed.extend(&stored);
                 }
-                work.due.extend(stored.into_iter().filter(|shard| seen.concerns(&now, *shard, &topology)));
+                work.due.extend(
+                    stored
+                        .into_iter()
+                        .filter(|shard| seen.concerns(&now, *shard, &topology)),
+                );
                 seen = now;
             }
             let damaged = self.replicas.take_damaged();
@@ -218,7 +249,10 @@ impl Maintenance {
         let behind = |shard: &Arc<Shard>| {
             let mut state = shard.state.lock();
             let position = state.backlog.position();
-            let followers = state.leading.as_mut().map(|leading| leading.behind(position));
+            let followers = state
+                .leading
+                .as_mut()
+                .map(|leading| leading.behind(position));
             followers.unwrap_or(0)
         };
         let shards = self.replicas.all();
@@ -228,8 +262,13 @@ impl Maintenance {
     /// The replicas that this node knows to be behind. Batches that are on their way do not count.
     #[must_use]
     pub fn lag(&self) -> Lag {
-        let mut lag = Lag { own: self.unconfirmed.load(Ordering::Acquire), ..Lag::default() };
-        let Some(topology) = self.deps.source.current() else { return lag };
+        let mut lag = Lag {
+            own: self.unconfirmed.load(Ordering::Acquire),
+            ..Lag::default()
+        };
+        let Some(topology) = self.deps.source.current() else {
+            return lag;
+        };
         let shards = self.replicas.all();
         let due = Time::from_unix_ms(self.deps.env.unix_ms().saturating_sub(LAG_MS_MAX));
         // An estimate cannot tell the buckets of a partition apart, so it begins at the first key that is left.
@@ -237,22 +276,32 @@ impl Maintenance {
         for shard in shards {
             let id = shard.id;
             let state = shard.state.lock();
-            let Some(leading) = &state.leading else { continue };
+            let Some(leading) = &state.leading else {
+                continue;
+            };
             for follower in leading.behind_followers(&state.backlog, due) {
-                if self.replicas.is_owner(follower.node, id) && !topology.is_removed(follower.node) {
+                if self.replicas.is_owner(follower.node, id) && !topology.is_removed(follower.node)
+                {
                     *lag.followers.entry(follower.node).or_default() += 1;
                     if let Some(from) = compared_from(&state, follower) {
                         let from = keys::record(id, state.hard_state.generation, &from);
-                        let first = left.entry((follower.node, id.partition)).or_insert_with(|| from.clone());
+                        let first = left
+                            .entry((follower.node, id.partition))
+                            .or_insert_with(|| from.clone());
                         *first = from.min(first.clone());
                     }
                 }
             }
         }
         let bytes = |((_, partition), from): (_, Bytes)| {
-            self.deps.engine().estimate_bytes(&from, &keys::partition(partition).to)
+            self.deps
+                .engine()
+                .estimate_bytes(&from, &keys::partition(partition).to)
         };
-        Lag { bytes: left.into_iter().map(bytes).sum(), ..lag }
+        Lag {
+            bytes: left.into_iter().map(bytes).sum(),
+            ..lag
+        }
     }
 
     async fn maintain_all(&self, work: &mut Work, topology: &Topology) {
@@ -265,17 +314,31 @@ impl Maintenance {
             // Boxed, because there may be many shards, and few are looked after at a time.
             tasks.push(async move { (id, Box::pin(self.maintain(id, asks, topology)).await) });
         }
-        let done: Vec<_> = stream::iter(tasks).buffer_unordered(CONCURRENCY).collect().await;
-        work.due = done.into_iter().filter(|(_, done)| done.is_err()).map(|(id, _)| id).collect();
-        work.unconfirmed.retain(|id| !self.is_confirmed(*id, topology));
-        self.unconfirmed.store(work.unconfirmed.len(), Ordering::Release);
-        self.unsettled.store(work.due.union(&work.unconfirmed).count(), Ordering::Release);
+        let done: Vec<_> = stream::iter(tasks)
+            .buffer_unordered(CONCURRENCY)
+            .collect()
+            .await;
+        work.due = done
+            .into_iter()
+            .filter(|(_, done)| done.is_err())
+            .map(|(id, _)| id)
+            .collect();
+        work.unconfirmed
+            .retain(|id| !self.is_confirmed(*id, topology));
+        self.unconfirmed
+            .store(work.unconfirmed.len(), Ordering::Release);
+        self.unsettled
+            .store(work.due.union(&work.unconfirmed).count(), Ordering::Release);
     }
 
     /// Whether a leader has brought this node's replica up to date since it was loaded or damaged. Also true if
     /// none has to.
     fn is_confirmed(&self, id: ShardId, topology: &Topology) -> bool {
-        let is_current = || self.replicas.get(id).is_some_and(|shard| shard.state.lock().is_current);
+        let is_current = || {
+            self.replicas
+                .get(id)
+                .is_some_and(|shard| shard.state.lock().is_current)
+        };
         let is_whole = self.replicas.is_whole(id).unwrap_or(false);
         planted!(DoubtedReplicasWait if self.deps.engine().opening().may_have_lost() => return true);
         !self.replicas.is_owner(self.deps.number, id)
@@ -286,9 +349,16 @@ impl Maintenance {
     /// if it is not its turn: the other owners may not have noticed that it was gone.
     async fn maintain(&self, id: ShardId, asks: bool, topology: &Topology) -> Result<()> {
         let Some(bucket) = topology.buckets.get(&id.bucket) else {
-            return if topology.has_dropped(id.bucket) { self.replicas.drop_shard(id) } else { Ok(()) };
+            return if topology.has_dropped(id.bucket) {
+                self.replicas.drop_shard(id)
+            } else {
+                Ok(())
+            };
         };
-        if !topology.owners(id.partition, bucket).contains(&self.deps.number) {
+        if !topology
+            .owners(id.partition, bucket)
+            .contains(&self.deps.number)
+        {
             if topology.keeps_copy(self.deps.number, id.partition) {
                 // The shard stays due, because the target can change without a change of its owners.
                 return Err(behind());
@@ -307,7 +377,13 @@ impl Maintenance {
         }
         if asks || self.replicas.has_turn(topology, id.partition, bucket) {
             // The leader then sends an update to each follower.
-            self.leader.barrier(id, topology, self.deps.env.deadline(self.limits.peer_timeout)).await?;
+            self.leader
+                .barrier(
+                    id,
+                    topology,
+                    self.deps.env.deadline(self.limits.peer_timeout),
+                )
+                .await?;
         }
         Ok(())
     }
@@ -322,17 +398,46 @@ mod tests {
     #[test]
     fn a_change_only_concerns_the_shards_that_may_need_another_leader() {
         let bucket = |name: &str| BucketSettings::named(name, Replicas::Count(3));
-        let members = (1..=3).map(|number| Member::named(format!("node{number}"))).collect();
-        let before =
-            Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket("default"), members, true).unwrap();
-        let seen = ClusterView { epoch: before.epoch, ..ClusterView::default() };
+        let members = (1..=3)
+            .map(|number| Member::named(format!("node{number}")))
+            .collect();
+        let before = Topology::found(
+            ClusterId([1; 16]),
+            [2; 16],
+            16,
+            bucket("default"),
+            members,
+            true,
+        )
+        .unwrap();
+        let seen = ClusterView {
+            epoch: before.epoch,
+            ..ClusterView::default()
+        };
         let after = before.next().with_bucket(bucket("new")).unwrap();
-        let now = ClusterView { epoch: after.epoch, ..ClusterView::default() };
-        let shard = |bucket| ShardId { partition: PartitionId(1), bucket: BucketId(bucket) };
-        assert!(ClusterView::default().concerns(&now, shard(0), &after), "the node has just started");
+        let now = ClusterView {
+            epoch: after.epoch,
+            ..ClusterView::default()
+        };
+        let shard = |bucket| ShardId {
+            partition: PartitionId(1),
+            bucket: BucketId(bucket),
+        };
+        assert!(
+            ClusterView::default().concerns(&now, shard(0), &after),
+            "the node has just started"
+        );
         assert!(!seen.concerns(&now, shard(0), &after) && seen.concerns(&now, shard(1), &after));
-        assert!(seen.concerns(&now, shard(2), &after), "the bucket was dropped");
-        let failed = ClusterView { down: [NodeNumber(2)].into(), ..seen.clone() };
-        assert!(seen.concerns(&failed, shard(0), &before) && failed.concerns(&seen, shard(0), &before));
+        assert!(
+            seen.concerns(&now, shard(2), &after),
+            "the bucket was dropped"
+        );
+        let failed = ClusterView {
+            down: [NodeNumber(2)].into(),
+            ..seen.clone()
+        };
+        assert!(
+            seen.concerns(&failed, shard(0), &before) && failed.concerns(&seen, shard(0), &before)
+        );
     }
 }

@@ -64,10 +64,16 @@ impl Moves {
     /// it is the first healthy owner in any of the buckets, and reports the result for all of them.
     /// Returns whether all checks succeeded.
     pub(crate) async fn agree_on_moves(&self, topology: &Topology) -> bool {
-        let joint = topology.moves.iter().filter(|(_, stage)| **stage == Stage::Joint);
-        let joint: BTreeMap<_, _> =
-            joint.map(|(partition, _)| (*partition, topology.changed_at(*partition))).collect_map();
-        self.agreed.lock().retain(|partition, since| joint.get(partition) == Some(since));
+        let joint = topology
+            .moves
+            .iter()
+            .filter(|(_, stage)| **stage == Stage::Joint);
+        let joint: BTreeMap<_, _> = joint
+            .map(|(partition, _)| (*partition, topology.changed_at(*partition)))
+            .collect_map();
+        self.agreed
+            .lock()
+            .retain(|partition, since| joint.get(partition) == Some(since));
         let is_mine = |partition: &PartitionId| {
             // Buckets with the same replica counts have the same owners, so one of each is enough.
             let mut buckets = topology.kinds(*partition).into_iter();
@@ -79,10 +85,19 @@ impl Moves {
         let mut unchecked = BTreeMap::<_, usize>::new();
         let mut work = Vec::new();
         for partition in mine {
-            for bucket in topology.buckets.values().filter(|bucket| bucket.kind == Kind::Strong) {
-                let id = ShardId { partition, bucket: bucket.id };
+            for bucket in topology
+                .buckets
+                .values()
+                .filter(|bucket| bucket.kind == Kind::Strong)
+            {
+                let id = ShardId {
+                    partition,
+                    bucket: bucket.id,
+                };
                 *unchecked.entry(partition).or_default() += 1;
-                work.push(async move { (partition, Box::pin(self.agree(id, topology, bucket)).await) });
+                work.push(
+                    async move { (partition, Box::pin(self.agree(id, topology, bucket)).await) },
+                );
             }
         }
         let mut checks = stream::iter(work).buffer_unordered(CONCURRENCY);
@@ -91,7 +106,9 @@ impl Moves {
             *shards -= usize::from(agreed.is_ok());
             // At once, so that no partition waits for a slower one.
             if *shards == 0 {
-                self.agreed.lock().insert(partition, topology.changed_at(partition));
+                self.agreed
+                    .lock()
+                    .insert(partition, topology.changed_at(partition));
             }
         }
         unchecked.values().all(|shards| *shards == 0)
@@ -102,7 +119,10 @@ impl Moves {
             return Err(behind());
         }
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        let mut survey = self.elections.survey(id, topology, bucket, deadline).await?;
+        let mut survey = self
+            .elections
+            .survey(id, topology, bucket, deadline)
+            .await?;
         planted!(MovesEarly => return Ok(()));
         if survey.is_unused {
             // A majority already knows the new topology, so the first leader will use it, too.
@@ -111,7 +131,10 @@ impl Moves {
         if !survey.is_joint {
             // This elects a leader, or lets it promote its learners once they have caught up.
             self.leader.barrier(id, topology, deadline).await?;
-            survey = self.elections.survey(id, topology, bucket, deadline).await?;
+            survey = self
+                .elections
+                .survey(id, topology, bucket, deadline)
+                .await?;
         }
         if !survey.is_joint {
             return Err(behind());
@@ -120,8 +143,13 @@ impl Moves {
         self.leader.barrier(id, topology, deadline).await?;
         let since = topology.changed_for(id.partition, bucket);
         for _ in 0..2 {
-            let votes = self.votes_of_new_owners(id, topology, bucket, deadline).await?;
-            if votes.iter().all(|vote| vote.position.term.epoch >= since && !vote.is_partial) {
+            let votes = self
+                .votes_of_new_owners(id, topology, bucket, deadline)
+                .await?;
+            if votes
+                .iter()
+                .all(|vote| vote.position.term.epoch >= since && !vote.is_partial)
+            {
                 return Ok(());
             }
             // A small shard is copied by then.
@@ -132,9 +160,14 @@ impl Moves {
 
     /// Whether this node leads a shard and still sends pages to a learner. Asking the owners would only slow that down.
     fn is_copying(&self, id: ShardId, epoch: Epoch) -> bool {
-        let Some(shard) = self.replicas.get(id) else { return false };
+        let Some(shard) = self.replicas.get(id) else {
+            return false;
+        };
         let state = shard.state.lock();
-        state.leading.as_ref().is_some_and(|leading| leading.term.epoch == epoch && leading.is_teaching())
+        state
+            .leading
+            .as_ref()
+            .is_some_and(|leading| leading.term.epoch == epoch && leading.is_teaching())
     }
 
     /// Asks the owners that a move adds to a shard about their replicas. A former owner deletes its replica
@@ -148,12 +181,26 @@ impl Moves {
     ) -> Result<Vec<Vote>> {
         let present = topology.replica_set(id.partition, bucket).present();
         let epoch = topology.required_epoch(topology.changed_for(id.partition, bucket));
-        let ballot =
-            Ballot { epoch, shard: id, term: Term::default(), position: Position::default(), trial: true };
+        let ballot = Ballot {
+            epoch,
+            shard: id,
+            term: Term::default(),
+            position: Position::default(),
+            trial: true,
+        };
         let mut votes = Vec::new();
         for node in topology.replica_set(id.partition, bucket).following() {
-            if !present.contains(&node) && !topology.is_removed(node) && self.deps.peers.is_healthy(node) {
-                match self.deps.peers.call(node, Request::Ballot(ballot), deadline).await?.into_result()? {
+            if !present.contains(&node)
+                && !topology.is_removed(node)
+                && self.deps.peers.is_healthy(node)
+            {
+                match self
+                    .deps
+                    .peers
+                    .call(node, Request::Ballot(ballot), deadline)
+                    .await?
+                    .into_result()?
+                {
                     Response::Vote(vote) => votes.push(vote),
                     _ => return Err(behind()),
                 }

@@ -111,7 +111,12 @@ fn split_large(kept: &[u8]) -> Option<(u64, &[u8])> {
 
 impl Entry {
     fn bytes(&self) -> usize {
-        ENTRY_BYTES + if self.outcome.spilled() { self.outcome.len() } else { 0 }
+        ENTRY_BYTES
+            + if self.outcome.spilled() {
+                self.outcome.len()
+            } else {
+                0
+            }
     }
 }
 
@@ -119,14 +124,21 @@ impl TokenOutcomes {
     fn remove_before(&mut self, second: u32) {
         self.latest.retain(|_, entry| entry.second >= second);
         self.bytes = self.latest.values().map(Entry::bytes).sum();
-        self.oldest = self.latest.values().map(|entry| entry.second).min().unwrap_or(second);
+        self.oldest = self
+            .latest
+            .values()
+            .map(|entry| entry.second)
+            .min()
+            .unwrap_or(second);
     }
 
     /// Removes at least an eighth, oldest first, so that this scan is rare.
     fn remove_oldest(&mut self) {
         let mut seconds: Vec<u32> = self.latest.values().map(|entry| entry.second).collect();
         let eighth = seconds.len() / 8;
-        self.kept_since = self.kept_since.max(*seconds.select_nth_unstable(eighth).1 + 1);
+        self.kept_since = self
+            .kept_since
+            .max(*seconds.select_nth_unstable(eighth).1 + 1);
         self.remove_before(self.kept_since);
     }
 }
@@ -138,12 +150,15 @@ impl Table {
     }
 
     fn insert(&mut self, id: RequestId, entry: Entry) {
-        let token = self.tokens.entry(id.token).or_insert_with(|| TokenOutcomes {
-            latest: BTreeMap::new(),
-            bytes: 0,
-            oldest: self.second,
-            kept_since: 0,
-        });
+        let token = self
+            .tokens
+            .entry(id.token)
+            .or_insert_with(|| TokenOutcomes {
+                latest: BTreeMap::new(),
+                bytes: 0,
+                oldest: self.second,
+                kept_since: 0,
+            });
         let added = entry.bytes();
         let removed = match token.latest.entry((id.client, id.slot)) {
             // Batches of different shards arrive in any order. The later request now also stands for this one.
@@ -153,7 +168,8 @@ impl Table {
             }
             btree_map::Entry::Occupied(mut earlier) => {
                 let earlier = earlier.insert(entry);
-                if let Some((hash, _)) = split_large(&earlier.outcome).filter(|_| earlier.number < id.number)
+                if let Some((hash, _)) =
+                    split_large(&earlier.outcome).filter(|_| earlier.number < id.number)
                 {
                     self.large.remove(id.token, hash);
                 }
@@ -181,7 +197,14 @@ impl Outcomes {
     pub(crate) fn new(bytes_max: usize, large_bytes_max: usize) -> Arc<Self> {
         let tokens = BTreeMap::new();
         let large = LargeOutcomes::new(large_bytes_max);
-        Arc::new(Self(Mutex::new(Table { bytes_max, bytes: 0, second: 0, logs: 0, tokens, large })))
+        Arc::new(Self(Mutex::new(Table {
+            bytes_max,
+            bytes: 0,
+            second: 0,
+            logs: 0,
+            tokens,
+            large,
+        })))
     }
 
     /// Removes outcomes when their time is over, for as long as the node runs.
@@ -217,8 +240,15 @@ impl Outcomes {
         };
         let all = Arc::clone(self);
         let forgotten = backlog.base().version;
-        let mut outcomes = ShardOutcomes { all, log, forgotten, seconds: VecDeque::new() };
-        backlog.later_than(Time(0)).for_each(|info| outcomes.note(info));
+        let mut outcomes = ShardOutcomes {
+            all,
+            log,
+            forgotten,
+            seconds: VecDeque::new(),
+        };
+        backlog
+            .later_than(Time(0))
+            .for_each(|info| outcomes.note(info));
         outcomes
     }
 }
@@ -249,7 +279,9 @@ impl ShardOutcomes {
     /// # Errors
     /// `Corruption` if the bytes are invalid.
     pub(crate) fn decode(&self, token: u64, kept: Bytes) -> Result<Outcome> {
-        let Some((hash, lacking)) = split_large(&kept) else { return decode_outcome(kept) };
+        let Some((hash, lacking)) = split_large(&kept) else {
+            return decode_outcome(kept);
+        };
         let large = self.all.0.lock().large.get(token, hash);
         decode_outcome(large.unwrap_or_else(|| kept.slice_ref(lacking)))
     }
@@ -281,13 +313,24 @@ impl ShardOutcomes {
 
     /// Keeps the outcome of a batch that was appended to the log.
     pub(crate) fn note(&mut self, info: &BatchInfo) {
-        let Some((id, outcome)) = info.request() else { return };
+        let Some((id, outcome)) = info.request() else {
+            return;
+        };
         let version = info.position().version;
         let outcome = SmallVec::from_slice(outcome);
         let mut table = self.all.0.lock();
         let second = table.second;
         let since = table.kept_since();
-        table.insert(id, Entry { number: id.number, second, log: self.log, version, outcome });
+        table.insert(
+            id,
+            Entry {
+                number: id.number,
+                second,
+                log: self.log,
+                version,
+                outcome,
+            },
+        );
         drop(table);
         match self.seconds.back_mut() {
             Some((last, greatest)) if *last == second => *greatest = version.max(*greatest),
@@ -303,11 +346,21 @@ impl ShardOutcomes {
     pub(crate) fn until(&self, version: Time) -> impl Iterator<Item = BatchInfo> {
         let mut found = Vec::new();
         for (token, outcomes) in &self.all.0.lock().tokens {
-            let own =
-                outcomes.latest.iter().filter(|(_, entry)| entry.log == self.log && entry.version <= version);
+            let own = outcomes
+                .latest
+                .iter()
+                .filter(|(_, entry)| entry.log == self.log && entry.version <= version);
             found.extend(own.map(|(&(client, slot), entry)| {
-                let id = RequestId { token: *token, client, slot, number: entry.number };
-                let position = Position { version: entry.version, ..Position::default() };
+                let id = RequestId {
+                    token: *token,
+                    client,
+                    slot,
+                    number: entry.number,
+                };
+                let position = Position {
+                    version: entry.version,
+                    ..Position::default()
+                };
                 BatchInfo::new(position, [].iter(), Some((id, &entry.outcome)))
             }));
         }
@@ -317,7 +370,9 @@ impl ShardOutcomes {
 
     /// Removes the outcome of a batch that was never committed. `backlog` has the batches that remain.
     pub(crate) fn take_back(&mut self, info: &BatchInfo, backlog: &Backlog) {
-        let Some((id, _)) = info.request() else { return };
+        let Some((id, _)) = info.request() else {
+            return;
+        };
         // The number stays, because it shows that the earlier requests of the slot are over.
         if let Some(token) = self.all.0.lock().tokens.get_mut(&id.token)
             && let Some(entry) = token.latest.get_mut(&(id.client, id.slot))
@@ -326,7 +381,8 @@ impl ShardOutcomes {
             entry.log = 0;
         }
         // An earlier batch may have canceled the same request.
-        let is_same = |earlier: &&BatchInfo| earlier.request().is_some_and(|(other, _)| other == id);
+        let is_same =
+            |earlier: &&BatchInfo| earlier.request().is_some_and(|(other, _)| other == id);
         if let Some(canceled) = backlog.later_than(Time(0)).rfind(is_same) {
             self.note(canceled);
         }
@@ -345,14 +401,22 @@ impl ShardOutcomes {
         match own.and_then(|token| token.latest.get(&slot)) {
             Some(entry) if entry.number > id.number => return RequestState::Over,
             Some(entry) if is_it(entry) && entry.version > seen => {
-                return RequestState::Answered(entry.version, Bytes::copy_from_slice(&entry.outcome));
+                return RequestState::Answered(
+                    entry.version,
+                    Bytes::copy_from_slice(&entry.outcome),
+                );
             }
             Some(entry) if is_it(entry) => return RequestState::New,
             None if again && table.tokens.values().any(has_it) => return RequestState::Foreign,
             _ => {}
         }
-        let since = table.kept_since().max(own.map_or(0, |token| token.kept_since));
-        let mut missing = self.seconds.iter().take_while(|(second, _)| *second < since);
+        let since = table
+            .kept_since()
+            .max(own.map_or(0, |token| token.kept_since));
+        let mut missing = self
+            .seconds
+            .iter()
+            .take_while(|(second, _)| *second < since);
         if seen < self.forgotten || missing.any(|(_, version)| seen < *version) {
             RequestState::Unknown
         } else {

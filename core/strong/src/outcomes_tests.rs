@@ -7,11 +7,19 @@ use ringkeep_ring::shard::Position;
 const BUDGET: usize = 1_000 * ENTRY_BYTES;
 
 fn id(token: u64, client: u64, number: u32) -> RequestId {
-    RequestId { token, client, slot: 2, number }
+    RequestId {
+        token,
+        client,
+        slot: 2,
+        number,
+    }
 }
 
 fn at(version: u64) -> Position {
-    Position { version: Time(version), ..Position::default() }
+    Position {
+        version: Time(version),
+        ..Position::default()
+    }
 }
 
 fn batch(version: u64, id: RequestId) -> BatchInfo {
@@ -30,7 +38,12 @@ fn empty() -> (Arc<Outcomes>, ShardOutcomes) {
 }
 
 fn count(all: &Outcomes) -> usize {
-    all.0.lock().tokens.values().map(|token| token.latest.len()).sum()
+    all.0
+        .lock()
+        .tokens
+        .values()
+        .map(|token| token.latest.len())
+        .sum()
 }
 
 #[test]
@@ -39,10 +52,21 @@ fn a_repeated_request_is_recognised_or_refused() {
     shard.note(&batch(5, id(0, 1, 5)));
     let state = |number| shard.recognise(id(0, 1, number), Time(0), true);
     assert_eq!([4, 5, 6].map(state), [Over, done(5), New]);
-    assert_eq!(shard.recognise(id(0, 9, 1), Time(0), true), New, "no outcome was removed");
-    assert_eq!(shard.recognise(id(0, 1, 5), Time(5), false), New, "an attempt after a cancellation");
+    assert_eq!(
+        shard.recognise(id(0, 9, 1), Time(0), true),
+        New,
+        "no outcome was removed"
+    );
+    assert_eq!(
+        shard.recognise(id(0, 1, 5), Time(5), false),
+        New,
+        "an attempt after a cancellation"
+    );
     let late = all.of(&Backlog::after(at(5)));
-    assert_eq!([4, 5].map(|seen| late.recognise(id(0, 9, 1), Time(seen), true)), [Unknown, New]);
+    assert_eq!(
+        [4, 5].map(|seen| late.recognise(id(0, 9, 1), Time(seen), true)),
+        [Unknown, New]
+    );
 }
 
 #[test]
@@ -53,7 +77,11 @@ fn a_replica_that_has_caught_up_knows_the_outcomes_of_its_leader() {
     let mut follower = Outcomes::new(BUDGET, BUDGET).of(&Backlog::after(at(9)));
     leader.until(Time(9)).for_each(|info| follower.note(&info));
     assert_eq!(follower.recognise(id(0, 1, 5), Time(0), true), done(5));
-    assert_eq!(follower.recognise(id(0, 2, 1), Time(0), true), Unknown, "it ran in another shard");
+    assert_eq!(
+        follower.recognise(id(0, 2, 1), Time(0), true),
+        Unknown,
+        "it ran in another shard"
+    );
 }
 
 #[test]
@@ -63,20 +91,36 @@ fn a_batch_that_was_taken_back_has_no_outcome() {
     let mut backlog = Backlog::default();
     shard.note(&batch(5, request));
     shard.take_back(&batch(5, request), &backlog);
-    assert_eq!([4, 5].map(|number| shard.recognise(id(0, 1, number), Time(0), true)), [Over, New]);
+    assert_eq!(
+        [4, 5].map(|number| shard.recognise(id(0, 1, number), Time(0), true)),
+        [Over, New]
+    );
     backlog.push(batch(6, request));
-    [6, 7].into_iter().for_each(|version| shard.note(&batch(version, request)));
+    [6, 7]
+        .into_iter()
+        .for_each(|version| shard.note(&batch(version, request)));
     shard.take_back(&batch(7, request), &backlog);
-    assert_eq!(shard.recognise(request, Time(0), true), done(6), "the first cancellation stays");
+    assert_eq!(
+        shard.recognise(request, Time(0), true),
+        done(6),
+        "the first cancellation stays"
+    );
     shard.replace(&Backlog::default());
-    assert_eq!(shard.recognise(request, Time(0), true), New, "a full copy lacks the batch");
+    assert_eq!(
+        shard.recognise(request, Time(0), true),
+        New,
+        "a full copy lacks the batch"
+    );
 }
 
 #[test]
 fn a_slot_has_one_outcome_in_all_shards() {
     let (all, _) = empty();
     let mut shards: Vec<_> = (0..256).map(|_| all.of(&Backlog::default())).collect();
-    shards.iter_mut().zip(1..).for_each(|(shard, number)| shard.note(&batch(5, id(0, 1, number))));
+    shards
+        .iter_mut()
+        .zip(1..)
+        .for_each(|(shard, number)| shard.note(&batch(5, id(0, 1, number))));
     assert_eq!(count(&all), 1);
     assert_eq!(shards[0].recognise(id(0, 1, 1), Time(0), false), Over);
     // This batch reaches the replica after those of later requests.
@@ -87,7 +131,10 @@ fn a_slot_has_one_outcome_in_all_shards() {
         all.advance(second);
         slow.recognise(id(0, 1, 7), Time(0), false)
     };
-    assert_eq!([KEPT_SECONDS + 10, KEPT_SECONDS + 11].map(late_copy), [Over, Unknown]);
+    assert_eq!(
+        [KEPT_SECONDS + 10, KEPT_SECONDS + 11].map(late_copy),
+        [Over, Unknown]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -116,14 +163,23 @@ fn a_flood_of_clients_stays_within_the_budget_and_spares_other_tokens() {
     }
     let state = |id| shard.recognise(id, Time(0), true);
     assert_eq!([id(7, 1, 1), id(7, 20_000, 1)].map(state), [done(1), New]);
-    assert_eq!([id(8, 2, 1), id(8, 9_999, 1)].map(state), [Unknown, done(9_999)]);
+    assert_eq!(
+        [id(8, 2, 1), id(8, 9_999, 1)].map(state),
+        [Unknown, done(9_999)]
+    );
 }
 
 #[test]
 fn a_token_neither_reads_nor_changes_the_requests_of_another() {
     let (_, mut shard) = empty();
     shard.note(&batch(1, id(7, 1, 1)));
-    assert_eq!([true, false].map(|again| shard.recognise(id(8, 1, 1), Time(0), again)), [Foreign, New]);
+    assert_eq!(
+        [true, false].map(|again| shard.recognise(id(8, 1, 1), Time(0), again)),
+        [Foreign, New]
+    );
     shard.note(&batch(2, id(8, 1, 2)));
-    assert_eq!([1, 2].map(|number| shard.recognise(id(7, 1, number), Time(0), true)), [done(1), New]);
+    assert_eq!(
+        [1, 2].map(|number| shard.recognise(id(7, 1, number), Time(0), true)),
+        [done(1), New]
+    );
 }

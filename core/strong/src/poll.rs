@@ -31,14 +31,24 @@ impl Electorate {
         let owners = topology.leaders(id.partition, bucket);
         // Both of two owners have each committed batch, so one of them can elect itself if the other's
         // data is damaged.
-        let votes = if owners.len() == 2 { 1 } else { majority(owners.len()) };
+        let votes = if owners.len() == 2 {
+            1
+        } else {
+            majority(owners.len())
+        };
         // A majority of all owners, also of removed ones, has each committed batch. So among `complete`
         // owners is one that has it. If fewer remain, they continue with the data they have.
         let complete = all + 1 - majority(all);
         let needed = votes.max(complete).min(owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
         let is_moving = topology.replica_set(id.partition, bucket).sets().len() > 1;
-        Self { epoch, needed, is_moving, has_lost: owners.len() < all, owners }
+        Self {
+            epoch,
+            needed,
+            is_moving,
+            has_lost: owners.len() < all,
+            owners,
+        }
     }
 }
 
@@ -54,7 +64,9 @@ impl Poll {
     /// voted for it. Batches that existed only on removed members are lost.
     pub(crate) fn elects(&self) -> bool {
         let granted = || self.votes.values().filter(|vote| vote.granted);
-        let sound = granted().filter(|vote| vote.replica_state == ReplicaState::Whole).count();
+        let sound = granted()
+            .filter(|vote| vote.replica_state == ReplicaState::Whole)
+            .count();
         let Electorate { owners, needed, .. } = &self.electorate;
         sound >= *needed || granted().count() == owners.len()
     }
@@ -65,7 +77,10 @@ impl Poll {
     /// # Errors
     /// `QuorumUnavailable` with the reason for each owner that did not count.
     pub(crate) fn choose(&self, me: NodeNumber) -> Result<NodeNumber> {
-        let leaders = self.votes.iter().filter(|(node, vote)| vote.leads && **node != me);
+        let leaders = self
+            .votes
+            .iter()
+            .filter(|(node, vote)| vote.leads && **node != me);
         match leaders.max_by_key(|(_, vote)| (vote.reaches_majority, vote.current_term)) {
             Some((leader, vote)) if vote.reaches_majority => Ok(*leader),
             // The leader may not have noticed yet that the others are back.
@@ -83,21 +98,32 @@ impl Poll {
             return Err(self.unavailable(most, self.votes.len()));
         }
         // An only owner continues with what it has.
-        let readable = |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
+        let readable =
+            |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
         let all = self.votes.values().filter(readable).count() == owners.len();
-        let counts = |vote: &&Vote| readable(vote) && (all || vote.replica_state == ReplicaState::Whole);
+        let counts =
+            |vote: &&Vote| readable(vote) && (all || vote.replica_state == ReplicaState::Whole);
         let counted = self.votes.values().filter(counts).count();
         // Owners vote for a candidate whose log is at least as long as theirs. See `elects`.
         let wins = |candidate: &&Vote| {
-            let votes =
-                || self.votes.values().filter(readable).filter(|vote| vote.position <= candidate.position);
-            let whole = votes().filter(|vote| vote.replica_state == ReplicaState::Whole).count();
+            let votes = || {
+                self.votes
+                    .values()
+                    .filter(readable)
+                    .filter(|vote| vote.position <= candidate.position)
+            };
+            let whole = votes()
+                .filter(|vote| vote.replica_state == ReplicaState::Whole)
+                .count();
             readable(candidate) && (whole >= *needed || votes().count() == owners.len())
         };
         // If most disks are full, a full owner leads. It refuses writes at once, while reads and deletes
         // continue to work. Another leader would accept writes that it cannot commit.
         let has_space = self.votes.values().filter(|vote| vote.has_space).count() >= most;
-        let best = owners.iter().rev().filter_map(|node| Some((node, self.votes.get(node)?)));
+        let best = owners
+            .iter()
+            .rev()
+            .filter_map(|node| Some((node, self.votes.get(node)?)));
         let best = best
             .filter(|(_, vote)| wins(vote))
             // An owner with a wrong clock leads only if no other has all data. It brings them up to date.
@@ -117,7 +143,9 @@ impl Poll {
             {
                 Ok(*node)
             }
-            Some((_, vote)) if vote.is_partial => Err(self.unavailable(*needed, counted.min(needed - 1))),
+            Some((_, vote)) if vote.is_partial => {
+                Err(self.unavailable(*needed, counted.min(needed - 1)))
+            }
             _ => Err(self.unavailable(*needed, counted)),
         }
     }
@@ -143,7 +171,11 @@ impl Poll {
             self.electorate.owners.len()
         );
         let count = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-        let detail = Detail::Quorum { needed: count(needed), received: count(received), replicas };
+        let detail = Detail::Quorum {
+            needed: count(needed),
+            received: count(received),
+            replicas,
+        };
         Error::new(ErrorKind::QuorumUnavailable, text + &reasons).with_detail(detail)
     }
 }

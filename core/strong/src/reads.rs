@@ -28,13 +28,20 @@ impl LocalReads {
     ) -> Option<Option<FoundValue>> {
         let shard = self.replicas.get(id)?;
         let state = shard.state.lock();
-        let leading = state.leading.as_ref().filter(|leading| leading.is_only_owner(epoch))?;
+        let leading = state
+            .leading
+            .as_ref()
+            .filter(|leading| leading.is_only_owner(epoch))?;
         if leading.is_paused || !leading.is_settled(state.backlog.position().version) {
             return None;
         }
         let record = state.read_for(caller, id, key, self.deps.engine())?;
         let has_expired = |record: &Record| {
-            record.expiry.is_some() && self.replicas.expiry_policy(leading.elected_ms).has_expired(record)
+            record.expiry.is_some()
+                && self
+                    .replicas
+                    .expiry_policy(leading.elected_ms)
+                    .has_expired(record)
         };
         (!record.as_ref().is_some_and(has_expired)).then(|| record.map(Record::into_found))
     }
@@ -43,10 +50,15 @@ impl LocalReads {
     /// those under a lease.
     #[must_use]
     pub fn may_read_disk(&self, id: ShardId, key: &Bytes, stale: bool) -> bool {
-        let Some(shard) = self.replicas.get(id) else { return true };
+        let Some(shard) = self.replicas.get(id) else {
+            return true;
+        };
         let state = shard.state.lock();
         (stale || state.leading.is_some() || state.lease.last_read.is_some())
-            && self.deps.engine().get_cached(&keys::lookup(id, state.hard_state.generation, key))
+            && self
+                .deps
+                .engine()
+                .get_cached(&keys::lookup(id, state.hard_state.generation, key))
                 == Cached::Unknown
     }
 
@@ -80,10 +92,13 @@ impl LocalReads {
             elected_ms: 0,
         };
         let mut left = *room;
-        let (outcome, _) =
-            execute(calls, &|| policy, rules, &mut left, &mut |key| state.read(id, key, self.deps.engine()))
-                .inspect_err(|_| *room = left)?;
-        let Outcome::Done { replies, .. } = &outcome else { return Ok(None) };
+        let (outcome, _) = execute(calls, &|| policy, rules, &mut left, &mut |key| {
+            state.read(id, key, self.deps.engine())
+        })
+        .inspect_err(|_| *room = left)?;
+        let Outcome::Done { replies, .. } = &outcome else {
+            return Ok(None);
+        };
         if !state.is_committed(calls, replies) {
             return Ok(None);
         }

@@ -49,14 +49,23 @@ impl Record {
         let mut bytes = buffer::with_capacity(9 + expiry_bytes + self.value.len());
         bytes.put_u8(match self.expiry {
             None => PLAIN,
-            Some(Expiry { countdown: None, .. }) => EXPIRES,
+            Some(Expiry {
+                countdown: None, ..
+            }) => EXPIRES,
             Some(_) => COUNTS_DOWN,
         });
         bytes.put_u64_le(self.version.0);
         if let Some(Expiry { at_ms, countdown }) = self.expiry {
             bytes.put_u64_le(at_ms);
-            if let Some(Countdown { timer, since_ms, left_ms }) = countdown {
-                [timer, since_ms, left_ms].into_iter().for_each(|number| bytes.put_u64_le(number));
+            if let Some(Countdown {
+                timer,
+                since_ms,
+                left_ms,
+            }) = countdown
+            {
+                [timer, since_ms, left_ms]
+                    .into_iter()
+                    .for_each(|number| bytes.put_u64_le(number));
             }
         }
         bytes.put_slice(&self.value);
@@ -68,23 +77,49 @@ impl Record {
     /// # Errors
     /// `Corruption` if the bytes are invalid.
     pub(crate) fn decode(bytes: &Bytes) -> Result<Self> {
-        let fault =
-            || Error::corrupt(format!("a record of a strong bucket is damaged: {} bytes", bytes.len()));
+        let fault = || {
+            Error::corrupt(format!(
+                "a record of a strong bucket is damaged: {} bytes",
+                bytes.len()
+            ))
+        };
         let number = |at: usize| {
             let slice = bytes.get(at..).and_then(<[u8]>::first_chunk::<8>);
-            slice.map(|bytes| u64::from_le_bytes(*bytes)).ok_or_else(fault)
+            slice
+                .map(|bytes| u64::from_le_bytes(*bytes))
+                .ok_or_else(fault)
         };
         let version = Time(number(1)?);
         let (expiry, start) = match bytes.first() {
             Some(&PLAIN) => (None, 9),
-            Some(&EXPIRES) => (Some(Expiry { at_ms: number(9)?, countdown: None }), 17),
+            Some(&EXPIRES) => (
+                Some(Expiry {
+                    at_ms: number(9)?,
+                    countdown: None,
+                }),
+                17,
+            ),
             Some(&COUNTS_DOWN) => {
-                let countdown = Countdown { timer: number(17)?, since_ms: number(25)?, left_ms: number(33)? };
-                (Some(Expiry { at_ms: number(9)?, countdown: Some(countdown) }), 41)
+                let countdown = Countdown {
+                    timer: number(17)?,
+                    since_ms: number(25)?,
+                    left_ms: number(33)?,
+                };
+                (
+                    Some(Expiry {
+                        at_ms: number(9)?,
+                        countdown: Some(countdown),
+                    }),
+                    41,
+                )
             }
             _ => return Err(fault()),
         };
-        Ok(Self { version, expiry, value: bytes.slice(start..) })
+        Ok(Self {
+            version,
+            expiry,
+            value: bytes.slice(start..),
+        })
     }
 
     /// The record in the form that clients receive.
@@ -113,19 +148,34 @@ pub(crate) struct ExpiryPolicy {
 impl ExpiryPolicy {
     /// The expiry of a lock with this remaining time.
     pub(crate) fn countdown(&self, left_ms: u64) -> Expiry {
-        let countdown = Countdown { timer: self.timer, since_ms: self.uptime_ms, left_ms };
-        Expiry { at_ms: self.now_ms.saturating_add(left_ms), countdown: Some(countdown) }
+        let countdown = Countdown {
+            timer: self.timer,
+            since_ms: self.uptime_ms,
+            left_ms,
+        };
+        Expiry {
+            at_ms: self.now_ms.saturating_add(left_ms),
+            countdown: Some(countdown),
+        }
     }
 
     /// The remaining time of a value or a lock, in milliseconds.
     pub(crate) fn left_ms(&self, expiry: Expiry) -> u64 {
         planted!(LocksEndByTheClock => let expiry = Expiry { countdown: None, ..expiry });
-        let Some(Countdown { timer, since_ms, left_ms }) = expiry.countdown else {
+        let Some(Countdown {
+            timer,
+            since_ms,
+            left_ms,
+        }) = expiry.countdown
+        else {
             return expiry.at_ms.saturating_sub(self.now_ms);
         };
         // The uptime of another machine means nothing here. But it stored the lock before this election.
-        let since_ms =
-            if timer == self.timer && since_ms <= self.uptime_ms { since_ms } else { self.elected_ms };
+        let since_ms = if timer == self.timer && since_ms <= self.uptime_ms {
+            since_ms
+        } else {
+            self.elected_ms
+        };
         left_ms.saturating_sub(self.uptime_ms.saturating_sub(since_ms))
     }
 
@@ -134,7 +184,9 @@ impl ExpiryPolicy {
             if record.version.unix_ms() < self.now_ms.saturating_sub(self.uptime_ms - self.elected_ms)
                 && record.expiry.is_some_and(|expiry| self.now_ms < expiry.at_ms + 60_000)
             => return false);
-        record.expiry.is_some_and(|expiry| self.left_ms(expiry) == 0)
+        record
+            .expiry
+            .is_some_and(|expiry| self.left_ms(expiry) == 0)
     }
 }
 
@@ -144,10 +196,27 @@ mod tests {
 
     #[test]
     fn a_record_is_read_as_it_was_written() {
-        let countdown = Some(Countdown { timer: 1, since_ms: 2, left_ms: 3 });
-        for expiry in [None, Some(Expiry { at_ms: 5, countdown: None }), Some(Expiry { at_ms: 5, countdown })]
-        {
-            let record = Record { version: Time(7), expiry, value: Bytes::from_static(b"value") };
+        let countdown = Some(Countdown {
+            timer: 1,
+            since_ms: 2,
+            left_ms: 3,
+        });
+        for expiry in [
+            None,
+            Some(Expiry {
+                at_ms: 5,
+                countdown: None,
+            }),
+            Some(Expiry {
+                at_ms: 5,
+                countdown,
+            }),
+        ] {
+            let record = Record {
+                version: Time(7),
+                expiry,
+                value: Bytes::from_static(b"value"),
+            };
             assert_eq!(Record::decode(&record.encode()).unwrap(), record);
         }
         for bytes in [
@@ -156,27 +225,66 @@ mod tests {
             b"\x01\x00\x00\x00\x00\x00\x00\x00\x00",
             b"\x03\x00\x00\x00\x00\x00\x00\x00\x00",
         ] {
-            assert!(Record::decode(&Bytes::from_static(bytes)).is_err(), "{bytes:?}");
+            assert!(
+                Record::decode(&Bytes::from_static(bytes)).is_err(),
+                "{bytes:?}"
+            );
         }
     }
 
-    const LEADER: ExpiryPolicy = ExpiryPolicy { now_ms: 1_000, timer: 1, uptime_ms: 50, elected_ms: 40 };
+    const LEADER: ExpiryPolicy = ExpiryPolicy {
+        now_ms: 1_000,
+        timer: 1,
+        uptime_ms: 50,
+        elected_ms: 40,
+    };
 
     #[test]
     fn a_value_expires_by_the_clock_of_any_leader() {
-        let expiry = Expiry { at_ms: 1_600, countdown: None };
+        let expiry = Expiry {
+            at_ms: 1_600,
+            countdown: None,
+        };
         assert_eq!(LEADER.left_ms(expiry), 600);
-        assert_eq!(ExpiryPolicy { now_ms: 1_600, timer: 2, ..LEADER }.left_ms(expiry), 0);
+        assert_eq!(
+            ExpiryPolicy {
+                now_ms: 1_600,
+                timer: 2,
+                ..LEADER
+            }
+            .left_ms(expiry),
+            0
+        );
     }
 
     #[test]
     fn a_lock_ends_by_elapsed_time() {
         let lock = LEADER.countdown(600);
-        assert_eq!(ExpiryPolicy { now_ms: 9_000, ..LEADER }.left_ms(lock), 600, "the clock has jumped");
-        let reopened = ExpiryPolicy { uptime_ms: 450, elected_ms: 440, ..LEADER };
-        assert_eq!(reopened.left_ms(lock), 200, "the same machine has counted on");
         assert_eq!(
-            ExpiryPolicy { timer: 2, ..reopened }.left_ms(lock),
+            ExpiryPolicy {
+                now_ms: 9_000,
+                ..LEADER
+            }
+            .left_ms(lock),
+            600,
+            "the clock has jumped"
+        );
+        let reopened = ExpiryPolicy {
+            uptime_ms: 450,
+            elected_ms: 440,
+            ..LEADER
+        };
+        assert_eq!(
+            reopened.left_ms(lock),
+            200,
+            "the same machine has counted on"
+        );
+        assert_eq!(
+            ExpiryPolicy {
+                timer: 2,
+                ..reopened
+            }
+            .left_ms(lock),
             590,
             "another counts from its election"
         );

@@ -72,7 +72,9 @@ impl LocalReplicas {
         };
         if replicas.deps.engine.opening().may_have_lost() {
             for shard in replicas.stored()? {
-                replicas.shard(shard)?.doubt(ReplicaState::Doubted, replicas.deps.engine())?;
+                replicas
+                    .shard(shard)?
+                    .doubt(ReplicaState::Doubted, replicas.deps.engine())?;
                 replicas.incomplete.lock().insert(shard);
             }
         }
@@ -94,7 +96,9 @@ impl LocalReplicas {
             let state = shard.state.lock();
             return Ok(Some((state.hard_state.generation, state.leading.is_some())));
         }
-        let Some(stored) = self.deps.engine().get(&keys::hard_state(id))? else { return Ok(None) };
+        let Some(stored) = self.deps.engine().get(&keys::hard_state(id))? else {
+            return Ok(None);
+        };
         Ok(Some((HardState::decode(&stored)?.generation, false)))
     }
 
@@ -115,14 +119,21 @@ impl LocalReplicas {
             return Ok(Arc::clone(shard));
         }
         let shard = Arc::new(Shard::load(id, self.deps.engine(), &self.outcomes)?);
-        shard.state.lock().backlog.limit_to(self.backlog_bytes / shards.len().max(USUAL_SHARDS));
+        shard
+            .state
+            .lock()
+            .backlog
+            .limit_to(self.backlog_bytes / shards.len().max(USUAL_SHARDS));
         shards.insert(id, Arc::clone(&shard));
         Ok(shard)
     }
 
     /// The replica of a shard, unless it is not loaded and belongs to other nodes.
     pub(crate) fn owned(&self, id: ShardId) -> Option<Arc<Shard>> {
-        self.get(id).or_else(|| self.is_owner(self.deps.number, id).then(|| self.shard(id).ok())?)
+        self.get(id).or_else(|| {
+            self.is_owner(self.deps.number, id)
+                .then(|| self.shard(id).ok())?
+        })
     }
 
     /// The replica of a shard, to answer a trial ballot. A replica that was never written is not
@@ -131,7 +142,11 @@ impl LocalReplicas {
         let shards = self.shards.read();
         // The lock prevents that another task loads and writes the replica meanwhile.
         if !shards.contains_key(&id) && self.deps.engine().get(&keys::hard_state(id))?.is_none() {
-            return Ok(Arc::new(Shard::load(id, self.deps.engine(), &self.outcomes)?));
+            return Ok(Arc::new(Shard::load(
+                id,
+                self.deps.engine(),
+                &self.outcomes,
+            )?));
         }
         drop(shards);
         self.shard(id)
@@ -184,8 +199,15 @@ impl LocalReplicas {
         // The topology may have changed since the caller read it, so check again.
         let topology = current(self.deps.source.as_ref())?;
         let bucket = topology.buckets.get(&id.bucket);
-        if bucket.is_some_and(|bucket| topology.owners(id.partition, bucket).contains(&self.deps.number)) {
-            return Err(Error::new(ErrorKind::QuorumUnavailable, "this node owns the shard again"));
+        if bucket.is_some_and(|bucket| {
+            topology
+                .owners(id.partition, bucket)
+                .contains(&self.deps.number)
+        }) {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "this node owns the shard again",
+            ));
         }
         if let Some(shard) = shards.get(&id) {
             shard.end();
@@ -204,13 +226,20 @@ impl LocalReplicas {
 
     /// The shards that this node leads.
     pub(crate) fn led(&self) -> usize {
-        self.shards.read().values().filter(|shard| shard.state.lock().leading.is_some()).count()
+        self.shards
+            .read()
+            .values()
+            .filter(|shard| shard.state.lock().leading.is_some())
+            .count()
     }
 
     /// Whether this node leads a shard, as far as it knows.
     #[must_use]
     pub fn leads(&self, id: ShardId) -> bool {
-        self.shards.read().get(&id).is_some_and(|shard| shard.state.lock().leading.is_some())
+        self.shards
+            .read()
+            .get(&id)
+            .is_some_and(|shard| shard.state.lock().leading.is_some())
     }
 
     /// This node's record of a key, and whether the replica is complete, except perhaps for the
@@ -222,7 +251,10 @@ impl LocalReplicas {
         let shard = self.shard(id)?;
         let state = shard.state.lock();
         let record = state.read(id, key, self.deps.engine())?;
-        Ok((record.map(record::Record::into_found), state.is_consistent()))
+        Ok((
+            record.map(record::Record::into_found),
+            state.is_consistent(),
+        ))
     }
 
     /// Records that the disk has lost data in these ranges. The affected replicas have no vote
@@ -233,20 +265,29 @@ impl LocalReplicas {
     /// # Errors
     /// Errors from the storage engine.
     pub fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
-        self.is_salvaging.store(!ranges.is_empty(), Ordering::Release);
+        self.is_salvaging
+            .store(!ranges.is_empty(), Ordering::Release);
         let topology = self.deps.source.current();
         let mut alone = Vec::new();
         for id in self.stored()? {
             let bounds = keys::shard(id);
-            if !ranges.iter().any(|lost| lost.from < bounds.to && bounds.from < lost.to) {
+            if !ranges
+                .iter()
+                .any(|lost| lost.from < bounds.to && bounds.from < lost.to)
+            {
                 continue;
             }
-            if topology.as_ref().is_some_and(|topology| self.has_other_owners(id, topology)) {
+            if topology
+                .as_ref()
+                .is_some_and(|topology| self.has_other_owners(id, topology))
+            {
                 {
                     // The write lock prevents that the replica is loaded meanwhile.
                     let shards = self.shards.write();
                     match shards.get(&id) {
-                        Some(shard) => drop(shard.doubt(ReplicaState::Incomplete, self.deps.engine())?),
+                        Some(shard) => {
+                            drop(shard.doubt(ReplicaState::Incomplete, self.deps.engine())?)
+                        }
                         None => Shard::note_damage(id, self.deps.engine())?,
                     }
                 }
@@ -292,12 +333,18 @@ impl LocalReplicas {
     /// Whether this node is among the owners that elect the leader of a shard.
     pub(crate) fn has_vote(&self, id: ShardId, topology: &Topology) -> bool {
         let bucket = topology.buckets.get(&id.bucket);
-        bucket.is_some_and(|bucket| topology.leaders(id.partition, bucket).contains(&self.deps.number))
+        bucket.is_some_and(|bucket| {
+            topology
+                .leaders(id.partition, bucket)
+                .contains(&self.deps.number)
+        })
     }
 
     pub(crate) fn has_other_owners(&self, id: ShardId, topology: &Topology) -> bool {
         let bucket = topology.buckets.get(&id.bucket);
-        let owners = bucket.map(|bucket| topology.leaders(id.partition, bucket)).unwrap_or_default();
+        let owners = bucket
+            .map(|bucket| topology.leaders(id.partition, bucket))
+            .unwrap_or_default();
         owners.iter().any(|owner| *owner != self.deps.number)
     }
 
@@ -308,15 +355,20 @@ impl LocalReplicas {
             if bucket.is_none_or(|one| !topology.owners(shard.partition, one).contains(&self.deps.number))
             => return Epoch::default());
         // A dropped bucket needs no leader, so refuse all earlier terms.
-        bucket.map_or(topology.epoch, |bucket| topology.changed_for(shard.partition, bucket))
+        bucket.map_or(topology.epoch, |bucket| {
+            topology.changed_for(shard.partition, bucket)
+        })
     }
 
     /// Whether a majority of a shard's owners answers the requests of this node.
     pub(crate) fn reaches_majority(&self, id: ShardId, topology: &Topology) -> bool {
-        let Some(bucket) = topology.buckets.get(&id.bucket) else { return true };
+        let Some(bucket) = topology.buckets.get(&id.bucket) else {
+            return true;
+        };
         let owners = topology.leaders(id.partition, bucket);
-        let reached =
-            owners.iter().filter(|node| **node == self.deps.number || self.deps.peers.reaches(**node));
+        let reached = owners
+            .iter()
+            .filter(|node| **node == self.deps.number || self.deps.peers.reaches(**node));
         planted!(CutOffOwnersLead => return true);
         reached.count() >= majority(owners.len())
     }

@@ -90,9 +90,14 @@ impl Replicator {
     /// Queues an update for each follower that has none queued or in flight.
     pub(crate) fn notify(self: &Arc<Self>, shard: &Arc<Shard>, leading: &mut Leading) {
         let term = leading.term;
-        for follower in leading.followers().iter_mut().filter(|follower| !follower.busy) {
+        for follower in leading
+            .followers()
+            .iter_mut()
+            .filter(|follower| !follower.busy)
+        {
             follower.busy = true;
-            self.channel(follower.node, follower.lane()).push(Arc::clone(shard), term);
+            self.channel(follower.node, follower.lane())
+                .push(Arc::clone(shard), term);
         }
     }
 
@@ -104,7 +109,9 @@ impl Replicator {
         let channel = channels.entry((node, lane)).or_insert_with(|| {
             let channel = Arc::new(Channel::default());
             for _ in 0..IN_FLIGHT_MAX {
-                self.deps.env.spawn(Arc::clone(self).send(node, lane, Arc::clone(&channel)));
+                self.deps
+                    .env
+                    .spawn(Arc::clone(self).send(node, lane, Arc::clone(&channel)));
             }
             channel
         });
@@ -122,7 +129,9 @@ impl Replicator {
             if !failed.is_empty() {
                 self.deps.env.sleep(backoff.pause()).await;
                 probation = self.deps.env.deadline(PAGES_PROBATION);
-                failed.into_iter().for_each(|(shard, term)| channel.push(shard, term));
+                failed
+                    .into_iter()
+                    .for_each(|(shard, term)| channel.push(shard, term));
             } else if lane != Lane::Pages || probation.passed() {
                 backoff = BACKOFF;
             }
@@ -151,17 +160,31 @@ impl Replicator {
         }
         // A power failure must not leave a partial replica with the latest position.
         if sent.iter().any(|one| one.is_first_page)
-            && self.deps.engine().synced(self.deps.engine().stats().applied).await.is_err()
+            && self
+                .deps
+                .engine()
+                .synced(self.deps.engine().stats().applied)
+                .await
+                .is_err()
         {
             failed.extend(sent.into_iter().map(|one| (one.shard, one.term)));
             return failed;
         }
-        let changed = updates.iter().map(|update| update.term.epoch).max().unwrap_or_default();
+        let changed = updates
+            .iter()
+            .map(|update| update.term.epoch)
+            .max()
+            .unwrap_or_default();
         let topology = self.deps.source.current();
         let epoch = topology.map_or(changed, |topology| topology.required_epoch(changed));
         let request = Request::Replicate { epoch, updates };
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        let answers = match self.deps.peers.call_either_way(node, request, deadline).await {
+        let answers = match self
+            .deps
+            .peers
+            .call_either_way(node, request, deadline)
+            .await
+        {
             Ok(Response::Replicated(answers)) => answers,
             Ok(_) => Vec::new(),
             Err(_) => {
@@ -174,7 +197,8 @@ impl Replicator {
             let was_page = matches!(answer, Updated::CatchingUp(_));
             match self.answered(node, &one, answer) {
                 Some(Lane::Pages) if was_page => {
-                    self.channel(node, Lane::Pages).push_first(one.shard, one.term);
+                    self.channel(node, Lane::Pages)
+                        .push_first(one.shard, one.term);
                 }
                 Some(Lane::Retries) if lane == Lane::Retries => failed.push((one.shard, one.term)),
                 Some(lane) => self.channel(node, lane).push(one.shard, one.term),
@@ -185,7 +209,11 @@ impl Replicator {
         let refused = sent.next();
         for one in sent.chain(refused) {
             let mut state = one.shard.state.lock();
-            if let Some(follower) = state.leading.as_mut().and_then(|leading| leading.follower(node)) {
+            if let Some(follower) = state
+                .leading
+                .as_mut()
+                .and_then(|leading| leading.follower(node))
+            {
                 follower.is_failing = true;
                 // The follower may have stored the page. And the backlog must not grow while it is away.
                 if matches!(follower.mode, Mode::CatchingUp(_)) {
@@ -202,13 +230,22 @@ impl Replicator {
     /// this node steps down in all shards in which it reaches none. Each would otherwise hold up its next
     /// request for as long.
     fn resign_if_cut_off<'a>(&self, mut shards: impl Iterator<Item = &'a Shard>) {
-        let Some(topology) = self.deps.source.current() else { return };
+        let Some(topology) = self.deps.source.current() else {
+            return;
+        };
         let now = self.deps.env.now();
         let longest = self.limits.peer_timeout;
         let is_stuck = |shard: &Shard| {
-            shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_stuck(now, longest))
+            shard
+                .state
+                .lock()
+                .leading
+                .as_ref()
+                .is_some_and(|leading| leading.is_stuck(now, longest))
         };
-        if shards.any(|shard| is_stuck(shard) && !self.replicas.reaches_majority(shard.id, &topology)) {
+        if shards
+            .any(|shard| is_stuck(shard) && !self.replicas.reaches_majority(shard.id, &topology))
+        {
             for shard in self
                 .replicas
                 .loaded(|state| state.leading.is_some())
@@ -225,7 +262,9 @@ impl Replicator {
     async fn await_commit(&self, sent: &Sent) {
         let version = sent.position.version;
         let committed = match &mut sent.shard.state.lock().leading {
-            Some(leading) if !leading.is_settled(version) => leading.wait(version, self.deps.env.now()),
+            Some(leading) if !leading.is_settled(version) => {
+                leading.wait(version, self.deps.env.now())
+            }
             _ => return,
         };
         let _committed = self.deps.env.deadline(COMMIT_WAIT).limit(committed).await;
@@ -251,8 +290,14 @@ impl Replicator {
             match self.prepare(&shard, term, node) {
                 Ok(Some((one, update))) => {
                     let batches = update.batches.iter().map(backlog::bytes_of);
-                    bytes += batches.chain(update.records.iter().map(bytes_of)).sum::<usize>();
-                    bytes += update.large_outcomes.iter().map(|(_, outcome)| outcome.len()).sum::<usize>();
+                    bytes += batches
+                        .chain(update.records.iter().map(bytes_of))
+                        .sum::<usize>();
+                    bytes += update
+                        .large_outcomes
+                        .iter()
+                        .map(|(_, outcome)| outcome.len())
+                        .sum::<usize>();
                     sent.push(one);
                     updates.push(update);
                 }
@@ -271,7 +316,11 @@ impl Replicator {
         let is_written = self.deps.engine().write_buffered().is_ok();
         if !is_written {
             for one in sent {
-                one.shard.state.lock().leading.take_if(|leading| leading.term == one.term);
+                one.shard
+                    .state
+                    .lock()
+                    .leading
+                    .take_if(|leading| leading.term == one.term);
             }
         }
         is_written
@@ -288,15 +337,22 @@ impl Replicator {
         let mut guard = shard.state.lock();
         let state = &mut *guard;
         let latest = state.backlog.position();
-        let Some(leading) = state.leading.as_mut().filter(|leading| leading.term == term) else {
+        let Some(leading) = state
+            .leading
+            .as_mut()
+            .filter(|leading| leading.term == term)
+        else {
             return Ok(None);
         };
         let read_index = leading.read_index();
         let awaited = leading.awaited_read_index();
         let announced = leading.announced;
-        let uses_reserve = leading.full && leading.depends_on(node) && !has_space(self.deps.engine());
+        let uses_reserve =
+            leading.full && leading.depends_on(node) && !has_space(self.deps.engine());
         state.replicated = state.replicated.max(leading.replicated(latest.version));
-        let Some(follower) = leading.follower(node) else { return Ok(None) };
+        let Some(follower) = leading.follower(node) else {
+            return Ok(None);
+        };
         follower.busy = follower.lacks(latest, awaited, announced);
         if !follower.busy {
             return Ok(None);
@@ -309,11 +365,23 @@ impl Replicator {
             engine: self.deps.engine(),
             bytes_max: self.limits.update_bytes_max,
         };
-        let Some(Part { since, position, page, batches, records }) = source.next(node)? else {
-            if let Some(follower) = state.leading.as_mut().and_then(|leading| leading.follower(node)) {
+        let Some(Part {
+            since,
+            position,
+            page,
+            batches,
+            records,
+        }) = source.next(node)?
+        else {
+            if let Some(follower) = state
+                .leading
+                .as_mut()
+                .and_then(|leading| leading.follower(node))
+            {
                 follower.mode = Mode::Asking;
             }
-            self.channel(node, Lane::Pages).push(Arc::clone(shard), term);
+            self.channel(node, Lane::Pages)
+                .push(Arc::clone(shard), term);
             return Ok(None);
         };
         let version = position.version;
@@ -323,11 +391,19 @@ impl Replicator {
             .limits
             .results_bytes_max
             .saturating_sub(2 * MESSAGE_BYTES + records.iter().map(bytes_of).sum::<usize>());
-        let large_outcomes =
-            state.outcomes.large(batches.iter().chain(page.iter().flat_map(|page| &page.outcomes)), room);
+        let large_outcomes = state.outcomes.large(
+            batches
+                .iter()
+                .chain(page.iter().flat_map(|page| &page.outcomes)),
+            room,
+        );
         drop(guard);
         let is_first_page = is_consistent && page.as_ref().is_some_and(|page| page.to.is_some());
-        let committed = if page.is_some() { Time(0) } else { announced.min(version) };
+        let committed = if page.is_some() {
+            Time(0)
+        } else {
+            announced.min(version)
+        };
         let update = Update {
             shard: shard.id,
             term,
@@ -343,7 +419,15 @@ impl Replicator {
             large_outcomes,
         };
         Ok(Some((
-            Sent { shard: Arc::clone(shard), term, read_index, committed, since, position, is_first_page },
+            Sent {
+                shard: Arc::clone(shard),
+                term,
+                read_index,
+                committed,
+                since,
+                position,
+                is_first_page,
+            },
             update,
         )))
     }
@@ -351,9 +435,17 @@ impl Replicator {
     /// Processes a follower's answer. Returns where to queue the next update, if the follower needs one.
     fn answered(self: &Arc<Self>, node: NodeNumber, sent: &Sent, answer: Updated) -> Option<Lane> {
         let mut guard = sent.shard.state.lock();
-        let common = if let Updated::Behind { ends } = &answer { guard.common(ends) } else { None };
-        let State { backlog, leading, .. } = &mut *guard;
-        let current = leading.as_mut().filter(|leading| leading.term == sent.term)?;
+        let common = if let Updated::Behind { ends } = &answer {
+            guard.common(ends)
+        } else {
+            None
+        };
+        let State {
+            backlog, leading, ..
+        } = &mut *guard;
+        let current = leading
+            .as_mut()
+            .filter(|leading| leading.term == sent.term)?;
         let is_learner = current.is_learner(node);
         let follower = current.follower(node)?;
         match answer {
@@ -393,7 +485,11 @@ impl Replicator {
                 // But a learner gets pages: a large shard must not delay the updates of the others.
                 let common = common.or((ends.is_empty() && !is_learner).then(Position::default));
                 let common = common.filter(|common| *common != sent.since);
-                follower.mode = if common.is_some() { Mode::Following } else { Mode::Asking };
+                follower.mode = if common.is_some() {
+                    Mode::Following
+                } else {
+                    Mode::Asking
+                };
                 follower.position = common.unwrap_or_default();
             }
             Updated::Full => {
@@ -457,27 +553,43 @@ pub(crate) type Records = Vec<(Bytes, Option<Bytes>)>;
 impl Source<'_> {
     /// The next update for a follower. `None` if it needs a catch-up first.
     fn next(&self, node: NodeNumber) -> Result<Option<Part>> {
-        let Some((leading, follower)) =
-            self.state.leading.as_ref().and_then(|one| Some((one, one.get(node)?)))
+        let Some((leading, follower)) = self
+            .state
+            .leading
+            .as_ref()
+            .and_then(|one| Some((one, one.get(node)?)))
         else {
             return Ok(None);
         };
         let since = follower.position;
         match &follower.mode {
-            Mode::Following if self.state.backlog.back(1).is_some_and(|last| last.position() == since) => {
+            Mode::Following
+                if self
+                    .state
+                    .backlog
+                    .back(1)
+                    .is_some_and(|last| last.position() == since) =>
+            {
                 self.uncommitted(leading, follower)
                     .map_or_else(|| self.changes(follower), |part| Ok(Some(part)))
             }
-            Mode::Following => Ok(self.changes(follower)?.or_else(|| self.uncommitted(leading, follower))),
+            Mode::Following => Ok(self
+                .changes(follower)?
+                .or_else(|| self.uncommitted(leading, follower))),
             Mode::Asking => {
-                let page =
-                    Page { to: Some(Bytes::new()), urgent: leading.depends_on(node), ..Page::default() };
+                let page = Page {
+                    to: Some(Bytes::new()),
+                    urgent: leading.depends_on(node),
+                    ..Page::default()
+                };
                 Ok(Some(Part {
                     page: Some(Box::new(page)),
                     ..Part::extending(since, Vec::new(), Vec::new())
                 }))
             }
-            Mode::CatchingUp(progress) => self.page(progress, since, leading.depends_on(node)).map(Some),
+            Mode::CatchingUp(progress) => self
+                .page(progress, since, leading.depends_on(node))
+                .map(Some),
         }
     }
 
@@ -489,10 +601,20 @@ impl Source<'_> {
 
     /// Adds the current record of a key, and its size to `bytes`. `version` is that of its last change. Until that is
     /// committed, the record needs no read.
-    fn add(&self, key: &[u8], version: Time, records: &mut Records, bytes: &mut usize) -> Result<()> {
-        let written = self.state.leading.as_ref().and_then(|leading| leading.uncommitted(version));
-        let kept =
-            written.and_then(|all| all.get(all.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?));
+    fn add(
+        &self,
+        key: &[u8],
+        version: Time,
+        records: &mut Records,
+        bytes: &mut usize,
+    ) -> Result<()> {
+        let written = self
+            .state
+            .leading
+            .as_ref()
+            .and_then(|leading| leading.uncommitted(version));
+        let kept = written
+            .and_then(|all| all.get(all.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?));
         let record = kept.map_or_else(|| self.read(key), |kept| Ok(kept.clone()))?;
         *bytes += bytes_of(&record);
         records.push(record);
@@ -502,18 +624,29 @@ impl Source<'_> {
     /// The follower's next batch, if it is not committed yet. So a follower that has all committed batches never
     /// needs a catch-up, however large the later ones are.
     fn uncommitted(&self, leading: &Leading, follower: &Follower) -> Option<Part> {
-        let next =
-            self.state.backlog.since(follower.position)?.next().filter(|_| follower.diverged.is_empty())?;
+        let next = self
+            .state
+            .backlog
+            .since(follower.position)?
+            .next()
+            .filter(|_| follower.diverged.is_empty())?;
         let records = leading.uncommitted(next.position().version)?.to_vec();
-        Some(Part::extending(follower.position, vec![next.clone()], records))
+        Some(Part::extending(
+            follower.position,
+            vec![next.clone()],
+            records,
+        ))
     }
 
     /// The changes since the follower's position. If they are large, only the first part of them.
     /// `None` if the follower needs a catch-up.
     fn changes(&self, follower: &Follower) -> Result<Option<Part>> {
-        let Some(since) = self.state.backlog.since(follower.position) else { return Ok(None) };
+        let Some(since) = self.state.backlog.since(follower.position) else {
+            return Ok(None);
+        };
         let mut later = since.clone();
-        if let (Some(info), None, true) = (later.next(), later.next(), follower.diverged.is_empty()) {
+        if let (Some(info), None, true) = (later.next(), later.next(), follower.diverged.is_empty())
+        {
             // The usual case.
             let mut records = Vec::with_capacity(1);
             let mut bytes = 0;
@@ -521,12 +654,17 @@ impl Source<'_> {
                 self.add(key, info.position().version, &mut records, &mut bytes)?;
             }
             let fits = bytes <= self.bytes_max || records.len() == 1;
-            return Ok(fits.then(|| Part::extending(follower.position, vec![info.clone()], records)));
+            return Ok(
+                fits.then(|| Part::extending(follower.position, vec![info.clone()], records))
+            );
         }
         // Only looked up by key: the order of this map is never used.
         let mut last: HashMap<&[u8], (usize, Time), FxBuildHasher> = HashMap::default();
         for (number, info) in since.clone().enumerate() {
-            last.extend(info.keys().map(|key| (key, (number, info.position().version))));
+            last.extend(
+                info.keys()
+                    .map(|key| (key, (number, info.position().version))),
+            );
         }
         let mut batches = Vec::new();
         let mut records = Vec::new();

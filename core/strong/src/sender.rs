@@ -19,18 +19,29 @@ impl Receiver {
     /// This node as the sender of a transaction that has already begun. `None` if its replica would not count.
     #[must_use]
     pub fn sender(&self, id: ShardId) -> Option<Sender> {
-        let shard = self.replicas.owned(id).filter(|_| !self.has_refused_updates.load(Ordering::Relaxed))?;
+        let shard = self
+            .replicas
+            .owned(id)
+            .filter(|_| !self.has_refused_updates.load(Ordering::Relaxed))?;
         shard.used.store(true, Ordering::Relaxed);
         let state = shard.writable().ok()?;
         let counts = state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();
-        counts.then_some(Sender { node: self.deps.number, term: state.hard_state.current_term })
+        counts.then_some(Sender {
+            node: self.deps.number,
+            term: state.hard_state.current_term,
+        })
     }
 
     /// Waits until this node has stored a batch in its term, as it does before it acknowledges one.
     ///
     /// # Errors
     /// `Timeout` if the batch does not arrive, or a later term begins first. Errors from the storage engine.
-    pub async fn await_batch(&self, id: ShardId, position: Position, deadline: Deadline) -> Result<()> {
+    pub async fn await_batch(
+        &self,
+        id: ShardId,
+        position: Position,
+        deadline: Deadline,
+    ) -> Result<()> {
         planted!(SenderLacksBatch => return Ok(()));
         let shard = self.replicas.shard(id)?;
         let stored = async {
@@ -40,10 +51,13 @@ impl Receiver {
                     let state = shard.writable()?;
                     // Another leader may have been elected without the batch, even if this replica has it by now.
                     if state.hard_state.current_term != position.term {
-                        return Err(Error::new(ErrorKind::Timeout, "the key's leader has changed"));
+                        return Err(Error::new(
+                            ErrorKind::Timeout,
+                            "the key's leader has changed",
+                        ));
                     }
-                    let is_whole =
-                        state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();
+                    let is_whole = state.hard_state.replica_state == ReplicaState::Whole
+                        && !state.is_partial();
                     if is_whole && state.backlog.position() >= position {
                         break state.written;
                     }
@@ -55,6 +69,9 @@ impl Receiver {
                 None => Ok(()),
             }
         };
-        deadline.min(self.deps.env.deadline(BATCH_TIMEOUT)).limit(stored).await?
+        deadline
+            .min(self.deps.env.deadline(BATCH_TIMEOUT))
+            .limit(stored)
+            .await?
     }
 }

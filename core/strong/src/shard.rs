@@ -85,7 +85,11 @@ pub(crate) struct Answer<T> {
 
 impl<T> Answer<T> {
     fn now(value: T) -> Self {
-        Self { value, stored: None, synced: None }
+        Self {
+            value,
+            stored: None,
+            synced: None,
+        }
     }
 }
 
@@ -99,7 +103,11 @@ impl Shard {
         planted!(PromisesAreForgotten => let hard_state = HardState { current_term: Term::default(), ..hard_state });
         // A scan of an empty range reads the next block, which can have 16 MiB. One request may load all shards.
         let is_stored = engine.get(&keys::hard_state(id))?.is_some();
-        let backlog = if is_stored { load_backlog(id, &hard_state, engine)? } else { Backlog::default() };
+        let backlog = if is_stored {
+            load_backlog(id, &hard_state, engine)?
+        } else {
+            Backlog::default()
+        };
         let is_empty = backlog.position() == Position::default();
         let changed = match hard_state.replica_state {
             ReplicaState::Incomplete => ChangedKeys::default(),
@@ -109,7 +117,11 @@ impl Shard {
             sections: load_sections(id, &hard_state, engine)?,
             hard_state,
             outcomes: outcomes.of(&backlog),
-            committed: if is_empty { Time(0) } else { committed::load(id, hard_state.generation, engine)? },
+            committed: if is_empty {
+                Time(0)
+            } else {
+                committed::load(id, hard_state.generation, engine)?
+            },
             backlog,
             leading: None,
             lease: HeldLease::default(),
@@ -126,7 +138,12 @@ impl Shard {
         };
         let state = Mutex::new(state);
         let electing = tokio::sync::Mutex::new(None);
-        Ok(Self { id, state, electing, used: AtomicBool::new(true) })
+        Ok(Self {
+            id,
+            state,
+            electing,
+            used: AtomicBool::new(true),
+        })
     }
 
     /// Whether the replica can be unloaded: it was not used since the last call, and the disk has
@@ -147,7 +164,10 @@ impl Shard {
     pub(crate) fn writable(&self) -> Result<MutexGuard<'_, State>> {
         let state = self.state.lock();
         if state.dropped {
-            return Err(Error::new(ErrorKind::QuorumUnavailable, "the replica was deleted"));
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "the replica was deleted",
+            ));
         }
         Ok(state)
     }
@@ -166,7 +186,10 @@ impl Shard {
     pub(crate) fn delete(id: ShardId, engine: &dyn Engine) -> Result<()> {
         // If the process ends in between, the hard state names a generation that accepts writes.
         let generation = keys::new_generation(engine);
-        let hard_state = HardState { generation, ..HardState::load(id, engine)? };
+        let hard_state = HardState {
+            generation,
+            ..HardState::load(id, engine)?
+        };
         let mut batch = Batch::new();
         batch.put(keys::hard_state(id), hard_state.encode());
         engine.apply(batch)?;
@@ -181,8 +204,10 @@ impl Shard {
     /// # Errors
     /// Errors from the storage engine.
     pub(crate) fn note_damage(id: ShardId, engine: &dyn Engine) -> Result<()> {
-        let hard_state =
-            HardState { replica_state: ReplicaState::Incomplete, ..HardState::load(id, engine)? };
+        let hard_state = HardState {
+            replica_state: ReplicaState::Incomplete,
+            ..HardState::load(id, engine)?
+        };
         let mut batch = Batch::new();
         batch.put(keys::hard_state(id), hard_state.encode());
         batch.delete(keys::sections(id, hard_state.generation));
@@ -194,7 +219,12 @@ impl Shard {
     ///
     /// # Errors
     /// Errors from the storage engine. No vote was given then.
-    pub(crate) fn vote(&self, ballot: &Ballot, epoch: Epoch, engine: &dyn Engine) -> Result<Answer<Vote>> {
+    pub(crate) fn vote(
+        &self,
+        ballot: &Ballot,
+        epoch: Epoch,
+        engine: &dyn Engine,
+    ) -> Result<Answer<Vote>> {
         let mut state = self.writable()?;
         let position = state.backlog.position();
         let able = state.hard_state.replica_state != ReplicaState::Incomplete;
@@ -204,7 +234,10 @@ impl Shard {
         let granted = able && complete && (ballot.trial || fresh);
         let mut vote = Answer::now(Vote {
             granted,
-            leads: state.leading.as_ref().is_some_and(|leading| leading.term.epoch >= ballot.term.epoch),
+            leads: state
+                .leading
+                .as_ref()
+                .is_some_and(|leading| leading.term.epoch >= ballot.term.epoch),
             replica_state: state.hard_state.replica_state,
             is_partial: state.is_partial(),
             has_space: has_space(engine),
@@ -240,7 +273,10 @@ impl Shard {
         // before the last change of the owners. Others follow such a leader until the next one is elected.
         // The lookup happens under the lock, because another thread may just have given that confirmation.
         let unused = state.backlog.position() == Position::default();
-        let least = Term { epoch: if unused { epoch()? } else { Epoch::default() }, ..Term::default() };
+        let least = Term {
+            epoch: if unused { epoch()? } else { Epoch::default() },
+            ..Term::default()
+        };
         let current_term = state.hard_state.current_term.max(least);
         planted!(FollowsOldLeaders => let current_term = update.term);
         if update.term < current_term {
@@ -253,7 +289,11 @@ impl Shard {
             state.is_current |= value == Updated::Done;
             // Pages wait for the disk, so that a slow disk slows down the catch-up instead of other writes.
             let written = state.written.filter(|_| !update.records.is_empty());
-            return Ok(Answer { value, stored: state.written, synced: state.term_lsn.max(written) });
+            return Ok(Answer {
+                value,
+                stored: state.written,
+                synced: state.term_lsn.max(written),
+            });
         }
         let value = state.follow(self.id, update, engine)?;
         if value == Updated::Done {
@@ -261,7 +301,11 @@ impl Shard {
             state.commit(self.id, update.committed.min(update.version), engine);
         }
         // This also holds for a repeated update: the first one may not be on disk yet.
-        Ok(Answer { value, stored: state.written, synced: state.term_lsn })
+        Ok(Answer {
+            value,
+            stored: state.written,
+            synced: state.term_lsn,
+        })
     }
 
     /// Records that the replica may have lost acknowledged batches (`Doubted`) or any data
@@ -295,7 +339,10 @@ impl State {
     /// Errors from the storage engine. Nothing was promised then.
     pub(crate) fn promise(&mut self, id: ShardId, term: Term, engine: &dyn Engine) -> Result<()> {
         if term > self.hard_state.current_term {
-            let hard_state = HardState { current_term: term, ..self.hard_state };
+            let hard_state = HardState {
+                current_term: term,
+                ..self.hard_state
+            };
             let mut batch = Batch::new();
             batch.put(keys::hard_state(id), hard_state.encode());
             self.term_lsn = Some(engine.apply(batch)?);
@@ -322,7 +369,10 @@ impl State {
         let mut batch = Batch::new();
         let mut frees = true;
         let mut records = SmallVec::new();
-        let has_followers = self.leading.as_mut().is_some_and(|leading| !leading.followers().is_empty());
+        let has_followers = self
+            .leading
+            .as_mut()
+            .is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
             frees &= ringkeep_commands::frees_space(&key, record.is_none());
             if record.is_none() {
@@ -336,7 +386,10 @@ impl State {
         }
         let before = self.backlog.position();
         let version = info.position().version;
-        let replicated = self.leading.as_ref().map_or(Time(0), |leading| leading.replicated(before.version));
+        let replicated = self
+            .leading
+            .as_ref()
+            .map_or(Time(0), |leading| leading.replicated(before.version));
         self.replicated = self.replicated.max(replicated);
         let noted = self.note_changes(id, before, std::slice::from_ref(&info), &mut batch);
         self.delete_surplus(id, &mut batch);
@@ -351,7 +404,8 @@ impl State {
         let known = self.known_version();
         if let Some(leading) = &mut self.leading {
             leading.keep_uncommitted(version, records);
-            self.backlog.trim(known, |backlog, oldest| leading.needs(backlog, oldest));
+            self.backlog
+                .trim(known, |backlog, oldest| leading.needs(backlog, oldest));
         }
         Ok(lsn)
     }
@@ -368,7 +422,8 @@ impl State {
         self.replicated = self.replicated.max(update.replicated);
         for (token, outcome) in &update.large_outcomes {
             // It is a slice of a message.
-            self.outcomes.keep_large(*token, Bytes::copy_from_slice(outcome));
+            self.outcomes
+                .keep_large(*token, Bytes::copy_from_slice(outcome));
         }
     }
 
@@ -381,7 +436,12 @@ impl State {
     ///
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
-    pub(crate) fn read(&self, id: ShardId, key: &[u8], engine: &dyn Engine) -> Result<Option<Record>> {
+    pub(crate) fn read(
+        &self,
+        id: ShardId,
+        key: &[u8],
+        engine: &dyn Engine,
+    ) -> Result<Option<Record>> {
         keys::read(id, self.hard_state.generation, key, engine)
     }
 }
@@ -390,7 +450,11 @@ impl State {
 ///
 /// # Errors
 /// `Corruption`, and errors from the storage engine.
-pub(crate) fn load_backlog(id: ShardId, hard_state: &HardState, engine: &dyn Engine) -> Result<Backlog> {
+pub(crate) fn load_backlog(
+    id: ShardId,
+    hard_state: &HardState,
+    engine: &dyn Engine,
+) -> Result<Backlog> {
     if hard_state.replica_state == ReplicaState::Incomplete {
         return Ok(Backlog::default());
     }
@@ -417,7 +481,9 @@ pub(crate) fn load_sections(
     hard_state: &HardState,
     engine: &dyn Engine,
 ) -> Result<Vec<Section>> {
-    engine.get(&keys::sections(id, hard_state.generation))?.map_or(Ok(Vec::new()), Section::decode_all)
+    engine
+        .get(&keys::sections(id, hard_state.generation))?
+        .map_or(Ok(Vec::new()), Section::decode_all)
 }
 
 /// Whether the disk accepts writes.

@@ -51,7 +51,9 @@ impl Snapshots {
 
     fn take(&self, shard: ShardId, cursor: Time) -> Option<Peekable<Snapshot>> {
         let mut all = self.0.lock();
-        let index = all.iter().position(|open| (open.shard, open.cursor) == (shard, cursor))?;
+        let index = all
+            .iter()
+            .position(|open| (open.shard, open.cursor) == (shard, cursor))?;
         Some(all.remove(index).records)
     }
 
@@ -78,24 +80,42 @@ impl Snapshots {
         } else if let Some(records) = self.take(shard, cursor) {
             records
         } else {
-            return Ok(Outcome::Refused { index: 0, found: None });
+            return Ok(Outcome::Refused {
+                index: 0,
+                found: None,
+            });
         };
         let mut page = Listed::default();
         let mut bytes = 0;
         while let Some(item) = records.next_if(|item| {
-            bytes += item.as_ref().map_or(0, |(key, record)| key.len() + record.len());
+            bytes += item
+                .as_ref()
+                .map_or(0, |(key, record)| key.len() + record.len());
             page.items.is_empty() || page.items.len() < PAGE.0 && bytes <= PAGE.1
         }) {
             let (key, record) = item?;
-            page.items.push((keys::user_key(key), Record::decode(&record)?.into_found()));
+            page.items
+                .push((keys::user_key(key), Record::decode(&record)?.into_found()));
         }
         page.more = records.peek().is_some();
         // Each page has a new cursor, so that a repeated request cannot skip a page.
         let cursor = Time(deps.env.random() >> 1 | 1);
         if page.more {
-            self.keep(Open { shard, cursor, records, expires: deps.env.deadline(IDLE_TIMEOUT) });
+            self.keep(Open {
+                shard,
+                cursor,
+                records,
+                expires: deps.env.deadline(IDLE_TIMEOUT),
+            });
         }
-        let found = FoundValue { version: cursor, expires: None, value: page.encode() };
-        Ok(Outcome::Done { version: None, replies: [Reply::Value(found)].into() })
+        let found = FoundValue {
+            version: cursor,
+            expires: None,
+            value: page.encode(),
+        };
+        Ok(Outcome::Done {
+            version: None,
+            replies: [Reply::Value(found)].into(),
+        })
     }
 }

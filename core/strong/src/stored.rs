@@ -44,7 +44,12 @@ impl StoredShard {
             } else {
                 load_backlog(id, &hard_state, engine)?.position()
             };
-            Ok(Self { id, position, is_partial, generation: hard_state.generation })
+            Ok(Self {
+                id,
+                position,
+                is_partial,
+                generation: hard_state.generation,
+            })
         };
         keys::stored(engine)?.into_iter().map(load).collect()
     }
@@ -53,12 +58,19 @@ impl StoredShard {
     ///
     /// # Errors
     /// `Corruption`, and errors from the storage engine.
-    pub fn read(&self, engine: &dyn Engine, behind: Option<&Bytes>) -> Result<Vec<(Bytes, FoundValue)>> {
+    pub fn read(
+        &self,
+        engine: &dyn Engine,
+        behind: Option<&Bytes>,
+    ) -> Result<Vec<(Bytes, FoundValue)>> {
         let bounds = keys::records(self.id, self.generation);
-        let from = behind.map_or(bounds.from, |key| after(&keys::record(self.id, self.generation, key)));
+        let from = behind.map_or(bounds.from, |key| {
+            after(&keys::record(self.id, self.generation, key))
+        });
         let page = engine.scan(&from, &bounds.to, PAGE.0, PAGE.1)?;
-        let read =
-            |(key, bytes): (Bytes, Bytes)| Ok((keys::user_key(key), Record::decode(&bytes)?.into_found()));
+        let read = |(key, bytes): (Bytes, Bytes)| {
+            Ok((keys::user_key(key), Record::decode(&bytes)?.into_found()))
+        };
         // The size of a cache is its last record. It belongs to no partition.
         let is_data = |(key, _): &(Bytes, Bytes)| !Inner::Usage.has(&keys::user_key(key.clone()));
         page.items.into_iter().filter(is_data).map(read).collect()

@@ -41,12 +41,22 @@ const EXACT_MS: u64 = 60_000;
 /// A lock is due at its first checkpoint, so that a new leader finds it. A long ttl is rounded down by up to an
 /// eighth. A key that is refreshed all the time then has about a dozen entries, not one for each write.
 pub(crate) fn first_check_ms(key: &[u8], record: &Record) -> Option<u64> {
-    let Some(Expiry { at_ms, countdown }) = record.expiry else { return anchor_due_ms(key, &record.value) };
+    let Some(Expiry { at_ms, countdown }) = record.expiry else {
+        return anchor_due_ms(key, &record.value);
+    };
     if let Some(lock) = countdown {
-        return Some(at_ms.saturating_sub(lock.left_ms).saturating_add(checkpoint_interval_ms(lock.left_ms)));
+        return Some(
+            at_ms
+                .saturating_sub(lock.left_ms)
+                .saturating_add(checkpoint_interval_ms(lock.left_ms)),
+        );
     }
     let ttl_ms = at_ms.saturating_sub(record.version.unix_ms());
-    let step_ms = if ttl_ms > EXACT_MS { 1 << (ttl_ms / 8).ilog2() } else { 1 };
+    let step_ms = if ttl_ms > EXACT_MS {
+        1 << (ttl_ms / 8).ilog2()
+    } else {
+        1
+    };
     // Each key has its own grid, so that the entries of a period are not due all at once.
     Some(at_ms - at_ms.wrapping_add(ringkeep_ring::token(BucketId(0), key)) % step_ms)
 }
@@ -54,11 +64,19 @@ pub(crate) fn first_check_ms(key: &[u8], record: &Record) -> Option<u64> {
 /// When to check a record again after its entry at `due_ms`. `None` if it needs no entry, or has a later one.
 fn next_check_ms(key: &[u8], record: &Record, due_ms: u64, now_ms: u64) -> Option<u64> {
     let first_ms = first_check_ms(key, record).filter(|first_ms| *first_ms <= due_ms)?;
-    Some(match record.expiry.unwrap_or(Expiry { at_ms: first_ms, countdown: None }) {
-        Expiry { countdown: Some(lock), .. } => now_ms.saturating_add(checkpoint_interval_ms(lock.left_ms)),
-        Expiry { at_ms, .. } if at_ms > now_ms => at_ms,
-        Expiry { at_ms, .. } => now_ms + (now_ms - at_ms).clamp(AGAIN_MS.0, AGAIN_MS.1),
-    })
+    Some(
+        match record.expiry.unwrap_or(Expiry {
+            at_ms: first_ms,
+            countdown: None,
+        }) {
+            Expiry {
+                countdown: Some(lock),
+                ..
+            } => now_ms.saturating_add(checkpoint_interval_ms(lock.left_ms)),
+            Expiry { at_ms, .. } if at_ms > now_ms => at_ms,
+            Expiry { at_ms, .. } => now_ms + (now_ms - at_ms).clamp(AGAIN_MS.0, AGAIN_MS.1),
+        },
+    )
 }
 
 /// The findings of a page.
@@ -103,7 +121,10 @@ impl Sweeper {
         for _ in 0..PAGES {
             let now_ms = self.deps.env.unix_ms();
             let due = keys::expiries_until(now_ms);
-            let page = self.deps.engine().scan(&due.from, &due.to, PAGE.0, PAGE.1)?;
+            let page = self
+                .deps
+                .engine()
+                .scan(&due.from, &due.to, PAGE.0, PAGE.1)?;
             if page.items.is_empty() || self.deps.has_wrong_clock() {
                 break;
             }
@@ -113,7 +134,12 @@ impl Sweeper {
                     self.check_entry(entry, now_ms, &mut swept)?;
                 }
             }
-            self.leader.expire_all(swept.expired, self.deps.env.deadline(self.limits.peer_timeout)).await?;
+            self.leader
+                .expire_all(
+                    swept.expired,
+                    self.deps.env.deadline(self.limits.peer_timeout),
+                )
+                .await?;
             tokio::task::yield_now().await;
         }
         Ok(())
@@ -126,7 +152,8 @@ impl Sweeper {
         // The lock is held until the entry is gone, because a write of the key may make the same entry.
         let mut state = shard.as_ref().ok().and_then(|shard| shard.writable().ok());
         let readable = state.as_mut();
-        let next_ms = match readable.map(|state| (state.read(id, &key, self.deps.engine()), state)) {
+        let next_ms = match readable.map(|state| (state.read(id, &key, self.deps.engine()), state))
+        {
             Some((Ok(None), _)) => None,
             Some((Ok(Some(record)), state)) => {
                 swept.bytes += record.value.len();
@@ -151,13 +178,18 @@ impl Sweeper {
     /// Whether this node leads the shard and has to delete or collect a record. It starts the checkpoints of a lock that it
     /// has inherited.
     fn ends(&self, id: ShardId, state: &mut State, key: &Bytes, record: &Record) -> bool {
-        let Some(leading) = &state.leading else { return false };
+        let Some(leading) = &state.leading else {
+            return false;
+        };
         let policy = self.replicas.expiry_policy(leading.elected_ms);
         if policy.has_expired(record) || anchor_due_ms(key, &record.value).is_some() {
             return true;
         }
-        if record.expiry.is_some_and(|one| one.countdown.is_some()) && !state.checkpoints.contains_key(key) {
-            self.checkpoints.plan_checkpoint(id, state, key, self.deps.env.uptime_ms());
+        if record.expiry.is_some_and(|one| one.countdown.is_some())
+            && !state.checkpoints.contains_key(key)
+        {
+            self.checkpoints
+                .plan_checkpoint(id, state, key, self.deps.env.uptime_ms());
         }
         false
     }

@@ -36,7 +36,9 @@ use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX, Reply, Shar
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_wire::strong::{Answer, Answers, RequestId, Transact, Transacted, Transaction, Transactions};
+use ringkeep_wire::strong::{
+    Answer, Answers, RequestId, Transact, Transacted, Transaction, Transactions,
+};
 
 /// The bytes of an answer besides its values: for each transaction, which may have an error, and for each command. No
 /// transaction is executed whose answer would not fit into a message.
@@ -135,13 +137,22 @@ impl Leader {
         if let [only] = &*request.transactions
             && let [poll] = &*only.calls
             && poll.is_long_poll()
-            && let Some(shard) = self.replicas.owned(ShardId { partition: only.partition, bucket: bucket.id })
+            && let Some(shard) = self.replicas.owned(ShardId {
+                partition: only.partition,
+                bucket: bucket.id,
+            })
         {
             if shards == Shards::Unshared {
                 // It could be passed on after its wait.
                 return vec![Answer::NotLeader(self.deps.number)];
             }
-            Box::pin(waiters::await_signals(&self.deps.env, &shard, poll, deadline)).await;
+            Box::pin(waiters::await_signals(
+                &self.deps.env,
+                &shard,
+                poll,
+                deadline,
+            ))
+            .await;
         }
         if bucket.max_bytes.is_some() && request.transactions.iter().any(Transaction::writes) {
             Box::pin(self.replicas.caches.wait_for_room(bucket.id, deadline)).await;
@@ -175,9 +186,14 @@ impl Leader {
         }
         if bucket.max_bytes.is_some() {
             for (transaction, answer) in request.transactions.iter().zip(&answers) {
-                if let Answer::Transacted(Transacted { outcome: Outcome::Done { replies, .. }, .. }) = answer
+                if let Answer::Transacted(Transacted {
+                    outcome: Outcome::Done { replies, .. },
+                    ..
+                }) = answer
                 {
-                    self.replicas.caches.note_reads(bucket.id, &transaction.calls, replies);
+                    self.replicas
+                        .caches
+                        .note_reads(bucket.id, &transaction.calls, replies);
                 }
             }
         }
@@ -196,7 +212,14 @@ impl Leader {
         let reply_bytes_max = u32::try_from(room / later.len()).unwrap_or(u32::MAX);
         let alone = |(_, transaction): &(usize, &Transaction)| {
             let transactions = smallvec![Transaction::clone(transaction)];
-            self.lead_and_transact(Transact { reply_bytes_max, transactions, ..*request }, deadline)
+            self.lead_and_transact(
+                Transact {
+                    reply_bytes_max,
+                    transactions,
+                    ..*request
+                },
+                deadline,
+            )
         };
         for ((index, _), answer) in later.iter().zip(join_all(later.iter().map(alone)).await) {
             answers[*index] = answer.unwrap_or_else(Answer::Failed);
@@ -210,14 +233,20 @@ impl Leader {
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<Answer>> {
         Box::pin(async move {
-            let transaction = request.transactions.first().ok_or_else(|| Error::invalid("no transaction"))?;
+            let transaction = request
+                .transactions
+                .first()
+                .ok_or_else(|| Error::invalid("no transaction"))?;
             let patience = self
                 .deps
                 .env
                 .deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
             loop {
                 let topology = current(self.deps.source.as_ref())?;
-                let bucket = topology.buckets.get(&request.bucket).ok_or_else(|| gone(request.bucket))?;
+                let bucket = topology
+                    .buckets
+                    .get(&request.bucket)
+                    .ok_or_else(|| gone(request.bucket))?;
                 let mut run = self.run(&request, &topology, bucket, Shards::Owned);
                 run.ignores_reservations = patience.passed();
                 match self.start(&mut run, 0, transaction)? {
@@ -229,18 +258,26 @@ impl Leader {
                             answer => Ok(answer),
                         };
                     }
-                    Started::Lease(needed) => deadline.limit(self.deps.lease.extend(needed)).await??,
+                    Started::Lease(needed) => {
+                        deadline.limit(self.deps.lease.extend(needed)).await??
+                    }
                     Started::Reserved(shard, left) => {
                         let longest = left.min(patience.remaining());
-                        waiters::await_reservations(&self.deps.env, &shard, &transaction.calls, longest)
-                            .await;
+                        waiters::await_reservations(
+                            &self.deps.env,
+                            &shard,
+                            &transaction.calls,
+                            longest,
+                        )
+                        .await;
                     }
                     Started::Follows => {
                         account::turn().await;
                         account::work(account::ELECTION_WORK);
-                        let shard = self
-                            .replicas
-                            .shard(ShardId { partition: transaction.partition, bucket: bucket.id })?;
+                        let shard = self.replicas.shard(ShardId {
+                            partition: transaction.partition,
+                            bucket: bucket.id,
+                        })?;
                         if let Some(leader) = self.elections.lead(&shard, deadline).await? {
                             return Ok(Answer::NotLeader(leader));
                         }
@@ -258,8 +295,11 @@ impl Leader {
         deadline: Deadline,
     ) -> Result<Answer> {
         let transactions: Transactions = smallvec![Transaction::new(shard.partition, calls)];
-        self.lead_and_transact(Transact::new(shard.bucket, Default::default(), 0, transactions), deadline)
-            .await
+        self.lead_and_transact(
+            Transact::new(shard.bucket, Default::default(), 0, transactions),
+            deadline,
+        )
+        .await
     }
 
     fn run<'a>(
@@ -269,10 +309,13 @@ impl Leader {
         bucket: &'a BucketSettings,
         shards: Shards,
     ) -> Run<'a> {
-        let framing =
-            FRAMING_BYTES.0 * (request.transactions.len() + 4) + FRAMING_BYTES.1 * request.calls().count();
-        let room =
-            self.limits.results_bytes_max.saturating_sub(framing).min(request.reply_bytes_max as usize);
+        let framing = FRAMING_BYTES.0 * (request.transactions.len() + 4)
+            + FRAMING_BYTES.1 * request.calls().count();
+        let room = self
+            .limits
+            .results_bytes_max
+            .saturating_sub(framing)
+            .min(request.reply_bytes_max as usize);
         let arrived = self.deps.env.now();
         let unstored = Unstored::new(&self.appender);
         Run {
@@ -290,30 +333,49 @@ impl Leader {
 
     /// Checks a transaction. Returns its answer if the leader is not needed for it.
     fn admit(&self, run: &mut Run<'_>, transaction: &Transaction) -> Result<Option<Answer>> {
-        let Run { topology, bucket, .. } = *run;
-        let Transaction { partition, calls, .. } = transaction;
+        let Run {
+            topology, bucket, ..
+        } = *run;
+        let Transaction {
+            partition, calls, ..
+        } = transaction;
         for call in calls.iter() {
             call.validate(self.limits.key_bytes_max)?;
-            if call.keys().any(|key| topology.partition_of(bucket.id, key) != *partition) {
+            if call
+                .keys()
+                .any(|key| topology.partition_of(bucket.id, key) != *partition)
+            {
                 return Err(Error::invalid(
                     "the keys of the transaction are in different partitions: give them the same {tag}",
                 ));
             }
         }
-        if run.shards == Shards::Owned && !topology.leaders(*partition, bucket).contains(&self.deps.number) {
+        if run.shards == Shards::Owned
+            && !topology
+                .leaders(*partition, bucket)
+                .contains(&self.deps.number)
+        {
             return Ok(Some(Answer::Moved(topology.epoch)));
         }
         // After replies that were too large, nothing more is read in vain.
         if run.room == 0 && calls.iter().any(ringkeep_commands::Call::reads) {
             return Err(too_many_replies());
         }
-        let shard = ShardId { partition: *partition, bucket: bucket.id };
+        let shard = ShardId {
+            partition: *partition,
+            bucket: bucket.id,
+        };
         if !run.request.stale {
             // Other nodes take the one that answers for the leader.
-            let may_read =
-                bucket.local_reads && (run.shards == Shards::Unshared || self.replicas.leads(shard));
+            let may_read = bucket.local_reads
+                && (run.shards == Shards::Unshared || self.replicas.leads(shard));
             let outcome = may_read.then(|| {
-                self.local_reads.execute_leased(shard, calls, self.limits.rules(bucket), &mut run.room)
+                self.local_reads.execute_leased(
+                    shard,
+                    calls,
+                    self.limits.rules(bucket),
+                    &mut run.room,
+                )
             });
             return Ok(outcome.flatten().map(|outcome| self.answer(outcome)));
         }
@@ -330,8 +392,10 @@ impl Leader {
         index: usize,
         transaction: &Transaction,
     ) -> Result<Started> {
-        let shard =
-            self.replicas.shard(ShardId { partition: transaction.partition, bucket: run.bucket.id })?;
+        let shard = self.replicas.shard(ShardId {
+            partition: transaction.partition,
+            bucket: run.bucket.id,
+        })?;
         let mut guard = shard.state.lock();
         let state = &mut *guard;
         self.check_clock(transaction, state)?;
@@ -344,10 +408,11 @@ impl Leader {
                 && (!is_empty || self.elections.stays(leading, epoch))
                 && (run.shards == Shards::Owned || leading.is_only_owner(epoch))
         };
-        let Some(leading) = state.leading.as_mut().filter(leads) else { return Ok(Started::Follows) };
+        let Some(leading) = state.leading.as_mut().filter(leads) else {
+            return Ok(Started::Follows);
+        };
         if leading.awaits_catch_up(run.arrived, self.limits.peer_timeout) {
-            let text =
-                "most owners of the key are down or catching up: it works again once one has caught up";
+            let text = "most owners of the key are down or catching up: it works again once one has caught up";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         if is_empty {
@@ -374,13 +439,17 @@ impl Leader {
             Err(error) => return Err(error),
         };
         let version = state.backlog.position().version;
-        let Some(leading) = &mut state.leading else { return Ok(Started::Follows) };
+        let Some(leading) = &mut state.leading else {
+            return Ok(Started::Follows);
+        };
         if leading.is_settled(version) {
             return Ok(Started::Answered(answer));
         }
         self.replicator.notify(&shard, leading);
         // A retry may come from a sender that has waited for the batch in vain.
-        let sender = transaction.sender.filter(|_| version > before.version && !transaction.again);
+        let sender = transaction
+            .sender
+            .filter(|_| version > before.version && !transaction.again);
         Ok(Started::Answered(match answer {
             Answer::Transacted(done)
                 if sender.is_some_and(|one| leading.commits_with(one, &state.backlog)) =>
@@ -390,7 +459,11 @@ impl Leader {
             answer => {
                 let settled = leading.wait(version, run.arrived);
                 drop(guard);
-                run.waiting.push(Waiting { index, shard, settled });
+                run.waiting.push(Waiting {
+                    index,
+                    shard,
+                    settled,
+                });
                 answer
             }
         }))
@@ -405,26 +478,40 @@ impl Leader {
         transaction: &Transaction,
         elected_ms: u64,
     ) -> Result<Result<Outcome, LeaseNeeded>> {
-        let Transaction { id, again, seen, calls, .. } = transaction;
+        let Transaction {
+            id,
+            again,
+            seen,
+            calls,
+            ..
+        } = transaction;
         let writes = transaction.writes();
         let cancels = is_only(transaction, Command::Cancel);
         // Requests without an id are never retried.
         let identified = writes && *id != RequestId::default();
         if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
             let reserved = match &known {
-                Outcome::Done { replies, .. } => {
-                    replies.iter().try_for_each(|one| reserve(&mut run.room, one, replies.len() > 1))
+                Outcome::Done { replies, .. } => replies
+                    .iter()
+                    .try_for_each(|one| reserve(&mut run.room, one, replies.len() > 1)),
+                Outcome::Refused { found, .. } => {
+                    reserve(&mut run.room, &Reply::found(found.clone()), false)
                 }
-                Outcome::Refused { found, .. } => reserve(&mut run.room, &Reply::found(found.clone()), false),
                 Outcome::Forgotten { .. } | Outcome::Unknown => Ok(()),
             };
-            return reserved.map(|()| Ok(known)).map_err(|error| error.maybe_applied_if(true));
+            return reserved
+                .map(|()| Ok(known))
+                .map_err(|error| error.maybe_applied_if(true));
         }
-        let (mut outcome, changes) = match calls.first().filter(|_| is_only(transaction, Command::Snapshot)) {
+        let (mut outcome, changes) = match calls
+            .first()
+            .filter(|_| is_only(transaction, Command::Snapshot))
+        {
             Some(call) => {
                 let cursor = number(call.argument(0)).and_then(|cursor| u64::try_from(cursor).ok());
                 (
-                    self.snapshots.read(shard.id, state, Time(cursor.unwrap_or(0)), &self.deps)?,
+                    self.snapshots
+                        .read(shard.id, state, Time(cursor.unwrap_or(0)), &self.deps)?,
                     WriteSet::default(),
                 )
             }
@@ -438,20 +525,33 @@ impl Leader {
             }
             return Ok(Ok(outcome));
         }
-        let version = match self.appender.next_version(state.backlog.position().version.max(*seen)) {
+        let version = match self
+            .appender
+            .next_version(state.backlog.position().version.max(*seen))
+        {
             Ok(version) => version,
             Err(needed) => return Ok(Err(needed)),
         };
         date(&mut outcome, version, changes.0.is_empty() && !cancels);
         // A canceled attempt is refused if it arrives late.
-        let kept = if cancels { &Outcome::Refused { index: 0, found: None } } else { &outcome };
+        let kept = if cancels {
+            &Outcome::Refused {
+                index: 0,
+                found: None,
+            }
+        } else {
+            &outcome
+        };
         let kept = identified.then(|| state.outcomes.encode(id.token, kept, version));
         let kept = kept.as_deref().map(|kept| (*id, kept));
         let shares_write = run.request.transactions.len() > 1;
         if let Some((lsn, position)) =
-            self.appender.write(shard.id, state, version, changes, kept, shares_write)?
+            self.appender
+                .write(shard.id, state, version, changes, kept, shares_write)?
         {
-            run.unstored.batches.push((Arc::clone(shard), lsn, position));
+            run.unstored
+                .batches
+                .push((Arc::clone(shard), lsn, position));
         }
         Ok(Ok(outcome))
     }
@@ -470,8 +570,9 @@ impl Leader {
         let generation = state.hard_state.generation;
         let engine = self.deps.engine();
         let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
-        let scan =
-            |from: &[u8], to: &[u8], limit| keys::scan(shard.id, generation, [from, to], limit, engine);
+        let scan = |from: &[u8], to: &[u8], limit| {
+            keys::scan(shard.id, generation, [from, to], limit, engine)
+        };
         let topology = run.topology;
         let extension = &*self.deps.extension;
         let rules = ShardRules {
@@ -483,7 +584,12 @@ impl Leader {
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,
         };
         let lines = state.leading.as_mut().map(|leading| &mut leading.lines);
-        let leader = lines.map(|lines| LeaderParts { scan: &scan, lines, extension, rules });
+        let leader = lines.map(|lines| LeaderParts {
+            scan: &scan,
+            lines,
+            extension,
+            rules,
+        });
         let rules = self.limits.rules(run.bucket);
         let executed = execute_at(leader, calls, &|| *policy, rules, &mut run.room, &mut read);
         if let Some(leading) = &mut state.leading {
@@ -494,7 +600,9 @@ impl Leader {
         if let Some(max_bytes) = run.bucket.max_bytes
             && (!changes.0.is_empty() || measures())
         {
-            self.replicas.caches.count(shard.id, generation, max_bytes, &mut changes)?;
+            self.replicas
+                .caches
+                .count(shard.id, generation, max_bytes, &mut changes)?;
         }
         Ok((outcome, changes))
     }
@@ -503,12 +611,24 @@ impl Leader {
     fn answer_unknown(&self, state: &State) -> Answer {
         // It is later than all versions in the shard. Some may come from a leader with a wrong clock, so only a client
         // that has to repeat its request gets it.
-        let now = self.deps.hlc.read(self.deps.env.reading()).max(state.backlog.position().version);
-        Answer::Transacted(Transacted { outcome: Outcome::Unknown, leader: self.deps.number, now })
+        let now = self
+            .deps
+            .hlc
+            .read(self.deps.env.reading())
+            .max(state.backlog.position().version);
+        Answer::Transacted(Transacted {
+            outcome: Outcome::Unknown,
+            leader: self.deps.number,
+            now,
+        })
     }
 
     fn answer(&self, outcome: Outcome) -> Answer {
-        Answer::Transacted(Transacted { outcome, leader: self.deps.number, now: Time(0) })
+        Answer::Transacted(Transacted {
+            outcome,
+            leader: self.deps.number,
+            now: Time(0),
+        })
     }
 
     /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a
@@ -520,37 +640,57 @@ impl Leader {
         let now = self.deps.hlc.read(self.deps.env.reading());
         let ahead_ms = transaction.seen.unix_ms().saturating_sub(now.unix_ms());
         if ahead_ms > self.limits.clock_skew_max_ms {
-            let text = format!("the client's clock is {ahead_ms} ms ahead of this node's. Check NTP");
+            let text =
+                format!("the client's clock is {ahead_ms} ms ahead of this node's. Check NTP");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
         Ok(())
     }
 
     /// The outcome of an earlier attempt of this transaction, if there was one.
-    fn recognise(state: &State, transaction: &Transaction, cancels: bool) -> Result<Option<Outcome>> {
-        let Transaction { id, seen, again, .. } = *transaction;
+    fn recognise(
+        state: &State,
+        transaction: &Transaction,
+        cancels: bool,
+    ) -> Result<Option<Outcome>> {
+        let Transaction {
+            id, seen, again, ..
+        } = *transaction;
         match state.outcomes.recognise(id, seen, again) {
             RequestState::New => Ok(None),
             RequestState::Answered(_, kept) => Ok(match state.outcomes.decode(id.token, kept)? {
                 Outcome::Done { .. } | Outcome::Forgotten { .. } if cancels => {
-                    Some(Outcome::Done { version: None, replies: smallvec![Reply::Ok] })
+                    Some(Outcome::Done {
+                        version: None,
+                        replies: smallvec![Reply::Ok],
+                    })
                 }
                 outcome => Some(outcome).filter(|_| !cancels),
             }),
             RequestState::Unknown => Ok(Some(Outcome::Unknown)),
-            RequestState::Foreign => {
-                Err(Error::invalid("the request belongs to another token: repeat it with that token"))
-            }
-            RequestState::Over => {
-                Err(Error::invalid("the client has already received the answer to this request"))
-            }
+            RequestState::Foreign => Err(Error::invalid(
+                "the request belongs to another token: repeat it with that token",
+            )),
+            RequestState::Over => Err(Error::invalid(
+                "the client has already received the answer to this request",
+            )),
         }
     }
 
     /// Waits until the transactions of a request are committed, and their leaders are confirmed. Replaces the
     /// answers of those that fail.
-    async fn settle(self: &Arc<Self>, run: &mut Run<'_>, answers: &mut [Answer], deadline: Deadline) {
-        let Run { request, waiting, unstored, .. } = run;
+    async fn settle(
+        self: &Arc<Self>,
+        run: &mut Run<'_>,
+        answers: &mut [Answer],
+        deadline: Deadline,
+    ) {
+        let Run {
+            request,
+            waiting,
+            unstored,
+            ..
+        } = run;
         let mut fail = |index: usize, error: Error| {
             let writes = request.transactions[index].writes();
             answers[index] = Answer::Failed(error.maybe_applied_if(writes));
@@ -586,11 +726,20 @@ impl Leader {
                 true,
             ),
         };
-        for Waiting { index, shard, mut settled } in waiting.drain(..) {
+        for Waiting {
+            index,
+            shard,
+            mut settled,
+        } in waiting.drain(..)
+        {
             if settled.try_recv().is_err() {
                 let now = self.deps.env.now();
                 let longest = self.limits.peer_timeout;
-                shard.state.lock().leading.take_if(|leading| is_late && leading.is_stuck(now, longest));
+                shard
+                    .state
+                    .lock()
+                    .leading
+                    .take_if(|leading| is_late && leading.is_stuck(now, longest));
                 fail(index, error.clone());
             }
         }
@@ -611,7 +760,9 @@ fn is_only(transaction: &Transaction, command: Command) -> bool {
 
 /// Fills in the version of values that the transaction wrote.
 fn date(outcome: &mut Outcome, batch: Time, unchanged: bool) {
-    let Outcome::Done { version, replies } = outcome else { return };
+    let Outcome::Done { version, replies } = outcome else {
+        return;
+    };
     *version = Some(batch).filter(|_| !unchanged);
     for reply in replies {
         reply.for_each_mut(&mut |reply| match reply {

@@ -60,16 +60,26 @@ impl Transfers {
             let strong = &self;
             // The next round tries again.
             shards
-                .for_each_concurrent(CONCURRENCY, |shard| async move { drop(strong.balance(&shard).await) })
+                .for_each_concurrent(CONCURRENCY, |shard| async move {
+                    drop(strong.balance(&shard).await)
+                })
                 .await;
         }
     }
 
     async fn balance(&self, shard: &Arc<Shard>) -> Result<()> {
         let topology = current(self.deps.source.as_ref())?;
-        let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
+        let bucket = topology
+            .buckets
+            .get(&shard.id.bucket)
+            .ok_or_else(|| gone(shard.id.bucket))?;
         let keeps_up = |node: &NodeNumber| {
-            shard.state.lock().leading.as_ref().is_some_and(|leading| leading.is_in_sync(*node))
+            shard
+                .state
+                .lock()
+                .leading
+                .as_ref()
+                .is_some_and(|leading| leading.is_in_sync(*node))
         };
         let owners = topology.leaders(shard.id.partition, bucket);
         let mut earlier = owners.iter().take_while(|node| **node != self.deps.number);
@@ -80,20 +90,35 @@ impl Transfers {
         let mut poll = self.ask_owners(shard, &topology).await?;
         // Those that keep up will have the same position.
         poll.votes.retain(|node, _| keeps_up(node));
-        poll.votes.values_mut().for_each(|vote| vote.position = Position::default());
+        poll.votes
+            .values_mut()
+            .for_each(|vote| vote.position = Position::default());
         if poll.candidate()? != self.deps.number && self.step_down(shard).await {
             self.leader
-                .barrier(shard.id, &topology, self.deps.env.deadline(self.limits.peer_timeout))
+                .barrier(
+                    shard.id,
+                    &topology,
+                    self.deps.env.deadline(self.limits.peer_timeout),
+                )
                 .await?;
         }
         Ok(())
     }
 
     async fn ask_owners(&self, shard: &Shard, topology: &Topology) -> Result<Poll> {
-        let bucket = topology.buckets.get(&shard.id.bucket).ok_or_else(|| gone(shard.id.bucket))?;
+        let bucket = topology
+            .buckets
+            .get(&shard.id.bucket)
+            .ok_or_else(|| gone(shard.id.bucket))?;
         let deadline = self.deps.env.deadline(self.limits.peer_timeout);
         self.elections
-            .poll(shard, topology, &Electorate::of(shard.id, topology, bucket), None, deadline)
+            .poll(
+                shard,
+                topology,
+                &Electorate::of(shard.id, topology, bucket),
+                None,
+                deadline,
+            )
             .await
     }
 
@@ -104,7 +129,9 @@ impl Transfers {
         let deadline = self.deps.env.deadline(PAUSE_MAX);
         loop {
             {
-                let State { leading, backlog, .. } = &mut *shard.state.lock();
+                let State {
+                    leading, backlog, ..
+                } = &mut *shard.state.lock();
                 leading.take_if(|leading| leading.is_drained(backlog.position().version));
                 let Some(leading) = leading else { return true };
                 leading.is_paused = !deadline.passed();
@@ -118,8 +145,12 @@ impl Transfers {
 
     /// Leaves all shards to their other owners, because this node closes.
     pub(crate) async fn resign(&self) {
-        let is_shared =
-            |state: &mut State| state.leading.as_mut().is_some_and(|one| !one.followers().is_empty());
+        let is_shared = |state: &mut State| {
+            state
+                .leading
+                .as_mut()
+                .is_some_and(|one| !one.followers().is_empty())
+        };
         let shards = stream::iter(self.replicas.loaded(is_shared));
         shards
             .for_each_concurrent(None, |shard| async move {
@@ -135,7 +166,10 @@ impl Transfers {
         let me = self.deps.number;
         let is_unfit = self.deps.lease.runs_out() || self.deps.has_wrong_clock();
         let is_impaired = |state: &mut State| {
-            state.leading.as_mut().is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
+            state
+                .leading
+                .as_mut()
+                .is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
         };
         for shard in self.replicas.loaded(is_impaired) {
             if self

@@ -21,7 +21,10 @@ fn with_lines<T>(
     using: impl FnOnce(&mut Lines) -> T,
 ) -> Option<T> {
     let mut state = shard.state.lock();
-    let leading = state.leading.as_mut().filter(|leading| term.is_none_or(|term| term == leading.term))?;
+    let leading = state
+        .leading
+        .as_mut()
+        .filter(|leading| term.is_none_or(|term| term == leading.term))?;
     leading.lines.now_ms = env.uptime_ms();
     Some(using(&mut leading.lines))
 }
@@ -42,7 +45,10 @@ async fn until(
 /// Waits until the command `Poll` has signals to report. Leaves enough time to confirm the leader afterwards.
 pub(crate) async fn await_signals(env: &Env, shard: &Shard, poll: &Call, deadline: Deadline) {
     let longest = Duration::from_millis(POLL_MS).min(deadline.remaining() / 3 * 2);
-    until(env, (shard, None), longest, |lines, context| lines.poll_signals(poll.argument(0), context)).await;
+    until(env, (shard, None), longest, |lines, context| {
+        lines.poll_signals(poll.argument(0), context)
+    })
+    .await;
 }
 
 /// How much longer another update has reserved a key that these commands write.
@@ -52,12 +58,22 @@ pub(crate) fn reservation(
     calls: &[Call],
 ) -> Option<Duration> {
     lines.now_ms = lines.has_reservations().then(|| env.uptime_ms())?;
-    lines.reserved_until(calls).map(|end_ms| Duration::from_millis(end_ms - lines.now_ms))
+    lines
+        .reserved_until(calls)
+        .map(|end_ms| Duration::from_millis(end_ms - lines.now_ms))
 }
 
 /// Waits until no other update has reserved a key that these commands write, or for this long.
-pub(crate) async fn await_reservations(env: &Env, shard: &Shard, calls: &[Call], longest: Duration) {
-    until(env, (shard, None), longest, |lines, context| lines.poll_reservations(calls, context)).await;
+pub(crate) async fn await_reservations(
+    env: &Env,
+    shard: &Shard,
+    calls: &[Call],
+    longest: Duration,
+) {
+    until(env, (shard, None), longest, |lines, context| {
+        lines.poll_reservations(calls, context)
+    })
+    .await;
 }
 
 /// Starts the task that runs the timers, if somebody waits and there is none.
@@ -75,7 +91,10 @@ pub(crate) fn start_timers(env: &Env, shard: &Arc<Shard>, leading: &mut Leading)
             next_ms.map(|at_ms| (at_ms, Duration::from_millis(at_ms - lines.now_ms)))
         };
         while let Some((at_ms, pause)) = with_lines(&clock, &shard, term, tick).flatten() {
-            until(&clock, (&shard, term), pause, |lines, context| lines.poll_timers(at_ms, context)).await;
+            until(&clock, (&shard, term), pause, |lines, context| {
+                lines.poll_timers(at_ms, context)
+            })
+            .await;
         }
     });
 }

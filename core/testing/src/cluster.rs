@@ -42,7 +42,13 @@ impl ClusterOptions {
     #[must_use]
     pub fn eventual() -> Self {
         let options = Self::default();
-        Self { settings: Settings { kind: Kind::Eventual, ..options.settings }, ..options }
+        Self {
+            settings: Settings {
+                kind: Kind::Eventual,
+                ..options.settings
+            },
+            ..options
+        }
     }
 }
 
@@ -50,7 +56,12 @@ impl Default for ClusterOptions {
     fn default() -> Self {
         let mut settings = Settings::default();
         settings.timeouts.gossip_interval_ms = 100;
-        Self { size: 3, n: 3, path: None, settings }
+        Self {
+            size: 3,
+            n: 3,
+            path: None,
+            settings,
+        }
     }
 }
 
@@ -88,7 +99,10 @@ pub async fn joined(node: &Node) -> Result<()> {
 
 /// The disk of a node without a path. It outlives the node.
 fn memory_disk(settings: &Settings) -> Option<MemoryDisk> {
-    settings.path.is_none().then(|| MemoryDisk::faithful().limited_to(settings.memory().data))
+    settings
+        .path
+        .is_none()
+        .then(|| MemoryDisk::faithful().limited_to(settings.memory().data))
 }
 
 impl Cluster {
@@ -106,17 +120,28 @@ impl Cluster {
             }
             let handle = tokio::runtime::Handle::current();
             let board = Switchboard::new(options.size);
-            let mut cluster = Self { handle, board, slots: Vec::new() };
+            let mut cluster = Self {
+                handle,
+                board,
+                slots: Vec::new(),
+            };
             let mut first = None;
             for index in 0..options.size {
                 let mut settings = options.settings.clone();
                 settings.n = options.n;
-                settings.path = options.path.as_ref().map(|path| path.join(format!("node-{index}")));
+                settings.path = options
+                    .path
+                    .as_ref()
+                    .map(|path| path.join(format!("node-{index}")));
                 settings.listen = Some("127.0.0.1:0".to_owned());
                 settings.create = first.is_none();
                 settings.seeds = first.iter().cloned().collect();
                 let disk = memory_disk(&settings);
-                let mut slot = Slot { settings, disk, node: None };
+                let mut slot = Slot {
+                    settings,
+                    disk,
+                    node: None,
+                };
                 let node = cluster.open(index, &slot).await?;
                 node.ready(Some(START)).await?;
                 let address = node.address().unwrap_or_default().to_owned();
@@ -139,15 +164,28 @@ impl Cluster {
     pub async fn join(&mut self, settings: Settings) -> Result<usize> {
         let index = self.slots.len();
         if index >= NODES_MAX {
-            return Err(Error::invalid(format!("a test cluster has at most {NODES_MAX} nodes")));
+            return Err(Error::invalid(format!(
+                "a test cluster has at most {NODES_MAX} nodes"
+            )));
         }
         let running = self.nodes().into_iter().flatten();
-        let seeds = running.filter_map(|node| node.address().map(str::to_owned)).collect();
+        let seeds = running
+            .filter_map(|node| node.address().map(str::to_owned))
+            .collect();
         let listen = Some("127.0.0.1:0".to_owned());
-        let settings = Settings { seeds, listen, create: false, ..settings };
+        let settings = Settings {
+            seeds,
+            listen,
+            create: false,
+            ..settings
+        };
         let disk = memory_disk(&settings);
         self.board.grow();
-        let mut slot = Slot { settings, disk, node: None };
+        let mut slot = Slot {
+            settings,
+            disk,
+            node: None,
+        };
         let node = self.open(index, &slot).await?;
         joined(&node).await?;
         slot.settings.listen = node.address().map(str::to_owned);
@@ -159,7 +197,10 @@ impl Cluster {
     /// The running nodes by index. `None` for a node that was killed.
     #[must_use]
     pub fn nodes(&self) -> Vec<Option<Node>> {
-        self.slots.iter().map(|slot| slot.lock().node.clone()).collect()
+        self.slots
+            .iter()
+            .map(|slot| slot.lock().node.clone())
+            .collect()
     }
 
     /// Returns a running node.
@@ -176,12 +217,23 @@ impl Cluster {
     /// # Errors
     /// The same as for `Client::connect`.
     pub async fn client(&self) -> Result<Client> {
-        let addresses: Vec<_> =
-            self.slots.iter().filter_map(|slot| slot.lock().settings.listen.clone()).collect();
-        let timeout_ms =
-            self.slots.iter().map(|slot| slot.lock().settings.timeout_ms).max().unwrap_or_default();
+        let addresses: Vec<_> = self
+            .slots
+            .iter()
+            .filter_map(|slot| slot.lock().settings.listen.clone())
+            .collect();
+        let timeout_ms = self
+            .slots
+            .iter()
+            .map(|slot| slot.lock().settings.timeout_ms)
+            .max()
+            .unwrap_or_default();
         let env = Env::system(self.handle.clone())?;
-        Client::connect(&format!("ringkeep://{}?timeout={timeout_ms}ms", addresses.join(",")), env).await
+        Client::connect(
+            &format!("ringkeep://{}?timeout={timeout_ms}ms", addresses.join(",")),
+            env,
+        )
+        .await
     }
 
     /// Kills a node as `kill -9` would. Does nothing if the node is dead.
@@ -218,7 +270,11 @@ impl Cluster {
                 if slot.node.is_some() {
                     return Ok(());
                 }
-                Slot { settings: slot.settings.clone(), disk: slot.disk.clone(), node: None }
+                Slot {
+                    settings: slot.settings.clone(),
+                    disk: slot.disk.clone(),
+                    node: None,
+                }
             };
             let env = Env::system(self.handle.clone())?;
             let deadline = env.deadline(START);
@@ -243,7 +299,9 @@ impl Cluster {
     /// # Errors
     /// `InvalidArgument` if an index is out of range or occurs twice. Nothing changes then.
     pub fn partition(&self, groups: &[Vec<usize>]) -> Result<()> {
-        self.board.partition(groups).map_err(|error| error.during("partition"))
+        self.board
+            .partition(groups)
+            .map_err(|error| error.during("partition"))
     }
 
     /// Ends the network partition. Nodes then exchange missed writes in the background;
@@ -263,7 +321,10 @@ impl Cluster {
             loop {
                 let nodes: Vec<Node> = self.nodes().into_iter().flatten().collect();
                 // In this order, because a write that ends may leave a hint.
-                let left: usize = nodes.iter().map(|node| node.writes_in_flight() + node.unsettled()).sum();
+                let left: usize = nodes
+                    .iter()
+                    .map(|node| node.writes_in_flight() + node.unsettled())
+                    .sum();
                 if left == 0 && same_epoch(&nodes) {
                     return Ok(());
                 }
@@ -293,7 +354,9 @@ impl Cluster {
 
     fn slot(&self, index: usize) -> Result<&Mutex<Slot>> {
         let size = self.slots.len();
-        self.slots.get(index).ok_or_else(|| Error::invalid(format!("there is no node {index} of {size}")))
+        self.slots
+            .get(index)
+            .ok_or_else(|| Error::invalid(format!("there is no node {index} of {size}")))
     }
 
     async fn open(&self, index: usize, slot: &Slot) -> Result<Node> {
@@ -306,7 +369,13 @@ impl Cluster {
         };
         let transport = Arc::new(TcpTransport::new(&env, Limits::of(&slot.settings)));
         let transport = self.board.gate(index, transport);
-        Node::open_with(NodeParts { settings: slot.settings.clone(), env, engine, transport }).await
+        Node::open_with(NodeParts {
+            settings: slot.settings.clone(),
+            env,
+            engine,
+            transport,
+        })
+        .await
     }
 
     async fn agree(&self) -> Result<()> {
@@ -323,7 +392,10 @@ impl Cluster {
                 return Ok(());
             }
             if deadline.passed() {
-                return Err(Error::new(ErrorKind::Timeout, "the nodes did not come together").during("start"));
+                return Err(
+                    Error::new(ErrorKind::Timeout, "the nodes did not come together")
+                        .during("start"),
+                );
             }
             env.sleep(POLL_INTERVAL).await;
         }
@@ -331,7 +403,10 @@ impl Cluster {
 }
 
 fn same_epoch(nodes: &[Node]) -> bool {
-    let epochs: Vec<_> = nodes.iter().map(|node| node.metrics().get("topology_epoch").copied()).collect();
+    let epochs: Vec<_> = nodes
+        .iter()
+        .map(|node| node.metrics().get("topology_epoch").copied())
+        .collect();
     epochs.windows(2).all(|pair| pair.first() == pair.last())
 }
 

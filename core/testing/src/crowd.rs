@@ -46,7 +46,9 @@ pub struct Crowd {
 
 impl std::fmt::Debug for Crowd {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Crowd").field("size", &self.members.len()).finish_non_exhaustive()
+        f.debug_struct("Crowd")
+            .field("size", &self.members.len())
+            .finish_non_exhaustive()
     }
 }
 
@@ -77,8 +79,12 @@ impl Crowd {
             members
         };
         Self {
-            members: numbers().map(|number| (number, member(number))).collect_map(),
-            conditions: numbers().map(|number| (number, Condition::Well)).collect_map(),
+            members: numbers()
+                .map(|number| (number, member(number)))
+                .collect_map(),
+            conditions: numbers()
+                .map(|number| (number, Condition::Well))
+                .collect_map(),
             random: SmallRng::seed_from_u64(seed),
             loss,
             now,
@@ -99,7 +105,11 @@ impl Crowd {
 
     /// Gives every member the state of all others, as in a cluster that has been stable for long.
     pub fn acquaint(&mut self) {
-        let states: Vec<GossipState> = self.members.values().map(|members| members.own().clone()).collect();
+        let states: Vec<GossipState> = self
+            .members
+            .values()
+            .map(|members| members.own().clone())
+            .collect();
         for members in self.members.values_mut() {
             members.take_states(states.clone(), self.now, &mut |_, _| self.refused += 1);
         }
@@ -122,14 +132,20 @@ impl Crowd {
     /// The state of member `of`, as judged by member `at`.
     #[must_use]
     pub fn member_state(&self, at: NodeNumber, of: NodeNumber) -> MemberState {
-        self.members.get(&at).map_or(MemberState::Unheard, |members| members.member_state(of))
+        self.members
+            .get(&at)
+            .map_or(MemberState::Unheard, |members| members.member_state(of))
     }
 
     /// Counts the running members that judge `of` to be in this state.
     #[must_use]
     pub fn holding(&self, of: NodeNumber, member_state: MemberState) -> usize {
-        let well = self.conditions.iter().filter(|(_, condition)| **condition == Condition::Well);
-        well.filter(|(at, _)| **at != of && self.member_state(**at, of) == member_state).count()
+        let well = self
+            .conditions
+            .iter()
+            .filter(|(_, condition)| **condition == Condition::Well);
+        well.filter(|(at, _)| **at != of && self.member_state(**at, of) == member_state)
+            .count()
     }
 
     /// Number of rejected messages. Honest members cause none.
@@ -141,7 +157,9 @@ impl Crowd {
     fn turn(&mut self, node: NodeNumber) {
         let now = self.now;
         let random = &mut self.random;
-        let Some(members) = self.members.get_mut(&node) else { return };
+        let Some(members) = self.members.get_mut(&node) else {
+            return;
+        };
         let epoch = members.own().epoch;
         let address = members.own().address.clone();
         members.beat(epoch, &address, 0, BTreeSet::new(), Vec::new());
@@ -177,20 +195,30 @@ impl Crowd {
         let mut refused = 0;
         let random = &mut self.random;
         let mut draw = |bound: u64| random.next_u64() % bound.max(1);
-        let Some(syn) = self.members.get_mut(&node).map(|members| members.syn(&mut draw)) else { return };
+        let Some(syn) = self
+            .members
+            .get_mut(&node)
+            .map(|members| members.syn(&mut draw))
+        else {
+            return;
+        };
         self.bytes += syn_bytes(&syn);
         if self.lost(node, peer) {
             return self.see(node, peer, Evidence::Unanswered);
         }
         let random = &mut self.random;
         let mut draw = |bound: u64| random.next_u64() % bound.max(1);
-        let Some(members) = self.members.get_mut(&peer) else { return };
+        let Some(members) = self.members.get_mut(&peer) else {
+            return;
+        };
         let ack = members.ack(syn, now, &mut draw, &mut |_, _| refused += 1);
         self.bytes += ack_bytes(&ack);
         if self.lost(peer, node) {
             return self.see(node, peer, Evidence::Unanswered);
         }
-        let Some(members) = self.members.get_mut(&node) else { return };
+        let Some(members) = self.members.get_mut(&node) else {
+            return;
+        };
         let delta = members.take_ack(ack, now, &mut |_, _| refused += 1);
         if !delta.is_empty() {
             self.bytes += delta_bytes(&delta);

@@ -27,7 +27,10 @@ struct Shared {
 impl Switchboard {
     /// Creates a network in which all nodes reach each other.
     pub(super) fn new(size: usize) -> Self {
-        Self(Arc::new(Shared { groups: Watched::new(vec![0; size]), addresses: Mutex::default() }))
+        Self(Arc::new(Shared {
+            groups: Watched::new(vec![0; size]),
+            addresses: Mutex::default(),
+        }))
     }
 
     /// Divides the nodes into groups. Nodes in no group form one more.
@@ -47,7 +50,9 @@ impl Switchboard {
                 }
             }
         }
-        self.0.groups.replace(placed.into_iter().map(Option::unwrap_or_default).collect());
+        self.0
+            .groups
+            .replace(placed.into_iter().map(Option::unwrap_or_default).collect());
         Ok(())
     }
 
@@ -63,7 +68,11 @@ impl Switchboard {
 
     /// Wraps a node's transport.
     pub(super) fn gate(&self, index: usize, transport: Arc<dyn Transport>) -> Arc<dyn Transport> {
-        Arc::new(Gate { board: self.clone(), index, transport })
+        Arc::new(Gate {
+            board: self.clone(),
+            index,
+            transport,
+        })
     }
 
     fn listens(&self, address: String, index: usize) {
@@ -73,7 +82,11 @@ impl Switchboard {
     /// The link to an address, if a node of this network listens there.
     fn wire(&self, from: usize, address: &str) -> Option<Wire> {
         let to = self.0.addresses.lock().get(address).copied()?;
-        Some(Wire { from, to, network: Arc::clone(&self.0) })
+        Some(Wire {
+            from,
+            to,
+            network: Arc::clone(&self.0),
+        })
     }
 }
 
@@ -95,12 +108,21 @@ impl Wire {
     }
 
     fn error(&self, kind: ErrorKind) -> Error {
-        Error::new(kind, format!("the network between nodes {} and {} is cut", self.from, self.to))
+        Error::new(
+            kind,
+            format!(
+                "the network between nodes {} and {} is cut",
+                self.from, self.to
+            ),
+        )
     }
 
     /// Waits until the link is cut.
     async fn until_cut(&self) {
-        self.network.groups.wait(|groups| self.apart(groups).then_some(())).await;
+        self.network
+            .groups
+            .wait(|groups| self.apart(groups).then_some(()))
+            .await;
     }
 }
 
@@ -120,10 +142,23 @@ impl Transport for Gate {
             if wire.cut() {
                 return Err(wire.error(ErrorKind::Io));
             }
-            let Duplex { sender, receiver, remote, grant } = self.transport.dial(address).await?;
-            let sender = Arc::new(GatedSender { wire: wire.clone(), sender });
+            let Duplex {
+                sender,
+                receiver,
+                remote,
+                grant,
+            } = self.transport.dial(address).await?;
+            let sender = Arc::new(GatedSender {
+                wire: wire.clone(),
+                sender,
+            });
             let receiver = Box::new(GatedReceiver { wire, receiver });
-            Ok(Duplex { sender, receiver, remote, grant })
+            Ok(Duplex {
+                sender,
+                receiver,
+                remote,
+                grant,
+            })
         })
     }
 
@@ -202,7 +237,12 @@ mod tests {
     use super::*;
 
     fn apart(board: &Switchboard, one: usize, other: usize) -> bool {
-        Wire { from: one, to: other, network: Arc::clone(&board.0) }.cut()
+        Wire {
+            from: one,
+            to: other,
+            network: Arc::clone(&board.0),
+        }
+        .cut()
     }
 
     #[test]
@@ -222,7 +262,11 @@ mod tests {
         let board = Switchboard::new(3);
         board.partition(&[vec![0]]).unwrap();
         for bad in [&[vec![3]][..], &[vec![1, 1]], &[vec![1], vec![2, 1]]] {
-            assert_eq!(board.partition(bad).unwrap_err().kind(), ErrorKind::InvalidArgument, "{bad:?}");
+            assert_eq!(
+                board.partition(bad).unwrap_err().kind(),
+                ErrorKind::InvalidArgument,
+                "{bad:?}"
+            );
             assert!(apart(&board, 0, 1) && !apart(&board, 1, 2));
         }
     }

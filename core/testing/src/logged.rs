@@ -28,13 +28,22 @@ impl Logged {
         let lines = Lines::default();
         let second = Dispatch::new(Ear(Lines::default()));
         let heard = set_default(Ear(Arc::clone(&lines)));
-        Self { lines, _second: second, _heard: heard }
+        Self {
+            lines,
+            _second: second,
+            _heard: heard,
+        }
     }
 
     /// Returns the lines that contain a text.
     #[must_use]
     pub fn with(&self, text: &str) -> Vec<String> {
-        self.lines.lock().iter().filter(|line| line.contains(text)).cloned().collect()
+        self.lines
+            .lock()
+            .iter()
+            .filter(|line| line.contains(text))
+            .cloned()
+            .collect()
     }
 }
 

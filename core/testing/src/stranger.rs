@@ -65,7 +65,16 @@ pub fn record(number: u64, value: Bytes) -> Bytes {
 /// Like `record`, with a time in Unix milliseconds.
 #[must_use]
 pub fn record_at(unix_ms: u64, value: Bytes) -> Bytes {
-    let dot =
-        Dot { time: Time::from_unix_ms(unix_ms), actor: Actor { node: NodeNumber(77), copy: CopyNumber(1) } };
-    encode(&Record::default().replace(Sibling { dot, payload: Payload::Value(value), expires: None }))
+    let dot = Dot {
+        time: Time::from_unix_ms(unix_ms),
+        actor: Actor {
+            node: NodeNumber(77),
+            copy: CopyNumber(1),
+        },
+    };
+    encode(&Record::default().replace(Sibling {
+        dot,
+        payload: Payload::Value(value),
+        expires: None,
+    }))
 }

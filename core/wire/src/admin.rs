@@ -11,7 +11,10 @@ impl TryFrom<&AdminOperation> for StartJob {
         operation.check_remote()?;
         let operation =
             serde_json::to_string(operation).map_err(|error| Error::invalid(error.to_string()))?;
-        Ok(Self { operation, epoch: None })
+        Ok(Self {
+            operation,
+            epoch: None,
+        })
     }
 }
 
@@ -19,8 +22,8 @@ impl TryFrom<&StartJob> for AdminOperation {
     type Error = Error;
 
     fn try_from(message: &StartJob) -> Result<Self> {
-        let operation: Self =
-            serde_json::from_str(&message.operation).map_err(|error| Error::invalid(error.to_string()))?;
+        let operation: Self = serde_json::from_str(&message.operation)
+            .map_err(|error| Error::invalid(error.to_string()))?;
         operation.check_remote()?;
         Ok(operation)
     }
@@ -39,10 +42,17 @@ mod tests {
     fn every_operation_arrives_unchanged_under_its_name() {
         let name = || "carts".to_owned();
         let node_id = || "k3v9".to_owned();
-        let changes = BucketChanges { w: Some(Level::Count(2)), ttl_ms: Some(0), ..BucketChanges::default() };
+        let changes = BucketChanges {
+            w: Some(Level::Count(2)),
+            ttl_ms: Some(0),
+            ..BucketChanges::default()
+        };
         for operation in [
             AdminOperation::CreateBucket(BucketSettings::eventual("carts", Replicas::Count(2))),
-            AdminOperation::AlterBucket { name: name(), changes },
+            AdminOperation::AlterBucket {
+                name: name(),
+                changes,
+            },
             AdminOperation::AlterMember {
                 node_id: node_id(),
                 capacity: Some(2.5),
@@ -50,13 +60,25 @@ mod tests {
             },
             AdminOperation::Recover {},
             AdminOperation::Repair { bucket: None },
-            AdminOperation::Compare { bucket: Some(name()) },
+            AdminOperation::Compare {
+                bucket: Some(name()),
+            },
             AdminOperation::DropBucket { name: name() },
-            AdminOperation::Leave { node_id: Some(node_id()) },
-            AdminOperation::Remove { node_id: node_id(), force: true },
+            AdminOperation::Leave {
+                node_id: Some(node_id()),
+            },
+            AdminOperation::Remove {
+                node_id: node_id(),
+                force: true,
+            },
         ] {
             let message = StartJob::try_from(&operation).unwrap();
-            assert!(message.operation.starts_with(&format!("{{\"{}\":", operation.kind())), "{message:?}");
+            assert!(
+                message
+                    .operation
+                    .starts_with(&format!("{{\"{}\":", operation.kind())),
+                "{message:?}"
+            );
             assert_eq!(AdminOperation::try_from(&message).unwrap(), operation);
         }
     }
@@ -69,26 +91,56 @@ mod tests {
             r#"{"backup_file":{"path":"/there"}}"#,
             r#"{"restore_file":{"path":"/there"}}"#,
         ] {
-            let message = StartJob { operation: operation.to_owned(), epoch: None };
+            let message = StartJob {
+                operation: operation.to_owned(),
+                epoch: None,
+            };
             let error = AdminOperation::try_from(&message).unwrap_err();
             assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
             let operation: AdminOperation = serde_json::from_str(operation).unwrap();
-            assert!(StartJob::try_from(&operation).unwrap_err().message().contains(operation.kind()));
+            assert!(
+                StartJob::try_from(&operation)
+                    .unwrap_err()
+                    .message()
+                    .contains(operation.kind())
+            );
         }
     }
 
     #[test]
     fn a_wrong_name_or_argument_is_named() {
-        let altered = AdminOperation::parse("alter_bucket", json!({"name": "carts", "w": 2})).unwrap();
-        let changes = BucketChanges { w: Some(Level::Count(2)), ..BucketChanges::default() };
-        assert_eq!(altered, AdminOperation::AlterBucket { name: "carts".to_owned(), changes });
+        let altered =
+            AdminOperation::parse("alter_bucket", json!({"name": "carts", "w": 2})).unwrap();
+        let changes = BucketChanges {
+            w: Some(Level::Count(2)),
+            ..BucketChanges::default()
+        };
+        assert_eq!(
+            altered,
+            AdminOperation::AlterBucket {
+                name: "carts".to_owned(),
+                changes
+            }
+        );
         for (kind, arguments, named) in [
             ("dance", json!({}), "dance"),
             ("recover", json!({"colour": 1}), "colour"),
-            ("create_bucket", json!({"name": "carts", "colour": 1}), "colour"),
-            ("alter_bucket", json!({"name": "carts", "colour": 1}), "colour"),
+            (
+                "create_bucket",
+                json!({"name": "carts", "colour": 1}),
+                "colour",
+            ),
+            (
+                "alter_bucket",
+                json!({"name": "carts", "colour": 1}),
+                "colour",
+            ),
             ("alter_bucket", json!({"w": 1}), "name"),
-            ("alter_member", json!({"node_id": "k3v9", "location": "a//b"}), "a//b"),
+            (
+                "alter_member",
+                json!({"node_id": "k3v9", "location": "a//b"}),
+                "a//b",
+            ),
             ("remove", json!({"node_id": 7}), "remove: "),
         ] {
             let error = AdminOperation::parse(kind, arguments).unwrap_err();

@@ -79,7 +79,11 @@ impl Page {
         let flags = read_flags(reader, FLAG_LAST | FLAG_COMPARE | FLAG_URGENT)?;
         Ok(Self {
             token: reader.u64()?,
-            to: if flags & FLAG_LAST == 0 { Some(reader.short_bytes(BOUND_BYTES_MAX)?) } else { None },
+            to: if flags & FLAG_LAST == 0 {
+                Some(reader.short_bytes(BOUND_BYTES_MAX)?)
+            } else {
+                None
+            },
             compare: flags & FLAG_COMPARE != 0,
             urgent: flags & FLAG_URGENT != 0,
             outcomes: read_batches(reader)?,
@@ -116,11 +120,20 @@ impl Section {
     fn read_all(reader: &mut Reader) -> Result<Vec<Self>> {
         let sections = read_list(reader, UPDATE_PARTS_MAX, 3, |reader| {
             let from = reader.short_bytes(BOUND_BYTES_MAX)?;
-            Ok(Self { from, position: if reader.bool()? { Some(Position::read(reader)?) } else { None } })
+            Ok(Self {
+                from,
+                position: if reader.bool()? {
+                    Some(Position::read(reader)?)
+                } else {
+                    None
+                },
+            })
         })?;
         let begins = sections.first().is_some_and(|first| first.from.is_empty());
         if !begins || !sections.is_sorted_by(|one, next| one.from < next.from) {
-            return Err(Error::corrupt("the sections of a replica do not cover all keys in order"));
+            return Err(Error::corrupt(
+                "the sections of a replica do not cover all keys in order",
+            ));
         }
         Ok(sections)
     }
@@ -132,7 +145,9 @@ impl Progress {
         out.put_slice(&Section::encode_all(&self.sections));
         put_keys(out, &self.diverged);
         out.put_u8(u8::from(self.digest.is_some()));
-        let Some(Digest { from, hashes, more }) = &self.digest else { return };
+        let Some(Digest { from, hashes, more }) = &self.digest else {
+            return;
+        };
         put_short_bytes(out, from);
         put_count(out, hashes.len());
         for (key, hash) in hashes {
@@ -146,12 +161,22 @@ impl Progress {
         let token = reader.u64()?;
         let sections = Section::read_all(reader)?;
         let diverged = read_keys(reader)?;
-        let mut progress = Self { token, sections, diverged, digest: None };
+        let mut progress = Self {
+            token,
+            sections,
+            diverged,
+            digest: None,
+        };
         if reader.bool()? {
             let from = reader.short_bytes(BOUND_BYTES_MAX)?;
-            let hash = |reader: &mut Reader| Ok((reader.short_bytes(KEY_BYTES_MAX)?, reader.u64()?));
+            let hash =
+                |reader: &mut Reader| Ok((reader.short_bytes(KEY_BYTES_MAX)?, reader.u64()?));
             let hashes = read_list(reader, UPDATE_PARTS_MAX, 10, hash)?;
-            progress.digest = Some(Digest { from, hashes, more: reader.bool()? });
+            progress.digest = Some(Digest {
+                from,
+                hashes,
+                more: reader.bool()?,
+            });
         }
         Ok(progress)
     }

@@ -5,7 +5,9 @@ use bytes::{BufMut, Bytes};
 
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId};
+use ringkeep_base::ids::{
+    Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time, TraceId,
+};
 
 /// Reads fields from the front of a message body.
 pub(super) struct Reader {
@@ -24,7 +26,10 @@ impl Reader {
     }
 
     /// Reads a value, and also returns its encoded bytes.
-    pub(super) fn spanned<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<(T, &[u8])> {
+    pub(super) fn spanned<T>(
+        &mut self,
+        read: impl FnOnce(&mut Self) -> Result<T>,
+    ) -> Result<(T, &[u8])> {
         let start = self.at;
         let value = read(self)?;
         Ok((value, self.body.get(start..self.at).unwrap_or_default()))
@@ -40,7 +45,9 @@ impl Reader {
     fn short(&self, wanted: usize) -> Error {
         let at = self.at;
         let left = self.left();
-        Error::corrupt(format!("message wants {wanted} bytes at {at}, where {left} are left"))
+        Error::corrupt(format!(
+            "message wants {wanted} bytes at {at}, where {left} are left"
+        ))
     }
 
     pub(super) fn u8(&mut self) -> Result<u8> {
@@ -71,7 +78,9 @@ impl Reader {
         match self.u8()? {
             0 => Ok(false),
             1 => Ok(true),
-            other => Err(Error::corrupt(format!("message has {other} instead of 0 or 1"))),
+            other => Err(Error::corrupt(format!(
+                "message has {other} instead of 0 or 1"
+            ))),
         }
     }
 
@@ -88,11 +97,17 @@ impl Reader {
         let time = self.time()?;
         let node = NodeNumber(self.u32()?);
         let copy = CopyNumber(self.u64()?);
-        Ok(Dot { time, actor: Actor { node, copy } })
+        Ok(Dot {
+            time,
+            actor: Actor { node, copy },
+        })
     }
 
     pub(super) fn epoch(&mut self) -> Result<Epoch> {
-        Ok(Epoch { era: self.u32()?, number: self.u64()? })
+        Ok(Epoch {
+            era: self.u32()?,
+            number: self.u64()?,
+        })
     }
 
     pub(super) fn trace(&mut self) -> Result<TraceId> {
@@ -120,15 +135,16 @@ impl Reader {
     /// Reads bytes with a 32-bit length prefix.
     pub(super) fn long_bytes(&mut self, bytes_max: usize) -> Result<Bytes> {
         let length = self.u32()?;
-        let length = usize::try_from(length).map_err(|_| Error::corrupt("length past the address space"))?;
+        let length =
+            usize::try_from(length).map_err(|_| Error::corrupt("length past the address space"))?;
         self.slice(length, bytes_max)
     }
 
     /// Reads UTF-8 text with a 16-bit length prefix.
     pub(super) fn text(&mut self, bytes_max: usize) -> Result<String> {
         let bytes = self.short_bytes(bytes_max)?;
-        let text =
-            std::str::from_utf8(&bytes).map_err(|_| Error::corrupt("message has text that is not UTF-8"))?;
+        let text = std::str::from_utf8(&bytes)
+            .map_err(|_| Error::corrupt("message has text that is not UTF-8"))?;
         Ok(text.to_owned())
     }
 
@@ -156,7 +172,9 @@ impl Reader {
     pub(super) fn end(&self) -> Result<()> {
         match self.left() {
             0 => Ok(()),
-            left => Err(Error::corrupt(format!("message has {left} bytes past its end"))),
+            left => Err(Error::corrupt(format!(
+                "message has {left} bytes past its end"
+            ))),
         }
     }
 }
@@ -186,7 +204,10 @@ pub(super) fn put_long_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
 
 /// Truncates a text to at most `bytes_max` bytes, at a character boundary.
 pub(super) fn clipped(text: &str, bytes_max: usize) -> &str {
-    let end = (0..=bytes_max.min(text.len())).rev().find(|end| text.is_char_boundary(*end)).unwrap_or(0);
+    let end = (0..=bytes_max.min(text.len()))
+        .rev()
+        .find(|end| text.is_char_boundary(*end))
+        .unwrap_or(0);
     text.get(..end).unwrap_or_default()
 }
 
@@ -197,7 +218,9 @@ pub(super) fn flag(set: bool, bit: u8) -> u8 {
 pub(super) fn read_flags(reader: &mut Reader, known: u8) -> Result<u8> {
     match reader.u8()? {
         flags if flags & !known == 0 => Ok(flags),
-        flags => Err(Error::corrupt(format!("message has unknown flags {flags:#010b}"))),
+        flags => Err(Error::corrupt(format!(
+            "message has unknown flags {flags:#010b}"
+        ))),
     }
 }
 

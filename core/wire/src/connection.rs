@@ -77,7 +77,10 @@ pub struct Connection {
 }
 
 /// The result of reading one frame.
-#[expect(clippy::large_enum_variant, reason = "it is never stored, and a box would cost an allocation")]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "it is never stored, and a box would cost an allocation"
+)]
 enum Taken {
     /// A request that the handler has to answer, with its id and its charge.
     Request(u64, Request, Option<Admitted>),
@@ -119,9 +122,16 @@ impl Connection {
         });
         let (duplex, theirs, version) = match dialed.await {
             Ok(dialed) => dialed?,
-            Err(_) => return Err(Error::new(ErrorKind::Timeout, format!("dialing {address} took too long"))),
+            Err(_) => {
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    format!("dialing {address} took too long"),
+                ));
+            }
         };
-        Ok(Self::start(env, duplex, theirs, version, handler, None, limits))
+        Ok(Self::start(
+            env, duplex, theirs, version, handler, None, limits,
+        ))
     }
 
     /// Starts the tasks of a connection after the handshake.
@@ -160,8 +170,10 @@ impl Connection {
             end.0.read(duplex.receiver, &mut answers).await;
             drop(end);
             // Complete the writes that have begun, although their responses are lost.
-            let mut answers: Answers =
-                answers.into_iter().filter(|answer| !answer.ends_with_client).collect();
+            let mut answers: Answers = answers
+                .into_iter()
+                .filter(|answer| !answer.ends_with_client)
+                .collect();
             while answers.next().await.is_some() {}
         });
         let end = EndOnDrop(Arc::clone(&connection));
@@ -173,7 +185,9 @@ impl Connection {
     #[must_use]
     pub fn who(&self) -> String {
         match &self.grant {
-            Some(Grant { token: Some(token), .. }) => format!("token {token} at {}", self.remote),
+            Some(Grant {
+                token: Some(token), ..
+            }) => format!("token {token} at {}", self.remote),
             Some(Grant { level, .. }) => format!("{level} at {}", self.remote),
             None => self.remote.clone(),
         }
@@ -189,9 +203,9 @@ impl Connection {
     #[must_use]
     pub fn sees_some_buckets(&self) -> bool {
         match (&self.grant, &self.theirs.token, &self.handler) {
-            (Some(Grant { token: Some(_), .. }), Some(token), Some(handler)) => {
-                !handler.grant(token).is_ok_and(|grant| grant.buckets.is_none())
-            }
+            (Some(Grant { token: Some(_), .. }), Some(token), Some(handler)) => !handler
+                .grant(token)
+                .is_ok_and(|grant| grant.buckets.is_none()),
             _ => false,
         }
     }
@@ -203,7 +217,10 @@ impl Connection {
             && record.len() >= LARGE_BYTES
         {
             if self.unconfirmed.load(Ordering::Relaxed) >= self.limits.peer_bytes_in_flight_max {
-                let text = format!("{} has not confirmed many earlier writes: try again", self.remote);
+                let text = format!(
+                    "{} has not confirmed many earlier writes: try again",
+                    self.remote
+                );
                 return done(Err(Error::new(ErrorKind::Overloaded, text)));
             }
             done = charging::counting(&self.unconfirmed, record.len() as u64, done);
@@ -219,7 +236,10 @@ impl Connection {
         }
         let requests_max = self.limits.requests_in_flight_max;
         let stamp = lateness::stamp(self.age());
-        let inserted = self.pending.lock().insert(stamp, deadline, done, requests_max);
+        let inserted = self
+            .pending
+            .lock()
+            .insert(stamp, deadline, done, requests_max);
         let (id, wake) = match inserted {
             Inserted::Waiting { id, wake } => (id, wake),
             Inserted::Full(done) => {
@@ -249,7 +269,16 @@ impl Connection {
                 origin::put(head, principal, request.kind());
             }
             let tail = request.encode(head);
-            self.send(if principal.is_some() { Kind::Forwarded } else { request.kind() }, id, head, tail)
+            self.send(
+                if principal.is_some() {
+                    Kind::Forwarded
+                } else {
+                    request.kind()
+                },
+                id,
+                head,
+                tail,
+            )
         });
         if is_batch {
             self.sender.uncork();
@@ -286,7 +315,9 @@ impl Connection {
                 let _unsent = sender.send(result);
             }),
         );
-        receiver.await.unwrap_or_else(|_| Err(self.ended().maybe_applied_if(true)))
+        receiver
+            .await
+            .unwrap_or_else(|_| Err(self.ended().maybe_applied_if(true)))
     }
 
     /// The peer's hello.
@@ -326,7 +357,13 @@ impl Connection {
     }
 
     fn send(&self, kind: Kind, id: u64, head: &[u8], tail: &Bytes) -> Result<()> {
-        let frame = Outgoing { version: self.version, kind, id, head, tail };
+        let frame = Outgoing {
+            version: self.version,
+            kind,
+            id,
+            head,
+            tail,
+        };
         let bytes = frame.byte_len();
         let most = self.limits.frame_bytes_max;
         if u32::try_from(bytes).is_ok_and(|bytes| bytes <= most) {
@@ -341,7 +378,9 @@ impl Connection {
     async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
         let mut frames = Vec::new();
         let connection = Arc::clone(self);
-        receiver.ask_before_responses(Box::new(move |id, bytes| connection.admit_response(id, bytes)));
+        receiver.ask_before_responses(Box::new(move |id, bytes| {
+            connection.admit_response(id, bytes)
+        }));
         let mut closing = pin!(self.closing.wait());
         let mut backoff = READ_BACKOFF;
         let mut arrivals = Arrivals::default();
@@ -382,7 +421,8 @@ impl Connection {
             match received {
                 // Pause only clients. Members also send responses and writes that others have accepted.
                 Ok(true) if refused && self.theirs.role == Role::Client => {
-                    self.answer_during(answers, self.env.sleep(backoff.pause())).await;
+                    self.answer_during(answers, self.env.sleep(backoff.pause()))
+                        .await;
                 }
                 Ok(true) => backoff = READ_BACKOFF,
                 Ok(false) => return self.end(None),
@@ -401,14 +441,18 @@ impl Connection {
         if frame.version != self.version {
             let found = frame.version;
             let agreed = self.version;
-            return Err(Error::corrupt(format!("frame of version {found} where {agreed} was agreed")));
+            return Err(Error::corrupt(format!(
+                "frame of version {found} where {agreed} was agreed"
+            )));
         }
         if !frame.kind.is_response() {
             return self.take_request(frame, arrivals, rights);
         }
         // The request may have expired. Nobody waits for the response then.
         let done = self.pending.lock().take(frame.id);
-        let Some(done) = done else { return Ok(Taken::Done) };
+        let Some(done) = done else {
+            return Ok(Taken::Done);
+        };
         match Response::decode(frame.kind, frame.body) {
             Ok(Response::Late { ms }) => {
                 // The caller still waits, so the clocks have drifted apart. A new connection resets them.
@@ -460,7 +504,11 @@ impl Connection {
         let mut admitted = match self.admit(&frame, origin) {
             Ok(admitted) => admitted,
             // An error here closes the connection: the client does not even read refusals.
-            Err(NoRoom) => return self.send(Kind::Failed, id, &REFUSAL, &EMPTY).map(|()| Taken::Refused),
+            Err(NoRoom) => {
+                return self
+                    .send(Kind::Failed, id, &REFUSAL, &EMPTY)
+                    .map(|()| Taken::Refused);
+            }
         };
         let mut request = Request::decode(frame.kind, frame.body)?;
         let late = arrivals.late(id, self.age());
@@ -481,7 +529,10 @@ impl Connection {
     /// Answers a request that the peer may not make, and reports it to the handler.
     fn refuse(&self, id: u64, error: Error) {
         if let (ErrorKind::Unauthorized, Some(handler)) = (error.kind(), &self.handler) {
-            handler.refused("unauthorized", &format!("{}: {}", self.who(), error.message()));
+            handler.refused(
+                "unauthorized",
+                &format!("{}: {}", self.who(), error.message()),
+            );
         }
         self.reply(id, &Response::Failed(error), None);
     }
@@ -489,10 +540,15 @@ impl Connection {
     async fn sweep_deadlines(&self) {
         let mut closing = pin!(self.closing.wait());
         loop {
-            let (expired, next) = self.pending.lock().expire(self.env.deadline(Duration::ZERO));
+            let (expired, next) = self
+                .pending
+                .lock()
+                .expire(self.env.deadline(Duration::ZERO));
             for done in expired {
                 let text = format!("{} did not answer in time", self.remote);
-                done(Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true)));
+                done(Err(
+                    Error::new(ErrorKind::Timeout, text).maybe_applied_if(true)
+                ));
             }
             let wait = async {
                 match next {
@@ -560,7 +616,11 @@ impl Connection {
     fn ended(&self) -> Error {
         let text = match &*self.reason.lock() {
             None => format!("the connection to {} is closed", self.remote),
-            Some(reason) => format!("the connection to {} is closed: {}", self.remote, reason.message()),
+            Some(reason) => format!(
+                "the connection to {} is closed: {}",
+                self.remote,
+                reason.message()
+            ),
         };
         Error::new(ErrorKind::Closed, text)
     }
@@ -582,12 +642,18 @@ impl Drop for EndOnDrop {
 pub(super) async fn introduce(duplex: &mut Duplex, hello: &Hello) -> Result<(Hello, u8)> {
     send_hello(&*duplex.sender, hello)?;
     let frame = duplex.receiver.receive_hello().await?.ok_or_else(|| {
-        Error::new(ErrorKind::Closed, format!("{} closed the connection before its hello", duplex.remote))
+        Error::new(
+            ErrorKind::Closed,
+            format!("{} closed the connection before its hello", duplex.remote),
+        )
     })?;
     match frame.kind {
         Kind::Hello => {
             let theirs = Hello::decode(frame.body)?;
-            duplex.grant.as_ref().map_or(Ok(()), |grant| grant.check_id(&theirs))?;
+            duplex
+                .grant
+                .as_ref()
+                .map_or(Ok(()), |grant| grant.check_id(&theirs))?;
             let version = hello.versions.agree(theirs.versions)?;
             Ok((theirs, version))
         }
@@ -602,5 +668,11 @@ pub(super) async fn introduce(duplex: &mut Duplex, hello: &Hello) -> Result<(Hel
 pub(super) fn send_hello(sender: &dyn FrameSender, hello: &Hello) -> Result<()> {
     let mut head = Vec::new();
     hello.encode(&mut head);
-    sender.send(Outgoing { version: VERSION_NONE, kind: Kind::Hello, id: 0, head: &head, tail: &EMPTY })
+    sender.send(Outgoing {
+        version: VERSION_NONE,
+        kind: Kind::Hello,
+        id: 0,
+        head: &head,
+        tail: &EMPTY,
+    })
 }

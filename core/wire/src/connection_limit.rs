@@ -33,13 +33,20 @@ struct PendingHandshake {
 
 impl Taken {
     fn pending_of(&self, address: IpAddr) -> u32 {
-        self.by_address.get(&address).map_or(0, |(_, pending)| *pending)
+        self.by_address
+            .get(&address)
+            .map_or(0, |(_, pending)| *pending)
     }
 
     /// Removes a pending handshake that has ended. Returns false if the connection was evicted before.
     fn end_handshake(&mut self, number: u64) -> bool {
-        let Some(handshake) = self.pending.remove(&number) else { return false };
-        if let Some((_, pending)) = handshake.address.and_then(|address| self.by_address.get_mut(&address)) {
+        let Some(handshake) = self.pending.remove(&number) else {
+            return false;
+        };
+        if let Some((_, pending)) = handshake
+            .address
+            .and_then(|address| self.by_address.get_mut(&address))
+        {
             *pending -= 1;
         }
         true
@@ -58,8 +65,13 @@ impl Taken {
 
     /// Evicts the connection whose handshake has been pending for longest, optionally only from one address.
     fn evict(&mut self, address: Option<IpAddr>) -> bool {
-        let mut oldest = self.pending.iter().filter(|(_, one)| address.is_none() || one.address == address);
-        let Some((&number, handshake)) = oldest.next() else { return false };
+        let mut oldest = self
+            .pending
+            .iter()
+            .filter(|(_, one)| address.is_none() || one.address == address);
+        let Some((&number, handshake)) = oldest.next() else {
+            return false;
+        };
         handshake.evicted.cancel();
         let address = handshake.address;
         self.end_handshake(number);
@@ -90,7 +102,10 @@ impl ConnectionLimit {
     /// Creates slots according to the limits.
     #[must_use]
     pub fn new(limits: Limits) -> Self {
-        Self { taken: Arc::default(), limits }
+        Self {
+            taken: Arc::default(),
+            limits,
+        }
     }
 
     /// Number of connections that have finished the handshake.
@@ -117,13 +132,21 @@ impl ConnectionLimit {
     /// A text that names the limit that was reached.
     pub fn take(&self, address: Option<IpAddr>) -> Result<ConnectionPermit, String> {
         let mut taken = self.taken.lock();
-        let Limits { connections_max, connections_per_address_max, .. } = self.limits;
+        let Limits {
+            connections_max,
+            connections_per_address_max,
+            ..
+        } = self.limits;
         // Check the address first, so that a connection above its limit evicts no other address.
         if let Some(address) = address {
             let open = taken.by_address.get(&address).map_or(0, |(open, _)| *open);
             let full = open >= connections_per_address_max;
-            if (full || taken.pending_of(address) >= PENDING_PER_ADDRESS_MAX) && !taken.evict(Some(address)) {
-                return Err(format!("{connections_per_address_max} connections of {address} are open"));
+            if (full || taken.pending_of(address) >= PENDING_PER_ADDRESS_MAX)
+                && !taken.evict(Some(address))
+            {
+                return Err(format!(
+                    "{connections_per_address_max} connections of {address} are open"
+                ));
             }
         }
         // Reserve half of the slots for connections that have finished the handshake.
@@ -139,7 +162,13 @@ impl ConnectionLimit {
         let evicted = CancellationToken::new();
         taken.next += 1;
         taken.open += 1;
-        taken.pending.insert(number, PendingHandshake { address, evicted: evicted.clone() });
+        taken.pending.insert(
+            number,
+            PendingHandshake {
+                address,
+                evicted: evicted.clone(),
+            },
+        );
         Ok(ConnectionPermit {
             taken: Arc::clone(&self.taken),
             address,
@@ -181,7 +210,11 @@ mod tests {
 
     #[test]
     fn an_address_can_only_use_its_share_of_the_connections() {
-        let limits = Limits { connections_max: 10, connections_per_address_max: 4, ..Limits::default() };
+        let limits = Limits {
+            connections_max: 10,
+            connections_per_address_max: 4,
+            ..Limits::default()
+        };
         let connections = ConnectionLimit::new(limits);
         let one = Some(IpAddr::from([10, 0, 0, 1]));
         let other = Some(IpAddr::from([10, 0, 0, 2]));
@@ -193,15 +226,27 @@ mod tests {
         let mut taken: Vec<_> = (0..4).map(|_| known(one)).collect();
         assert!(connections.take(one).unwrap_err().contains("10.0.0.1"));
         taken.extend((0..6).map(|_| known(None)));
-        assert!(connections.take(other).unwrap_err().contains("10 connections"));
+        assert!(
+            connections
+                .take(other)
+                .unwrap_err()
+                .contains("10 connections")
+        );
         drop(taken);
         let taken = connections.taken.lock();
-        assert_eq!((taken.open, taken.pending.len(), taken.by_address.len()), (0, 0, 0));
+        assert_eq!(
+            (taken.open, taken.pending.len(), taken.by_address.len()),
+            (0, 0, 0)
+        );
     }
 
     #[test]
     fn a_new_connection_evicts_only_the_oldest_pending_handshake() {
-        let limits = Limits { connections_max: 100, connections_per_address_max: 4, ..Limits::default() };
+        let limits = Limits {
+            connections_max: 100,
+            connections_per_address_max: 4,
+            ..Limits::default()
+        };
         let connections = ConnectionLimit::new(limits);
         let address = Some(IpAddr::from([10, 0, 0, 1]));
         let known = connections.take(address).unwrap();
@@ -209,7 +254,10 @@ mod tests {
         let silent: Vec<_> = (0..3).map(|_| connections.take(address).unwrap()).collect();
         let next = connections.take(address).unwrap();
         let evicted = |permit: &ConnectionPermit| permit.evicted.is_cancelled();
-        assert_eq!(silent.iter().map(evicted).collect::<Vec<_>>(), [true, false, false]);
+        assert_eq!(
+            silent.iter().map(evicted).collect::<Vec<_>>(),
+            [true, false, false]
+        );
         assert!(!evicted(&known) && !evicted(&next));
         assert!(!silent[0].known(), "it finishes its handshake too late");
         drop((silent, next));
@@ -218,11 +266,18 @@ mod tests {
 
     #[test]
     fn a_refused_connection_evicts_no_other() {
-        let limits = Limits { connections_max: 3, connections_per_address_max: 2, ..Limits::default() };
+        let limits = Limits {
+            connections_max: 3,
+            connections_per_address_max: 2,
+            ..Limits::default()
+        };
         let connections = ConnectionLimit::new(limits);
         let one = Some(IpAddr::from([10, 0, 0, 1]));
         let other = Some(IpAddr::from([10, 0, 0, 2]));
-        let known = [connections.take(one).unwrap(), connections.take(one).unwrap()];
+        let known = [
+            connections.take(one).unwrap(),
+            connections.take(one).unwrap(),
+        ];
         assert!(known.iter().all(ConnectionPermit::known));
         let silent = connections.take(other).unwrap();
         assert!(connections.take(one).is_err());

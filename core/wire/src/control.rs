@@ -28,7 +28,8 @@ pub fn encode_topology(topology: &Topology) -> Bytes {
 /// # Errors
 /// `InvalidArgument` if the topology is invalid.
 pub fn decode_topology(bytes: &[u8]) -> Result<Topology> {
-    let message = proto::Topology::decode(bytes).map_err(|e| Error::invalid(format!("topology: {e}")))?;
+    let message =
+        proto::Topology::decode(bytes).map_err(|e| Error::invalid(format!("topology: {e}")))?;
     Topology::try_from(message)
 }
 
@@ -43,9 +44,11 @@ pub fn encode(kind: Kind) -> Bytes {
 /// # Errors
 /// `InvalidArgument` if the message is invalid or of an unknown kind.
 pub fn decode(bytes: &Bytes) -> Result<Kind> {
-    let message =
-        proto::Control::decode(bytes.clone()).map_err(|e| Error::invalid(format!("control message: {e}")))?;
-    message.kind.ok_or_else(|| Error::invalid("a control message of an unknown kind"))
+    let message = proto::Control::decode(bytes.clone())
+        .map_err(|e| Error::invalid(format!("control message: {e}")))?;
+    message
+        .kind
+        .ok_or_else(|| Error::invalid("a control message of an unknown kind"))
 }
 
 /// Rejects requests over the size limit for clients, before they are decoded.
@@ -64,13 +67,19 @@ pub fn check_client_length(bytes: &Bytes) -> Result<()> {
 
 impl From<Epoch> for proto::Epoch {
     fn from(epoch: Epoch) -> Self {
-        Self { era: epoch.era, number: epoch.number }
+        Self {
+            era: epoch.era,
+            number: epoch.number,
+        }
     }
 }
 
 impl From<proto::Epoch> for Epoch {
     fn from(epoch: proto::Epoch) -> Self {
-        Self { era: epoch.era, number: epoch.number }
+        Self {
+            era: epoch.era,
+            number: epoch.number,
+        }
     }
 }
 
@@ -95,7 +104,9 @@ impl From<proto::Failure> for Error {
     fn from(failure: proto::Failure) -> Self {
         let kind = ErrorKind::from_code(&failure.code).unwrap_or(ErrorKind::Internal);
         let message: String = failure.message.chars().take(1_024).collect();
-        let detail = u8::try_from(failure.detail).ok().and_then(crate::failure::plain_detail);
+        let detail = u8::try_from(failure.detail)
+            .ok()
+            .and_then(crate::failure::plain_detail);
         Error::new(kind, message)
             .maybe_applied_if(failure.maybe_applied)
             .with_detail(detail.unwrap_or_default())

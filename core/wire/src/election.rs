@@ -46,7 +46,13 @@ pub struct Vote {
     pub holders: Vec<LeaseHolder>,
 }
 
-layout!(Ballot { epoch, shard, term, position, trial });
+layout!(Ballot {
+    epoch,
+    shard,
+    term,
+    position,
+    trial
+});
 layout!(enum ReplicaState { 0 => Whole, 1 => Doubted, 2 => Incomplete });
 layout!(Vote {
     granted,

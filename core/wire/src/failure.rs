@@ -44,7 +44,10 @@ pub(super) fn plain_detail(tag: u8) -> Option<Detail> {
 
 /// The wire code of a kind is its index in `ErrorKind::ALL`. New kinds are only ever appended.
 fn kind_code(kind: ErrorKind) -> u8 {
-    let place = ErrorKind::ALL.iter().position(|known| *known == kind).expect("ALL has every kind");
+    let place = ErrorKind::ALL
+        .iter()
+        .position(|known| *known == kind)
+        .expect("ALL has every kind");
     u8::try_from(place).expect("there are fewer than 256 kinds")
 }
 
@@ -52,11 +55,17 @@ pub(super) fn encode(head: &mut Vec<u8>, error: &Error) {
     head.put_slice(&[kind_code(error.kind()), u8::from(error.maybe_applied())]);
     put_short_bytes(head, clipped(error.message(), TEXT_BYTES_MAX).as_bytes());
     match error.detail() {
-        Detail::Quorum { needed, received, replicas } => {
+        Detail::Quorum {
+            needed,
+            received,
+            replicas,
+        } => {
             head.put_u8(DETAIL_QUORUM);
             head.put_u32_le(*needed);
             head.put_u32_le(*received);
-            head.put_u8(u8::try_from(replicas.len().min(REPLICAS_MAX)).expect("REPLICAS_MAX is below 256"));
+            head.put_u8(
+                u8::try_from(replicas.len().min(REPLICAS_MAX)).expect("REPLICAS_MAX is below 256"),
+            );
             for (name, reason) in replicas.iter().take(REPLICAS_MAX) {
                 put_short_bytes(head, clipped(name, TEXT_BYTES_MAX).as_bytes());
                 put_short_bytes(head, clipped(reason, TEXT_BYTES_MAX).as_bytes());
@@ -72,7 +81,10 @@ pub(super) fn encode(head: &mut Vec<u8>, error: &Error) {
 
 pub(super) fn decode(reader: &mut Reader) -> Result<Error> {
     // A newer peer may send a kind that this version does not know. It becomes `Internal`.
-    let kind = ErrorKind::ALL.get(usize::from(reader.u8()?)).copied().unwrap_or(ErrorKind::Internal);
+    let kind = ErrorKind::ALL
+        .get(usize::from(reader.u8()?))
+        .copied()
+        .unwrap_or(ErrorKind::Internal);
     let maybe_applied = reader.bool()?;
     let error = Error::new(kind, reader.text(TEXT_BYTES_MAX)?).maybe_applied_if(maybe_applied);
     Ok(match reader.u8()? {
@@ -84,9 +96,15 @@ pub(super) fn decode(reader: &mut Reader) -> Result<Error> {
             for _ in 0..count {
                 replicas.insert(reader.text(TEXT_BYTES_MAX)?, reader.text(TEXT_BYTES_MAX)?);
             }
-            error.with_detail(Detail::Quorum { needed, received, replicas })
+            error.with_detail(Detail::Quorum {
+                needed,
+                received,
+                replicas,
+            })
         }
-        DETAIL_TOO_MANY_SIBLINGS => error.with_detail(Detail::TooManySiblings { limit: reader.u32()? }),
+        DETAIL_TOO_MANY_SIBLINGS => error.with_detail(Detail::TooManySiblings {
+            limit: reader.u32()?,
+        }),
         tag => {
             let unknown = || Error::corrupt(format!("failure has the unknown detail {tag}"));
             error.with_detail(plain_detail(tag).ok_or_else(unknown)?)

@@ -110,15 +110,28 @@ pub struct FeedPage {
     pub messages: Vec<Published>,
 }
 
-layout!(Topic { is_channel, is_prefix, name: KEY_BYTES_MAX });
-layout!(FeedRequest { bucket, member, action });
+layout!(Topic {
+    is_channel,
+    is_prefix,
+    name: KEY_BYTES_MAX
+});
+layout!(FeedRequest {
+    bucket,
+    member,
+    action
+});
 layout!(enum FeedAction {
     0 => Follow { session, opens, revision, topics: (TOPICS_MAX, ((), ())) },
     1 => Poll { session, wait_ms },
     2 => Publish { message },
     3 => Count { channel: KEY_BYTES_MAX, with_prefixes },
 });
-layout!(Published { publisher, route, channel: KEY_BYTES_MAX, value: MESSAGE_BYTES_MAX });
+layout!(Published {
+    publisher,
+    route,
+    channel: KEY_BYTES_MAX,
+    value: MESSAGE_BYTES_MAX
+});
 layout!(FeedPage {
     epoch,
     now,
@@ -152,6 +165,7 @@ impl FeedPage {
     /// An upper bound for the encoded keys and messages.
     pub(super) fn content_bytes(&self) -> usize {
         let keys = self.keys.iter().map(|(key, _)| ITEM_BYTES + key.len());
-        keys.chain(self.messages.iter().map(Published::byte_len)).sum()
+        keys.chain(self.messages.iter().map(Published::byte_len))
+            .sum()
     }
 }

@@ -137,7 +137,10 @@ impl Kind {
     /// Whether a node coordinates this kind of request for an application.
     #[must_use]
     pub fn is_coordinated(self) -> bool {
-        matches!(self, Self::Write | Self::Read | Self::Scan | Self::Transact | Self::Feed)
+        matches!(
+            self,
+            Self::Write | Self::Read | Self::Scan | Self::Transact | Self::Feed
+        )
     }
 }
 
@@ -197,8 +200,9 @@ impl Outgoing<'_> {
         out.extend_from_slice(&self.unchecked_header());
         out.extend_from_slice(self.head);
         out.extend_from_slice(self.tail);
-        if let Some((crc, checked)) =
-            out.get_mut(start..).and_then(|frame| frame.split_at_mut_checked(CRC_BYTES))
+        if let Some((crc, checked)) = out
+            .get_mut(start..)
+            .and_then(|frame| frame.split_at_mut_checked(CRC_BYTES))
         {
             crc.copy_from_slice(&crc32fast::hash(checked).to_le_bytes());
         }
@@ -206,12 +210,15 @@ impl Outgoing<'_> {
 
     /// Returns the header with a checksum of zeros.
     fn unchecked_header(&self) -> [u8; HEADER_BYTES] {
-        let length = u32::try_from(self.head.len() + self.tail.len()).expect("senders check the frame limit");
+        let length = u32::try_from(self.head.len() + self.tail.len())
+            .expect("senders check the frame limit");
         let [l0, l1, l2, l3] = length.to_le_bytes();
         let [i0, i1, i2, i3, i4, i5, i6, i7] = self.id.to_le_bytes();
         let version = self.version;
         let kind = self.kind.code();
-        [0, 0, 0, 0, l0, l1, l2, l3, version, kind, 0, 0, i0, i1, i2, i3, i4, i5, i6, i7]
+        [
+            0, 0, 0, 0, l0, l1, l2, l3, version, kind, 0, 0, i0, i1, i2, i3, i4, i5, i6, i7,
+        ]
     }
 }
 
@@ -232,9 +239,25 @@ struct Header {
 
 impl Header {
     fn parse(bytes: &[u8; HEADER_BYTES]) -> Result<Self> {
-        let [c0, c1, c2, c3, l0, l1, l2, l3, version, kind, r0, r1, id @ ..] = *bytes;
+        let [
+            c0,
+            c1,
+            c2,
+            c3,
+            l0,
+            l1,
+            l2,
+            l3,
+            version,
+            kind,
+            r0,
+            r1,
+            id @ ..,
+        ] = *bytes;
         if (r0, r1) != (0, 0) {
-            return Err(Error::corrupt(format!("frame has {r0:#04x} {r1:#04x} in its reserved bytes")));
+            return Err(Error::corrupt(format!(
+                "frame has {r0:#04x} {r1:#04x} in its reserved bytes"
+            )));
         }
         let kind = Kind::from_code(kind)
             .ok_or_else(|| Error::corrupt(format!("frame of unknown kind {kind:#04x}")))?;
@@ -261,7 +284,10 @@ impl FrameDecoder {
     /// Creates a decoder that rejects frames longer than `frame_bytes_max`, header included.
     #[must_use]
     pub fn new(frame_bytes_max: usize) -> Self {
-        Self { frame_bytes_max, missing: 0 }
+        Self {
+            frame_bytes_max,
+            missing: 0,
+        }
     }
 
     /// Number of bytes that the current frame still lacks. 0 until its header has arrived.
@@ -280,11 +306,21 @@ impl FrameDecoder {
     /// `Corruption` if the frame is too long, has an unknown kind or fails its checksum.
     pub fn decode(&mut self, buffer: &mut BytesMut) -> Result<Option<Frame>> {
         self.missing = 0;
-        let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
-        let Header { length, version, kind, id, crc } = Header::parse(header)?;
+        let Some(header) = buffer.first_chunk::<HEADER_BYTES>() else {
+            return Ok(None);
+        };
+        let Header {
+            length,
+            version,
+            kind,
+            id,
+            crc,
+        } = Header::parse(header)?;
         if length > self.frame_bytes_max.saturating_sub(HEADER_BYTES) {
             let most = self.frame_bytes_max;
-            return Err(Error::corrupt(format!("frame with {length} bytes exceeds the limit of {most}")));
+            return Err(Error::corrupt(format!(
+                "frame with {length} bytes exceeds the limit of {most}"
+            )));
         }
         let total = HEADER_BYTES + length;
         let Some(frame) = buffer.get(..total) else {
@@ -293,9 +329,16 @@ impl FrameDecoder {
         };
         let found = crc32fast::hash(frame.get(CRC_BYTES..).unwrap_or_default());
         if found != crc {
-            return Err(Error::corrupt(format!("frame has crc32 {found:08x}, its header says {crc:08x}")));
+            return Err(Error::corrupt(format!(
+                "frame has crc32 {found:08x}, its header says {crc:08x}"
+            )));
         }
         buffer.advance(HEADER_BYTES);
-        Ok(Some(Frame { version, kind, id, body: buffer.split_to(length).freeze() }))
+        Ok(Some(Frame {
+            version,
+            kind,
+            id,
+            body: buffer.split_to(length).freeze(),
+        }))
     }
 }

@@ -88,13 +88,22 @@ impl Grant {
     #[must_use]
     pub fn of(level: AccessLevel) -> Self {
         let id = principal_id("level", level.name().as_bytes());
-        Self { id, token: None, level, buckets: None, node: None }
+        Self {
+            id,
+            token: None,
+            level,
+            buckets: None,
+            node: None,
+        }
     }
 
     /// The holder of the account that requests with these rights are charged to.
     #[must_use]
     pub fn principal(&self) -> Principal {
-        Principal { id: self.id, writes: self.level >= AccessLevel::Writer }
+        Principal {
+            id: self.id,
+            writes: self.level >= AccessLevel::Writer,
+        }
     }
 
     /// Checks whether the peer may send frames of this kind. Those of members can be costly to decode.
@@ -114,11 +123,13 @@ impl Grant {
     /// `Unauthorized` with both ids.
     pub(super) fn check_id(&self, hello: &Hello) -> Result<()> {
         match &self.node {
-            Some(node) if hello.role != Role::Client && **node != *hello.id => Err(refusal(format!(
-                "the certificate belongs to member {node}, not to {}: give each node its own \
+            Some(node) if hello.role != Role::Client && **node != *hello.id => {
+                Err(refusal(format!(
+                    "the certificate belongs to member {node}, not to {}: give each node its own \
                     certificate",
-                hello.id
-            ))),
+                    hello.id
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -129,7 +140,11 @@ impl Grant {
     /// `Unauthorized` with the missing right.
     pub(super) fn check_role(&self, role: Role) -> Result<()> {
         self.check(
-            if role == Role::Client { AccessLevel::Reader } else { AccessLevel::Member },
+            if role == Role::Client {
+                AccessLevel::Reader
+            } else {
+                AccessLevel::Member
+            },
             "be a member",
         )
     }
@@ -156,7 +171,9 @@ impl Grant {
         };
         let (needed, what) = needed(request, message.as_ref());
         self.check(needed, what)?;
-        let Some(buckets) = &self.buckets else { return Ok(()) };
+        let Some(buckets) = &self.buckets else {
+            return Ok(());
+        };
         let allowed = match touched(request, message.as_ref())? {
             Touched::Nothing => true,
             Touched::Bucket(bucket) => name(bucket).is_some_and(|name| buckets.contains(&name)),
@@ -166,7 +183,11 @@ impl Grant {
         if allowed {
             return Ok(());
         }
-        let list = buckets.iter().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let list = buckets
+            .iter()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(", ");
         Err(refusal(format!(
             "token {:?} is only valid for these buckets: {list}. Use another token",
             self.name()
@@ -190,7 +211,10 @@ impl Grant {
                 )
             }
             None if self.level == AccessLevel::Nobody && needed == AccessLevel::Reader => {
-                format!("this needs a token, or a certificate with the name {}", needed.name())
+                format!(
+                    "this needs a token, or a certificate with the name {}",
+                    needed.name()
+                )
             }
             None => format!(
                 "the certificate does not give the right to {what}: it lacks the name {}. Use a \
@@ -227,21 +251,27 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
                 | Kind::JobStatus(_),
             ),
         ) => (AccessLevel::Reader, "read"),
-        (_, Some(Kind::StartJob(_) | Kind::CancelJob(_))) => (AccessLevel::Admin, "change the cluster"),
+        (_, Some(Kind::StartJob(_) | Kind::CancelJob(_))) => {
+            (AccessLevel::Admin, "change the cluster")
+        }
         _ => (AccessLevel::Member, "send messages between members"),
     }
 }
 
 fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
     Ok(match (request, message) {
-        (Request::Read { route, .. } | Request::Write { route, .. }, _) => Touched::Bucket(route.bucket),
+        (Request::Read { route, .. } | Request::Write { route, .. }, _) => {
+            Touched::Bucket(route.bucket)
+        }
         (Request::Transact(batch), _) => Touched::Bucket(batch.bucket),
         (Request::Feed(feed), _) => Touched::Bucket(feed.bucket),
         (Request::Scan(ScanPageRequest { bucket, .. }), _) => Touched::Bucket(*bucket),
         (_, Some(Kind::Explain(explain))) => Touched::Bucket(BucketId(explain.bucket)),
         (_, Some(Kind::StartJob(start))) => {
             let operation = AdminOperation::try_from(start)?;
-            operation.bucket().map_or(Touched::Everything, |name| Touched::Named(name.to_owned()))
+            operation
+                .bucket()
+                .map_or(Touched::Everything, |name| Touched::Named(name.to_owned()))
         }
         (_, Some(Kind::CancelJob(_))) => Touched::Everything,
         _ => Touched::Nothing,
@@ -265,19 +295,29 @@ mod tests {
     }
 
     fn leave() -> Request {
-        start(&AdminOperation::Leave { node_id: Some("n".to_owned()) })
+        start(&AdminOperation::Leave {
+            node_id: Some("n".to_owned()),
+        })
     }
 
     fn check(grant: &Grant, request: &Request) -> Result<()> {
-        grant.check_request(request, &|bucket| (bucket == BucketId(1)).then(|| "carts".to_owned()))
+        grant.check_request(request, &|bucket| {
+            (bucket == BucketId(1)).then(|| "carts".to_owned())
+        })
     }
 
     #[test]
     fn each_access_level_allows_only_its_own_requests() {
         let cases = [
-            (control(Kind::Status(proto::Status::default())), AccessLevel::Reader),
+            (
+                control(Kind::Status(proto::Status::default())),
+                AccessLevel::Reader,
+            ),
             (leave(), AccessLevel::Admin),
-            (control(Kind::GossipDelta(proto::GossipDelta::default())), AccessLevel::Member),
+            (
+                control(Kind::GossipDelta(proto::GossipDelta::default())),
+                AccessLevel::Member,
+            ),
         ];
         for (request, needed) in &cases {
             for level in AccessLevel::ALL {
@@ -293,11 +333,17 @@ mod tests {
         assert!(!role(AccessLevel::Nobody, Role::Client) && role(AccessLevel::Admin, Role::Client));
         assert!(!role(AccessLevel::Admin, Role::Joiner) && role(AccessLevel::Member, Role::Member));
         assert!(
-            check(&Grant::of(AccessLevel::Admin), &Request::Control(Bytes::from_static(b"\xff"))).is_err()
+            check(
+                &Grant::of(AccessLevel::Admin),
+                &Request::Control(Bytes::from_static(b"\xff"))
+            )
+            .is_err()
         );
         let long = Request::Control(vec![0; control::CLIENT_BYTES_MAX + 1].into());
         assert_eq!(
-            check(&Grant::of(AccessLevel::Admin), &long).unwrap_err().kind(),
+            check(&Grant::of(AccessLevel::Admin), &long)
+                .unwrap_err()
+                .kind(),
             ErrorKind::InvalidArgument
         );
     }
@@ -305,19 +351,38 @@ mod tests {
     #[test]
     fn a_token_for_some_buckets_is_good_for_nothing_else() {
         let buckets = Some(Arc::new(["carts".to_owned()].into()));
-        let grant = Grant { token: Some("shop".into()), buckets, ..Grant::of(AccessLevel::Admin) };
-        let explain = |bucket| control(Kind::Explain(proto::Explain { bucket, ..Default::default() }));
+        let grant = Grant {
+            token: Some("shop".into()),
+            buckets,
+            ..Grant::of(AccessLevel::Admin)
+        };
+        let explain = |bucket| {
+            control(Kind::Explain(proto::Explain {
+                bucket,
+                ..Default::default()
+            }))
+        };
         let create = |name: &str| {
-            let settings = BucketSettings { name: name.to_owned(), ..BucketSettings::default() };
+            let settings = BucketSettings {
+                name: name.to_owned(),
+                ..BucketSettings::default()
+            };
             start(&AdminOperation::CreateBucket(settings))
         };
-        for allowed in [explain(1), create("carts"), control(Kind::Status(proto::Status::default()))] {
+        for allowed in [
+            explain(1),
+            create("carts"),
+            control(Kind::Status(proto::Status::default())),
+        ] {
             check(&grant, &allowed).unwrap();
         }
         let repair_all = start(&AdminOperation::Repair { bucket: None });
         for refused in [explain(2), create("orders"), leave(), repair_all] {
             let error = check(&grant, &refused).unwrap_err();
-            assert!(error.message().contains("carts") && error.message().contains("\"shop\""), "{error}");
+            assert!(
+                error.message().contains("carts") && error.message().contains("\"shop\""),
+                "{error}"
+            );
         }
     }
 

@@ -38,7 +38,10 @@ pub trait Handler: Send + Sync + 'static {
     /// # Errors
     /// `Unauthorized` if the token is unknown.
     fn grant(&self, _token: &Token) -> Result<Grant> {
-        Err(Error::new(ErrorKind::Unauthorized, "this port accepts no tokens: connect with a certificate"))
+        Err(Error::new(
+            ErrorKind::Unauthorized,
+            "this port accepts no tokens: connect with a certificate",
+        ))
     }
 
     /// A number that changes with every change of the tokens. Connections compare it on each request of a

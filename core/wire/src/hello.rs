@@ -114,8 +114,16 @@ impl Hello {
             Role::Client => 2,
             Role::Joiner => 3,
         });
-        let cluster = if self.cluster.is_some() { FLAG_CLUSTER } else { 0 };
-        let number = if self.number.is_some() { FLAG_NUMBER } else { 0 };
+        let cluster = if self.cluster.is_some() {
+            FLAG_CLUSTER
+        } else {
+            0
+        };
+        let number = if self.number.is_some() {
+            FLAG_NUMBER
+        } else {
+            0
+        };
         out.put_u8(cluster | number);
         out.put_slice(&self.cluster.unwrap_or_default().0);
         out.put_u32_le(self.number.unwrap_or_default().0);
@@ -125,8 +133,14 @@ impl Hello {
         out.put_u64_le(self.now.0);
         put_short_bytes(out, clipped(&self.address, ADDRESS_BYTES_MAX).as_bytes());
         put_short_bytes(out, clipped(&self.id, ID_BYTES_MAX).as_bytes());
-        put_short_bytes(out, self.token.as_ref().map_or("", Token::reveal).as_bytes());
-        put_short_bytes(out, clipped(&self.cluster_name, CLUSTER_NAME_BYTES_MAX).as_bytes());
+        put_short_bytes(
+            out,
+            self.token.as_ref().map_or("", Token::reveal).as_bytes(),
+        );
+        put_short_bytes(
+            out,
+            clipped(&self.cluster_name, CLUSTER_NAME_BYTES_MAX).as_bytes(),
+        );
         out.resize(end, 0);
     }
 
@@ -136,13 +150,21 @@ impl Hello {
     /// `Corruption` if the body is not a valid hello.
     pub fn decode(body: Bytes) -> Result<Self> {
         if body.len() != HELLO_BYTES {
-            return Err(Error::corrupt(format!("a hello has {HELLO_BYTES} bytes, not {}", body.len())));
+            return Err(Error::corrupt(format!(
+                "a hello has {HELLO_BYTES} bytes, not {}",
+                body.len()
+            )));
         }
         let mut reader = Reader::new(body);
         if reader.array()? != MAGIC {
-            return Err(Error::corrupt("the other side does not speak this protocol"));
+            return Err(Error::corrupt(
+                "the other side does not speak this protocol",
+            ));
         }
-        let versions = VersionRange { least: reader.u8()?, most: reader.u8()? };
+        let versions = VersionRange {
+            least: reader.u8()?,
+            most: reader.u8()?,
+        };
         let role = match reader.u8()? {
             1 => Role::Member,
             2 => Role::Client,

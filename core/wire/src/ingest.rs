@@ -19,4 +19,8 @@ pub struct Ingest {
     pub records: Vec<(Bytes, Bytes)>,
 }
 
-layout!(Ingest { route, captured, records: (RECORDS_MAX, (KEY_BYTES_MAX, usize::MAX)) });
+layout!(Ingest {
+    route,
+    captured,
+    records: (RECORDS_MAX, (KEY_BYTES_MAX, usize::MAX))
+});

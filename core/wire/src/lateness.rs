@@ -47,7 +47,11 @@ impl Arrivals {
         let known = match self.ahead {
             None => {
                 self.since = (now, ahead);
-                if after(ahead, 0) < FIRST_MS { ahead } else { FIRST_MS }
+                if after(ahead, 0) < FIRST_MS {
+                    ahead
+                } else {
+                    FIRST_MS
+                }
             }
             Some(_) if now.saturating_sub(self.since.0) > OFFSET_TTL => {
                 std::mem::replace(&mut self.since, (now, ahead)).1
@@ -57,7 +61,11 @@ impl Arrivals {
         let least = |one: u64, other: u64| if is_before(one, other) { one } else { other };
         self.since.1 = least(ahead, self.since.1);
         self.ahead = Some(least(ahead, known));
-        Duration::from_millis(if is_before(ahead, known) { 0 } else { after(ahead, known) })
+        Duration::from_millis(if is_before(ahead, known) {
+            0
+        } else {
+            after(ahead, known)
+        })
     }
 }
 
@@ -74,23 +82,33 @@ fn is_before(one: u64, other: u64) -> bool {
 /// # Errors
 /// The refusal to send if the timeout has passed. The sender has given up and may have acted on that. Also for
 /// a write that is later than `WRITE_LATE_MAX`. If its sender still waits, it asks another member.
-pub(super) fn spend(request: &mut Request, late: Duration, patience: Duration) -> Result<(), Response> {
+pub(super) fn spend(
+    request: &mut Request,
+    late: Duration,
+    patience: Duration,
+) -> Result<(), Response> {
     let left = match request {
         Request::Read { timeout_ms, .. }
         | Request::Write { timeout_ms, .. }
         | Request::Scan(ScanPageRequest { timeout_ms, .. }) => {
             let waited = std::mem::replace(timeout_ms, 0);
-            *timeout_ms = waited.saturating_sub(u32::try_from(late.as_millis()).unwrap_or(u32::MAX));
+            *timeout_ms =
+                waited.saturating_sub(u32::try_from(late.as_millis()).unwrap_or(u32::MAX));
             late.is_zero() || *timeout_ms > 0
         }
         Request::Control(_) => late < patience,
         _ => true,
     };
     if !left {
-        return Err(Response::Late { ms: u32::try_from(late.as_millis()).unwrap_or(u32::MAX) });
+        return Err(Response::Late {
+            ms: u32::try_from(late.as_millis()).unwrap_or(u32::MAX),
+        });
     }
     if matches!(request, Request::Write { .. }) && late >= WRITE_LATE_MAX {
-        let text = format!("the write waited {} ms until this node read it", late.as_millis());
+        let text = format!(
+            "the write waited {} ms until this node read it",
+            late.as_millis()
+        );
         return Err(Response::Failed(Error::new(ErrorKind::Overloaded, text)));
     }
     Ok(())
@@ -127,8 +145,9 @@ mod tests {
             let mut arrivals = Arrivals::default();
             assert_eq!(late(&mut arrivals, 1, 10, ahead), 0, "{ahead}");
             assert_eq!(late(&mut arrivals, 3_600_000, 8, ahead), 0);
-            let waited: Vec<_> =
-                [9_000, 5_000, 20].map(|wait| late(&mut arrivals, 3_700_000 - wait, wait, ahead)).into();
+            let waited: Vec<_> = [9_000, 5_000, 20]
+                .map(|wait| late(&mut arrivals, 3_700_000 - wait, wait, ahead))
+                .into();
             assert_eq!(waited, [8_992, 4_992, 12]);
             assert_eq!(late(&mut arrivals, 3_700_001, 9, ahead), 1);
         }
@@ -162,7 +181,10 @@ mod tests {
         let Err(Response::Failed(refused)) = spend(&mut write, WRITE_LATE_MAX, ms(5_000)) else {
             panic!("the write was accepted");
         };
-        assert_eq!((refused.kind(), refused.maybe_applied()), (ErrorKind::Overloaded, false));
+        assert_eq!(
+            (refused.kind(), refused.maybe_applied()),
+            (ErrorKind::Overloaded, false)
+        );
     }
 
     #[test]
@@ -170,7 +192,9 @@ mod tests {
         let mut arrivals = Arrivals::default();
         assert_eq!(late(&mut arrivals, 100, 1, 0), 0);
         assert_eq!(late(&mut arrivals, 200, 1, 60_000), 60_000);
-        let believed = (1..100).find(|at| late(&mut arrivals, 200 + at * 50, 1, 60_000) == 0).unwrap();
+        let believed = (1..100)
+            .find(|at| late(&mut arrivals, 200 + at * 50, 1, 60_000) == 0)
+            .unwrap();
         assert!(believed * 50 <= 2_100, "{believed}");
     }
 }

@@ -126,7 +126,9 @@ impl<T: Field> Field for Vec<T> {
     fn read_field(reader: &mut Reader, (items_max, limit): Self::Limit) -> Result<Self> {
         let count = reader.u32()?;
         if count as usize > items_max {
-            return Err(Error::corrupt(format!("message has {count} items, more than {items_max}")));
+            return Err(Error::corrupt(format!(
+                "message has {count} items, more than {items_max}"
+            )));
         }
         (0..count).map(|_| T::read_field(reader, limit)).collect()
     }
@@ -141,7 +143,10 @@ impl<T: Field> Field for Option<T> {
     }
 
     fn read_field(reader: &mut Reader, limit: T::Limit) -> Result<Self> {
-        reader.bool()?.then(|| T::read_field(reader, limit)).transpose()
+        reader
+            .bool()?
+            .then(|| T::read_field(reader, limit))
+            .transpose()
     }
 }
 
@@ -154,6 +159,9 @@ impl<A: Field, B: Field> Field for (A, B) {
     }
 
     fn read_field(reader: &mut Reader, (first, second): Self::Limit) -> Result<Self> {
-        Ok((A::read_field(reader, first)?, B::read_field(reader, second)?))
+        Ok((
+            A::read_field(reader, first)?,
+            B::read_field(reader, second)?,
+        ))
     }
 }

@@ -53,8 +53,8 @@ pub use lateness::WRITE_LATE_MAX;
 pub use limits::Limits;
 pub use memory::{Delivery, LinkQuality, MemoryNetwork, MemoryTransport};
 pub use message::{
-    Confirmation, Expiry, KEY_BYTES_MAX, PageItem, Route, SETTLED_ITEMS_MAX, SettledItem, VALUE_BYTES_MAX,
-    position,
+    Confirmation, Expiry, KEY_BYTES_MAX, PageItem, Route, SETTLED_ITEMS_MAX, SettledItem,
+    VALUE_BYTES_MAX, position,
 };
 pub use origin::principal_at;
 pub use request::{GcRequest, PageRequest, Request, ScanPageRequest};
@@ -63,11 +63,13 @@ pub use secret::certificates;
 pub use server::{Serving, serve};
 pub use shipment::{SHIPMENT_OWNERS_MAX, Shipment, ShippedBatch};
 pub use tcp::{
-    LocalTransport, SecurePort, SecureStream, SocketPath, TcpTransport, close_in_children, close_inherited,
-    configure, leaves_descriptors,
+    LocalTransport, SecurePort, SecureStream, SocketPath, TcpTransport, close_in_children,
+    close_inherited, configure, leaves_descriptors,
 };
 pub use tokens::{Tokens, hash};
-pub use transport::{Admission, Admit, Arriving, Duplex, FrameReceiver, FrameSender, Listener, Transport};
+pub use transport::{
+    Admission, Admit, Arriving, Duplex, FrameReceiver, FrameSender, Listener, Transport,
+};
 
 #[cfg(test)]
 mod tests;

@@ -83,11 +83,19 @@ impl Listed {
     /// Ends the list at the first value that the coordinator has to read by itself, and gives it the version 0.
     #[must_use]
     pub fn without_large_values(mut self, bytes_max: u32) -> Self {
-        if let Some(at) = self.items.iter().position(|(_, found)| is_left_out(found.value.len(), bytes_max)) {
+        if let Some(at) = self
+            .items
+            .iter()
+            .position(|(_, found)| is_left_out(found.value.len(), bytes_max))
+        {
             self.items.truncate(at + 1);
             self.more = true;
             if let Some((_, found)) = self.items.last_mut() {
-                *found = FoundValue { version: Time(0), expires: None, value: Bytes::new() };
+                *found = FoundValue {
+                    version: Time(0),
+                    expires: None,
+                    value: Bytes::new(),
+                };
             }
         }
         self
@@ -133,10 +141,14 @@ impl Listed {
         head.put_u8(u8::from(self.more));
         for partitions in [&self.partitions, &self.unused] {
             put_count(head, partitions.len());
-            partitions.iter().for_each(|partition| head.put_u16_le(partition.0));
+            partitions
+                .iter()
+                .for_each(|partition| head.put_u16_le(partition.0));
         }
         put_count(head, self.items.len());
-        let Some(((last, found), others)) = self.items.split_last() else { return &EMPTY };
+        let Some(((last, found), others)) = self.items.split_last() else {
+            return &EMPTY;
+        };
         for (key, found) in others {
             put_short_bytes(head, key);
             let value = put_found(head, Some(found));
@@ -150,7 +162,14 @@ impl Listed {
         let item = |reader: &mut Reader| {
             let key = reader.short_bytes(KEY_BYTES_MAX)?;
             let found = read_found(reader)?;
-            Ok((key, found.unwrap_or(FoundValue { version: Time(0), expires: None, value: Bytes::new() })))
+            Ok((
+                key,
+                found.unwrap_or(FoundValue {
+                    version: Time(0),
+                    expires: None,
+                    value: Bytes::new(),
+                }),
+            ))
         };
         Ok(Self {
             now: reader.time()?,

@@ -112,13 +112,21 @@ impl MemoryNetwork {
             port_next: 1_024,
             log: None,
         };
-        Self(Arc::new(Net { env: env.clone(), limits, began: env.now(), state: Mutex::new(state) }))
+        Self(Arc::new(Net {
+            env: env.clone(),
+            limits,
+            began: env.now(),
+            state: Mutex::new(state),
+        }))
     }
 
     /// Returns the transport of a host. Links are identified by the names of their two hosts.
     #[must_use]
     pub fn transport(&self, host: &str) -> Arc<MemoryTransport> {
-        Arc::new(MemoryTransport { net: Arc::clone(&self.0), host: host_of(host).to_owned() })
+        Arc::new(MemoryTransport {
+            net: Arc::clone(&self.0),
+            host: host_of(host).to_owned(),
+        })
     }
 
     /// Lets `name:port` resolve to these addresses.
@@ -198,7 +206,13 @@ impl MemoryNetwork {
     /// Returns the deliveries since `record` or the last call.
     #[must_use]
     pub fn take_log(&self) -> Vec<Delivery> {
-        self.0.state.lock().log.as_mut().map(std::mem::take).unwrap_or_default()
+        self.0
+            .state
+            .lock()
+            .log
+            .as_mut()
+            .map(std::mem::take)
+            .unwrap_or_default()
     }
 }
 
@@ -221,7 +235,11 @@ impl Net {
             return Fate::Lost;
         }
         let jitter = u64::try_from(quality.jitter.as_nanos()).unwrap_or(u64::MAX);
-        let jitter = if jitter == 0 { 0 } else { state.random.next_u64() % jitter };
+        let jitter = if jitter == 0 {
+            0
+        } else {
+            state.random.next_u64() % jitter
+        };
         let transfer = quality.delay_per_mb * u32::try_from(bytes).unwrap_or(u32::MAX) / 1_000_000;
         Fate::Arrives {
             after: quality.delay + transfer + Duration::from_nanos(jitter),
@@ -275,7 +293,9 @@ impl MemoryTransport {
 impl Transport for MemoryTransport {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<String>> {
         let named = self.net.state.lock().names.get(address).cloned();
-        Box::pin(std::future::ready(named.map_or_else(|| vec![address.to_owned()], Vec::from_iter)))
+        Box::pin(std::future::ready(
+            named.map_or_else(|| vec![address.to_owned()], Vec::from_iter),
+        ))
     }
 
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Duplex>> {
@@ -291,7 +311,9 @@ impl Transport for MemoryTransport {
                 Error::io(format!("dialing {address}"), source)
             };
             let (near, far) = pipe::duplexes(&self.net, &self.host, there);
-            port.ok_or_else(refused)?.arrive(far).map_err(|_closed| refused())?;
+            port.ok_or_else(refused)?
+                .arrive(far)
+                .map_err(|_closed| refused())?;
             Ok(near)
         })
     }
@@ -305,7 +327,10 @@ impl Transport for MemoryTransport {
                 state.port_next = state.port_next.wrapping_add(1).max(1_024);
             }
             if host_of(&address) != self.host || state.ports.contains_key(&address) {
-                let text = format!("listening on {address} at {}: address in use or not local", self.host);
+                let text = format!(
+                    "listening on {address} at {}: address in use or not local",
+                    self.host
+                );
                 return Err(Error::new(ErrorKind::Io, text));
             }
             let port = Arc::new(Port::default());

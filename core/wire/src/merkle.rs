@@ -149,10 +149,28 @@ pub enum MerkleResponse {
     },
 }
 
-layout!(Root { partition, counts, sum });
-layout!(RootState { equal, known, counts });
-layout!(TreeRoot { bucket, bits, keys, sum });
-layout!(Regions { partition, bucket, bits, indexes: (REGIONS_MAX, ()) });
+layout!(Root {
+    partition,
+    counts,
+    sum
+});
+layout!(RootState {
+    equal,
+    known,
+    counts
+});
+layout!(TreeRoot {
+    bucket,
+    bits,
+    keys,
+    sum
+});
+layout!(Regions {
+    partition,
+    bucket,
+    bits,
+    indexes: (REGIONS_MAX, ())
+});
 layout!(enum MerkleRequest {
     0 => Roots { epoch, from, roots: (ROOTS_MAX, ()) },
     1 => Trees { epoch, partition },

@@ -39,7 +39,13 @@ pub struct Route {
     pub trace: TraceId,
 }
 
-layout!(Route { bucket, partition, epoch, sloppy, trace });
+layout!(Route {
+    bucket,
+    partition,
+    epoch,
+    sloppy,
+    trace
+});
 
 /// Encodes a position in a copy: the bucket id in big-endian, then the key.
 #[must_use]
@@ -65,7 +71,9 @@ impl Layout for RequestedLevel {
             (0, 0) => Ok(Self::Default),
             (1, count) => Ok(Self::Count(count)),
             (2, level) => Ok(Self::Level(level)),
-            (tag, number) => Err(Error::corrupt(format!("message has the unknown level {tag}:{number}"))),
+            (tag, number) => Err(Error::corrupt(format!(
+                "message has the unknown level {tag}:{number}"
+            ))),
         }
     }
 }
@@ -98,7 +106,9 @@ pub(super) fn read_expiry(reader: &mut Reader) -> Result<Expiry> {
         3 => Ok(Expiry::Keep),
         4 => Ok(Expiry::AtMs(reader.u64()?)),
         5 => Ok(Expiry::ElapsedMs(reader.u64()?)),
-        tag => Err(Error::corrupt(format!("message has the unknown expiry {tag}"))),
+        tag => Err(Error::corrupt(format!(
+            "message has the unknown expiry {tag}"
+        ))),
     }
 }
 
@@ -139,4 +149,8 @@ pub struct SettledItem {
     pub truncate: bool,
 }
 
-layout!(SettledItem { hash, truncate, key: KEY_BYTES_MAX });
+layout!(SettledItem {
+    hash,
+    truncate,
+    key: KEY_BYTES_MAX
+});

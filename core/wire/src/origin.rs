@@ -18,20 +18,31 @@ pub(super) fn principal_id(kind: &str, name: &[u8]) -> u64 {
     for part in [kind.as_bytes(), b" ", name] {
         hash.update(part);
     }
-    hash.finish().as_ref().first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes))
+    hash.finish()
+        .as_ref()
+        .first_chunk()
+        .map_or(0, |bytes| u64::from_le_bytes(*bytes))
 }
 
 /// The principal of clients that need no authentication. Those of a local socket have no address.
 #[must_use]
 pub fn principal_at(address: Option<IpAddr>) -> Principal {
-    let name = address.map(|address| address.to_string()).unwrap_or_default();
-    Principal { id: principal_id("address", name.as_bytes()), writes: true }
+    let name = address
+        .map(|address| address.to_string())
+        .unwrap_or_default();
+    Principal {
+        id: principal_id("address", name.as_bytes()),
+        writes: true,
+    }
 }
 
 /// Whether the receiver of a request reads values for the client that caused it.
 pub(super) fn is_charged(request: &Request) -> bool {
     request.kind().is_coordinated()
-        || matches!(request, Request::Fetch { .. } | Request::Page { .. } | Request::List(_))
+        || matches!(
+            request,
+            Request::Fetch { .. } | Request::Page { .. } | Request::List(_)
+        )
 }
 
 /// Begins the body of a `Forwarded` frame. The request follows.
@@ -49,7 +60,18 @@ pub(super) fn unwrap(frame: Frame) -> Result<(Option<Principal>, Frame)> {
         return Ok((None, frame));
     }
     let mut reader = Reader::new(frame.body);
-    let principal = Principal { id: reader.u64()?, writes: reader.bool()? };
-    let kind = Kind::from_code(reader.u8()?).ok_or_else(|| Error::corrupt("a forwarded frame of no kind"))?;
-    Ok((Some(principal), Frame { kind, body: reader.rest(usize::MAX)?, ..frame }))
+    let principal = Principal {
+        id: reader.u64()?,
+        writes: reader.bool()?,
+    };
+    let kind = Kind::from_code(reader.u8()?)
+        .ok_or_else(|| Error::corrupt("a forwarded frame of no kind"))?;
+    Ok((
+        Some(principal),
+        Frame {
+            kind,
+            body: reader.rest(usize::MAX)?,
+            ..frame
+        },
+    ))
 }

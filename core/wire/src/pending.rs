@@ -64,7 +64,9 @@ impl Pending {
         if self.closed {
             return Inserted::Closed(done);
         }
-        let Ok(next) = u32::try_from(self.slots.len()) else { return Inserted::Full(done) };
+        let Ok(next) = u32::try_from(self.slots.len()) else {
+            return Inserted::Full(done);
+        };
         let index = match self.free.pop() {
             Some(index) => index,
             None if next >= requests_max.min(SLOTS_MAX) => return Inserted::Full(done),
@@ -88,7 +90,8 @@ impl Pending {
     /// The client that is charged for the response. `None` if the request is no longer pending.
     pub(super) fn scope_mut(&mut self, id: u64) -> Option<&mut Option<Scope>> {
         let index = u32::try_from(id % u64::from(SLOTS_MAX)).ok()?;
-        let slot = slot_mut(&mut self.slots, index).filter(|slot| slot.id == id && slot.entry.is_some())?;
+        let slot = slot_mut(&mut self.slots, index)
+            .filter(|slot| slot.id == id && slot.entry.is_some())?;
         Some(&mut slot.scope)
     }
 
@@ -113,7 +116,9 @@ impl Pending {
                     expired.extend(slot.entry.take().map(|(_, done)| done));
                     self.free.push(index);
                 }
-                Some((deadline, _)) => next = Some(next.map_or(*deadline, |next| next.min(*deadline))),
+                Some((deadline, _)) => {
+                    next = Some(next.map_or(*deadline, |next| next.min(*deadline)))
+                }
                 None => {}
             }
         }
@@ -126,7 +131,11 @@ impl Pending {
         self.closed = true;
         self.free = Vec::new();
         let slots = std::mem::take(&mut self.slots);
-        slots.into_iter().filter_map(|slot| slot.entry).map(|(_, done)| done).collect()
+        slots
+            .into_iter()
+            .filter_map(|slot| slot.entry)
+            .map(|(_, done)| done)
+            .collect()
     }
 }
 

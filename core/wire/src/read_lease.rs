@@ -45,6 +45,14 @@ pub struct LeaseHolder {
     pub left_ms: u16,
 }
 
-layout!(LeaseRequest { process, releases, shards: (LEASED_SHARDS_MAX, ((), ())) });
+layout!(LeaseRequest {
+    process,
+    releases,
+    shards: (LEASED_SHARDS_MAX, ((), ()))
+});
 layout!(enum LeaseAnswer { 0 => Refused, 1 => Follows, 2 => Leads { version } });
-layout!(LeaseHolder { node, process, left_ms });
+layout!(LeaseHolder {
+    node,
+    process,
+    left_ms
+});

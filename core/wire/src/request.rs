@@ -10,7 +10,9 @@ use super::ingest::Ingest;
 use super::layout::layout;
 use super::listing::Listing;
 use super::merkle::MerkleRequest;
-use super::message::{Expiry, KEY_BYTES_MAX, POSITION_BYTES_MAX, Route, SETTLED_ITEMS_MAX, SettledItem};
+use super::message::{
+    Expiry, KEY_BYTES_MAX, POSITION_BYTES_MAX, Route, SETTLED_ITEMS_MAX, SettledItem,
+};
 use super::shipment::Shipment;
 use super::strong::{Ballot, LeaseRequest, Update};
 use super::transaction::Transact;
@@ -210,7 +212,14 @@ layout!(ScanPageRequest {
     values,
     sloppy,
 });
-layout!(GcRequest { epoch, partition, bucket, confirmed, order, items: (SETTLED_ITEMS_MAX, ()) });
+layout!(GcRequest {
+    epoch,
+    partition,
+    bucket,
+    confirmed,
+    order,
+    items: (SETTLED_ITEMS_MAX, ())
+});
 
 impl Request {
     /// The frame kind of this request.
@@ -245,7 +254,9 @@ impl Request {
             | Self::Write { route, .. }
             | Self::Read { route, .. } => Some(&mut route.trace),
             Self::Transact(batch) => Some(&mut batch.trace),
-            Self::Page(PageRequest { trace, .. }) | Self::Scan(ScanPageRequest { trace, .. }) => Some(trace),
+            Self::Page(PageRequest { trace, .. }) | Self::Scan(ScanPageRequest { trace, .. }) => {
+                Some(trace)
+            }
             Self::Collect { .. }
             | Self::Merkle(_)
             | Self::Ship(_)

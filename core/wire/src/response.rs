@@ -158,13 +158,15 @@ impl Response {
     pub(super) fn content_bytes(&self) -> usize {
         match self {
             Self::Record { record, .. } => record.as_ref().map_or(0, Bytes::len),
-            Self::Page { items, .. } => {
-                items.iter().map(|item| ITEM_BYTES + item.key.len() + item.content.len()).sum()
-            }
+            Self::Page { items, .. } => items
+                .iter()
+                .map(|item| ITEM_BYTES + item.key.len() + item.content.len())
+                .sum(),
             Self::Fed(page) => page.content_bytes(),
-            Self::Listed(Listed { items, .. }) => {
-                items.iter().map(|(key, found)| ITEM_BYTES + key.len() + found.value.len()).sum()
-            }
+            Self::Listed(Listed { items, .. }) => items
+                .iter()
+                .map(|(key, found)| ITEM_BYTES + key.len() + found.value.len())
+                .sum(),
             Self::Transacted(answers) => {
                 let bytes = |answer: &Answer| match answer {
                     Answer::Transacted(done) => ITEM_BYTES + done.outcome.byte_len(),
@@ -181,9 +183,12 @@ impl Response {
     pub(super) fn is_copied(&self) -> bool {
         match self {
             Self::Transacted(answers) => match &answers[..] {
-                [Answer::Transacted(Transacted { outcome: Outcome::Done { replies, .. }, .. })] => {
-                    replies.len() > 1 || matches!(replies[..], [Reply::Array(_)])
-                }
+                [
+                    Answer::Transacted(Transacted {
+                        outcome: Outcome::Done { replies, .. },
+                        ..
+                    }),
+                ] => replies.len() > 1 || matches!(replies[..], [Reply::Array(_)]),
                 answers => answers.len() > 1,
             },
             Self::Page { items, .. } => items.len() > 1,
@@ -227,10 +232,17 @@ impl Response {
                     head.put_u128_le(*hash);
                 }
             }
-            Self::Page { items, more, counts, now } => {
+            Self::Page {
+                items,
+                more,
+                counts,
+                now,
+            } => {
                 head.put_u64_le(now.0);
                 head.put_slice(&[u8::from(*more), u8::from(*counts)]);
-                head.put_u32_le(u32::try_from(items.len()).expect("a frame holds fewer than 2^32 items"));
+                head.put_u32_le(
+                    u32::try_from(items.len()).expect("a frame holds fewer than 2^32 items"),
+                );
                 if let Some((last, others)) = items.split_last() {
                     for item in others {
                         let content = put_item(head, item);
@@ -239,7 +251,13 @@ impl Response {
                     return put_item(head, last);
                 }
             }
-            Self::Written { dot, seen, owners, fallbacks, now } => {
+            Self::Written {
+                dot,
+                seen,
+                owners,
+                fallbacks,
+                now,
+            } => {
                 head.put_u64_le(now.0);
                 put_dot(head, *dot);
                 head.put_slice(&[*owners, *fallbacks]);
@@ -248,7 +266,11 @@ impl Response {
             Self::StaleEpoch { epoch } | Self::NotOwner { epoch } => put_epoch(head, *epoch),
             Self::StaleRecord { now } => head.put_u64_le(now.0),
             Self::Merkle(response) => response.put(head),
-            Self::Shipped { confirmed, epoch, now } => {
+            Self::Shipped {
+                confirmed,
+                epoch,
+                now,
+            } => {
                 head.put_u64_le(now.0);
                 put_epoch(head, *epoch);
                 head.put_slice(confirmed);
@@ -277,15 +299,26 @@ impl Response {
     pub fn decode(kind: Kind, body: Bytes) -> Result<Self> {
         let mut reader = Reader::new(body);
         let response = match kind {
-            Kind::Applied => Self::Applied { now: reader.time()?, winner: reader.dot()? },
+            Kind::Applied => Self::Applied {
+                now: reader.time()?,
+                winner: reader.dot()?,
+            },
             Kind::Record => {
                 let now = reader.time()?;
-                let record = if reader.bool()? { Some(reader.rest(usize::MAX)?) } else { None };
+                let record = if reader.bool()? {
+                    Some(reader.rest(usize::MAX)?)
+                } else {
+                    None
+                };
                 Self::Record { record, now }
             }
             Kind::Digest => {
                 let now = reader.time()?;
-                let hash = if reader.bool()? { Some(reader.u128()?) } else { None };
+                let hash = if reader.bool()? {
+                    Some(reader.u128()?)
+                } else {
+                    None
+                };
                 Self::Digest { hash, now }
             }
             Kind::PageReply => Self::Page {
@@ -301,9 +334,15 @@ impl Response {
                 fallbacks: reader.u8()?,
                 seen: reader.rest(usize::MAX)?,
             },
-            Kind::StaleEpoch => Self::StaleEpoch { epoch: reader.epoch()? },
-            Kind::NotOwner => Self::NotOwner { epoch: reader.epoch()? },
-            Kind::StaleRecord => Self::StaleRecord { now: reader.time()? },
+            Kind::StaleEpoch => Self::StaleEpoch {
+                epoch: reader.epoch()?,
+            },
+            Kind::NotOwner => Self::NotOwner {
+                epoch: reader.epoch()?,
+            },
+            Kind::StaleRecord => Self::StaleRecord {
+                now: reader.time()?,
+            },
             Kind::MerkleReply => Self::Merkle(MerkleResponse::read(&mut reader)?),
             Kind::Shipped => Self::Shipped {
                 now: reader.time()?,

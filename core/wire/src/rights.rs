@@ -24,7 +24,12 @@ impl Rights {
     /// Starts with the rights from the handshake. `token` is ignored if they come from a certificate.
     pub(super) fn new(grant: Option<Grant>, token: Option<Token>) -> Self {
         let by_token = grant.as_ref().is_some_and(|grant| grant.token.is_some());
-        Self { grant, token: token.filter(|_| by_token), edition: None, gone: false }
+        Self {
+            grant,
+            token: token.filter(|_| by_token),
+            edition: None,
+            gone: false,
+        }
     }
 
     /// Looks the token up again if the tokens have changed, and checks whether the peer may send frames of this
@@ -38,12 +43,16 @@ impl Rights {
             if self.edition != edition {
                 let grant = handler.grant(token).inspect_err(|_| self.gone = true)?;
                 // The size of the account follows the role.
-                let _account = handler.accounts().map(|accounts| accounts.of(grant.principal()));
+                let _account = handler
+                    .accounts()
+                    .map(|accounts| accounts.of(grant.principal()));
                 self.grant = Some(grant);
                 self.edition = edition;
             }
         }
-        self.grant.as_ref().map_or(Ok(()), |grant| grant.check_kind(kind))
+        self.grant
+            .as_ref()
+            .map_or(Ok(()), |grant| grant.check_kind(kind))
     }
 
     /// Checks whether the peer may make this request.
@@ -51,7 +60,9 @@ impl Rights {
     /// # Errors
     /// `Unauthorized` with the missing right, `InvalidArgument` for an invalid control message.
     pub(super) fn check(&self, request: &Request, handler: Option<&dyn Handler>) -> Result<()> {
-        let Some(grant) = &self.grant else { return Ok(()) };
+        let Some(grant) = &self.grant else {
+            return Ok(());
+        };
         grant.check_request(request, &|bucket| handler?.bucket_name(bucket))
     }
 }

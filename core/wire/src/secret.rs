@@ -19,25 +19,48 @@ const PKCS8_PREFIX: &[u8] = b"\x30\x2e\x02\x01\x00\x30\x05\x06\x03\x2b\x65\x70\x
 ///
 /// # Errors
 /// `InvalidArgument` if the secret is invalid, or if `tls` has certificates, too.
-pub fn certificates(tls: &TlsSettings, secret: Option<&Secret>, level: AccessLevel) -> Result<TlsSettings> {
-    let Some(secret) = secret else { return Ok(tls.clone()) };
+pub fn certificates(
+    tls: &TlsSettings,
+    secret: Option<&Secret>,
+    level: AccessLevel,
+) -> Result<TlsSettings> {
+    let Some(secret) = secret else {
+        return Ok(tls.clone());
+    };
     secret.check(tls)?;
-    let failed = |error| Error::new(ErrorKind::Internal, format!("cannot create a certificate: {error}"));
-    Ok(TlsSettings { tokens: tls.tokens.clone(), ..derive(secret, level).map_err(failed)? })
+    let failed = |error| {
+        Error::new(
+            ErrorKind::Internal,
+            format!("cannot create a certificate: {error}"),
+        )
+    };
+    Ok(TlsSettings {
+        tokens: tls.tokens.clone(),
+        ..derive(secret, level).map_err(failed)?
+    })
 }
 
 fn derive(secret: &Secret, level: AccessLevel) -> Result<TlsSettings, rcgen::Error> {
     let mut authority = CertificateParams::default();
-    authority.distinguished_name.push(DnType::CommonName, AUTHORITY);
+    authority
+        .distinguished_name
+        .push(DnType::CommonName, AUTHORITY);
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
-    let keys = secret.reveal().map(authority_key).collect::<Result<Vec<_>, _>>()?;
+    let keys = secret
+        .reveal()
+        .map(authority_key)
+        .collect::<Result<Vec<_>, _>>()?;
     let ca = keys.iter().map(|key| Ok(authority.self_signed(key)?.pem()));
     let ca = ca.collect::<Result<String, rcgen::Error>>()?;
-    let issuer = Issuer::new(authority, keys.first().expect("every text has a first part"));
+    let issuer = Issuer::new(
+        authority,
+        keys.first().expect("every text has a first part"),
+    );
     let key = KeyPair::generate_for(&PKCS_ED25519)?;
     // Valid from 1975 to 4096, so that no clock matters.
     let mut own = CertificateParams::new([level.name().to_owned()])?;
-    own.distinguished_name.push(DnType::CommonName, format!("Ringkeep {level}"));
+    own.distinguished_name
+        .push(DnType::CommonName, format!("Ringkeep {level}"));
     let cert = own.signed_by(&key, &issuer)?.pem();
     Ok(TlsSettings {
         cert: Some(cert.into()),
@@ -50,7 +73,9 @@ fn derive(secret: &Secret, level: AccessLevel) -> Result<TlsSettings, rcgen::Err
 fn authority_key(secret: &str) -> Result<KeyPair, rcgen::Error> {
     let mut seed = [0; 32];
     let extracted = Salt::new(HKDF_SHA256, SALT).extract(secret.as_bytes());
-    let expanded = extracted.expand(&[INFO], HKDF_SHA256).and_then(|output| output.fill(&mut seed));
+    let expanded = extracted
+        .expand(&[INFO], HKDF_SHA256)
+        .and_then(|output| output.fill(&mut seed));
     expanded.expect("the seed is as long as a SHA-256 hash");
     KeyPair::try_from([PKCS8_PREFIX, &seed].concat())
 }

@@ -50,11 +50,16 @@ impl Serving {
     }
 }
 
-fn admit_client(duplex: &Duplex, handler: &dyn Handler, connections: &ConnectionLimit) -> Result<()> {
+fn admit_client(
+    duplex: &Duplex,
+    handler: &dyn Handler,
+    connections: &ConnectionLimit,
+) -> Result<()> {
     let node = duplex.grant.as_ref().and_then(|grant| grant.node.as_ref());
     if let Some(node) = node.filter(|node| !handler.is_member(node)) {
-        let text =
-            format!("the certificate belongs to {node}, which is no member: use the certificate of a client");
+        let text = format!(
+            "the certificate belongs to {node}, which is no member: use the certificate of a client"
+        );
         return Err(Error::new(ErrorKind::Unauthorized, text));
     }
     if !connections.has_room_for_client() {
@@ -75,10 +80,18 @@ pub fn serve(
     let serving = env.clone();
     let connections = ConnectionLimit::new(limits);
     let closing = CancellationToken::new();
-    let served = Serving { env: env.clone(), connections: connections.clone(), closing: closing.clone() };
+    let served = Serving {
+        env: env.clone(),
+        connections: connections.clone(),
+        closing: closing.clone(),
+    };
     env.spawn(async move {
         while let Some(accepted) = closing.run_until_cancelled(listener.accept()).await {
-            let Ok(Arriving { address, mut proving }) = accepted else {
+            let Ok(Arriving {
+                address,
+                mut proving,
+            }) = accepted
+            else {
                 serving.sleep(ACCEPT_PAUSE).await;
                 continue;
             };
@@ -87,8 +100,9 @@ pub fn serve(
                 Err(full) => {
                     handler.refused("connections", &full);
                     // Send the reason only if no TLS handshake is pending. Otherwise just disconnect.
-                    if let Poll::Ready(Ok(duplex)) =
-                        proving.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+                    if let Poll::Ready(Ok(duplex)) = proving
+                        .as_mut()
+                        .poll(&mut Context::from_waker(Waker::noop()))
                     {
                         refuse(&*duplex.sender, Error::new(ErrorKind::Overloaded, full));
                     }
@@ -100,21 +114,41 @@ pub fn serve(
             let closing = closing.clone();
             let connections = connections.clone();
             serving.spawn(async move {
-                let greeted =
-                    env.deadline(limits.handshake).limit(greet(proving, address, &*handler, &connections));
+                let greeted = env.deadline(limits.handshake).limit(greet(
+                    proving,
+                    address,
+                    &*handler,
+                    &connections,
+                ));
                 // Disconnect silently if the handshake takes too long or the connection is evicted.
                 let greeted = tokio::select! {
                     biased;
                     () = permit.evicted() => return,
                     greeted = greeted => greeted,
                 };
-                if let Ok(Ok(Greeted { duplex, theirs, version, charge })) = greeted
+                if let Ok(Ok(Greeted {
+                    duplex,
+                    theirs,
+                    version,
+                    charge,
+                })) = greeted
                     && permit.known()
                 {
                     let account = charge.as_ref().map(|charge| Arc::clone(charge.account()));
-                    let connection =
-                        Connection::start(&env, duplex, theirs, version, Some(handler), account, limits);
-                    if closing.run_until_cancelled(connection.closed()).await.is_none() {
+                    let connection = Connection::start(
+                        &env,
+                        duplex,
+                        theirs,
+                        version,
+                        Some(handler),
+                        account,
+                        limits,
+                    );
+                    if closing
+                        .run_until_cancelled(connection.closed())
+                        .await
+                        .is_none()
+                    {
                         connection.finish().await;
                     }
                 }
@@ -149,7 +183,11 @@ async fn greet(
     let theirs = Hello::decode(frame.body)?;
     let greeted = admit(&mut duplex, &theirs, handler)
         .and_then(|()| {
-            if theirs.role == Role::Client { admit_client(&duplex, handler, connections) } else { Ok(()) }
+            if theirs.role == Role::Client {
+                admit_client(&duplex, handler, connections)
+            } else {
+                Ok(())
+            }
         })
         .and_then(|()| handler.greet(&theirs))
         .and_then(|ours| Ok((ours.versions.agree(theirs.versions)?, ours)))
@@ -157,11 +195,19 @@ async fn greet(
     match greeted {
         Ok(((version, ours), charge)) => {
             send_hello(&*duplex.sender, &ours)?;
-            Ok(Greeted { duplex, theirs, version, charge })
+            Ok(Greeted {
+                duplex,
+                theirs,
+                version,
+                charge,
+            })
         }
         Err(error) => {
             if error.kind() == ErrorKind::Unauthorized {
-                handler.refused("unauthorized", &format!("{}: {}", duplex.remote, error.message()));
+                handler.refused(
+                    "unauthorized",
+                    &format!("{}: {}", duplex.remote, error.message()),
+                );
             }
             refuse(&*duplex.sender, error.clone());
             Err(error)
@@ -171,7 +217,9 @@ async fn greet(
 
 /// Checks the peer's certificate, or its token if it has no certificate.
 fn admit(duplex: &mut Duplex, theirs: &Hello, handler: &dyn Handler) -> Result<()> {
-    let Some(grant) = &mut duplex.grant else { return Ok(()) };
+    let Some(grant) = &mut duplex.grant else {
+        return Ok(());
+    };
     if let (AccessLevel::Nobody, Some(token)) = (grant.level, &theirs.token) {
         *grant = handler.grant(token)?;
     }
@@ -187,13 +235,22 @@ fn charge(
     address: Option<IpAddr>,
     handler: &dyn Handler,
 ) -> Result<Option<Charge>> {
-    let Some(accounts) = handler.accounts() else { return Ok(None) };
+    let Some(accounts) = handler.accounts() else {
+        return Ok(None);
+    };
     let account = accounts.of(match (theirs.role, &duplex.grant) {
         (Role::Client, Some(grant)) => grant.principal(),
         (Role::Client, None) => principal_at(address),
-        _ => Principal { id: principal_id("member", theirs.id.as_bytes()), writes: true },
+        _ => Principal {
+            id: principal_id("member", theirs.id.as_bytes()),
+            writes: true,
+        },
     });
-    let charge = if theirs.role == Role::Client { account.connection()? } else { account.input() };
+    let charge = if theirs.role == Role::Client {
+        account.connection()?
+    } else {
+        account.input()
+    };
     if theirs.role == Role::Client {
         duplex.sender.charge_to(&account);
     }
@@ -210,7 +267,12 @@ fn refuse(sender: &dyn FrameSender, error: Error) {
     let mut head = Vec::new();
     let tail = response.encode(&mut head);
     // The connection closes anyway, so it does not matter whether the reason arrives.
-    let _unsent =
-        sender.send(Outgoing { version: VERSION_NONE, kind: response.kind(), id: 0, head: &head, tail });
+    let _unsent = sender.send(Outgoing {
+        version: VERSION_NONE,
+        kind: response.kind(),
+        id: 0,
+        head: &head,
+        tail,
+    });
     sender.close();
 }

@@ -26,7 +26,10 @@ pub struct ShippedBatch {
     pub batch: Ingest,
 }
 
-layout!(ShippedBatch { owners: (SHIPMENT_OWNERS_MAX, ()), batch });
+layout!(ShippedBatch {
+    owners: (SHIPMENT_OWNERS_MAX, ()),
+    batch
+});
 
 /// A compressed list of batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -45,9 +48,10 @@ impl Shipment {
         let mut raw = Vec::new();
         batches.iter().for_each(|batch| batch.put(&mut raw));
         match u32::try_from(raw.len()) {
-            Ok(raw_bytes) if raw.len() <= SHIPMENT_BYTES_MAX => {
-                Ok(Self { raw_bytes, packed: block::compress(&raw).into() })
-            }
+            Ok(raw_bytes) if raw.len() <= SHIPMENT_BYTES_MAX => Ok(Self {
+                raw_bytes,
+                packed: block::compress(&raw).into(),
+            }),
             _ => Err(Error::invalid(format!(
                 "a shipment of {} bytes, more than {SHIPMENT_BYTES_MAX}",
                 raw.len()
@@ -76,10 +80,14 @@ impl Shipment {
         let raw = block::decompress(&self.packed, raw_bytes)
             .map_err(|fault| Error::corrupt(format!("a shipment: {fault}")))?;
         if raw.len() != raw_bytes {
-            return Err(Error::corrupt(format!("a shipment of {} bytes, not {raw_bytes}", raw.len())));
+            return Err(Error::corrupt(format!(
+                "a shipment of {} bytes, not {raw_bytes}",
+                raw.len()
+            )));
         }
         let mut reader = Reader::new(raw.into());
-        std::iter::from_fn(|| (reader.left() > 0).then(|| ShippedBatch::read(&mut reader))).collect()
+        std::iter::from_fn(|| (reader.left() > 0).then(|| ShippedBatch::read(&mut reader)))
+            .collect()
     }
 }
 
@@ -112,15 +120,29 @@ mod tests {
     fn records_come_out_as_they_went_in_and_take_less_room() {
         let shipment = Shipment::pack(&records()).unwrap();
         assert_eq!(shipment.unpack().unwrap(), records());
-        assert!(shipment.packed_bytes() < 2_000, "{}", shipment.packed_bytes());
+        assert!(
+            shipment.packed_bytes() < 2_000,
+            "{}",
+            shipment.packed_bytes()
+        );
         assert_eq!(Shipment::pack(&[]).unwrap().unpack().unwrap(), []);
     }
 
     #[test]
     fn a_shipment_that_claims_more_than_it_can_hold_makes_no_room() {
         let sound = Shipment::pack(&records()).unwrap();
-        for raw_bytes in [0, 1, sound.raw_bytes - 1, sound.raw_bytes + 1, 16 << 20, u32::MAX] {
-            let lie = Shipment { raw_bytes, packed: sound.packed.clone() };
+        for raw_bytes in [
+            0,
+            1,
+            sound.raw_bytes - 1,
+            sound.raw_bytes + 1,
+            16 << 20,
+            u32::MAX,
+        ] {
+            let lie = Shipment {
+                raw_bytes,
+                packed: sound.packed.clone(),
+            };
             assert!(lie.unpack().is_err(), "{raw_bytes}");
         }
     }
@@ -133,7 +155,11 @@ mod tests {
                 let mut packed = sound.packed.to_vec();
                 packed[at] ^= 1 << bit;
                 // Any result will do: the frame's checksum detects damage. It must only not panic or hang.
-                let _ended = Shipment { raw_bytes: sound.raw_bytes, packed: packed.into() }.unpack();
+                let _ended = Shipment {
+                    raw_bytes: sound.raw_bytes,
+                    packed: packed.into(),
+                }
+                .unpack();
             }
         }
     }

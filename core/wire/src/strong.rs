@@ -19,10 +19,12 @@ use ringkeep_ring::shard::{Position, ShardId, Term};
 
 pub use super::catch_up::{Digest, Page, Progress, Section};
 pub use super::election::{Ballot, Vote};
-pub use super::read_lease::{LEASE_HOLDERS_MAX, LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest};
+pub use super::read_lease::{
+    LEASE_HOLDERS_MAX, LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest,
+};
 pub use super::transaction::{
-    Answer, Answers, RequestId, Sender, TRANSACTIONS_MAX, Transact, Transacted, Transaction, Transactions,
-    decode_outcome, encode_outcome,
+    Answer, Answers, RequestId, Sender, TRANSACTIONS_MAX, Transact, Transacted, Transaction,
+    Transactions, decode_outcome, encode_outcome,
 };
 pub use ringkeep_commands::FoundValue;
 
@@ -115,7 +117,11 @@ const FLAG_RESERVE: u8 = 8;
 const FLAG_OUTCOMES: u8 = 16;
 
 layout!(ShardId { partition, bucket });
-layout!(Term { epoch, round, leader });
+layout!(Term {
+    epoch,
+    round,
+    leader
+});
 layout!(Position { term, version });
 
 /// Encodes a list of positions.
@@ -151,12 +157,18 @@ impl BatchInfo {
             position.put(out);
             put_count(out, keys.len());
             keys.for_each(|key| put_short_bytes(out, key));
-            request.map(|(id, _)| id).unwrap_or_default().put_token(u8::from(request.is_some()), out);
+            request
+                .map(|(id, _)| id)
+                .unwrap_or_default()
+                .put_token(u8::from(request.is_some()), out);
             if let Some((id, outcome)) = request {
                 id.put(out);
                 put_long_bytes(out, outcome);
             }
-            Self { position, encoded: SmallVec::from_slice(out) }
+            Self {
+                position,
+                encoded: SmallVec::from_slice(out),
+            }
         })
     }
 
@@ -169,7 +181,9 @@ impl BatchInfo {
     /// The keys that the batch changed.
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let (head, mut rest) = self.encoded.split_at(INFO_HEAD_BYTES);
-        let count = head.last_chunk().map_or(0, |count| u32::from_le_bytes(*count));
+        let count = head
+            .last_chunk()
+            .map_or(0, |count| u32::from_le_bytes(*count));
         (0..count).map_while(move |_| {
             let (length, after) = rest.split_first_chunk()?;
             let (key, after) = after.split_at_checked(u16::from_le_bytes(*length).into())?;
@@ -183,12 +197,24 @@ impl BatchInfo {
     pub fn request(&self) -> Option<(RequestId, &[u8])> {
         let start = INFO_HEAD_BYTES + self.keys().map(|key| 2 + key.len()).sum::<usize>();
         let (flags, mut rest) = self.encoded.get(start..)?.split_first()?;
-        let token = if flags & FLAG_TOKEN == 0 { 0 } else { rest.try_get_u64_le().ok()? };
+        let token = if flags & FLAG_TOKEN == 0 {
+            0
+        } else {
+            rest.try_get_u64_le().ok()?
+        };
         let (mut id, outcome) = rest.split_at_checked(REQUEST_HEAD_BYTES)?;
         let client = id.get_u64_le();
         let slot = id.get_u32_le();
         let number = id.get_u32_le();
-        Some((RequestId { token, client, slot, number }, outcome))
+        Some((
+            RequestId {
+                token,
+                client,
+                slot,
+                number,
+            },
+            outcome,
+        ))
     }
 
     /// The encoded entry. Messages and the disk use the same layout.
@@ -210,13 +236,18 @@ impl BatchInfo {
 
     fn read(reader: &mut Reader) -> Result<Self> {
         let (position, encoded) = reader.spanned(Self::check)?;
-        Ok(Self { position, encoded: SmallVec::from_slice(encoded) })
+        Ok(Self {
+            position,
+            encoded: SmallVec::from_slice(encoded),
+        })
     }
 
     /// Reads past an entry, so that the other methods can rely on its layout. Returns its position.
     fn check(reader: &mut Reader) -> Result<Position> {
         let position = Position::read(reader)?;
-        read_list(reader, UPDATE_PARTS_MAX, 2, |reader| reader.short_bytes(KEY_BYTES_MAX).map(drop))?;
+        read_list(reader, UPDATE_PARTS_MAX, 2, |reader| {
+            reader.short_bytes(KEY_BYTES_MAX).map(drop)
+        })?;
         if RequestId::read_token(reader, 1)?.0 != 0 {
             RequestId::read(reader)?;
             reader.long_bytes(usize::MAX)?;
@@ -253,7 +284,9 @@ impl Update {
         }
         put_batches(out, &self.batches);
         put_count(out, self.records.len());
-        let Some((last, others)) = self.records.split_last() else { return &EMPTY };
+        let Some((last, others)) = self.records.split_last() else {
+            return &EMPTY;
+        };
         for record in others {
             let bytes = put_record(out, record);
             buffer::extend(out, bytes);
@@ -262,16 +295,29 @@ impl Update {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        let flags =
-            read_flags(reader, FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST | FLAG_RESERVE | FLAG_OUTCOMES)?;
+        let flags = read_flags(
+            reader,
+            FLAG_SAME_TERM | FLAG_PAGE | FLAG_LATEST | FLAG_RESERVE | FLAG_OUTCOMES,
+        )?;
         let shard = ShardId::read(reader)?;
         let term = Term::read(reader)?;
-        let since_term = if flags & FLAG_SAME_TERM == 0 { Term::read(reader)? } else { term };
-        let since = Position { term: since_term, version: reader.time()? };
+        let since_term = if flags & FLAG_SAME_TERM == 0 {
+            Term::read(reader)?
+        } else {
+            term
+        };
+        let since = Position {
+            term: since_term,
+            version: reader.time()?,
+        };
         let version = reader.time()?;
         let committed = reader.time()?;
         let replicated = reader.time()?;
-        let page = if flags & FLAG_PAGE == 0 { None } else { Some(Box::new(Page::read(reader)?)) };
+        let page = if flags & FLAG_PAGE == 0 {
+            None
+        } else {
+            Some(Box::new(Page::read(reader)?))
+        };
         let outcome = |reader: &mut Reader| Ok((reader.u64()?, reader.long_bytes(usize::MAX)?));
         let large_outcomes = if flags & FLAG_OUTCOMES == 0 {
             Vec::new()
@@ -300,7 +346,9 @@ impl Update {
 
 pub(super) fn put_batches(out: &mut Vec<u8>, batches: &[BatchInfo]) {
     put_count(out, batches.len());
-    batches.iter().for_each(|batch| out.put_slice(&batch.encoded));
+    batches
+        .iter()
+        .for_each(|batch| out.put_slice(&batch.encoded));
 }
 
 pub(super) fn read_batches(reader: &mut Reader) -> Result<Vec<BatchInfo>> {
@@ -313,7 +361,9 @@ pub(super) fn put_keys(out: &mut Vec<u8>, keys: &[Bytes]) {
 }
 
 pub(super) fn read_keys(reader: &mut Reader) -> Result<Vec<Bytes>> {
-    read_list(reader, UPDATE_PARTS_MAX, 2, |reader| reader.short_bytes(KEY_BYTES_MAX))
+    read_list(reader, UPDATE_PARTS_MAX, 2, |reader| {
+        reader.short_bytes(KEY_BYTES_MAX)
+    })
 }
 
 fn put_record<'a>(out: &mut Vec<u8>, (key, record): &'a (Bytes, Option<Bytes>)) -> &'a Bytes {
@@ -326,13 +376,22 @@ fn put_record<'a>(out: &mut Vec<u8>, (key, record): &'a (Bytes, Option<Bytes>)) 
 
 fn read_record(reader: &mut Reader) -> Result<(Bytes, Option<Bytes>)> {
     let key = reader.short_bytes(KEY_BYTES_MAX)?;
-    Ok((key, if reader.bool()? { Some(reader.long_bytes(usize::MAX)?) } else { None }))
+    Ok((
+        key,
+        if reader.bool()? {
+            Some(reader.long_bytes(usize::MAX)?)
+        } else {
+            None
+        },
+    ))
 }
 
 /// Encodes all updates except the last record, which it returns.
 pub(super) fn put_updates<'a>(head: &mut Vec<u8>, updates: &'a [Update]) -> &'a Bytes {
     put_count(head, updates.len());
-    let Some((last, others)) = updates.split_last() else { return &EMPTY };
+    let Some((last, others)) = updates.split_last() else {
+        return &EMPTY;
+    };
     for update in others {
         let record = update.put(head);
         buffer::extend(head, record);
@@ -372,13 +431,21 @@ impl Updated {
     fn read(reader: &mut Reader) -> Result<Self> {
         match reader.u8()? {
             0 => Ok(Self::Done),
-            1 => Ok(Self::Refused { current_term: Term::read(reader)? }),
-            2 => Ok(Self::Behind { ends: read_positions(reader)? }),
-            3 => Ok(Self::Diverged { keys: read_keys(reader)? }),
+            1 => Ok(Self::Refused {
+                current_term: Term::read(reader)?,
+            }),
+            2 => Ok(Self::Behind {
+                ends: read_positions(reader)?,
+            }),
+            3 => Ok(Self::Diverged {
+                keys: read_keys(reader)?,
+            }),
             4 => Ok(Self::Doubted),
             5 => Ok(Self::CatchingUp(Box::new(Progress::read(reader)?))),
             6 => Ok(Self::Full),
-            other => Err(Error::corrupt(format!("an update has the unknown answer {other}"))),
+            other => Err(Error::corrupt(format!(
+                "an update has the unknown answer {other}"
+            ))),
         }
     }
 }

@@ -67,7 +67,11 @@ impl TcpTransport {
     /// Creates a transport without TLS. Its tasks run in `env`.
     #[must_use]
     pub fn new(env: &Env, limits: Limits) -> Self {
-        Self { env: env.clone(), limits, tls: None }
+        Self {
+            env: env.clone(),
+            limits,
+            tls: None,
+        }
     }
 
     /// Enables TLS for all connections, in both directions, if the settings name certificates.
@@ -75,7 +79,10 @@ impl TcpTransport {
     /// # Errors
     /// `InvalidArgument` if a file cannot be used.
     pub fn secured_by(self, settings: &TlsSettings) -> Result<Self> {
-        Ok(Self { tls: Tls::open(settings)?.map(Arc::new), ..self })
+        Ok(Self {
+            tls: Tls::open(settings)?.map(Arc::new),
+            ..self
+        })
     }
 
     fn clear(&self, stream: TcpStream, remote: String) -> Duplex {
@@ -108,14 +115,34 @@ impl TcpTransport {
         let env = &self.env;
         let limits = &self.limits;
         let unread = Arc::default();
-        let sender = outbox::open(env, writer, limits.peer_bytes_in_flight_max, &remote, Arc::clone(&unread));
-        let receiver = Box::new(inbox::open(env, reader, limits.frame_bytes_max, &remote, unread));
-        Duplex { sender, receiver, remote, grant }
+        let sender = outbox::open(
+            env,
+            writer,
+            limits.peer_bytes_in_flight_max,
+            &remote,
+            Arc::clone(&unread),
+        );
+        let receiver = Box::new(inbox::open(
+            env,
+            reader,
+            limits.frame_bytes_max,
+            &remote,
+            unread,
+        ));
+        Duplex {
+            sender,
+            receiver,
+            remote,
+            grant,
+        }
     }
 
     async fn arrive(self, stream: TcpStream, remote: String) -> Result<Duplex> {
-        configure(&stream).map_err(|error| Error::io(format!("socket options to {remote}"), error))?;
-        let Some(tls) = &self.tls else { return Ok(self.clear(stream, remote)) };
+        configure(&stream)
+            .map_err(|error| Error::io(format!("socket options to {remote}"), error))?;
+        let Some(tls) = &self.tls else {
+            return Ok(self.clear(stream, remote));
+        };
         Ok(self.secured(tls.accept(stream, &remote).await?, remote))
     }
 }
@@ -132,14 +159,23 @@ impl Transport for TcpTransport {
     fn resolve<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Vec<String>> {
         Box::pin(async move {
             let found = lookup_host(address).await.into_iter().flatten();
-            found.map(|address| address.to_string()).collect::<BTreeSet<_>>().into_iter().collect()
+            found
+                .map(|address| address.to_string())
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect()
         })
     }
 
     fn source_towards(&self, address: &str) -> Option<IpAddr> {
         let address: SocketAddr = address.parse().ok()?;
         // Connecting a UDP socket only selects a route.
-        let socket = UdpSocket::bind(if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).ok()?;
+        let socket = UdpSocket::bind(if address.is_ipv4() {
+            "0.0.0.0:0"
+        } else {
+            "[::]:0"
+        })
+        .ok()?;
         socket.connect(address).ok()?;
         Some(socket.local_addr().ok()?.ip())
     }
@@ -150,7 +186,8 @@ impl Transport for TcpTransport {
             let stream = TcpStream::connect((host.as_str(), port))
                 .await
                 .map_err(|error| Error::io(format!("dialing {address}"), error))?;
-            configure(&stream).map_err(|error| Error::io(format!("socket options to {address}"), error))?;
+            configure(&stream)
+                .map_err(|error| Error::io(format!("socket options to {address}"), error))?;
             let remote = address.to_owned();
             match &self.tls {
                 None => Ok(self.clear(stream, remote)),
@@ -163,10 +200,16 @@ impl Transport for TcpTransport {
         Box::pin(async move {
             let (host, port) = parse_address(address)?;
             let failed = |error| Error::io(format!("listening on {address}"), error);
-            let listener = TcpListener::bind((host.as_str(), port)).await.map_err(failed)?;
+            let listener = TcpListener::bind((host.as_str(), port))
+                .await
+                .map_err(failed)?;
             close_in_children(&listener);
             let bound = listener.local_addr().map_err(failed)?;
-            Ok(Box::new(Accepting { transport: self.clone(), listener, bound }) as Box<dyn Listener>)
+            Ok(Box::new(Accepting {
+                transport: self.clone(),
+                listener,
+                bound,
+            }) as Box<dyn Listener>)
         })
     }
 }
@@ -198,7 +241,9 @@ pub fn configure(stream: &TcpStream) -> io::Result<()> {
 /// gets the lowest free number, so a high number means that many are in use.
 #[must_use]
 pub fn leaves_descriptors(socket: &impl AsRawFd) -> bool {
-    let Some(limit) = getrlimit(Resource::Nofile).current else { return true };
+    let Some(limit) = getrlimit(Resource::Nofile).current else {
+        return true;
+    };
     let reserved = (limit / 4).min(DESCRIPTORS_RESERVED);
     u64::try_from(socket.as_raw_fd()).is_ok_and(|number| number < limit - reserved)
 }
@@ -228,11 +273,14 @@ impl Listener for Accepting {
     fn accept(&mut self) -> BoxFuture<'_, Result<Arriving>> {
         Box::pin(async move {
             let accepted = self.listener.accept().await;
-            let (stream, remote) =
-                accepted.map_err(|error| Error::io(format!("accepting on {}", self.bound), error))?;
+            let (stream, remote) = accepted
+                .map_err(|error| Error::io(format!("accepting on {}", self.bound), error))?;
             check_descriptors(&stream)?;
             let proving = Box::pin(self.transport.clone().arrive(stream, remote.to_string()));
-            Ok(Arriving { address: Some(remote.ip().to_canonical()), proving })
+            Ok(Arriving {
+                address: Some(remote.ip().to_canonical()),
+                proving,
+            })
         })
     }
 }

@@ -59,7 +59,11 @@ impl Tokens {
     pub fn open(path: &Path) -> Result<Self> {
         let path = path.to_owned();
         let known = Reread::new(vec![path.clone()], || read(&path))?;
-        Ok(Self { path, known, edition: AtomicU64::new(0) })
+        Ok(Self {
+            path,
+            known,
+            edition: AtomicU64::new(0),
+        })
     }
 
     /// Returns the access rights of a token.
@@ -73,7 +77,10 @@ impl Tokens {
                 "the token is not known here: check it, and that tls.tokens of this node lists it",
             )
         };
-        self.current().get(&hash(token)).cloned().ok_or_else(unknown)
+        self.current()
+            .get(&hash(token))
+            .cloned()
+            .ok_or_else(unknown)
     }
 
     /// Returns a number that changes with every change of the file. It is cheap to read. To cache the result
@@ -117,17 +124,36 @@ fn read(path: &Path) -> Result<Grants> {
     let entries: BTreeMap<String, TokenEntry> =
         toml::from_str(&text).map_err(|error| fault(&without_values(&text, &error)))?;
     let mut grants = BTreeMap::new();
-    for (name, TokenEntry { sha256, role, buckets }) in entries {
-        if sha256.len() != 64 || !sha256.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+    for (
+        name,
+        TokenEntry {
+            sha256,
+            role,
+            buckets,
+        },
+    ) in entries
+    {
+        if sha256.len() != 64
+            || !sha256
+                .bytes()
+                .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+        {
             return Err(fault(&format!(
                 "sha256 of {name:?} is not a hash of 64 lower-case hexadecimal digits"
             )));
         }
         let id = principal_id("token", name.as_bytes());
         let token = Some(name.as_str().into());
-        let grant = Grant { id, token, buckets: buckets.map(Arc::new), ..Grant::of(role) };
+        let grant = Grant {
+            id,
+            token,
+            buckets: buckets.map(Arc::new),
+            ..Grant::of(role)
+        };
         if grants.insert(sha256, grant).is_some() {
-            return Err(fault(&format!("{name:?} is the same token as another: remove one of them")));
+            return Err(fault(&format!(
+                "{name:?} is the same token as another: remove one of them"
+            )));
         }
     }
     Ok(Arc::new(grants))
@@ -135,11 +161,17 @@ fn read(path: &Path) -> Result<Grants> {
 
 /// Describes a parse error without the value that caused it, which may be a token in plain text.
 fn without_values(text: &str, error: &toml::de::Error) -> String {
-    let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+    let before = error
+        .span()
+        .and_then(|span| text.get(..span.start))
+        .unwrap_or_default();
     let line = 1 + before.matches('\n').count();
     let message = error.message();
     let named = message.starts_with("unknown field");
-    let expected = message.rfind("expected ").filter(|_| !named).and_then(|at| message.get(at..));
+    let expected = message
+        .rfind("expected ")
+        .filter(|_| !named)
+        .and_then(|at| message.get(at..));
     format!("line {line}: {}", expected.unwrap_or(message))
 }
 
@@ -152,19 +184,33 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("tokens.toml");
         let token = Token::new("abc").unwrap();
-        assert_eq!(hash(&token), "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad");
-        let entry =
-            format!("[web]\nsha256 = \"{}\"\nrole = \"writer\"\nbuckets = [\"carts\"]\n", hash(&token));
+        assert_eq!(
+            hash(&token),
+            "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"
+        );
+        let entry = format!(
+            "[web]\nsha256 = \"{}\"\nrole = \"writer\"\nbuckets = [\"carts\"]\n",
+            hash(&token)
+        );
         fs::write(&path, entry).unwrap();
         let tokens = Tokens::open(&path).unwrap();
         let grant = tokens.grant(&token).unwrap();
-        assert_eq!((grant.token.as_deref(), grant.level), (Some("web"), AccessLevel::Writer));
+        assert_eq!(
+            (grant.token.as_deref(), grant.level),
+            (Some("web"), AccessLevel::Writer)
+        );
         assert!(grant.buckets.unwrap().contains("carts"));
         fs::write(&path, "[web").unwrap();
-        assert!(tokens.grant(&token).is_ok(), "the old tokens stay valid if the new file is invalid");
+        assert!(
+            tokens.grant(&token).is_ok(),
+            "the old tokens stay valid if the new file is invalid"
+        );
         assert_eq!(tokens.edition(), 0);
         fs::write(&path, "").unwrap();
-        assert_eq!(tokens.grant(&token).unwrap_err().kind(), ErrorKind::Unauthorized);
+        assert_eq!(
+            tokens.grant(&token).unwrap_err().kind(),
+            ErrorKind::Unauthorized
+        );
         assert_eq!(tokens.edition(), 1);
     }
 
@@ -174,19 +220,31 @@ mod tests {
         let path = directory.path().join("tokens.toml");
         let hash = "0".repeat(64);
         for (text, reason) in [
-            ("[a]\nrole = \"reader\"\nsha256 = \"x\"".to_owned(), "not a hash"),
-            (format!("[a]\nrole = \"SECRET\"\nsha256 = \"{hash}\""), "line 2: expected one of `reader`"),
+            (
+                "[a]\nrole = \"reader\"\nsha256 = \"x\"".to_owned(),
+                "not a hash",
+            ),
+            (
+                format!("[a]\nrole = \"SECRET\"\nsha256 = \"{hash}\""),
+                "line 2: expected one of `reader`",
+            ),
             (
                 format!("[a]\nrole = \"reader\"\nsha256 = \"{hash}\"\ncolour = 1"),
                 "line 4: unknown field `colour`",
             ),
-            ("[a]\nrole = \"reader\"\ntoken = \"SECRET\"".to_owned(), "line 3: unknown field `token`"),
+            (
+                "[a]\nrole = \"reader\"\ntoken = \"SECRET\"".to_owned(),
+                "line 3: unknown field `token`",
+            ),
             ("a = \"SECRET\"".to_owned(), "line 1: expected"),
             ("[a]\ntoken = SECRET".to_owned(), "line 2"),
         ] {
             fs::write(&path, text).unwrap();
             let error = Tokens::open(&path).unwrap_err();
-            assert!(error.message().contains(reason) && error.message().contains("tokens.toml"), "{error}");
+            assert!(
+                error.message().contains(reason) && error.message().contains("tokens.toml"),
+                "{error}"
+            );
             assert!(!error.message().contains("SECRET"), "{error}");
         }
         assert!(Tokens::open(&directory.path().join("none")).is_err());

@@ -6,7 +6,9 @@ use bytes::{BufMut, Bytes};
 use smallvec::SmallVec;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::codec::{Reader, flag, put_count, put_epoch, put_length, put_long_bytes, read_flags, read_list};
+use super::codec::{
+    Reader, flag, put_count, put_epoch, put_length, put_long_bytes, read_flags, read_list,
+};
 use super::failure;
 use super::layout::Layout;
 use super::message::{EMPTY, put_expiry, read_expiry};
@@ -14,7 +16,8 @@ use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_commands::{
-    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Command, FoundValue, Outcome, Reply, Rights, rights,
+    ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Command, FoundValue, Outcome, Reply, Rights,
+    rights,
 };
 use ringkeep_ring::shard::Term;
 
@@ -134,7 +137,10 @@ impl RequestId {
     pub fn with_token(self, name: Option<&str>) -> Self {
         let plain = Self { token: 0, ..self };
         match name {
-            Some(name) if plain != Self::default() => Self { token: xxh3_64(name.as_bytes()), ..self },
+            Some(name) if plain != Self::default() => Self {
+                token: xxh3_64(name.as_bytes()),
+                ..self
+            },
             _ => plain,
         }
     }
@@ -147,7 +153,12 @@ impl RequestId {
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
-        Ok(Self { token: 0, client: reader.u64()?, slot: reader.u32()?, number: reader.u32()? })
+        Ok(Self {
+            token: 0,
+            client: reader.u64()?,
+            slot: reader.u32()?,
+            number: reader.u32()?,
+        })
     }
 
     /// Encodes a byte with these flags, then the token if there is one.
@@ -161,7 +172,11 @@ impl RequestId {
     /// Decodes the output of `put_token`: the flags, of which only `known` ones may be set, and the token.
     pub(super) fn read_token(reader: &mut Reader, known: u8) -> Result<(u8, u64)> {
         let flags = read_flags(reader, known | FLAG_TOKEN)?;
-        match if flags & FLAG_TOKEN == 0 { None } else { Some(reader.u64()?) } {
+        match if flags & FLAG_TOKEN == 0 {
+            None
+        } else {
+            Some(reader.u64()?)
+        } {
             Some(0) => Err(Error::corrupt("a request has the token 0")),
             token => Ok((flags, token.unwrap_or(0))),
         }
@@ -190,7 +205,10 @@ impl Transaction {
     fn put(&self, out: &mut Vec<u8>) -> &Bytes {
         out.put_u16_le(self.partition.0);
         self.id.put(out);
-        self.id.put_token(flag(self.again, FLAG_AGAIN) | flag(self.sender.is_some(), FLAG_SENDER), out);
+        self.id.put_token(
+            flag(self.again, FLAG_AGAIN) | flag(self.sender.is_some(), FLAG_SENDER),
+            out,
+        );
         if let Some(Sender { node, term }) = self.sender {
             out.put_u32_le(node.0);
             term.put(out);
@@ -206,13 +224,18 @@ impl Transaction {
         let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN | FLAG_SENDER)?;
         let sender = match flags & FLAG_SENDER {
             0 => None,
-            _ => Some(Sender { node: NodeNumber(reader.u32()?), term: Term::read(reader)? }),
+            _ => Some(Sender {
+                node: NodeNumber(reader.u32()?),
+                term: Term::read(reader)?,
+            }),
         };
         let seen = reader.time()?;
         let count = read_count(reader, &mut room.0)?;
         let calls: Calls = match count {
             1 => [read_call(reader, &mut room.1)?].into(),
-            _ => (0..count).map(|_| read_call(reader, &mut room.1)).collect::<Result<_>>()?,
+            _ => (0..count)
+                .map(|_| read_call(reader, &mut room.1))
+                .collect::<Result<_>>()?,
         };
         Ok(Self {
             partition,
@@ -228,15 +251,31 @@ impl Transaction {
 impl Transact {
     /// Creates a batch that only the leaders answer, with replies of any size.
     #[must_use]
-    pub fn new(bucket: BucketId, epoch: Epoch, timeout_ms: u32, transactions: Transactions) -> Self {
+    pub fn new(
+        bucket: BucketId,
+        epoch: Epoch,
+        timeout_ms: u32,
+        transactions: Transactions,
+    ) -> Self {
         let trace = TraceId::default();
         let reply_bytes_max = u32::MAX;
-        Self { bucket, epoch, trace, stale: false, forward: false, timeout_ms, reply_bytes_max, transactions }
+        Self {
+            bucket,
+            epoch,
+            trace,
+            stale: false,
+            forward: false,
+            timeout_ms,
+            reply_bytes_max,
+            transactions,
+        }
     }
 
     /// The commands of all transactions.
     pub fn calls(&self) -> impl Iterator<Item = &Call> {
-        self.transactions.iter().flat_map(|transaction| transaction.calls.iter())
+        self.transactions
+            .iter()
+            .flat_map(|transaction| transaction.calls.iter())
     }
 
     /// The rights that the commands need.
@@ -253,7 +292,9 @@ impl Transact {
         out.put_u8(flag(self.stale, FLAG_STALE) | flag(self.forward, FLAG_FORWARD));
         out.put_u32_le(self.timeout_ms);
         out.put_u32_le(self.reply_bytes_max);
-        put_list(out, &self.transactions, |out, transaction| transaction.put(out))
+        put_list(out, &self.transactions, |out, transaction| {
+            transaction.put(out)
+        })
     }
 
     pub(super) fn read(reader: &mut Reader) -> Result<Self> {
@@ -266,12 +307,22 @@ impl Transact {
         let timeout_ms = reader.u32()?;
         let reply_bytes_max = reader.u32()?;
         let mut room = (CALLS_MAX, ARGUMENTS_MAX);
-        let transactions =
-            read_items(reader, &mut { TRANSACTIONS_MAX }, |reader| Transaction::read(reader, &mut room))?;
+        let transactions = read_items(reader, &mut { TRANSACTIONS_MAX }, |reader| {
+            Transaction::read(reader, &mut room)
+        })?;
         if transactions.is_empty() {
             return Err(Error::corrupt("a batch has no transaction"));
         }
-        Ok(Self { bucket, epoch, trace, stale, forward, timeout_ms, reply_bytes_max, transactions })
+        Ok(Self {
+            bucket,
+            epoch,
+            trace,
+            stale,
+            forward,
+            timeout_ms,
+            reply_bytes_max,
+            transactions,
+        })
     }
 }
 
@@ -310,7 +361,9 @@ fn read_count(reader: &mut Reader, room: &mut usize) -> Result<usize> {
     let count = reader.u32()? as usize;
     let most = reader.left().min(*room);
     if count > most {
-        return Err(Error::corrupt(format!("message has {count} items, more than {most}")));
+        return Err(Error::corrupt(format!(
+            "message has {count} items, more than {most}"
+        )));
     }
     *room -= count;
     Ok(count)
@@ -345,7 +398,11 @@ fn read_call(reader: &mut Reader, room: &mut usize) -> Result<Call> {
     let command = *Command::ALL.get(usize::from(code)).ok_or_else(unknown)?;
     let expiry = read_expiry(reader)?;
     let arguments: Arguments = read_items(reader, room, |reader| reader.long_bytes(usize::MAX))?;
-    Ok(Call { command, arguments, expiry })
+    Ok(Call {
+        command,
+        arguments,
+        expiry,
+    })
 }
 
 /// Encodes everything except the last value, which it returns.
@@ -390,7 +447,11 @@ pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
                 let version = reader.time()?;
                 Answer::Early(Box::new(Transacted::read(reader, &mut room)?), version)
             }
-            other => return Err(Error::corrupt(format!("a transaction has the unknown answer {other}"))),
+            other => {
+                return Err(Error::corrupt(format!(
+                    "a transaction has the unknown answer {other}"
+                )));
+            }
         })
     })
 }
@@ -443,10 +504,17 @@ fn read_outcome(reader: &mut Reader, (room, nested): &mut (usize, usize)) -> Res
             version: Some(reader.time()?).filter(|version| *version != Time(0)),
             replies: read_items(reader, room, |reader| read_reply(reader, nested, DEPTH_MAX))?,
         }),
-        1 => Ok(Outcome::Refused { index: reader.u16()?, found: read_found(reader)? }),
-        2 => Ok(Outcome::Forgotten { version: reader.time()? }),
+        1 => Ok(Outcome::Refused {
+            index: reader.u16()?,
+            found: read_found(reader)?,
+        }),
+        2 => Ok(Outcome::Forgotten {
+            version: reader.time()?,
+        }),
         3 => Ok(Outcome::Unknown),
-        other => Err(Error::corrupt(format!("a transaction has the unknown outcome {other}"))),
+        other => Err(Error::corrupt(format!(
+            "a transaction has the unknown outcome {other}"
+        ))),
     }
 }
 
@@ -475,7 +543,11 @@ fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
         Reply::Text(verbatim) => text(8, verbatim),
         Reply::Double(number) => text(12, number),
         Reply::Array(replies) | Reply::Set(replies) => {
-            out.put_u8(if matches!(reply, Reply::Array(_)) { 9 } else { 10 });
+            out.put_u8(if matches!(reply, Reply::Array(_)) {
+                9
+            } else {
+                10
+            });
             return put_list(out, replies, put_reply);
         }
         Reply::Map(entries) => {
@@ -512,10 +584,18 @@ fn read_reply(reader: &mut Reader, room: &mut usize, depth: usize) -> Result<Rep
             match tag {
                 9 => Reply::Array((0..count).map(|_| next()).collect::<Result<_>>()?),
                 10 => Reply::Set((0..count).map(|_| next()).collect::<Result<_>>()?),
-                _ => Reply::Map((0..count).map(|_| Ok((next()?, next()?))).collect::<Result<_>>()?),
+                _ => Reply::Map(
+                    (0..count)
+                        .map(|_| Ok((next()?, next()?)))
+                        .collect::<Result<_>>()?,
+                ),
             }
         }
-        other => return Err(Error::corrupt(format!("a reply has the unknown or too deep kind {other}"))),
+        other => {
+            return Err(Error::corrupt(format!(
+                "a reply has the unknown or too deep kind {other}"
+            )));
+        }
     })
 }
 

@@ -39,7 +39,14 @@ impl Access {
         tokens: Option<Tokens>,
         guarded: Option<&'static str>,
     ) -> Self {
-        Self { names: names.into_iter().map(|name| name.to_ascii_lowercase()).collect(), tokens, guarded }
+        Self {
+            names: names
+                .into_iter()
+                .map(|name| name.to_ascii_lowercase())
+                .collect(),
+            tokens,
+            guarded,
+        }
     }
 
     /// Authorizes a request. Returns the rights of its token, if tokens are configured.
@@ -67,12 +74,15 @@ impl Access {
         if right == Right::Administer {
             check_own_page(host, headers)?;
             if let (Some(reason), None) = (self.guarded, &self.tokens) {
-                let text =
-                    format!("{reason}: to make changes, set tls.tokens and use a token with the role admin");
+                let text = format!(
+                    "{reason}: to make changes, set tls.tokens and use a token with the role admin"
+                );
                 return Err(Refused::new(StatusCode::FORBIDDEN, text));
             }
         }
-        self.tokens.as_ref().map_or(Ok(None), |tokens| check_token(tokens, right, headers))
+        self.tokens
+            .as_ref()
+            .map_or(Ok(None), |tokens| check_token(tokens, right, headers))
     }
 
     fn knows(&self, host: &str) -> bool {
@@ -80,16 +90,29 @@ impl Access {
             Some((name, port)) if port.bytes().all(|digit| digit.is_ascii_digit()) => name,
             _ => host,
         };
-        let name = name.trim_start_matches('[').trim_end_matches(']').to_ascii_lowercase();
+        let name = name
+            .trim_start_matches('[')
+            .trim_end_matches(']')
+            .to_ascii_lowercase();
         name == "localhost" || name.parse::<IpAddr>().is_ok() || self.names.contains(&name)
     }
 }
 
 /// Denies requests without a token of sufficient role. A token that is limited to some buckets cannot access
 /// the cluster.
-fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Option<Grant>, Refused> {
-    let needed = if right == Right::Administer { AccessLevel::Admin } else { AccessLevel::Reader };
-    let shown = text(headers, &AUTHORIZATION).strip_prefix("Bearer ").unwrap_or_default();
+fn check_token(
+    tokens: &Tokens,
+    right: Right,
+    headers: &HeaderMap,
+) -> Result<Option<Grant>, Refused> {
+    let needed = if right == Right::Administer {
+        AccessLevel::Admin
+    } else {
+        AccessLevel::Reader
+    };
+    let shown = text(headers, &AUTHORIZATION)
+        .strip_prefix("Bearer ")
+        .unwrap_or_default();
     let grant = Token::new(shown).and_then(|token| tokens.grant(&token));
     let grant = grant.map_err(|_| {
         Refused::new(
@@ -99,7 +122,9 @@ fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Opt
     })?;
     if grant.level < needed || grant.buckets.is_some() {
         let name = grant.token.unwrap_or_default();
-        let text = format!("token {name:?} does not allow this: it needs the role {needed} for all buckets");
+        let text = format!(
+            "token {name:?} does not allow this: it needs the role {needed} for all buckets"
+        );
         return Err(Refused::insufficient(name, text));
     }
     Ok(Some(grant))
@@ -109,15 +134,18 @@ fn check_token(tokens: &Tokens, right: Right, headers: &HeaderMap) -> Result<Opt
 /// type: JSON needs a CORS preflight, which this server never approves.
 fn check_own_page(host: &str, headers: &HeaderMap) -> Result<(), Refused> {
     let origin = text(headers, &ORIGIN);
-    let own = origin.split_once("://").is_some_and(|(_, from)| from.eq_ignore_ascii_case(host));
+    let own = origin
+        .split_once("://")
+        .is_some_and(|(_, from)| from.eq_ignore_ascii_case(host));
     if !origin.is_empty() && !own {
         let text = format!("{origin:?} may not make changes here: only this node's own page may");
         return Err(Refused::new(StatusCode::FORBIDDEN, text));
     }
     let content = text(headers, &CONTENT_TYPE);
     if content.split(';').next().map(str::trim) != Some("application/json") {
-        let text =
-            format!("the content type is {content:?}, not application/json: set the header Content-Type");
+        let text = format!(
+            "the content type is {content:?}, not application/json: set the header Content-Type"
+        );
         return Err(Refused::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text));
     }
     Ok(())
@@ -125,7 +153,10 @@ fn check_own_page(host: &str, headers: &HeaderMap) -> Result<(), Refused> {
 
 /// Returns a header as text; empty if it is missing or not text.
 fn text<'a>(headers: &'a HeaderMap, name: &hyper::header::HeaderName) -> &'a str {
-    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+    headers
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -138,7 +169,10 @@ mod tests {
         headers: &[(&'static str, &str)],
     ) -> Result<(), StatusCode> {
         let headers = headers.iter().map(|(name, value)| {
-            (hyper::header::HeaderName::from_static(name), value.parse().expect("a header"))
+            (
+                hyper::header::HeaderName::from_static(name),
+                value.parse().expect("a header"),
+            )
         });
         let access = Access::new(["db1.internal".to_owned()], tokens, None);
         let checked = access.check(right, Version::HTTP_11, &headers.collect());
@@ -147,15 +181,30 @@ mod tests {
 
     #[test]
     fn a_foreign_name_that_leads_here_is_refused() {
-        for own in ["127.0.0.1:7480", "[::1]:7480", "localhost", "localhost:1", "10.0.0.5", "DB1.internal:80"]
-        {
+        for own in [
+            "127.0.0.1:7480",
+            "[::1]:7480",
+            "localhost",
+            "localhost:1",
+            "10.0.0.5",
+            "DB1.internal:80",
+        ] {
             assert_eq!(asked(None, Right::Watch, &[("host", own)]), Ok(()), "{own}");
         }
-        for foreign in ["evil.example", "evil.example:7480", "", "localhost.evil.example", "127.0.0.1.evil"] {
+        for foreign in [
+            "evil.example",
+            "evil.example:7480",
+            "",
+            "localhost.evil.example",
+            "127.0.0.1.evil",
+        ] {
             let refused = asked(None, Right::Watch, &[("host", foreign)]);
             assert_eq!(refused, Err(StatusCode::MISDIRECTED_REQUEST));
         }
-        assert_eq!(asked(None, Right::Probe, &[("host", "evil.example")]), Ok(()));
+        assert_eq!(
+            asked(None, Right::Probe, &[("host", "evil.example")]),
+            Ok(())
+        );
     }
 
     #[test]
@@ -163,7 +212,11 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         let entry = |role: &str, more: &str| {
             let hash = ringkeep_wire::hash(&Token::new(format!("{role}{more}")).unwrap());
-            let buckets = if more.is_empty() { "" } else { "buckets = [\"a\"]\n" };
+            let buckets = if more.is_empty() {
+                ""
+            } else {
+                "buckets = [\"a\"]\n"
+            };
             format!("[{role}{more}]\nsha256 = \"{hash}\"\nrole = \"{role}\"\n{buckets}")
         };
         let entries = [entry("reader", ""), entry("admin", ""), entry("admin", "1")];

@@ -25,7 +25,10 @@ const ALWAYS: [(HeaderName, &str); 5] = [
     (X_CONTENT_TYPE_OPTIONS, "nosniff"),
     (REFERRER_POLICY, "no-referrer"),
     (CACHE_CONTROL, "no-cache"),
-    (HeaderName::from_static("cross-origin-resource-policy"), "same-origin"),
+    (
+        HeaderName::from_static("cross-origin-resource-policy"),
+        "same-origin",
+    ),
 ];
 
 /// Creates a response with a content type and a body.
@@ -65,15 +68,31 @@ pub(super) struct Refused {
 impl Refused {
     /// Creates an error response with an HTTP status.
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        let unauthorized = [StatusCode::UNAUTHORIZED, StatusCode::FORBIDDEN, StatusCode::MISDIRECTED_REQUEST]
-            .contains(&status);
-        let kind = if unauthorized { ErrorKind::Unauthorized } else { ErrorKind::InvalidArgument };
-        Self { status, code: kind.code(), message: message.into(), token: None }
+        let unauthorized = [
+            StatusCode::UNAUTHORIZED,
+            StatusCode::FORBIDDEN,
+            StatusCode::MISDIRECTED_REQUEST,
+        ]
+        .contains(&status);
+        let kind = if unauthorized {
+            ErrorKind::Unauthorized
+        } else {
+            ErrorKind::InvalidArgument
+        };
+        Self {
+            status,
+            code: kind.code(),
+            message: message.into(),
+            token: None,
+        }
     }
 
     /// Creates the response for a valid token that lacks permission.
     pub(super) fn insufficient(token: Arc<str>, message: impl Into<String>) -> Self {
-        Self { token: Some(token), ..Self::new(StatusCode::FORBIDDEN, message) }
+        Self {
+            token: Some(token),
+            ..Self::new(StatusCode::FORBIDDEN, message)
+        }
     }
 }
 
@@ -87,20 +106,30 @@ impl From<Error> for Refused {
             kind if kind.retryable() => StatusCode::SERVICE_UNAVAILABLE,
             _ => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Self { status, code: error.kind().code(), message: error.to_string(), token: None }
+        Self {
+            status,
+            code: error.kind().code(),
+            message: error.to_string(),
+            token: None,
+        }
     }
 }
 
 impl From<Refused> for Answer {
     fn from(refused: Refused) -> Self {
-        let mut answer = json(refused.status, &json!({ "error": refused.code, "message": refused.message }));
+        let mut answer = json(
+            refused.status,
+            &json!({ "error": refused.code, "message": refused.message }),
+        );
         // The dashboard uses this header to decide whether to ask for a token (RFC 6750).
         let challenge = match refused.token {
             Some(_) => Some("Bearer error=\"insufficient_scope\""),
             None => (refused.status == StatusCode::UNAUTHORIZED).then_some("Bearer"),
         };
         if let Some(challenge) = challenge {
-            answer.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+            answer
+                .headers_mut()
+                .insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
         }
         answer
     }

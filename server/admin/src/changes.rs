@@ -50,8 +50,16 @@ pub(super) struct Changed {
 
 impl Changes {
     /// Returns the keys that have changed last, with the beginning of their present values.
-    pub(super) async fn recent(&self, node: &Node, bucket: &str, prefix: &str) -> Result<Vec<Changed>> {
-        let range = KeyRange { bucket: bucket.to_owned(), prefix: prefix.to_owned() };
+    pub(super) async fn recent(
+        &self,
+        node: &Node,
+        bucket: &str,
+        prefix: &str,
+    ) -> Result<Vec<Changed>> {
+        let range = KeyRange {
+            bucket: bucket.to_owned(),
+            prefix: prefix.to_owned(),
+        };
         let bucket = node.bucket(bucket);
         let Some(keys) = self.take(node, &range) else {
             let names = bucket.subscribe_keys(range.prefix.clone()).await?;
@@ -72,10 +80,18 @@ impl Changes {
         for (key, time_ms) in keys {
             let entry = bucket.read(key.clone()).await?;
             // Of siblings without a winner, show the newest.
-            let value = entry.value().unwrap_or(entry.siblings().last()).map(|value| &value.bytes[..]);
+            let value = entry
+                .value()
+                .unwrap_or(entry.siblings().last())
+                .map(|value| &value.bytes[..]);
             let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
             let value = value.map(|value| text(value.get(..VALUE_BYTES_MAX).unwrap_or(value)));
-            changed.push(Changed { time_ms, key: text(&key), key_hex: hex::encode(&key), value });
+            changed.push(Changed {
+                time_ms,
+                key: text(&key),
+                key_hex: hex::encode(&key),
+                value,
+            });
         }
         Ok(changed)
     }
@@ -83,7 +99,9 @@ impl Changes {
     /// Returns the recent keys of a range, or `None` if it is not followed.
     fn take(&self, node: &Node, range: &KeyRange) -> Option<VecDeque<(Bytes, u64)>> {
         let mut subscriptions = self.0.lock();
-        let index = subscriptions.iter().position(|followed| followed.range == *range)?;
+        let index = subscriptions
+            .iter()
+            .position(|followed| followed.range == *range)?;
         let mut followed = subscriptions.remove(index)?;
         let now_ms = node.env().unix_ms();
         let recent = &mut followed.recent;
@@ -94,7 +112,10 @@ impl Changes {
             recent.truncate(SHOWN_MAX);
         }
         let keys = recent.clone();
-        subscriptions.push_back(Followed { until: node.env().deadline(IDLE_MAX), ..followed });
+        subscriptions.push_back(Followed {
+            until: node.env().deadline(IDLE_MAX),
+            ..followed
+        });
         Some(keys)
     }
 

@@ -32,20 +32,36 @@ pub(super) struct Document {
 impl Document {
     pub(super) fn new() -> Self {
         let text = PAGE
-            .replace(r#"<link rel="stylesheet" href="style.css">"#, &format!("<style>{STYLE}</style>"))
+            .replace(
+                r#"<link rel="stylesheet" href="style.css">"#,
+                &format!("<style>{STYLE}</style>"),
+            )
             .replace(
                 r#"<script type="module" src="page.js"></script>"#,
                 &format!(r#"<script type="module">{SCRIPT}</script>"#),
             );
         let hash = |text: &str| STANDARD.encode(digest(&SHA256, text.as_bytes()));
-        let own = format!("; style-src 'sha256-{}'; script-src 'sha256-{}'", hash(STYLE), hash(SCRIPT));
+        let own = format!(
+            "; style-src 'sha256-{}'; script-src 'sha256-{}'",
+            hash(STYLE),
+            hash(SCRIPT)
+        );
         let policy = HeaderValue::from_str(&(answer::POLICY.to_owned() + &own));
-        Self { text: text.into(), policy: policy.expect("hashes are letters and digits") }
+        Self {
+            text: text.into(),
+            policy: policy.expect("hashes are letters and digits"),
+        }
     }
 
     pub(super) fn answer(&self) -> Answer {
-        let mut answer = answer::of(StatusCode::OK, "text/html; charset=utf-8", self.text.clone());
-        answer.headers_mut().insert(CONTENT_SECURITY_POLICY, self.policy.clone());
+        let mut answer = answer::of(
+            StatusCode::OK,
+            "text/html; charset=utf-8",
+            self.text.clone(),
+        );
+        answer
+            .headers_mut()
+            .insert(CONTENT_SECURITY_POLICY, self.policy.clone());
         answer
     }
 }
@@ -62,6 +78,12 @@ mod tests {
         assert_eq!(text.matches("<link").count(), 1);
         assert_eq!(text.matches(" src=").count(), 0);
         // An end tag inside the style or script would end the element early.
-        assert_eq!((text.matches("</style").count(), text.matches("</script").count()), (1, 1));
+        assert_eq!(
+            (
+                text.matches("</style").count(),
+                text.matches("</script").count()
+            ),
+            (1, 1)
+        );
     }
 }

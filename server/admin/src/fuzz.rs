@@ -29,23 +29,38 @@ const REQUESTS: &[&str] = &[
 /// Sends a request and returns everything that the server sends until it closes the connection.
 async fn heard(shared: &Shared, request: &[u8]) -> String {
     let address = IpAddr::from([127, 0, 0, 1]);
-    let permit = ConnectionLimit::new(Limits::default()).take(Some(address)).unwrap();
-    let peer = Peer { permit, address, charge: Default::default() };
+    let permit = ConnectionLimit::new(Limits::default())
+        .take(Some(address))
+        .unwrap();
+    let peer = Peer {
+        permit,
+        address,
+        charge: Default::default(),
+    };
     let (mut client, server) = tokio::io::duplex(64 << 10);
     client.write_all(request).await.unwrap();
     // Hyper does not answer the last request of a client that has closed its side, so send another one.
     // Closing the connection ends the wait for the rest of a truncated request.
-    client.write_all(b"GET /health HTTP/1.1\r\n\r\n").await.unwrap();
+    client
+        .write_all(b"GET /health HTTP/1.1\r\n\r\n")
+        .await
+        .unwrap();
     client.shutdown().await.unwrap();
     let mut heard = Vec::new();
-    let (_ended, read) = tokio::join!(converse(shared, &peer, server), client.read_to_end(&mut heard));
+    let (_ended, read) = tokio::join!(
+        converse(shared, &peer, server),
+        client.read_to_end(&mut heard)
+    );
     read.unwrap();
     String::from_utf8_lossy(&heard).into_owned()
 }
 
 #[test]
 fn damaged_requests_are_answered_or_end_their_connection() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .unwrap();
     let shared = runtime.block_on(async {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let node = Node::open(Settings::default(), env).await.unwrap();

@@ -43,7 +43,12 @@ struct Kept {
 
 impl History {
     /// Adds a point: the difference between `now` and the previous totals, which are `after` old.
-    pub(super) fn add(&self, time_ms: u64, after: Duration, now: Vec<(Operation, OperationLatency)>) {
+    pub(super) fn add(
+        &self,
+        time_ms: u64,
+        after: Duration,
+        now: Vec<(Operation, OperationLatency)>,
+    ) {
         let kept = &mut *self.0.lock();
         let mut operations = BTreeMap::new();
         for (operation, latency) in now {
@@ -58,12 +63,21 @@ impl History {
         if kept.points.len() == POINTS {
             kept.points.pop_front();
         }
-        kept.points.push_back(Point { time_ms, operations });
+        kept.points.push_back(Point {
+            time_ms,
+            operations,
+        });
     }
 
     /// Returns the points after a Unix time in milliseconds.
     pub(super) fn after(&self, time_ms: u64) -> Vec<Point> {
-        self.0.lock().points.iter().filter(|point| point.time_ms > time_ms).cloned().collect()
+        self.0
+            .lock()
+            .points
+            .iter()
+            .filter(|point| point.time_ms > time_ms)
+            .cloned()
+            .collect()
     }
 }
 
@@ -93,7 +107,13 @@ mod tests {
         let history = History::default();
         let reads = Histogram::default();
         let latency = || {
-            vec![(Operation::Read, OperationLatency { done: reads.read(), ..OperationLatency::default() })]
+            vec![(
+                Operation::Read,
+                OperationLatency {
+                    done: reads.read(),
+                    ..OperationLatency::default()
+                },
+            )]
         };
         for time_ms in 1..=200 {
             for _ in 0..10 {

@@ -92,10 +92,19 @@ pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node
             return Ok((Node::open(settings, env).await?, None));
         };
         let tokens = Tokens::of(&settings.tls).map_err(|error| error.during("open"))?;
-        let listener = listen(&address).await.map_err(|error| error.during("open"))?;
+        let listener = listen(&address)
+            .await
+            .map_err(|error| error.during("open"))?;
         // Hostnames that clients may use for this machine.
-        let named = [Some(&address), settings.advertise.as_ref(), settings.listen.as_ref()];
-        let named = named.into_iter().flatten().filter_map(|address| parse_address(address).ok());
+        let named = [
+            Some(&address),
+            settings.advertise.as_ref(),
+            settings.listen.as_ref(),
+        ];
+        let named = named
+            .into_iter()
+            .flatten()
+            .filter_map(|address| parse_address(address).ok());
         let names: Vec<_> = named.map(|(host, _)| host).collect();
         let access = Access::new(names, tokens, guarded(&settings, &address));
         let node = Node::open(settings, env).await?;
@@ -117,7 +126,9 @@ fn guarded(settings: &Settings, address: &str) -> Option<&'static str> {
 async fn listen(address: &str) -> Result<TcpListener> {
     let (host, port) = parse_address(address)?;
     let fault = |error| Error::io(format!("admin: cannot listen on {address}"), error);
-    let listener = TcpListener::bind((host.as_str(), port)).await.map_err(fault)?;
+    let listener = TcpListener::bind((host.as_str(), port))
+        .await
+        .map_err(fault)?;
     close_in_children(&listener);
     Ok(listener)
 }
@@ -130,7 +141,9 @@ impl Page {
     }
 
     fn serve(node: &Node, listener: TcpListener, access: Access) -> Result<Self> {
-        let address = listener.local_addr().map_err(|error| Error::io("admin: its address", error))?;
+        let address = listener
+            .local_addr()
+            .map_err(|error| Error::io("admin: its address", error))?;
         let open = CancellationToken::new();
         let shared = Arc::new(Shared {
             node: node.clone(),
@@ -147,9 +160,14 @@ impl Page {
         });
         let until = open.clone();
         node.env().spawn(async move {
-            let _ended = until.run_until_cancelled(accept(&shared, &listener, &until)).await;
+            let _ended = until
+                .run_until_cancelled(accept(&shared, &listener, &until))
+                .await;
         });
-        Ok(Self { address: address.to_string(), _open: open.drop_guard() })
+        Ok(Self {
+            address: address.to_string(),
+            _open: open.drop_guard(),
+        })
     }
 }
 
@@ -160,7 +178,11 @@ async fn record(shared: &Shared) {
     loop {
         env.sleep(INTERVAL).await;
         let now = env.now();
-        shared.history.add(env.unix_ms(), now.saturating_duration_since(last), shared.node.operations());
+        shared.history.add(
+            env.unix_ms(),
+            now.saturating_duration_since(last),
+            shared.node.operations(),
+        );
         last = now;
         shared.changes.forget_idle();
     }
@@ -189,8 +211,14 @@ async fn accept(shared: &Arc<Shared>, listener: &TcpListener, open: &Cancellatio
         };
         // Over the limit: dropping the stream closes the connection.
         let address = peer.ip().to_canonical();
-        let Ok(permit) = connections.take(Some(address)) else { continue };
-        let peer = Peer { permit, address, charge: OnceLock::new() };
+        let Ok(permit) = connections.take(Some(address)) else {
+            continue;
+        };
+        let peer = Peer {
+            permit,
+            address,
+            charge: OnceLock::new(),
+        };
         close_in_children(&stream);
         let shared = Arc::clone(shared);
         let open = open.clone();
@@ -211,7 +239,8 @@ async fn converse(
     peer: &Peer,
     stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> hyper::Result<()> {
-    let answer = |request| async move { Ok::<_, Infallible>(routes::answer(shared, peer, request).await) };
+    let answer =
+        |request| async move { Ok::<_, Infallible>(routes::answer(shared, peer, request).await) };
     let service = service_fn(answer);
     // Without vectored writes: they would raise SIGPIPE in a host process that does not ignore it.
     http1::Builder::new()

@@ -20,21 +20,61 @@ enum Kind {
 
 /// The metrics of the core: name, type and help text.
 const METRICS: [(&str, Kind, &str); 52] = [
-    ("anti_entropy_bytes", Counter, "Bytes sent and received to compare replicas"),
-    ("anti_entropy_compared", Counter, "Keys that were compared with another owner's"),
-    ("anti_entropy_equal", Counter, "Comparisons of replicas that found no difference"),
+    (
+        "anti_entropy_bytes",
+        Counter,
+        "Bytes sent and received to compare replicas",
+    ),
+    (
+        "anti_entropy_compared",
+        Counter,
+        "Keys that were compared with another owner's",
+    ),
+    (
+        "anti_entropy_equal",
+        Counter,
+        "Comparisons of replicas that found no difference",
+    ),
     (
         "anti_entropy_oldest_ms",
         Gauge,
         "Time since the last complete comparison with other owners, for the replica that has waited longest",
     ),
-    ("anti_entropy_pulled", Counter, "Records that comparisons copied to this node"),
-    ("anti_entropy_pushed", Counter, "Records that comparisons copied from this node to other owners"),
-    ("background_share", Gauge, "Share of its time that a node with requests gives to repairs and moves"),
-    ("cache_bytes", Gauge, "Bytes of the values in the shards of caches that this node leads"),
-    ("cache_evictions", Counter, "Values that this node evicted from caches"),
-    ("cache_hits", Counter, "Reads of caches that this node answered with a value"),
-    ("cache_misses", Counter, "Reads of caches that this node answered without a value"),
+    (
+        "anti_entropy_pulled",
+        Counter,
+        "Records that comparisons copied to this node",
+    ),
+    (
+        "anti_entropy_pushed",
+        Counter,
+        "Records that comparisons copied from this node to other owners",
+    ),
+    (
+        "background_share",
+        Gauge,
+        "Share of its time that a node with requests gives to repairs and moves",
+    ),
+    (
+        "cache_bytes",
+        Gauge,
+        "Bytes of the values in the shards of caches that this node leads",
+    ),
+    (
+        "cache_evictions",
+        Counter,
+        "Values that this node evicted from caches",
+    ),
+    (
+        "cache_hits",
+        Counter,
+        "Reads of caches that this node answered with a value",
+    ),
+    (
+        "cache_misses",
+        Counter,
+        "Reads of caches that this node answered without a value",
+    ),
     (
         "clock_lead_ms",
         Gauge,
@@ -45,21 +85,73 @@ const METRICS: [(&str, Kind, &str); 52] = [
         Gauge,
         "Partitions that this node has to compare with an owner that missed too many writes",
     ),
-    ("cross_dc_bytes", Counter, "Bytes sent to other data centres, compressed"),
-    ("cross_dc_hints_pending", Gauge, "Keys that still have to be sent to other data centres"),
-    ("cross_dc_raw_bytes", Counter, "Bytes sent to other data centres, before compression"),
-    ("cross_dc_records", Counter, "Records sent to other data centres"),
-    ("engine_background_failures", Counter, "Background writes of the storage engine that failed"),
-    ("engine_batches_applied", Counter, "Batches that the storage engine applied"),
-    ("engine_damages", Counter, "Damaged parts of files that were taken out of use"),
-    ("engine_log_bytes", Gauge, "Bytes of the storage engine's log"),
-    ("engine_memory_bytes", Gauge, "Bytes of the storage engine's memtable"),
-    ("engine_table_bytes", Gauge, "Bytes of the storage engine's tables"),
+    (
+        "cross_dc_bytes",
+        Counter,
+        "Bytes sent to other data centres, compressed",
+    ),
+    (
+        "cross_dc_hints_pending",
+        Gauge,
+        "Keys that still have to be sent to other data centres",
+    ),
+    (
+        "cross_dc_raw_bytes",
+        Counter,
+        "Bytes sent to other data centres, before compression",
+    ),
+    (
+        "cross_dc_records",
+        Counter,
+        "Records sent to other data centres",
+    ),
+    (
+        "engine_background_failures",
+        Counter,
+        "Background writes of the storage engine that failed",
+    ),
+    (
+        "engine_batches_applied",
+        Counter,
+        "Batches that the storage engine applied",
+    ),
+    (
+        "engine_damages",
+        Counter,
+        "Damaged parts of files that were taken out of use",
+    ),
+    (
+        "engine_log_bytes",
+        Gauge,
+        "Bytes of the storage engine's log",
+    ),
+    (
+        "engine_memory_bytes",
+        Gauge,
+        "Bytes of the storage engine's memtable",
+    ),
+    (
+        "engine_table_bytes",
+        Gauge,
+        "Bytes of the storage engine's tables",
+    ),
     ("engine_tables", Gauge, "Tables of the storage engine"),
     ("events", Counter, "Events that this node published"),
-    ("fallback_bytes", Gauge, "Bytes that this node stores for unavailable owners"),
-    ("fallback_drained", Counter, "Fallback replicas that were handed over to their owners"),
-    ("fallback_replicas", Gauge, "Fallback replicas that this node stores for unavailable owners"),
+    (
+        "fallback_bytes",
+        Gauge,
+        "Bytes that this node stores for unavailable owners",
+    ),
+    (
+        "fallback_drained",
+        Counter,
+        "Fallback replicas that were handed over to their owners",
+    ),
+    (
+        "fallback_replicas",
+        Gauge,
+        "Fallback replicas that this node stores for unavailable owners",
+    ),
     ("gossip_bytes_sent", Counter, "Bytes of gossip sent"),
     ("hints_bytes", Gauge, "Bytes of the keys with pending hints"),
     (
@@ -68,34 +160,106 @@ const METRICS: [(&str, Kind, &str); 52] = [
         "How often hints were replaced by a comparison of the whole partition, as there were too many",
     ),
     ("hints_delivered", Counter, "Hints that were delivered"),
-    ("hints_pending", Gauge, "Keys with pending hints: writes that an owner has missed"),
-    ("local_reads", Counter, "Reads that this node answered from its own replica under a lease"),
-    ("merkle_trees_built", Counter, "Merkle trees that were built"),
-    ("merkle_trees_wanted", Gauge, "Merkle trees that have yet to be built"),
-    ("move_pulled", Counter, "Records that this node copied as a new owner of partitions"),
-    ("partitions_lost", Gauge, "Partitions that lost all replicas when members were removed"),
-    ("partitions_moving", Gauge, "Partitions that are changing owners"),
-    ("replicas_damaged", Counter, "Replicas on this disk that were found damaged"),
-    ("replicas_held", Gauge, "Partitions of which this node has a replica"),
+    (
+        "hints_pending",
+        Gauge,
+        "Keys with pending hints: writes that an owner has missed",
+    ),
+    (
+        "local_reads",
+        Counter,
+        "Reads that this node answered from its own replica under a lease",
+    ),
+    (
+        "merkle_trees_built",
+        Counter,
+        "Merkle trees that were built",
+    ),
+    (
+        "merkle_trees_wanted",
+        Gauge,
+        "Merkle trees that have yet to be built",
+    ),
+    (
+        "move_pulled",
+        Counter,
+        "Records that this node copied as a new owner of partitions",
+    ),
+    (
+        "partitions_lost",
+        Gauge,
+        "Partitions that lost all replicas when members were removed",
+    ),
+    (
+        "partitions_moving",
+        Gauge,
+        "Partitions that are changing owners",
+    ),
+    (
+        "replicas_damaged",
+        Counter,
+        "Replicas on this disk that were found damaged",
+    ),
+    (
+        "replicas_held",
+        Gauge,
+        "Partitions of which this node has a replica",
+    ),
     (
         "replicas_out_of_sync",
         Gauge,
         "Replicas that are being compared or moved, and owners that still miss writes",
     ),
-    ("requests_refused_overloaded", Counter, "Requests that were refused because too many were in flight"),
-    ("shards_led", Gauge, "Partitions of strong buckets that this node leads"),
+    (
+        "requests_refused_overloaded",
+        Counter,
+        "Requests that were refused because too many were in flight",
+    ),
+    (
+        "shards_led",
+        Gauge,
+        "Partitions of strong buckets that this node leads",
+    ),
     (
         "siblings_max",
         Gauge,
         "Largest number of siblings that a write has left on one key since the start of this node",
     ),
-    ("siblings_written", Counter, "Writes that left several siblings on a key"),
-    ("tombstone_gc_pending", Gauge, "Deleted keys whose tombstones are about to be removed"),
-    ("tombstone_gc_removed", Counter, "Deleted keys whose tombstones were removed"),
-    ("tombstone_gc_truncated", Counter, "Version vectors that were truncated"),
-    ("tombstone_gc_waits_for", Gauge, "Unavailable members that prevent the removal of tombstones"),
-    ("topology_epoch", Gauge, "Epoch of the topology that this node uses"),
-    ("version_in_use", Gauge, "Version of the protocol and formats that the cluster uses"),
+    (
+        "siblings_written",
+        Counter,
+        "Writes that left several siblings on a key",
+    ),
+    (
+        "tombstone_gc_pending",
+        Gauge,
+        "Deleted keys whose tombstones are about to be removed",
+    ),
+    (
+        "tombstone_gc_removed",
+        Counter,
+        "Deleted keys whose tombstones were removed",
+    ),
+    (
+        "tombstone_gc_truncated",
+        Counter,
+        "Version vectors that were truncated",
+    ),
+    (
+        "tombstone_gc_waits_for",
+        Gauge,
+        "Unavailable members that prevent the removal of tombstones",
+    ),
+    (
+        "topology_epoch",
+        Gauge,
+        "Epoch of the topology that this node uses",
+    ),
+    (
+        "version_in_use",
+        Gauge,
+        "Version of the protocol and formats that the cluster uses",
+    ),
 ];
 
 /// A metrics response under construction.
@@ -106,12 +270,18 @@ impl Page {
     /// Writes the header of a metric and returns its full name.
     fn open(&mut self, name: &str, kind: &str, help: &str) -> String {
         let name = format!("ringkeep_{name}");
-        self.write(format_args!("# HELP {name} {help}.\n# TYPE {name} {kind}\n"));
+        self.write(format_args!(
+            "# HELP {name} {help}.\n# TYPE {name} {kind}\n"
+        ));
         name
     }
 
     fn sample(&mut self, name: &str, labels: &str, value: impl Display) {
-        let labels = if labels.is_empty() { String::new() } else { format!("{{{labels}}}") };
+        let labels = if labels.is_empty() {
+            String::new()
+        } else {
+            format!("{{{labels}}}")
+        };
         self.write(format_args!("{name}{labels} {value}\n"));
     }
 
@@ -142,13 +312,19 @@ pub(super) fn text(node: &Node, status: &Status, refusals: &Refusals) -> String 
     let mut page = Page::default();
     let name = page.open("info", "gauge", "Always 1; the labels identify the node");
     let version = env!("CARGO_PKG_VERSION");
-    page.sample(&name, &format!("id=\"{}\",version=\"{version}\"", node.id()), 1);
+    page.sample(
+        &name,
+        &format!("id=\"{}\",version=\"{version}\"", node.id()),
+        1,
+    );
     operations(&mut page, &node.operations());
     cluster(&mut page, status, &node.peer_loads());
     jobs(&mut page, node);
     let mut counted = node.metrics();
     for (name, kind, help) in METRICS {
-        let Some(value) = counted.remove(name) else { continue };
+        let Some(value) = counted.remove(name) else {
+            continue;
+        };
         let (name, value) = match name.strip_suffix("_ms") {
             Some(name) => (format!("{name}_seconds"), value / 1e3),
             None => (name.to_owned(), value),
@@ -159,13 +335,21 @@ pub(super) fn text(node: &Node, status: &Status, refusals: &Refusals) -> String 
         };
         page.sample(&name, "", value);
     }
-    let name = page.open("problem", "gauge", "1 while the node has this problem; its status says what to do");
+    let name = page.open(
+        "problem",
+        "gauge",
+        "1 while the node has this problem; its status says what to do",
+    );
     for (what, value) in &counted {
         if let Some(kind) = what.strip_prefix("problem_") {
             page.sample(&name, &format!("kind=\"{kind}\""), value);
         }
     }
-    let name = page.open("refused_total", "counter", "Refused connections, requests and messages, by reason");
+    let name = page.open(
+        "refused_total",
+        "counter",
+        "Refused connections, requests and messages, by reason",
+    );
     for (what, count) in counted {
         if let Some(what) = what.strip_prefix("refused_") {
             page.sample(&name, &format!("reason=\"{what}\""), count);
@@ -178,7 +362,8 @@ pub(super) fn text(node: &Node, status: &Status, refusals: &Refusals) -> String 
 }
 
 fn operations(page: &mut Page, operations: &[(Operation, OperationLatency)]) {
-    let help = "Duration of the operations that this node handled for its application and for clients";
+    let help =
+        "Duration of the operations that this node handled for its application and for clients";
     let name = page.open("operation_duration_seconds", "histogram", help);
     for (operation, latency) in operations {
         for (outcome, taken) in [("done", &latency.done), ("failed", &latency.failed)] {
@@ -189,7 +374,11 @@ fn operations(page: &mut Page, operations: &[(Operation, OperationLatency)]) {
                 let labels = format!("{labels},le=\"{}\"", bound.as_secs_f64());
                 page.sample(&format!("{name}_bucket"), &labels, seen);
             }
-            page.sample(&format!("{name}_bucket"), &format!("{labels},le=\"+Inf\""), taken.count());
+            page.sample(
+                &format!("{name}_bucket"),
+                &format!("{labels},le=\"+Inf\""),
+                taken.count(),
+            );
             page.sample(&format!("{name}_sum"), &labels, taken.sum().as_secs_f64());
             page.sample(&format!("{name}_count"), &labels, taken.count());
         }
@@ -207,25 +396,50 @@ fn cluster(page: &mut Page, status: &Status, peers: &[PeerLoad]) {
     let help = "Whether a member is up, as this node sees it";
     page.members("member_up", help, members, |member| Some(up(&member.state)));
     let help = "Share of the default bucket's replicas that a member owns";
-    page.members("member_owns_ratio", help, members, |member| Some(member.owns));
-    let help = "Keys, partitions and fallback replicas that this node still has to hand over to a member";
-    page.members("member_hints_pending", help, members, |member| Some(member.hints_pending));
+    page.members("member_owns_ratio", help, members, |member| {
+        Some(member.owns)
+    });
+    let help =
+        "Keys, partitions and fallback replicas that this node still has to hand over to a member";
+    page.members("member_hints_pending", help, members, |member| {
+        Some(member.hints_pending)
+    });
     let peer_of = |number| peers.iter().find(|peer| peer.number == number);
-    let help = "Operations in flight at a member, as it last reported, rounded up to a power of two";
-    page.members("member_load", help, members, |member| peer_of(member.number)?.load);
+    let help =
+        "Operations in flight at a member, as it last reported, rounded up to a power of two";
+    page.members("member_load", help, members, |member| {
+        peer_of(member.number)?.load
+    });
     let help = "How far a member's clock is ahead of this node's";
-    #[expect(clippy::cast_precision_loss, reason = "a clock that is off by ages need not be exact")]
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "a clock that is off by ages need not be exact"
+    )]
     let ahead = |peer: &PeerLoad| peer.clock_ahead_ms.map(|ms| ms as f64 / 1e3);
-    page.members("member_clock_ahead_seconds", help, members, |member| ahead(peer_of(member.number)?));
+    page.members("member_clock_ahead_seconds", help, members, |member| {
+        ahead(peer_of(member.number)?)
+    });
 }
 
 fn jobs(page: &mut Page, node: &Node) {
-    let running: Vec<_> = node.jobs().into_iter().filter(|job| job.outcome.is_none()).collect();
-    let name = page.open("jobs_running", "gauge", "Long operations that are running on this node");
+    let running: Vec<_> = node
+        .jobs()
+        .into_iter()
+        .filter(|job| job.outcome.is_none())
+        .collect();
+    let name = page.open(
+        "jobs_running",
+        "gauge",
+        "Long operations that are running on this node",
+    );
     page.sample(&name, "", running.len());
     let help = "Progress of the slowest long operation from 0 to 1, or 1 if none is running";
     let name = page.open("jobs_progress_ratio", "gauge", help);
-    page.sample(&name, "", running.iter().map(|job| job.progress).fold(1.0, f64::min));
+    page.sample(
+        &name,
+        "",
+        running.iter().map(|job| job.progress).fold(1.0, f64::min),
+    );
 }
 
 #[cfg(test)]
@@ -241,22 +455,34 @@ mod tests {
         let known: Vec<_> = METRICS.iter().map(|(name, ..)| *name).collect();
         let counted = node.metrics();
         let labelled = |name: &&str| name.starts_with("refused_") || name.starts_with("problem_");
-        let counted: Vec<_> = counted.keys().map(String::as_str).filter(|name| !labelled(name)).collect();
+        let counted: Vec<_> = counted
+            .keys()
+            .map(String::as_str)
+            .filter(|name| !labelled(name))
+            .collect();
         assert_eq!(counted, known);
         node.default_bucket().put("k", "v").await.unwrap();
         let text = text(&node, &node.status().await.unwrap(), &Refusals::default());
-        assert!(
-            text.contains("ringkeep_operation_duration_seconds_count{operation=\"put\",outcome=\"done\"} 1")
-        );
+        assert!(text.contains(
+            "ringkeep_operation_duration_seconds_count{operation=\"put\",outcome=\"done\"} 1"
+        ));
         let mut opened = std::collections::BTreeSet::new();
         for line in text.lines() {
             if let Some(rest) = line.strip_prefix("# TYPE ") {
-                assert!(opened.insert(rest.split(' ').next().unwrap().to_owned()), "{line} occurs twice");
+                assert!(
+                    opened.insert(rest.split(' ').next().unwrap().to_owned()),
+                    "{line} occurs twice"
+                );
             } else if !line.starts_with('#') {
                 let (name, value) = line.rsplit_once(' ').unwrap();
                 let name = name.split('{').next().unwrap();
-                let whole = ["_bucket", "_sum", "_count"].iter().find_map(|end| name.strip_suffix(end));
-                assert!(opened.contains(name) || whole.is_some_and(|name| opened.contains(name)), "{line}");
+                let whole = ["_bucket", "_sum", "_count"]
+                    .iter()
+                    .find_map(|end| name.strip_suffix(end));
+                assert!(
+                    opened.contains(name) || whole.is_some_and(|name| opened.contains(name)),
+                    "{line}"
+                );
                 assert!(value.parse::<f64>().is_ok(), "{line}");
             }
         }

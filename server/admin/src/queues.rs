@@ -25,18 +25,37 @@ pub struct QueueRow {
 /// # Errors
 /// As for a scan.
 pub async fn queues(store: &Store, bucket: Option<&str>, limit: usize) -> Result<Vec<QueueRow>> {
-    let strong = store.buckets()?.into_iter().filter(|settings| settings.kind == Kind::Strong);
+    let strong = store
+        .buckets()?
+        .into_iter()
+        .filter(|settings| settings.kind == Kind::Strong);
     let buckets: Vec<String> = match bucket {
         Some(name) => vec![name.to_owned()],
         None => strong.map(|settings| settings.name).collect(),
     };
     let mut rows = Vec::new();
     for bucket in buckets {
-        for (name, stats) in store.bucket(&bucket).queues((limit - rows.len()) as u64).await? {
-            let QueueStats { waiting, claimed, dead, age } = stats;
+        for (name, stats) in store
+            .bucket(&bucket)
+            .queues((limit - rows.len()) as u64)
+            .await?
+        {
+            let QueueStats {
+                waiting,
+                claimed,
+                dead,
+                age,
+            } = stats;
             let name = String::from_utf8_lossy(&name).into();
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
-            rows.push(QueueRow { bucket: bucket.clone(), name, waiting, claimed, dead, age_ms });
+            rows.push(QueueRow {
+                bucket: bucket.clone(),
+                name,
+                waiting,
+                claimed,
+                dead,
+                age_ms,
+            });
         }
     }
     Ok(rows)

@@ -77,7 +77,12 @@ pub struct Route {
 }
 
 const fn get(path: &'static str, right: Right, endpoint: Endpoint) -> Route {
-    Route { method: "GET", path, right, endpoint }
+    Route {
+        method: "GET",
+        path,
+        right,
+        endpoint,
+    }
 }
 
 const fn file(path: &'static str, content: &'static str, text: &'static str) -> Route {
@@ -91,7 +96,12 @@ const fn document(path: &'static str, text: &'static str) -> Route {
 }
 
 const fn post(path: &'static str, endpoint: Endpoint) -> Route {
-    Route { method: "POST", path, right: Right::Administer, endpoint }
+    Route {
+        method: "POST",
+        path,
+        right: Right::Administer,
+        endpoint,
+    }
 }
 
 /// All routes.
@@ -99,9 +109,19 @@ pub const ROUTES: &[Route] = &[
     // Public for the same reason as files.
     get("/", Right::Probe, Endpoint::Page),
     file("/icon.svg", "image/svg+xml", include_str!("page/icon.svg")),
-    file("/api/v1/openapi.json", "application/json", include_str!("openapi.json")),
-    document("/docs/concepts.txt", include_str!("../../../docs/CONCEPTS.md")),
-    document("/docs/operations.txt", include_str!("../../../docs/OPERATIONS.md")),
+    file(
+        "/api/v1/openapi.json",
+        "application/json",
+        include_str!("openapi.json"),
+    ),
+    document(
+        "/docs/concepts.txt",
+        include_str!("../../../docs/CONCEPTS.md"),
+    ),
+    document(
+        "/docs/operations.txt",
+        include_str!("../../../docs/OPERATIONS.md"),
+    ),
     get("/health", Right::Probe, Endpoint::Health),
     get("/ready", Right::Probe, Endpoint::Ready),
     get("/started", Right::Probe, Endpoint::Started),
@@ -136,7 +156,10 @@ struct Query {
 
 impl Query {
     fn parse(text: &str) -> Result<Self> {
-        let pairs = parse_pairs(text)?.into_iter().map(|(name, value)| (name, value.into())).collect();
+        let pairs = parse_pairs(text)?
+            .into_iter()
+            .map(|(name, value)| (name, value.into()))
+            .collect();
         serde_json::from_value(serde_json::Value::Object(pairs))
             .map_err(|error| Error::invalid(error.to_string()))
     }
@@ -170,9 +193,9 @@ pub(super) async fn answer(shared: &Shared, peer: &Peer, request: Request<Incomi
     account.turn().await;
     account.work(REQUEST_WORK);
     match admitted {
-        Ok((route, grant)) => {
-            carry_out(shared, peer, route, grant, account, request).await.unwrap_or_else(Answer::from)
-        }
+        Ok((route, grant)) => carry_out(shared, peer, route, grant, account, request)
+            .await
+            .unwrap_or_else(Answer::from),
         Err(refusal) => *refusal,
     }
 }
@@ -185,7 +208,11 @@ fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<A
     let path = request.uri().path();
     let headers = request.headers();
     let routes_at_path: Vec<&Route> = ROUTES.iter().filter(|route| route.path == path).collect();
-    let method = if request.method() == Method::HEAD { "GET" } else { request.method().as_str() };
+    let method = if request.method() == Method::HEAD {
+        "GET"
+    } else {
+        request.method().as_str()
+    };
     let Some(route) = routes_at_path.iter().find(|route| route.method == method) else {
         let Some(other) = routes_at_path.first() else {
             let text = format!("there is nothing at {path:?}");
@@ -193,17 +220,23 @@ fn admit(shared: &Shared, request: &Request<Incoming>) -> Result<Admitted, Box<A
         };
         let text = format!("{path} takes {}, not {}", other.method, request.method());
         let mut answer = Answer::from(Refused::new(StatusCode::METHOD_NOT_ALLOWED, text));
-        answer.headers_mut().insert(ALLOW, HeaderValue::from_static(other.method));
+        answer
+            .headers_mut()
+            .insert(ALLOW, HeaderValue::from_static(other.method));
         return Err(Box::new(answer));
     };
-    let grant = shared.access.check(route.right, request.version(), headers).map_err(|refused| {
-        // A browser that opens the dashboard has no token yet, so this is not an attack.
-        let opens = refused.status == StatusCode::UNAUTHORIZED && !headers.contains_key(AUTHORIZATION);
-        if !opens || route.right == Right::Administer {
-            note(shared, route, &refused);
-        }
-        Box::new(refused.into())
-    })?;
+    let grant = shared
+        .access
+        .check(route.right, request.version(), headers)
+        .map_err(|refused| {
+            // A browser that opens the dashboard has no token yet, so this is not an attack.
+            let opens =
+                refused.status == StatusCode::UNAUTHORIZED && !headers.contains_key(AUTHORIZATION);
+            if !opens || route.right == Right::Administer {
+                note(shared, route, &refused);
+            }
+            Box::new(refused.into())
+        })?;
     Ok((route, grant))
 }
 
@@ -225,7 +258,11 @@ async fn carry_out(
     if peer.charge.get().is_none() {
         let mut charge = account.input();
         let has_token = grant.as_ref().is_some_and(|grant| grant.token.is_some());
-        charge.set(CONNECTION_BYTES.max(if has_token { account.bytes_max() / ACCOUNT_PARTS } else { 0 }))?;
+        charge.set(CONNECTION_BYTES.max(if has_token {
+            account.bytes_max() / ACCOUNT_PARTS
+        } else {
+            0
+        }))?;
         peer.charge.get_or_init(|| charge);
     }
     let token = grant.and_then(|grant| grant.token);
@@ -244,12 +281,17 @@ async fn carry_out(
         return act(&shared.node, route.endpoint, &body).await;
     }
     let query = query()?;
-    Scope::new(account).run(show(shared, route.endpoint, &query)).await
+    Scope::new(account)
+        .run(show(shared, route.endpoint, &query))
+        .await
 }
 
 /// Describes the client in the audit log.
 fn asker(token: Option<&str>) -> String {
-    token.map_or_else(|| "the page".to_owned(), |token| format!("token {token} by the page"))
+    token.map_or_else(
+        || "the page".to_owned(),
+        |token| format!("token {token} by the page"),
+    )
 }
 
 /// Counts a denied request and logs it at increasing intervals. An admin request with a known token is always
@@ -257,7 +299,9 @@ fn asker(token: Option<&str>) -> String {
 fn note(shared: &Shared, route: &Route, refused: &Refused) {
     let path = route.path;
     let reason = refused.message.as_str();
-    let telling = shared.refusals.note("page_access", &format!("{path}: {reason}"));
+    let telling = shared
+        .refusals
+        .note("page_access", &format!("{path}: {reason}"));
     if route.right == Right::Administer && (telling || refused.token.is_some()) {
         let by = asker(refused.token.as_deref());
         tracing::warn!(
@@ -268,12 +312,21 @@ fn note(shared: &Shared, route: &Route, refused: &Refused) {
 }
 
 async fn whole(node: &Node, body: Incoming) -> Result<Bytes, Refused> {
-    let come = node.env().deadline(BODY_TIMEOUT).limit(Limited::new(body, BODY_BYTES_MAX).collect()).await;
+    let come = node
+        .env()
+        .deadline(BODY_TIMEOUT)
+        .limit(Limited::new(body, BODY_BYTES_MAX).collect())
+        .await;
     let too_much = |_| {
         let text = format!("the body is incomplete, or has more than {BODY_BYTES_MAX} bytes");
         Refused::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     };
-    let slow = |_| Refused::new(StatusCode::REQUEST_TIMEOUT, "the body did not arrive in time");
+    let slow = |_| {
+        Refused::new(
+            StatusCode::REQUEST_TIMEOUT,
+            "the body did not arrive in time",
+        )
+    };
     Ok(come.map_err(slow)?.map_err(too_much)?.to_bytes())
 }
 
@@ -285,7 +338,10 @@ fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// their progress.
 async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Refused> {
     let job = match endpoint {
-        Endpoint::Repair => node.repair(parse_json::<OfBucket>(body)?.bucket.as_deref()).await?,
+        Endpoint::Repair => {
+            node.repair(parse_json::<OfBucket>(body)?.bucket.as_deref())
+                .await?
+        }
         Endpoint::Remove => {
             let OfMember { id, force } = parse_json(body)?;
             node.remove(&id, force).await?
@@ -295,7 +351,10 @@ async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Ref
             node.start_job(AdminOperation::Leave { node_id }).await?
         }
     };
-    Ok(answer::json(StatusCode::ACCEPTED, &json!({ "job": job.id().to_string() })))
+    Ok(answer::json(
+        StatusCode::ACCEPTED,
+        &json!({ "job": job.id().to_string() }),
+    ))
 }
 
 async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answer, Refused> {
@@ -309,9 +368,10 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
         // Probes need no token, so this does not show the notes.
         Endpoint::Healthy => match node.status().await?.health.as_str() {
             "healthy" => answer::line(ok, "healthy"),
-            health => {
-                answer::line(StatusCode::SERVICE_UNAVAILABLE, &format!("{health}: see \"ringkeep status\""))
-            }
+            health => answer::line(
+                StatusCode::SERVICE_UNAVAILABLE,
+                &format!("{health}: see \"ringkeep status\""),
+            ),
         },
         Endpoint::Metrics => {
             let text = metrics::text(node, &node.status().await?, &shared.refusals);
@@ -322,27 +382,50 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
         Endpoint::History => {
             let after = query.after_ms.as_deref().unwrap_or("0");
             let after = after.parse().map_err(|_| {
-                Error::invalid(format!("after_ms={after:?} is not a time: give Unix milliseconds"))
+                Error::invalid(format!(
+                    "after_ms={after:?} is not a time: give Unix milliseconds"
+                ))
             })?;
             answer::json(ok, &shared.history.after(after))
         }
         Endpoint::Buckets => answer::json(ok, &node.buckets()?),
         Endpoint::Caches => {
             let metrics = node.metrics();
-            let figure = |name| (name, metrics.get(&format!("cache_{name}")).copied().unwrap_or(0.0));
+            let figure = |name| {
+                (
+                    name,
+                    metrics
+                        .get(&format!("cache_{name}"))
+                        .copied()
+                        .unwrap_or(0.0),
+                )
+            };
             answer::json(
                 ok,
-                &std::collections::BTreeMap::from(["hits", "misses", "evictions", "bytes"].map(figure)),
+                &std::collections::BTreeMap::from(
+                    ["hits", "misses", "evictions", "bytes"].map(figure),
+                ),
             )
         }
-        Endpoint::Queues => answer::json(ok, &super::queues(node, query.bucket.as_deref(), QUEUES).await?),
-        Endpoint::Changes => {
-            answer::json(ok, &shared.changes.recent(node, query.bucket(), &query.prefix).await?)
-        }
+        Endpoint::Queues => answer::json(
+            ok,
+            &super::queues(node, query.bucket.as_deref(), QUEUES).await?,
+        ),
+        Endpoint::Changes => answer::json(
+            ok,
+            &shared
+                .changes
+                .recent(node, query.bucket(), &query.prefix)
+                .await?,
+        ),
         Endpoint::Events => {
             let last = node.events_page(EventsRequest::default()).await?.last;
             let after = Some(last.saturating_sub(EVENTS.into()));
-            let request = EventsRequest { after, max: EVENTS, ..EventsRequest::default() };
+            let request = EventsRequest {
+                after,
+                max: EVENTS,
+                ..EventsRequest::default()
+            };
             answer::json(ok, &node.events_page(request).await?.events)
         }
         Endpoint::Explain => {
@@ -354,16 +437,25 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
             answer::json(ok, &node.bucket(query.bucket()).explain(key).await?)
         }
         Endpoint::Siblings => {
-            let after =
-                query.after_hex.as_deref().map(|digits| of_digits("after_hex", digits)).transpose()?;
+            let after = query
+                .after_hex
+                .as_deref()
+                .map(|digits| of_digits("after_hex", digits))
+                .transpose()?;
             answer::json(ok, &views::siblings(node, query.bucket(), after).await?)
         }
-        Endpoint::Health | Endpoint::Repair | Endpoint::Leave | Endpoint::Remove => answer::line(ok, "alive"),
+        Endpoint::Health | Endpoint::Repair | Endpoint::Leave | Endpoint::Remove => {
+            answer::line(ok, "alive")
+        }
     })
 }
 
 fn of_digits(name: &str, digits: &str) -> Result<Vec<u8>> {
-    let fault = || Error::invalid(format!("{name} is not an even number of hexadecimal digits"));
+    let fault = || {
+        Error::invalid(format!(
+            "{name} is not an even number of hexadecimal digits"
+        ))
+    };
     hex::decode(digits).ok_or_else(fault)
 }
 
@@ -371,8 +463,9 @@ fn of_digits(name: &str, digits: &str) -> Result<Vec<u8>> {
 fn ready(checked: ringkeep::Result<()>) -> Answer {
     match checked {
         Ok(()) => answer::line(StatusCode::OK, "ready"),
-        Err(error) => {
-            answer::line(StatusCode::SERVICE_UNAVAILABLE, &format!("not ready: {}", error.message()))
-        }
+        Err(error) => answer::line(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &format!("not ready: {}", error.message()),
+        ),
     }
 }

@@ -44,8 +44,21 @@ impl From<JobReport> for Job {
             Some(Ok(())) => ("done", None),
             Some(Err(error)) => ("failed", Some(error.to_string())),
         };
-        let JobReport { id, kind, progress, detail, .. } = report;
-        Self { id: id.to_string(), kind, progress, detail, state, error }
+        let JobReport {
+            id,
+            kind,
+            progress,
+            detail,
+            ..
+        } = report;
+        Self {
+            id: id.to_string(),
+            kind,
+            progress,
+            detail,
+            state,
+            error,
+        }
     }
 }
 
@@ -58,9 +71,16 @@ pub(super) async fn overview(node: &Node) -> Result<Value> {
         let peer = peers.iter().find(|peer| peer.number == info.number);
         let load = peer.and_then(|peer| peer.load);
         let clock_ahead_ms = peer.and_then(|peer| peer.clock_ahead_ms);
-        Member { info, load, clock_ahead_ms }
+        Member {
+            info,
+            load,
+            clock_ahead_ms,
+        }
     };
-    let members: Vec<_> = std::mem::take(&mut status.members).into_iter().map(member).collect();
+    let members: Vec<_> = std::mem::take(&mut status.members)
+        .into_iter()
+        .map(member)
+        .collect();
     let more = json!({
         "id": node.id(),
         "time_ms": node.env().unix_ms(),
@@ -99,11 +119,19 @@ pub(super) async fn ring(node: &Node, bucket: &str) -> Result<Ring> {
     let owners = bucket.owners()?;
     let leaders = bucket.leaders().await?;
     let number = |id: &String| topology.member_with_id(id).map(|member| member.number.0);
-    let moving = topology.partition_ids().filter(|partition| !topology.is_at_rest(*partition));
+    let moving = topology
+        .partition_ids()
+        .filter(|partition| !topology.is_at_rest(*partition));
     Ok(Ring {
         epoch: topology.epoch.number,
-        owners: owners.iter().map(|ids| ids.iter().filter_map(number).collect()).collect(),
-        leaders: leaders.iter().map(|id| id.as_ref().and_then(number)).collect(),
+        owners: owners
+            .iter()
+            .map(|ids| ids.iter().filter_map(number).collect())
+            .collect(),
+        leaders: leaders
+            .iter()
+            .map(|id| id.as_ref().and_then(number))
+            .collect(),
         moving: moving.map(|partition| partition.0).collect(),
     })
 }
@@ -126,14 +154,31 @@ struct Conflicted {
     siblings: usize,
 }
 
-pub(super) async fn siblings(node: &Node, bucket: &str, after: Option<Vec<u8>>) -> Result<Siblings> {
+pub(super) async fn siblings(
+    node: &Node,
+    bucket: &str,
+    after: Option<Vec<u8>>,
+) -> Result<Siblings> {
     // The next possible key is the last one followed by a zero byte.
-    let start = after.map(|key| [key.as_slice(), &[0]].concat()).unwrap_or_default();
-    let read = ReadOptions { consistency: Some(Consistency::One), ..ReadOptions::default() };
+    let start = after
+        .map(|key| [key.as_slice(), &[0]].concat())
+        .unwrap_or_default();
+    let read = ReadOptions {
+        consistency: Some(Consistency::One),
+        ..ReadOptions::default()
+    };
     // The keys of strong buckets have no siblings, so none is scanned.
-    let is_strong = node.buckets()?.iter().any(|info| info.name == bucket && info.kind == Kind::Strong);
+    let is_strong = node
+        .buckets()?
+        .iter()
+        .any(|info| info.name == bucket && info.kind == Kind::Strong);
     let limit = if is_strong { 0 } else { LOOKED_AT_MAX };
-    let options = ScanOptions { start: start.into(), limit: Some(limit), read, ..Default::default() };
+    let options = ScanOptions {
+        start: start.into(),
+        limit: Some(limit),
+        read,
+        ..Default::default()
+    };
     let mut scan = node.bucket(bucket).scan(options);
     let mut looked_at = 0;
     let mut last = Bytes::new();

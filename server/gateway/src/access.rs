@@ -44,7 +44,12 @@ impl Access {
             Some((level, principal)) => (level, shared.accounts().of(principal)),
             None => (AccessLevel::Nobody, shared.accounts().of_stranger()),
         };
-        Ok(Self { level, shown: None, buckets: None, charge: connect(&account)? })
+        Ok(Self {
+            level,
+            shown: None,
+            buckets: None,
+            charge: connect(&account)?,
+        })
     }
 
     /// The account that the client's commands are charged to.
@@ -53,17 +58,32 @@ impl Access {
     }
 
     /// Authenticates a client with a token as its password. `user` is `default` or the name of the token.
-    pub(super) fn log_in(&mut self, shared: &Shared, user: &[u8], password: &[u8]) -> Result<(), Reply> {
-        let wrong =
-            || Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned());
+    pub(super) fn log_in(
+        &mut self,
+        shared: &Shared,
+        user: &[u8],
+        password: &[u8],
+    ) -> Result<(), Reply> {
+        let wrong = || {
+            Reply::Error("WRONGPASS invalid username-password pair or user is disabled.".to_owned())
+        };
         let Some(tokens) = &shared.tokens else {
-            return if user == b"default" { Ok(()) } else { Err(wrong()) };
+            return if user == b"default" {
+                Ok(())
+            } else {
+                Err(wrong())
+            };
         };
         let token = std::str::from_utf8(password).map_err(|_| wrong())?;
         let token = Token::new(token).map_err(|_| wrong())?;
         let edition = tokens.edition();
         let grant = tokens.grant(&token).map_err(|_| wrong())?;
-        if user != b"default" && grant.token.as_ref().is_none_or(|name| name.as_bytes() != user) {
+        if user != b"default"
+            && grant
+                .token
+                .as_ref()
+                .is_none_or(|name| name.as_bytes() != user)
+        {
             return Err(wrong());
         }
         let level = level(&grant, shared)?;
@@ -82,10 +102,13 @@ impl Access {
     /// # Errors
     /// The error reply if the token was revoked or no longer allows access to the bucket.
     pub(super) fn renew(&mut self, shared: &Shared) -> Result<(), Reply> {
-        let (Some((token, edition)), Some(tokens)) = (&mut self.shown, &shared.tokens) else { return Ok(()) };
+        let (Some((token, edition)), Some(tokens)) = (&mut self.shown, &shared.tokens) else {
+            return Ok(());
+        };
         let now = tokens.edition();
         if *edition != now {
-            let gone = |_| Reply::Error("NOAUTH the token of this connection was revoked.".to_owned());
+            let gone =
+                |_| Reply::Error("NOAUTH the token of this connection was revoked.".to_owned());
             let grant = tokens.grant(token).map_err(gone)?;
             self.level = level(&grant, shared)?;
             self.buckets = buckets(&grant);
@@ -103,7 +126,9 @@ impl Access {
 
     /// Whether the client may use a bucket.
     pub(super) fn may_use(&self, bucket: &String) -> bool {
-        self.buckets.as_ref().is_none_or(|buckets| buckets.contains(bucket))
+        self.buckets
+            .as_ref()
+            .is_none_or(|buckets| buckets.contains(bucket))
     }
 
     /// Returns an error if the client may not run a command, which uses this bucket.
@@ -118,22 +143,34 @@ impl Access {
             return Some(not_valid(bucket));
         }
         (command.writes && self.level < AccessLevel::Writer).then(|| {
-            Reply::Error(format!("NOPERM this token has no permission to run the '{}' command", command.name))
+            Reply::Error(format!(
+                "NOPERM this token has no permission to run the '{}' command",
+                command.name
+            ))
         })
     }
 }
 
 fn buckets(grant: &Grant) -> Option<Vec<String>> {
-    grant.buckets.as_ref().map(|buckets| buckets.iter().cloned().collect())
+    grant
+        .buckets
+        .as_ref()
+        .map(|buckets| buckets.iter().cloned().collect())
 }
 
 fn not_valid(bucket: &str) -> Reply {
-    Reply::Error(format!("NOPERM this token is not valid for the bucket {bucket:?}"))
+    Reply::Error(format!(
+        "NOPERM this token is not valid for the bucket {bucket:?}"
+    ))
 }
 
 /// The permissions of a token, if it is valid for any of the gateway's buckets.
 fn level(grant: &Grant, shared: &Shared) -> Result<AccessLevel, Reply> {
-    if grant.buckets.as_ref().is_some_and(|buckets| !shared.buckets.iter().any(|one| buckets.contains(one))) {
+    if grant
+        .buckets
+        .as_ref()
+        .is_some_and(|buckets| !shared.buckets.iter().any(|one| buckets.contains(one)))
+    {
         return Err(not_valid(shared.buckets.first().map_or("", String::as_str)));
     }
     Ok(grant.level)

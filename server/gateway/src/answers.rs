@@ -22,7 +22,10 @@ const CONFIG: [(&str, &str); 7] = [
 ];
 
 pub(super) fn config(session: &mut Session, request: &Request) -> Reply {
-    let subcommand = request.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+    let subcommand = request
+        .get(1)
+        .map(|name| name.to_ascii_lowercase())
+        .unwrap_or_default();
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
         (b"get", []) => Reply::wrong_arity("config|get"),
         (b"get", patterns) => {
@@ -31,25 +34,46 @@ pub(super) fn config(session: &mut Session, request: &Request) -> Reply {
             if let Err(refusal) = glob::check(&patterns.concat()) {
                 return refusal;
             }
-            let patterns: Vec<_> = patterns.iter().map(|pattern| pattern.to_ascii_lowercase()).collect();
-            let wanted = |name: &str| patterns.iter().any(|pattern| glob::matches(pattern, name.as_bytes()));
+            let patterns: Vec<_> = patterns
+                .iter()
+                .map(|pattern| pattern.to_ascii_lowercase())
+                .collect();
+            let wanted = |name: &str| {
+                patterns
+                    .iter()
+                    .any(|pattern| glob::matches(pattern, name.as_bytes()))
+            };
             let databases = session.shared.buckets.len().to_string();
-            let found =
-                CONFIG.into_iter().chain([("databases", &*databases)]).filter(|(name, _)| wanted(name));
-            Reply::Map(found.map(|(name, value)| (Reply::bulk(name), Reply::bulk(value))).collect())
+            let found = CONFIG
+                .into_iter()
+                .chain([("databases", &*databases)])
+                .filter(|(name, _)| wanted(name));
+            Reply::Map(
+                found
+                    .map(|(name, value)| (Reply::bulk(name), Reply::bulk(value)))
+                    .collect(),
+            )
         }
-        (b"set", _) => Reply::error("CONFIG SET is refused: a node's settings are given to `ringkeep serve`"),
+        (b"set", _) => {
+            Reply::error("CONFIG SET is refused: a node's settings are given to `ringkeep serve`")
+        }
         _ => other_subcommand("CONFIG", help::CONFIG, request),
     }
 }
 
 pub(super) fn info(session: &mut Session, request: &Request) -> Reply {
     let all = request.len() == 1;
-    let wanted: Vec<_> = request.iter().skip(1).map(|name| name.to_ascii_lowercase()).collect();
-    let everything = |name: &Vec<u8>| matches!(name.as_slice(), b"all" | b"default" | b"everything");
+    let wanted: Vec<_> = request
+        .iter()
+        .skip(1)
+        .map(|name| name.to_ascii_lowercase())
+        .collect();
+    let everything =
+        |name: &Vec<u8>| matches!(name.as_slice(), b"all" | b"default" | b"everything");
     let mut text = String::new();
     for (name, lines) in session.shared.sections() {
-        let named = |wanted: &Vec<u8>| wanted.eq_ignore_ascii_case(name.as_bytes()) || everything(wanted);
+        let named =
+            |wanted: &Vec<u8>| wanted.eq_ignore_ascii_case(name.as_bytes()) || everything(wanted);
         if all || wanted.iter().any(named) {
             let space = if text.is_empty() { "" } else { "\r\n" };
             // Writing to a string cannot fail.
@@ -81,11 +105,18 @@ pub(super) fn command(_: &mut Session, request: &Request) -> Reply {
     match subcommand.as_deref() {
         None => Reply::Array(COMMANDS.iter().map(described).collect()),
         Some(b"count") if names.is_empty() => Reply::count(COMMANDS.len()),
-        Some(b"list") if names.is_empty() => {
-            Reply::Array(COMMANDS.iter().map(|command| Reply::bulk(command.name)).collect())
-        }
+        Some(b"list") if names.is_empty() => Reply::Array(
+            COMMANDS
+                .iter()
+                .map(|command| Reply::bulk(command.name))
+                .collect(),
+        ),
         Some(b"info") if names.is_empty() => Reply::Array(COMMANDS.iter().map(described).collect()),
-        Some(b"info") => Reply::Array(chosen().map(|known| known.map_or(Reply::Null, described)).collect()),
+        Some(b"info") => Reply::Array(
+            chosen()
+                .map(|known| known.map_or(Reply::Null, described))
+                .collect(),
+        ),
         Some(b"docs") if names.is_empty() => Reply::Map(COMMANDS.iter().map(documented).collect()),
         Some(b"docs") => Reply::Map(chosen().flatten().map(documented).collect()),
         Some(b"getkeys") if names.len() < 2 => Reply::wrong_arity("command|getkeys"),
@@ -102,7 +133,10 @@ fn keys_of(request: &[bytes::Bytes]) -> Reply {
     if !command.takes(request.len()) {
         return Reply::error("Invalid number of arguments specified for command");
     }
-    let keys: Vec<_> = command.keys_of(&request).map(|key| Reply::Bulk(key.clone())).collect();
+    let keys: Vec<_> = command
+        .keys_of(&request)
+        .map(|key| Reply::Bulk(key.clone()))
+        .collect();
     if keys.is_empty() {
         return Reply::error("The command has no key arguments");
     }
@@ -110,15 +144,22 @@ fn keys_of(request: &[bytes::Bytes]) -> Reply {
 }
 
 fn documented(command: &Command) -> (Reply, Reply) {
-    let (summary, group) = docs::of(command).map(|docs| (docs.summary, docs.group)).unwrap_or_default();
-    let docs = Reply::map([("summary", Reply::bulk(summary)), ("group", Reply::bulk(group))]);
+    let (summary, group) = docs::of(command)
+        .map(|docs| (docs.summary, docs.group))
+        .unwrap_or_default();
+    let docs = Reply::map([
+        ("summary", Reply::bulk(summary)),
+        ("group", Reply::bulk(group)),
+    ]);
     (Reply::bulk(command.name), docs)
 }
 
 /// The ten fields by which Redis describes a command.
 fn described(command: &Command) -> Reply {
     let (first, last, step) = match command.keys {
-        Keys::None | Keys::Everything | Keys::Counted | Keys::LaterCounted | Keys::Streams => (0, 0, 0),
+        Keys::None | Keys::Everything | Keys::Counted | Keys::LaterCounted | Keys::Streams => {
+            (0, 0, 0)
+        }
         Keys::First | Keys::FirstAndCounted => (1, 1, 1),
         Keys::FirstTwo => (1, 2, 1),
         Keys::AllButFirst => (2, -1, 1),

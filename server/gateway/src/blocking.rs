@@ -35,7 +35,10 @@ pub(super) async fn run(
     let count = command.keys.among(&arguments).count();
     let key = match shard_key(colocated, command.keys.among(&arguments)) {
         Ok(_) if count > KEYS_MAX => {
-            return Ok(Some(Reply::error(format!("{} takes at most {KEYS_MAX} keys", command.name))));
+            return Ok(Some(Reply::error(format!(
+                "{} takes at most {KEYS_MAX} keys",
+                command.name
+            ))));
         }
         Ok(key) => key,
         Err(refusal) => return Ok(Some(refusal)),
@@ -45,34 +48,50 @@ pub(super) async fn run(
     let places = Places::new(keyspace, count);
     let mut deadline = None::<Deadline>;
     let ended = loop {
-        let attempt =
-            Attempt { tickets: places.tickets().collect(), waits: !deadline.is_some_and(Deadline::passed) };
-        let reply =
-            match keyspace.run([command.call(key.clone(), &arguments, resp3, Some(&attempt))].into()).await {
-                Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
-                Err(error)
-                    if deadline.is_some() && attempt.waits && error.retryable() && !error.maybe_applied() =>
-                {
-                    match ends.run_until_cancelled(env.sleep(PAUSE)).await {
-                        Some(()) => continue,
-                        None => break Ok(None),
-                    }
+        let attempt = Attempt {
+            tickets: places.tickets().collect(),
+            waits: !deadline.is_some_and(Deadline::passed),
+        };
+        let reply = match keyspace
+            .run([command.call(key.clone(), &arguments, resp3, Some(&attempt))].into())
+            .await
+        {
+            Ok(mut replies) => replies.pop().unwrap_or(Reply::Null),
+            Err(error)
+                if deadline.is_some()
+                    && attempt.waits
+                    && error.retryable()
+                    && !error.maybe_applied() =>
+            {
+                match ends.run_until_cancelled(env.sleep(PAUSE)).await {
+                    Some(()) => continue,
+                    None => break Ok(None),
                 }
-                Err(error) => break Err(error),
-            };
-        let Blocked { timeout_ms, places: replies, arguments: later } = match Blocked::of(reply) {
+            }
+            Err(error) => break Err(error),
+        };
+        let Blocked {
+            timeout_ms,
+            places: replies,
+            arguments: later,
+        } = match Blocked::of(reply) {
             Ok(blocked) => blocked,
             Err(reply) => return Ok(Some(reply)),
         };
         places.note(&key, &replies)?;
         arguments = later.unwrap_or(arguments);
-        let longest =
-            if timeout_ms == 0 { WAIT_MAX } else { Duration::from_millis(timeout_ms).min(WAIT_MAX) };
+        let longest = if timeout_ms == 0 {
+            WAIT_MAX
+        } else {
+            Duration::from_millis(timeout_ms).min(WAIT_MAX)
+        };
         let sleep = places.sleep(*deadline.get_or_insert_with(|| env.deadline(longest)));
         if ends.run_until_cancelled(sleep).await.is_none() || ends.is_cancelled() {
             break Ok(None);
         }
     };
-    places.leave(env.deadline(keyspace.settings().timeout())).await;
+    places
+        .leave(env.deadline(keyspace.settings().timeout()))
+        .await;
     ended
 }

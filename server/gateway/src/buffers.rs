@@ -41,7 +41,11 @@ pub(super) struct Input {
 
 impl Input {
     pub(super) fn new(account: &Arc<Account>) -> Self {
-        Self { bytes: BytesMut::with_capacity(INPUT_BYTES), size: INPUT_BYTES, charge: account.input() }
+        Self {
+            bytes: BytesMut::with_capacity(INPUT_BYTES),
+            size: INPUT_BYTES,
+            charge: account.input(),
+        }
     }
 
     /// Moves the charge to another account.
@@ -73,7 +77,9 @@ impl Input {
         if !self.charge.try_set(size - INPUT_BYTES + parsed) {
             return false;
         }
-        if size != self.size || self.bytes.capacity() - length < wanted && !self.bytes.try_reclaim(wanted) {
+        if size != self.size
+            || self.bytes.capacity() - length < wanted && !self.bytes.try_reclaim(wanted)
+        {
             let mut bytes = BytesMut::with_capacity(size);
             bytes.extend_from_slice(&self.bytes);
             self.bytes = bytes;
@@ -102,7 +108,14 @@ impl Output {
     pub(super) fn new(account: &Arc<Account>) -> Self {
         let full = VecDeque::new();
         let open = BytesMut::new();
-        Self { full, open, charge: account.results(), length: 0, held: false, taken: 0 }
+        Self {
+            full,
+            open,
+            charge: account.results(),
+            length: 0,
+            held: false,
+            taken: 0,
+        }
     }
 
     /// Charges further replies to another account.
@@ -130,11 +143,18 @@ impl Output {
         self.charge.account().work(bytes);
         match reply {
             // A large value is sent in place.
-            Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) if value.len() >= IN_PLACE_BYTES => {
+            Reply::Bulk(value) | Reply::Value(FoundValue { value, .. })
+                if value.len() >= IN_PLACE_BYTES =>
+            {
                 self.write(|out| head(out, b'$', value.len()));
                 self.close();
                 self.length += value.len();
-                self.full.push_back(self.charge.account().results().attach(value.len(), value.clone()));
+                self.full.push_back(
+                    self.charge
+                        .account()
+                        .results()
+                        .attach(value.len(), value.clone()),
+                );
                 self.write(|out| out.extend_from_slice(b"\r\n"));
             }
             Reply::Array(replies) if has_large_value(reply) => {
@@ -153,7 +173,17 @@ impl Output {
 
     /// Appends a message or the confirmation of a subscription, which RESP3 tells apart from replies.
     pub(super) fn push_message(&mut self, parts: &[Reply], version: Version) {
-        self.write(|out| head(out, if version == Version::Resp3 { b'>' } else { b'*' }, parts.len()));
+        self.write(|out| {
+            head(
+                out,
+                if version == Version::Resp3 {
+                    b'>'
+                } else {
+                    b'*'
+                },
+                parts.len(),
+            )
+        });
         parts.iter().for_each(|part| self.push(part, version));
     }
 
@@ -162,7 +192,11 @@ impl Output {
         write(&mut self.open);
         self.length += self.open.len() - before;
         // Sending shortens the capacity, but frees nothing.
-        self.charge.force(self.charge.bytes().max(self.open.capacity().saturating_sub(OUTPUT_BYTES_KEPT)));
+        self.charge.force(
+            self.charge
+                .bytes()
+                .max(self.open.capacity().saturating_sub(OUTPUT_BYTES_KEPT)),
+        );
         if self.open.len() >= OUTPUT_BYTES {
             self.close();
         }
@@ -220,7 +254,9 @@ impl Output {
 fn has_large_value(reply: &Reply) -> bool {
     match reply {
         Reply::Array(replies) => replies.iter().any(has_large_value),
-        reply => reply.bytes().is_some_and(|value| value.len() >= IN_PLACE_BYTES),
+        reply => reply
+            .bytes()
+            .is_some_and(|value| value.len() >= IN_PLACE_BYTES),
     }
 }
 
@@ -242,7 +278,9 @@ pub(super) async fn exchange(
         if !reads {
             return Poll::Pending;
         }
-        std::pin::pin!(stream.read_buf(&mut input.bytes)).poll(context).map_ok(Some)
+        std::pin::pin!(stream.read_buf(&mut input.bytes))
+            .poll(context)
+            .map_ok(Some)
     })
     .await
 }

@@ -61,14 +61,26 @@ impl Drop for Subscription {
 
 impl Subscribers {
     fn of_channel(&self, name: &Bytes) -> usize {
-        self.0.lock().get(&Topic { is_pattern: false, name: name.clone() }).copied().unwrap_or(0)
+        self.0
+            .lock()
+            .get(&Topic {
+                is_pattern: false,
+                name: name.clone(),
+            })
+            .copied()
+            .unwrap_or(0)
     }
 
     /// The patterns that pass a test, with their numbers of subscribers.
     fn patterns(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<(Bytes, usize)> {
         let all = self.0.lock();
         let patterns = all
-            .range(Topic { is_pattern: true, name: Bytes::new() }..)
+            .range(
+                Topic {
+                    is_pattern: true,
+                    name: Bytes::new(),
+                }..,
+            )
             .inspect(|_| account::work(ITEM_BYTES));
         patterns
             .filter(|(topic, _)| keeps(&topic.name))
@@ -81,7 +93,12 @@ impl Subscribers {
         let all = self.0.lock();
         let prefix = glob::prefix(pattern);
         let mut work = 0;
-        let topics = all.range(Topic { is_pattern: false, name: Bytes::copy_from_slice(prefix) }..);
+        let topics = all.range(
+            Topic {
+                is_pattern: false,
+                name: Bytes::copy_from_slice(prefix),
+            }..,
+        );
         let mut names = Vec::new();
         for (Topic { name, .. }, _) in
             topics.take_while(|(topic, _)| !topic.is_pattern && topic.name.starts_with(prefix))
@@ -90,7 +107,9 @@ impl Subscribers {
             account::work(steps);
             work += steps;
             if work > LIST_WORK_MAX {
-                return Err(Reply::error("there are too many channels: give a pattern with a longer prefix"));
+                return Err(Reply::error(
+                    "there are too many channels: give a pattern with a longer prefix",
+                ));
             }
             names.extend(glob::matches(pattern, name).then(|| Reply::Bulk(name.clone())));
         }
@@ -117,14 +136,42 @@ impl Subscriptions {
     }
 
     /// The parts of a message for the client. `None` if it does not match its pattern, or the client has unsubscribed.
-    pub(super) fn parts(&self, Delivery { label, channel, value, .. }: Delivery) -> Option<Vec<Reply>> {
-        let topic =
-            Topic { is_pattern: label.is_some(), name: label.clone().unwrap_or_else(|| channel.clone()) };
-        account::work(REQUEST_WORK + label.as_ref().map_or(0, |pattern| pattern.len() * channel.len()));
+    pub(super) fn parts(
+        &self,
+        Delivery {
+            label,
+            channel,
+            value,
+            ..
+        }: Delivery,
+    ) -> Option<Vec<Reply>> {
+        let topic = Topic {
+            is_pattern: label.is_some(),
+            name: label.clone().unwrap_or_else(|| channel.clone()),
+        };
+        account::work(
+            REQUEST_WORK
+                + label
+                    .as_ref()
+                    .map_or(0, |pattern| pattern.len() * channel.len()),
+        );
         let fits = self.topics.contains_key(&topic)
-            && label.as_ref().is_none_or(|pattern| glob::matches(pattern, &channel));
-        let kind = Bytes::from_static(if topic.is_pattern { b"pmessage" } else { b"message" });
-        fits.then(|| [kind].into_iter().chain(label).chain([channel, value]).map(Reply::Bulk).collect())
+            && label
+                .as_ref()
+                .is_none_or(|pattern| glob::matches(pattern, &channel));
+        let kind = Bytes::from_static(if topic.is_pattern {
+            b"pmessage"
+        } else {
+            b"message"
+        });
+        fits.then(|| {
+            [kind]
+                .into_iter()
+                .chain(label)
+                .chain([channel, value])
+                .map(Reply::Bulk)
+                .collect()
+        })
     }
 
     fn confirmation(&self, command: &[u8], name: Option<Bytes>) -> Reply {
@@ -151,31 +198,51 @@ impl Subscriptions {
         for name in request.iter().skip(1) {
             account::work(16 * (REQUEST_WORK + name.len()));
             account::turn().await;
-            if !self.topics.contains_key(&Topic { is_pattern, name: name.clone() }) {
+            if !self.topics.contains_key(&Topic {
+                is_pattern,
+                name: name.clone(),
+            }) {
                 is_pattern.then(|| glob::check(name)).transpose()?;
                 // Each member keeps the name, too.
                 let mut charge = keyspace.account.input();
                 charge.set(16 * (ITEM_BYTES + name.len()))?;
-                let topic = Topic { is_pattern, name: Bytes::copy_from_slice(name) };
+                let topic = Topic {
+                    is_pattern,
+                    name: Bytes::copy_from_slice(name),
+                };
                 let label = is_pattern.then(|| topic.name.clone());
                 let start = if is_pattern {
                     topic.name.slice(..glob::prefix(name).len())
                 } else {
                     topic.name.clone()
                 };
-                let inbox = self.inbox.get_or_insert_with(|| Inbox::new(ringkeep::Bucket::clone(&channels)));
+                let inbox = self
+                    .inbox
+                    .get_or_insert_with(|| Inbox::new(ringkeep::Bucket::clone(&channels)));
                 let listening = inbox.listen(start, label, &keyspace.account).await?;
-                *shared.subscribers.0.lock().entry(topic.clone()).or_default() += 1;
+                *shared
+                    .subscribers
+                    .0
+                    .lock()
+                    .entry(topic.clone())
+                    .or_default() += 1;
                 added.push(topic.clone());
                 self.topics.insert(
                     topic.clone(),
-                    Subscription { shared: Arc::clone(shared), topic, listening, _charge: charge },
+                    Subscription {
+                        shared: Arc::clone(shared),
+                        topic,
+                        listening,
+                        _charge: charge,
+                    },
                 );
             }
             replies.push(self.confirmation(&command, Some(name.clone())));
         }
-        if let Some((inbox, last)) =
-            self.inbox.as_ref().zip(added.last().and_then(|last| self.topics.get(last)))
+        if let Some((inbox, last)) = self
+            .inbox
+            .as_ref()
+            .zip(added.last().and_then(|last| self.topics.get(last)))
         {
             inbox.confirm(&last.listening).await?;
         }
@@ -195,12 +262,19 @@ pub(super) fn subscribe<'a>(
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
     Box::pin(async move {
-        let Session { shared, subscriptions, .. } = session;
+        let Session {
+            shared,
+            subscriptions,
+            ..
+        } = session;
         let mut added = Vec::new();
-        subscriptions.add(shared, keyspace, request, &mut added).await.unwrap_or_else(|refusal| {
-            added.iter().for_each(|topic| subscriptions.remove(topic));
-            refusal
-        })
+        subscriptions
+            .add(shared, keyspace, request, &mut added)
+            .await
+            .unwrap_or_else(|refusal| {
+                added.iter().for_each(|topic| subscriptions.remove(topic));
+                refusal
+            })
     })
 }
 
@@ -216,10 +290,20 @@ pub(super) fn unsubscribe<'a>(
         let is_pattern = command.starts_with(b"p");
         let mut replies = Vec::new();
         let topics: Vec<_> = match request.len() {
-            1 => {
-                subscriptions.topics.keys().filter(|topic| topic.is_pattern == is_pattern).cloned().collect()
-            }
-            _ => request.iter().skip(1).map(|name| Topic { is_pattern, name: name.clone() }).collect(),
+            1 => subscriptions
+                .topics
+                .keys()
+                .filter(|topic| topic.is_pattern == is_pattern)
+                .cloned()
+                .collect(),
+            _ => request
+                .iter()
+                .skip(1)
+                .map(|name| Topic {
+                    is_pattern,
+                    name: name.clone(),
+                })
+                .collect(),
         };
         for topic in topics {
             account::work(4 * REQUEST_WORK);
@@ -227,7 +311,11 @@ pub(super) fn unsubscribe<'a>(
             subscriptions.remove(&topic);
             replies.push(subscriptions.confirmation(&command, Some(topic.name)));
         }
-        replies.extend(replies.is_empty().then(|| subscriptions.confirmation(&command, None)));
+        replies.extend(
+            replies
+                .is_empty()
+                .then(|| subscriptions.confirmation(&command, None)),
+        );
         Reply::Array(replies)
     })
 }
@@ -236,7 +324,11 @@ pub(super) fn unsubscribe<'a>(
 async fn distant(keyspace: &Keyspace, channel: &Bytes, with_patterns: bool) -> usize {
     account::work(8 * REQUEST_WORK);
     account::turn().await;
-    keyspace.database(0).distant_subscribers(channel.clone(), with_patterns).await.unwrap_or(0) as usize
+    keyspace
+        .database(0)
+        .distant_subscribers(channel.clone(), with_patterns)
+        .await
+        .unwrap_or(0) as usize
 }
 
 /// Publishes a message.
@@ -263,7 +355,11 @@ pub(super) fn publish<'a>(
         for (pattern, subscribers) in patterns {
             account::work(pattern.len() * channel.len());
             account::turn().await;
-            count += if glob::matches(&pattern, &channel) { subscribers } else { 0 };
+            count += if glob::matches(&pattern, &channel) {
+                subscribers
+            } else {
+                0
+            };
         }
         Reply::count(count)
     })

@@ -48,8 +48,17 @@ fn seats(gateways: Vec<Gateway>, me: &str, local: Option<IpAddr>) -> Vec<NodeSlo
 }
 
 pub(super) fn run(session: &mut Session, request: &Request) -> Reply {
-    let subcommand = request.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
-    let seats = || seats(session.shared.gateways(), &session.shared.id(), session.local);
+    let subcommand = request
+        .get(1)
+        .map(|name| name.to_ascii_lowercase())
+        .unwrap_or_default();
+    let seats = || {
+        seats(
+            session.shared.gateways(),
+            &session.shared.id(),
+            session.local,
+        )
+    };
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
         (b"slots", []) => Reply::Array(seats().iter().map(slots).collect()),
         (b"shards", []) => Reply::Array(seats().iter().map(shard).collect()),
@@ -74,7 +83,11 @@ fn slots(seat: &NodeSlots) -> Reply {
         Reply::bulk(seat.id.as_str()),
         Reply::Array(Vec::new()),
     ];
-    Reply::Array(vec![Reply::count(seat.first), Reply::count(seat.last), Reply::Array(node)])
+    Reply::Array(vec![
+        Reply::count(seat.first),
+        Reply::count(seat.last),
+        Reply::Array(node),
+    ])
 }
 
 fn shard(seat: &NodeSlots) -> Reply {
@@ -88,11 +101,20 @@ fn shard(seat: &NodeSlots) -> Reply {
         ("health", Reply::bulk("online")),
     ]);
     let slots = vec![Reply::count(seat.first), Reply::count(seat.last)];
-    Reply::map([("slots", Reply::Array(slots)), ("nodes", Reply::Array(vec![node]))])
+    Reply::map([
+        ("slots", Reply::Array(slots)),
+        ("nodes", Reply::Array(vec![node])),
+    ])
 }
 
 fn node_line(seat: &NodeSlots, me: &str) -> String {
-    let NodeSlots { id, host, port, first, last } = seat;
+    let NodeSlots {
+        id,
+        host,
+        port,
+        first,
+        last,
+    } = seat;
     let flags = if id == me { "myself,master" } else { "master" };
     format!("{id} {host}:{port}@{port} {flags} - 0 0 1 connected {first}-{last}\n")
 }
@@ -108,12 +130,15 @@ fn info(nodes: usize) -> String {
 
 /// Returns the slot of a key: CRC16 (XMODEM) of its hash tag in braces, or of the whole key.
 fn slot(key: &[u8]) -> u16 {
-    let crc =
-        tag(key).iter().fold(0_u16, |crc, byte| {
-            (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| {
-                if crc & 0x8000 == 0 { crc << 1 } else { crc << 1 ^ 0x1021 }
-            })
-        });
+    let crc = tag(key).iter().fold(0_u16, |crc, byte| {
+        (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| {
+            if crc & 0x8000 == 0 {
+                crc << 1
+            } else {
+                crc << 1 ^ 0x1021
+            }
+        })
+    });
     crc % 16_384
 }
 
@@ -133,11 +158,18 @@ mod tests {
     #[test]
     fn every_slot_belongs_to_one_node() {
         for count in [1, 2, 3, 7, 1_000] {
-            let gateway = |n| Gateway { id: format!("n{n}"), address: format!("10.0.0.1:{}", n + 1) };
+            let gateway = |n| Gateway {
+                id: format!("n{n}"),
+                address: format!("10.0.0.1:{}", n + 1),
+            };
             let seats = seats((0..count).map(gateway).collect(), "n0", None);
             assert_eq!(seats.first().map(|seat| seat.first), Some(0));
             assert_eq!(seats.last().map(|seat| seat.last), Some(SLOTS - 1));
-            assert!(seats.windows(2).all(|pair| pair[0].last + 1 == pair[1].first));
+            assert!(
+                seats
+                    .windows(2)
+                    .all(|pair| pair[0].last + 1 == pair[1].first)
+            );
         }
         assert!(seats(Vec::new(), "n0", None).is_empty());
     }
@@ -145,14 +177,30 @@ mod tests {
     #[test]
     fn remote_clients_get_an_address_that_they_can_reach() {
         let hosts = |address: &str, local: &str| {
-            let gateway = |id: &str| Gateway { id: id.to_owned(), address: address.to_owned() };
-            let seats = seats(vec![gateway("me"), gateway("other")], "me", local.parse().ok());
-            seats.into_iter().map(|seat| (seat.host, seat.port)).collect::<Vec<_>>()
+            let gateway = |id: &str| Gateway {
+                id: id.to_owned(),
+                address: address.to_owned(),
+            };
+            let seats = seats(
+                vec![gateway("me"), gateway("other")],
+                "me",
+                local.parse().ok(),
+            );
+            seats
+                .into_iter()
+                .map(|seat| (seat.host, seat.port))
+                .collect::<Vec<_>>()
         };
         let at = |host: &str| (host.to_owned(), 6379_u16);
         let own = at("127.0.0.1");
-        assert_eq!(hosts("127.0.0.1:6379", "192.0.2.7"), [at("192.0.2.7"), own.clone()]);
+        assert_eq!(
+            hosts("127.0.0.1:6379", "192.0.2.7"),
+            [at("192.0.2.7"), own.clone()]
+        );
         assert_eq!(hosts("127.0.0.1:6379", "127.0.0.1"), [own.clone(), own]);
-        assert_eq!(hosts("192.0.2.1:6379", "192.0.2.7"), [at("192.0.2.1"), at("192.0.2.1")]);
+        assert_eq!(
+            hosts("192.0.2.1:6379", "192.0.2.7"),
+            [at("192.0.2.1"), at("192.0.2.1")]
+        );
     }
 }

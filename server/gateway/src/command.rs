@@ -73,7 +73,9 @@ impl Running {
 
     /// Runs a future whose errors become the reply.
     pub fn work(work: impl Future<Output = Result<Reply>> + Send + 'static) -> Self {
-        Self::Reply(Box::pin(async move { work.await.unwrap_or_else(Reply::from) }))
+        Self::Reply(Box::pin(
+            async move { work.await.unwrap_or_else(Reply::from) },
+        ))
     }
 }
 
@@ -90,7 +92,13 @@ impl Future for Running {
 
 /// A command on the session.
 const fn now(name: &'static str, arity: i64, run: fn(&mut Session, &Request) -> Reply) -> Command {
-    Command { name, arity, keys: Keys::None, writes: false, run: Run::Now(run) }
+    Command {
+        name,
+        arity,
+        keys: Keys::None,
+        writes: false,
+        run: Run::Now(run),
+    }
 }
 
 /// A command that cannot be part of a transaction.
@@ -101,34 +109,80 @@ const fn apart(
     writes: bool,
     run: fn(&Keyspace, &Request) -> Running,
 ) -> Command {
-    Command { name, arity, keys, writes, run: Run::Store(run) }
+    Command {
+        name,
+        arity,
+        keys,
+        writes,
+        run: Run::Store(run),
+    }
 }
 
 /// A command on transactions.
 const fn alone(name: &'static str, arity: i64, keys: Keys, run: Alone) -> Command {
-    Command { name, arity, keys, writes: false, run: Run::Alone(run) }
+    Command {
+        name,
+        arity,
+        keys,
+        writes: false,
+        run: Run::Alone(run),
+    }
 }
 
 /// A command that runs a script.
 const fn script(name: &'static str) -> Command {
-    Command { name, arity: -3, keys: Keys::LaterCounted, writes: true, run: Run::Script }
+    Command {
+        name,
+        arity: -3,
+        keys: Keys::LaterCounted,
+        writes: true,
+        run: Run::Script,
+    }
 }
 
 /// A command that changes subscriptions.
 const fn subscription(name: &'static str, arity: i64, run: Alone) -> Command {
-    Command { name, arity, keys: Keys::None, writes: false, run: Run::Subscription(run) }
+    Command {
+        name,
+        arity,
+        keys: Keys::None,
+        writes: false,
+        run: Run::Subscription(run),
+    }
 }
 
 /// All commands, sorted by name.
 pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
-    let offered = ringkeep_commands::Command::ALL.iter().filter(|command| !command.spec().group.is_empty());
+    let offered = ringkeep_commands::Command::ALL
+        .iter()
+        .filter(|command| !command.spec().group.is_empty());
     let on_keys = offered.map(|command| {
-        let Spec { name, arity, keys, rights, .. } = *command.spec();
-        Command { name, arity, keys, writes: rights == Rights::Write, run: Run::Keys(*command) }
+        let Spec {
+            name,
+            arity,
+            keys,
+            rights,
+            ..
+        } = *command.spec();
+        Command {
+            name,
+            arity,
+            keys,
+            writes: rights == Rights::Write,
+            run: Run::Keys(*command),
+        }
     });
     let extensions = ringkeep_redis::COMMANDS.iter().map(|command| {
-        let ringkeep_redis::Command { name, arity, keys, .. } = *command;
-        Command { name, arity, keys, writes: command.writes(), run: Run::Extension(command) }
+        let ringkeep_redis::Command {
+            name, arity, keys, ..
+        } = *command;
+        Command {
+            name,
+            arity,
+            keys,
+            writes: command.writes(),
+            run: Run::Extension(command),
+        }
     });
     let mut all: Vec<_> = OWN.into_iter().chain(on_keys).chain(extensions).collect();
     all.sort_by_key(|command| command.name);
@@ -152,15 +206,24 @@ const OWN: [Command; 39] = [
     script("evalsha"),
     script("evalsha_ro"),
     alone("exec", 1, Keys::None, transaction::exec),
-    Command { writes: true, ..alone("flushall", -1, Keys::Everything, keys::flush) },
-    Command { writes: true, ..alone("flushdb", -1, Keys::Everything, keys::flush) },
+    Command {
+        writes: true,
+        ..alone("flushall", -1, Keys::Everything, keys::flush)
+    },
+    Command {
+        writes: true,
+        ..alone("flushdb", -1, Keys::Everything, keys::flush)
+    },
     now("hello", -1, Session::hello),
     now("info", -1, answers::info),
     apart("keys", 2, Keys::Everything, false, scan::keys),
     alone("multi", 1, Keys::None, transaction::multi),
     now("ping", -1, Session::ping),
     subscription("psubscribe", -2, channels::subscribe),
-    Command { writes: true, ..alone("publish", 3, Keys::None, channels::publish) },
+    Command {
+        writes: true,
+        ..alone("publish", 3, Keys::None, channels::publish)
+    },
     alone("pubsub", -2, Keys::None, channels::pubsub),
     subscription("punsubscribe", -1, channels::unsubscribe),
     now("quit", -1, Session::quit),
@@ -170,7 +233,10 @@ const OWN: [Command; 39] = [
     apart("ringkeep.read", 2, Keys::First, false, siblings::read),
     apart("ringkeep.resolve", 4, Keys::First, true, siblings::resolve),
     apart("scan", -2, Keys::Everything, false, scan::scan),
-    Command { writes: true, ..alone("script", -2, Keys::None, scripts::script) },
+    Command {
+        writes: true,
+        ..alone("script", -2, Keys::None, scripts::script)
+    },
     now("select", 2, Session::select),
     subscription("subscribe", -2, channels::subscribe),
     now("time", 1, Session::time),
@@ -184,8 +250,12 @@ const OWN: [Command; 39] = [
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
     let lower: SmallVec<[u8; 24]> = name.iter().take(24).map(u8::to_ascii_lowercase).collect();
-    let at = COMMANDS.binary_search_by(|command| command.name.as_bytes().cmp(&lower)).ok()?;
-    COMMANDS.get(at).filter(|command| command.name.len() == name.len())
+    let at = COMMANDS
+        .binary_search_by(|command| command.name.as_bytes().cmp(&lower))
+        .ok()?;
+    COMMANDS
+        .get(at)
+        .filter(|command| command.name.len() == name.len())
 }
 
 impl Command {
@@ -198,8 +268,10 @@ impl Command {
     /// Whether the command does more than reply: it writes keys, or later commands depend on it.
     #[must_use]
     pub fn has_effect(&self) -> bool {
-        const SESSION: [&str; 10] =
-            ["auth", "discard", "exec", "hello", "multi", "quit", "reset", "select", "unwatch", "watch"];
+        const SESSION: [&str; 10] = [
+            "auth", "discard", "exec", "hello", "multi", "quit", "reset", "select", "unwatch",
+            "watch",
+        ];
         self.writes || SESSION.contains(&self.name)
     }
 
@@ -237,7 +309,10 @@ pub fn unknown(request: &Request) -> Reply {
     let clip = |bytes: &Bytes, most: usize| {
         String::from_utf8_lossy(bytes.get(..bytes.len().min(most)).unwrap_or_default()).into_owned()
     };
-    let name = request.first().map(|name| clip(name, QUOTED_MAX)).unwrap_or_default();
+    let name = request
+        .first()
+        .map(|name| clip(name, QUOTED_MAX))
+        .unwrap_or_default();
     let mut quoted = String::new();
     for argument in request.iter().skip(1) {
         if quoted.len() >= QUOTED_MAX {

@@ -68,7 +68,11 @@ impl Touched {
     fn by(command: &Command, request: &Request, colocated: bool, charge: Charge) -> Self {
         let few = !colocated && command.names_its_keys() && request.len() <= KEYS_COMPARED_MAX;
         let keys = few.then(|| command.keys_of(request).cloned().collect());
-        Self { keys, writes: command.writes, _charge: charge }
+        Self {
+            keys,
+            writes: command.writes,
+            _charge: charge,
+        }
     }
 
     /// Whether the commands must run one after the other.
@@ -192,7 +196,11 @@ impl Connection {
                 self.say(&Reply::from(self.keyspace.account.refusal()));
                 return Stop::Part;
             }
-            let left = if self.output.is_full() { OUTPUT_BYTES / 2 } else { 0 };
+            let left = if self.output.is_full() {
+                OUTPUT_BYTES / 2
+            } else {
+                0
+            };
             tokio::select! {
                 biased;
                 _late = patience.limit(std::future::pending::<()>()), if !known => {
@@ -225,7 +233,10 @@ impl Connection {
     /// Writes a message, and further ones that have arrived. If some were lost, it closes the connection, as Redis does.
     fn deliver(&mut self, first: ringkeep::Result<Delivery>) {
         let refusal = command::find(b"subscribe").and_then(|command| self.session.refusal(command));
-        let mut next = match first.map_err(Reply::from).and_then(|first| refusal.map_or(Ok(first), Err)) {
+        let mut next = match first
+            .map_err(Reply::from)
+            .and_then(|first| refusal.map_or(Ok(first), Err))
+        {
             Ok(first) => Some(first),
             Err(refusal) => {
                 self.session.ends = true;
@@ -233,7 +244,12 @@ impl Connection {
             }
         };
         while let Some(delivery) = next.take() {
-            if let Some(parts) = self.session.subscriptions.parts(delivery).filter(|_| !self.gone) {
+            if let Some(parts) = self
+                .session
+                .subscriptions
+                .parts(delivery)
+                .filter(|_| !self.gone)
+            {
                 self.output.push_message(&parts, self.session.version);
             }
             if !self.output.is_full() && !self.keyspace.account.is_turn_over() {
@@ -286,7 +302,11 @@ impl Connection {
         (self.session.transaction, self.session.subscriptions) = Default::default();
         loop {
             let waiting = self.output.len();
-            let patience = env.deadline(if known { FLUSH_TIMEOUT } else { self.session.shared.handshake });
+            let patience = env.deadline(if known {
+                FLUSH_TIMEOUT
+            } else {
+                self.session.shared.handshake
+            });
             if patience.limit(self.last_words()).await.is_ok() {
                 break;
             }
@@ -299,10 +319,16 @@ impl Connection {
         let unread = async {
             while self.says_more {
                 self.input.bytes.clear();
-                self.says_more = self.stream.read_buf(&mut self.input.bytes).await.is_ok_and(|read| read > 0);
+                self.says_more = self
+                    .stream
+                    .read_buf(&mut self.input.bytes)
+                    .await
+                    .is_ok_and(|read| read > 0);
             }
         };
-        let _closed = closing.run_until_cancelled(env.deadline(LINGER_TIMEOUT).limit(unread)).await;
+        let _closed = closing
+            .run_until_cancelled(env.deadline(LINGER_TIMEOUT).limit(unread))
+            .await;
     }
 
     /// Sends the remaining replies. Discards input meanwhile, because the client may read only after it has
@@ -310,7 +336,12 @@ impl Connection {
     async fn last_words(&mut self) {
         while !self.output.is_empty() {
             self.input.bytes.clear();
-            let Self { stream, input, output, .. } = self;
+            let Self {
+                stream,
+                input,
+                output,
+                ..
+            } = self;
             let moved = exchange(stream, input, output, 0, self.says_more).await;
             self.note(&moved);
         }
@@ -323,7 +354,11 @@ impl Connection {
         let mut commands = 0_u64;
         let account = Arc::clone(&self.keyspace.account);
         let known = self.session.is_known();
-        self.parser.limit(if known { RequestLimits::of(&account) } else { RequestLimits::STRANGER });
+        self.parser.limit(if known {
+            RequestLimits::of(&account)
+        } else {
+            RequestLimits::STRANGER
+        });
         let waits = loop {
             if self.output.is_full() || account.is_turn_over() {
                 // Sending also shows whether the client has gone.
@@ -370,7 +405,10 @@ impl Connection {
                 tokio::task::yield_now().await;
             }
         };
-        self.session.shared.commands.fetch_add(commands, Ordering::Relaxed);
+        self.session
+            .shared
+            .commands
+            .fetch_add(commands, Ordering::Relaxed);
         waits
     }
 
@@ -382,21 +420,33 @@ impl Connection {
         let mut is_strong = None;
         self.queue_charge = None;
         // An idle connection keeps little memory.
-        self.queue.shrink_to(if self.input.bytes.is_empty() { 16 } else { BATCH.0 + 1 });
+        self.queue.shrink_to(if self.input.bytes.is_empty() {
+            16
+        } else {
+            BATCH.0 + 1
+        });
         let last = loop {
             let parsed = self.parser.argument_count();
             let request = match self.parser.next(&mut self.input.bytes) {
                 Ok(Some(request)) => request,
                 Ok(None) => {
                     // Parsing takes time, even if the request never ends.
-                    self.keyspace.account.work((self.parser.argument_count() - parsed) * ITEM_BYTES);
+                    self.keyspace
+                        .account
+                        .work((self.parser.argument_count() - parsed) * ITEM_BYTES);
                     break None;
                 }
                 Err(malformed) => break Some(Queued::Malformed(malformed)),
             };
-            bytes += request.iter().map(|argument| ITEM_BYTES + argument.len()).sum::<usize>();
+            bytes += request
+                .iter()
+                .map(|argument| ITEM_BYTES + argument.len())
+                .sum::<usize>();
             let has_company = !calls.is_empty() || !self.input.bytes.is_empty();
-            match has_company.then(|| self.batchable(&request, &mut is_strong)).flatten() {
+            match has_company
+                .then(|| self.batchable(&request, &mut is_strong))
+                .flatten()
+            {
                 Some(Run::Keys(command)) => calls.push(call_of(command, request)),
                 Some(Run::Extension(command)) => {
                     let key = command::argument(&request, 1);
@@ -422,13 +472,23 @@ impl Connection {
 
     /// The command of a request, if it can be part of a batch. `is_strong` remembers the kind of the bucket.
     fn batchable(&mut self, request: &Request, is_strong: &mut Option<bool>) -> Option<Run> {
-        let command = command::find(request.first()?).filter(|command| command.takes(request.len()))?;
-        let run = Some(command.run).filter(|run| matches!(run, Run::Keys(_) | Run::Extension(_)))?;
-        let has_one_key = command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
-        let kind = || self.keyspace.known_rules().is_some_and(|rules| rules.kind == Kind::Strong);
-        let is_plain =
-            has_one_key && command.names_its_keys() && !self.gone && !self.session.transaction.has_begun();
-        (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command)).then_some(run)
+        let command =
+            command::find(request.first()?).filter(|command| command.takes(request.len()))?;
+        let run =
+            Some(command.run).filter(|run| matches!(run, Run::Keys(_) | Run::Extension(_)))?;
+        let has_one_key =
+            command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
+        let kind = || {
+            self.keyspace
+                .known_rules()
+                .is_some_and(|rules| rules.kind == Kind::Strong)
+        };
+        let is_plain = has_one_key
+            && command.names_its_keys()
+            && !self.gone
+            && !self.session.transaction.has_begun();
+        (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command))
+            .then_some(run)
     }
 
     /// Runs commands together. Queues their replies, and the commands that must run by themselves.
@@ -452,21 +512,31 @@ impl Connection {
                 }
             }
         };
-        self.queue.extend(calls.into_iter().zip(results).map(|(call, result)| match result {
-            Some(result) => Queued::Reply(result.map_or_else(Reply::from, |(reply, _)| reply)),
-            None => {
-                if let Some(request) = ringkeep_redis::unwrap_call(&call) {
-                    return Queued::Request(request.into());
-                }
-                let name = Bytes::from_static(call.command.spec().name.as_bytes());
-                Queued::Request([name].into_iter().chain(call.arguments).collect())
-            }
-        }));
+        self.queue.extend(
+            calls
+                .into_iter()
+                .zip(results)
+                .map(|(call, result)| match result {
+                    Some(result) => {
+                        Queued::Reply(result.map_or_else(Reply::from, |(reply, _)| reply))
+                    }
+                    None => {
+                        if let Some(request) = ringkeep_redis::unwrap_call(&call) {
+                            return Queued::Request(request.into());
+                        }
+                        let name = Bytes::from_static(call.command.spec().name.as_bytes());
+                        Queued::Request([name].into_iter().chain(call.arguments).collect())
+                    }
+                }),
+        );
     }
 
     async fn begin(&mut self, request: Request) {
         // The request takes the place of the input from which it was copied.
-        let bytes: usize = request.iter().map(|argument| ITEM_BYTES + argument.len()).sum();
+        let bytes: usize = request
+            .iter()
+            .map(|argument| ITEM_BYTES + argument.len())
+            .sum();
         let mut charge = self.keyspace.account.input();
         charge.force(REQUEST_BYTES + bytes);
         charge.account().work(REQUEST_WORK + bytes);
@@ -495,7 +565,9 @@ impl Connection {
                 }
                 return self.say(&reply);
             }
-            Run::Alone(run) | Run::Subscription(run) => return self.run_alone(command, run, &request).await,
+            Run::Alone(run) | Run::Subscription(run) => {
+                return self.run_alone(command, run, &request).await;
+            }
             Run::Script => return self.run_alone(command, scripts::eval, &request).await,
             Run::Extension(_) if command.name == "copy" => {
                 return self.run_alone(command, keys::copy, &request).await;
@@ -509,7 +581,10 @@ impl Connection {
             // The reply may be large, so do not buffer it beside others.
             self.settle().await;
         }
-        let colocated = self.keyspace.known_rules().is_none_or(|rules| rules.colocated);
+        let colocated = self
+            .keyspace
+            .known_rules()
+            .is_none_or(|rules| rules.colocated);
         let touched = Touched::by(command, &request, colocated, charge);
         self.wait_for_room(&touched).await;
         if self.gone && !command.writes {
@@ -535,7 +610,9 @@ impl Connection {
     async fn run_alone(&mut self, command: &Command, run: Alone, request: &Request) {
         self.settle().await;
         match run(&mut self.session, &self.keyspace, request).await {
-            Reply::Array(confirmations) if matches!(command.run, Run::Subscription(_)) && !self.gone => {
+            Reply::Array(confirmations)
+                if matches!(command.run, Run::Subscription(_)) && !self.gone =>
+            {
                 for confirmation in confirmations {
                     if let Reply::Array(parts) = confirmation {
                         self.output.push_message(&parts, self.session.version);
@@ -548,7 +625,12 @@ impl Connection {
 
     /// Runs a command that may wait for a key. If the client leaves, loses its token or the gateway closes meanwhile,
     /// the connection ends without a reply.
-    async fn block(&mut self, command: &Command, extension: &ringkeep_redis::Command, request: &Request) {
+    async fn block(
+        &mut self,
+        command: &Command,
+        extension: &ringkeep_redis::Command,
+        request: &Request,
+    ) {
         self.settle().await;
         if self.gone {
             return;
@@ -557,7 +639,8 @@ impl Connection {
         let closing = self.session.shared.closing.clone();
         let ends = closing.child_token();
         let resp3 = self.session.has_resp3();
-        let mut running = std::pin::pin!(blocking::run(&keyspace, extension, request, resp3, &ends));
+        let mut running =
+            std::pin::pin!(blocking::run(&keyspace, extension, request, resp3, &ends));
         let ended = loop {
             if !self.says_more || !self.session.allows(command) {
                 ends.cancel();
@@ -625,10 +708,17 @@ impl Connection {
     /// buffered, or if the account has no room.
     fn make_space(&mut self, waits: bool) -> bool {
         let known = self.session.is_known();
-        let most = if known { RequestLimits::of(&self.keyspace.account).bytes } else { INPUT_BYTES };
+        let most = if known {
+            RequestLimits::of(&self.keyspace.account).bytes
+        } else {
+            INPUT_BYTES
+        };
         if !self.says_more || waits && self.input.bytes.len() >= most {
             return false;
         }
-        self.input.make_space(self.parser.missing(&self.input.bytes), self.parser.byte_len())
+        self.input.make_space(
+            self.parser.missing(&self.input.bytes),
+            self.parser.byte_len(),
+        )
     }
 }

@@ -45,7 +45,8 @@ struct CursorPosition {
 impl Table {
     fn remove(&mut self, cursor: u64) {
         if let Some(position) = self.positions.remove(&cursor) {
-            self.charge.force(self.charge.bytes() - ITEM_BYTES - position.after.len());
+            self.charge
+                .force(self.charge.bytes() - ITEM_BYTES - position.after.len());
         }
     }
 }
@@ -53,12 +54,25 @@ impl Table {
 impl Cursors {
     /// Creates cursors whose numbers start at `first`.
     pub(super) fn new(first: u64) -> Self {
-        Self(Mutex::new(Tables { next: first.max(1), by_client: BTreeMap::new(), swept_ms: 0 }))
+        Self(Mutex::new(Tables {
+            next: first.max(1),
+            by_client: BTreeMap::new(),
+            swept_ms: 0,
+        }))
     }
 
     /// Returns the last key before a cursor; `None` if this client has no such cursor.
     pub(super) fn position(&self, account: &Account, cursor: u64) -> Option<Bytes> {
-        Some(self.0.lock().by_client.get(&account.principal().id)?.positions.get(&cursor)?.after.clone())
+        Some(
+            self.0
+                .lock()
+                .by_client
+                .get(&account.principal().id)?
+                .positions
+                .get(&cursor)?
+                .after
+                .clone(),
+        )
     }
 
     /// Creates a cursor for the position after a key. `before` is the cursor of the request, 0 at the
@@ -66,16 +80,31 @@ impl Cursors {
     ///
     /// # Errors
     /// `Overloaded` if the account has no room.
-    pub(super) fn note(&self, account: &Arc<Account>, after: Bytes, before: u64, now_ms: u64) -> Result<u64> {
+    pub(super) fn note(
+        &self,
+        account: &Arc<Account>,
+        after: Bytes,
+        before: u64,
+        now_ms: u64,
+    ) -> Result<u64> {
         let mut tables = self.0.lock();
         if now_ms.abs_diff(tables.swept_ms) > IDLE_MS_MAX {
-            tables.by_client.retain(|_, table| now_ms.saturating_sub(table.used_ms) < IDLE_MS_MAX);
+            tables
+                .by_client
+                .retain(|_, table| now_ms.saturating_sub(table.used_ms) < IDLE_MS_MAX);
             tables.swept_ms = now_ms;
         }
         let cursor = tables.next;
         tables.next += 1;
-        let new = || Table { positions: BTreeMap::new(), charge: account.input(), used_ms: 0 };
-        let table = tables.by_client.entry(account.principal().id).or_insert_with(new);
+        let new = || Table {
+            positions: BTreeMap::new(),
+            charge: account.input(),
+            used_ms: 0,
+        };
+        let table = tables
+            .by_client
+            .entry(account.principal().id)
+            .or_insert_with(new);
         table.used_ms = now_ms;
         if let Some(used) = table.positions.get(&before).map(|position| position.before) {
             table.remove(used);
@@ -85,8 +114,12 @@ impl Cursors {
         {
             table.remove(oldest);
         }
-        table.charge.set(table.charge.bytes() + ITEM_BYTES + after.len())?;
-        table.positions.insert(cursor, CursorPosition { after, before });
+        table
+            .charge
+            .set(table.charge.bytes() + ITEM_BYTES + after.len())?;
+        table
+            .positions
+            .insert(cursor, CursorPosition { after, before });
         Ok(cursor)
     }
 }
@@ -108,7 +141,8 @@ mod tests {
     async fn a_scan_can_ask_again_for_its_last_page_and_holds_two_places() {
         let cursors = Cursors::new(7);
         let [account, _] = accounts();
-        let note = |key: &'static str, before| cursors.note(&account, key.into(), before, 0).unwrap();
+        let note =
+            |key: &'static str, before| cursors.note(&account, key.into(), before, 0).unwrap();
         let first = note("a", 0);
         let second = note("b", first);
         let third = note("c", second);
@@ -123,10 +157,16 @@ mod tests {
         let [busy, other] = accounts();
         let kept = cursors.note(&other, "a".into(), 0, 0).unwrap();
         let key = Bytes::from(vec![0; 4_096]);
-        let all: Vec<_> = (0..10_000).map(|_| cursors.note(&busy, key.clone(), 0, 0).unwrap()).collect();
+        let all: Vec<_> = (0..10_000)
+            .map(|_| cursors.note(&busy, key.clone(), 0, 0).unwrap())
+            .collect();
         assert!(cursors.position(&busy, all[0]).is_none() && busy.held() < 3 << 20);
-        assert!(cursors.position(&other, kept).is_some() && cursors.position(&busy, kept).is_none());
-        cursors.note(&other, "a".into(), 0, 2 * IDLE_MS_MAX).unwrap();
+        assert!(
+            cursors.position(&other, kept).is_some() && cursors.position(&busy, kept).is_none()
+        );
+        cursors
+            .note(&other, "a".into(), 0, 2 * IDLE_MS_MAX)
+            .unwrap();
         assert_eq!(busy.held(), 0, "the cursors of an idle client end");
     }
 }

@@ -14,22 +14,53 @@ pub(super) struct Docs {
     pub(super) summary: &'static str,
 }
 
-const fn docs(name: &'static str, group: &'static str, flags: &'static str, summary: &'static str) -> Docs {
-    Docs { name, group, flags, summary }
+const fn docs(
+    name: &'static str,
+    group: &'static str,
+    flags: &'static str,
+    summary: &'static str,
+) -> Docs {
+    Docs {
+        name,
+        group,
+        flags,
+        summary,
+    }
 }
 
 /// Returns the description of a command.
 pub(super) fn of(command: &Command) -> Option<Docs> {
-    if let Some(&ringkeep_redis::Command { name, group, flags, summary, .. }) =
-        ringkeep_redis::find(command.name.as_bytes())
+    if let Some(&ringkeep_redis::Command {
+        name,
+        group,
+        flags,
+        summary,
+        ..
+    }) = ringkeep_redis::find(command.name.as_bytes())
     {
-        return Some(Docs { name, group, flags, summary });
+        return Some(Docs {
+            name,
+            group,
+            flags,
+            summary,
+        });
     }
     let Run::Keys(command) = command.run else {
         return DOCS.into_iter().find(|docs| docs.name == command.name);
     };
-    let Spec { name, group, flags, summary, .. } = *command.spec();
-    Some(Docs { name, group, flags, summary })
+    let Spec {
+        name,
+        group,
+        flags,
+        summary,
+        ..
+    } = *command.spec();
+    Some(Docs {
+        name,
+        group,
+        flags,
+        summary,
+    })
 }
 
 const SESSION: &str = "noscript loading stale fast no_auth allow_busy";
@@ -38,13 +69,48 @@ const SUBSCRIPTION: &str = "pubsub noscript loading stale";
 
 /// The commands that the gateway runs itself.
 const DOCS: [Docs; 34] = [
-    docs("auth", "connection", SESSION, "Authenticates the connection."),
-    docs("client", "connection", "", "Returns and changes properties of the connection."),
-    docs("cluster", "cluster", "", "Describes the nodes and their hash slots."),
-    docs("command", "server", "loading stale", "Describes the commands."),
-    docs("config", "server", "", "Returns settings by their Redis names."),
-    docs("discard", "transactions", TRANSACTION, "Ends a transaction without running its commands."),
-    docs("echo", "connection", "loading stale fast", "Returns its argument."),
+    docs(
+        "auth",
+        "connection",
+        SESSION,
+        "Authenticates the connection.",
+    ),
+    docs(
+        "client",
+        "connection",
+        "",
+        "Returns and changes properties of the connection.",
+    ),
+    docs(
+        "cluster",
+        "cluster",
+        "",
+        "Describes the nodes and their hash slots.",
+    ),
+    docs(
+        "command",
+        "server",
+        "loading stale",
+        "Describes the commands.",
+    ),
+    docs(
+        "config",
+        "server",
+        "",
+        "Returns settings by their Redis names.",
+    ),
+    docs(
+        "discard",
+        "transactions",
+        TRANSACTION,
+        "Ends a transaction without running its commands.",
+    ),
+    docs(
+        "echo",
+        "connection",
+        "loading stale fast",
+        "Returns its argument.",
+    ),
     docs(
         "exec",
         "transactions",
@@ -63,13 +129,43 @@ const DOCS: [Docs; 34] = [
         "readonly noscript stale skip_monitor no_mandatory_keys movablekeys",
         "Runs a known script that only reads.",
     ),
-    docs("flushall", "server", "write", "Deletes all keys, one by one."),
-    docs("flushdb", "server", "write", "Deletes all keys, one by one."),
-    docs("hello", "connection", SESSION, "Selects the protocol version, and can authenticate."),
+    docs(
+        "flushall",
+        "server",
+        "write",
+        "Deletes all keys, one by one.",
+    ),
+    docs(
+        "flushdb",
+        "server",
+        "write",
+        "Deletes all keys, one by one.",
+    ),
+    docs(
+        "hello",
+        "connection",
+        SESSION,
+        "Selects the protocol version, and can authenticate.",
+    ),
     docs("info", "server", "loading stale", "Describes this node."),
-    docs("multi", "transactions", TRANSACTION, "Begins a transaction."),
-    docs("ping", "connection", "fast", "Returns PONG, or its argument."),
-    docs("psubscribe", "pubsub", SUBSCRIPTION, "Subscribes to patterns."),
+    docs(
+        "multi",
+        "transactions",
+        TRANSACTION,
+        "Begins a transaction.",
+    ),
+    docs(
+        "ping",
+        "connection",
+        "fast",
+        "Returns PONG, or its argument.",
+    ),
+    docs(
+        "psubscribe",
+        "pubsub",
+        SUBSCRIPTION,
+        "Subscribes to patterns.",
+    ),
     docs(
         "publish",
         "pubsub",
@@ -77,21 +173,91 @@ const DOCS: [Docs; 34] = [
         "Sends a message to the subscribers of a channel.",
     ),
     docs("pubsub", "pubsub", "", "Describes the subscriptions."),
-    docs("punsubscribe", "pubsub", SUBSCRIPTION, "Ends subscriptions to patterns."),
+    docs(
+        "punsubscribe",
+        "pubsub",
+        SUBSCRIPTION,
+        "Ends subscriptions to patterns.",
+    ),
     docs("quit", "connection", SESSION, "Closes the connection."),
-    docs("readonly", "cluster", "loading stale fast", "Does nothing: every node answers reads."),
-    docs("readwrite", "cluster", "loading stale fast", "Does nothing: every node accepts writes."),
-    docs("reset", "connection", SESSION, "Resets the connection to its initial state."),
-    docs("ringkeep.read", "module", "readonly", "Returns all siblings of a key and their context."),
-    docs("ringkeep.resolve", "module", "write", "Replaces siblings by one value."),
-    docs("script", "scripting", "", "Loads scripts, and forgets them."),
-    docs("select", "connection", "loading stale fast", "Selects a database."),
-    docs("subscribe", "pubsub", SUBSCRIPTION, "Subscribes to channels."),
-    docs("time", "server", "loading stale fast", "Returns the time of this node."),
-    docs("unsubscribe", "pubsub", SUBSCRIPTION, "Ends subscriptions to channels."),
-    docs("unwatch", "transactions", TRANSACTION, "Stops watching all keys."),
-    docs("wait", "generic", "noscript", "Counts the other replicas that have all confirmed writes."),
-    docs("watch", "transactions", TRANSACTION, "Makes the next transaction fail if a key changes."),
+    docs(
+        "readonly",
+        "cluster",
+        "loading stale fast",
+        "Does nothing: every node answers reads.",
+    ),
+    docs(
+        "readwrite",
+        "cluster",
+        "loading stale fast",
+        "Does nothing: every node accepts writes.",
+    ),
+    docs(
+        "reset",
+        "connection",
+        SESSION,
+        "Resets the connection to its initial state.",
+    ),
+    docs(
+        "ringkeep.read",
+        "module",
+        "readonly",
+        "Returns all siblings of a key and their context.",
+    ),
+    docs(
+        "ringkeep.resolve",
+        "module",
+        "write",
+        "Replaces siblings by one value.",
+    ),
+    docs(
+        "script",
+        "scripting",
+        "",
+        "Loads scripts, and forgets them.",
+    ),
+    docs(
+        "select",
+        "connection",
+        "loading stale fast",
+        "Selects a database.",
+    ),
+    docs(
+        "subscribe",
+        "pubsub",
+        SUBSCRIPTION,
+        "Subscribes to channels.",
+    ),
+    docs(
+        "time",
+        "server",
+        "loading stale fast",
+        "Returns the time of this node.",
+    ),
+    docs(
+        "unsubscribe",
+        "pubsub",
+        SUBSCRIPTION,
+        "Ends subscriptions to channels.",
+    ),
+    docs(
+        "unwatch",
+        "transactions",
+        TRANSACTION,
+        "Stops watching all keys.",
+    ),
+    docs(
+        "wait",
+        "generic",
+        "noscript",
+        "Counts the other replicas that have all confirmed writes.",
+    ),
+    docs(
+        "watch",
+        "transactions",
+        TRANSACTION,
+        "Makes the next transaction fail if a key changes.",
+    ),
 ];
 
 #[cfg(test)]

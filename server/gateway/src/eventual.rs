@@ -39,20 +39,28 @@ impl View for KeyView {
 
     fn get(&mut self, _: &Bytes) -> Result<Option<FoundValue>> {
         // The caller then reads the key, and runs the command again.
-        self.before.clone().ok_or_else(|| Error::new(ErrorKind::Canceled, ""))
+        self.before
+            .clone()
+            .ok_or_else(|| Error::new(ErrorKind::Canceled, ""))
     }
 
     fn put(&mut self, key: &Bytes, value: Bytes, expiry: Expiry) -> Result<()> {
         let now_ms = self.now_ms;
         let after = |ttl_ms: u64| now_ms.saturating_add(ttl_ms);
         let expires = match expiry {
-            Expiry::Keep => self.get(key)?.map_or(self.ttl_ms.map(after), |before| before.expires),
+            Expiry::Keep => self
+                .get(key)?
+                .map_or(self.ttl_ms.map(after), |before| before.expires),
             Expiry::Bucket => self.ttl_ms.map(after),
             Expiry::Never => None,
             Expiry::AfterMs(ttl_ms) | Expiry::ElapsedMs(ttl_ms) => Some(after(ttl_ms)),
             Expiry::AtMs(at_ms) => Some(at_ms),
         };
-        self.after = Some(Some(FoundValue { version: Time(0), expires, value }));
+        self.after = Some(Some(FoundValue {
+            version: Time(0),
+            expires,
+            value,
+        }));
         Ok(())
     }
 
@@ -89,7 +97,11 @@ fn value_for(command: Command, entry: &Entry) -> Result<Option<FoundValue>> {
         }
         _ => entry.value()?,
     };
-    Ok(value.map(|value| FoundValue { version: Time(0), expires: value.expires, value: value.bytes.clone() }))
+    Ok(value.map(|value| FoundValue {
+        version: Time(0),
+        expires: value.expires,
+        value: value.bytes.clone(),
+    }))
 }
 
 /// Runs a command on one key. `ttl_ms` is the bucket's default.
@@ -105,8 +117,17 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
     }
     let mut entry: Option<Entry> = None;
     loop {
-        let before = entry.as_ref().map(|entry| value_for(call.command, entry)).transpose()?;
-        let mut view = KeyView { now_ms: bucket.unix_ms(), ttl_ms, value_bytes_max, before, after: None };
+        let before = entry
+            .as_ref()
+            .map(|entry| value_for(call.command, entry))
+            .transpose()?;
+        let mut view = KeyView {
+            now_ms: bucket.unix_ms(),
+            ttl_ms,
+            value_bytes_max,
+            before,
+            after: None,
+        };
         let Ok(Outcome::Done { mut replies, .. }) =
             execute(std::slice::from_ref(call), &mut view, |_| Ok(()))
         else {
@@ -114,15 +135,17 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
             entry = Some(bucket.read(key.clone()).await?);
             continue;
         };
-        let keeps_value =
-            |new: &FoundValue| matches!(&view.before, Some(Some(before)) if before.value == new.value);
+        let keeps_value = |new: &FoundValue| matches!(&view.before, Some(Some(before)) if before.value == new.value);
         match (view.after.take(), entry.take()) {
             (None, _) => {}
             (Some(None), seen) => {
                 let context = seen.map(|seen| seen.context().clone());
                 bucket
                     .delete(key.clone())
-                    .options(WriteOptions { context, ..WriteOptions::default() })
+                    .options(WriteOptions {
+                        context,
+                        ..WriteOptions::default()
+                    })
                     .await?;
             }
             (Some(Some(new)), Some(seen)) if keeps_value(&new) => {
@@ -135,7 +158,10 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
                 let ttl = Some(time_left(new.expires, view.now_ms));
                 bucket
                     .put(key.clone(), new.value)
-                    .options(WriteOptions { ttl, ..WriteOptions::default() })
+                    .options(WriteOptions {
+                        ttl,
+                        ..WriteOptions::default()
+                    })
                     .await?;
             }
         }
@@ -145,7 +171,9 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
 
 /// The remaining time to live until an optional expiry time.
 fn time_left(expires: Option<u64>, now: u64) -> Ttl {
-    expires.map_or(Ttl::Never, |expires| Ttl::After(Duration::from_millis(expires.saturating_sub(now))))
+    expires.map_or(Ttl::Never, |expires| {
+        Ttl::After(Duration::from_millis(expires.saturating_sub(now)))
+    })
 }
 
 /// Changes the expiry of a key that was read before. Returns whether the key still exists.
@@ -160,14 +188,19 @@ async fn change_expiry(
     tries: usize,
 ) -> Result<bool> {
     let mut entry = seen;
-    let Some(mut value) = entry.value()?.cloned() else { return Ok(false) };
+    let Some(mut value) = entry.value()?.cloned() else {
+        return Ok(false);
+    };
     for _ in 0..tries {
         let put = WriteOptions {
             ttl: Some(time_left(expires, bucket.unix_ms())),
             context: Some(entry.context().clone()),
             ..WriteOptions::default()
         };
-        bucket.put(key.clone(), value.bytes.clone()).options(put).await?;
+        bucket
+            .put(key.clone(), value.bytes.clone())
+            .options(put)
+            .await?;
         entry = bucket.read(key.clone()).await?;
         // In a bucket that keeps siblings, do not drop any: report the conflict to the client.
         entry.value()?;
@@ -180,13 +213,18 @@ async fn change_expiry(
             [] | [_] => return Ok(true),
             // This write hides a value that another client wrote after the read. Repeat with that value.
             several => {
-                if let Some(other) = several.iter().rev().find(|other| other.bytes != value.bytes) {
+                if let Some(other) = several
+                    .iter()
+                    .rev()
+                    .find(|other| other.bytes != value.bytes)
+                {
                     value = Value::clone(other);
                 }
             }
         }
     }
-    let text = format!("other clients changed the key during {tries} attempts: read it and try again");
+    let text =
+        format!("other clients changed the key during {tries} attempts: read it and try again");
     Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))
 }
 
@@ -204,8 +242,10 @@ mod tests {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let node = Node::open(Settings::default(), env).await.unwrap();
         for (name, resolver) in [("caches", Resolver::Lww), ("carts", Resolver::Siblings)] {
-            let bucket_settings =
-                BucketSettings { resolver, ..BucketSettings::eventual(name, Replicas::Count(3)) };
+            let bucket_settings = BucketSettings {
+                resolver,
+                ..BucketSettings::eventual(name, Replicas::Count(3))
+            };
             node.create_bucket(bucket_settings).await.unwrap();
         }
         let buckets = [node.bucket("caches"), node.bucket("carts")];
@@ -224,20 +264,35 @@ mod tests {
     async fn a_value_that_is_written_during_a_change_of_expiry_is_not_lost() {
         let (_node, [caches, carts]) = buckets().await;
         let seen = outdated(&caches).await;
-        assert!(change_expiry(&caches, KEY.into(), seen, None, TRIES).await.unwrap());
+        assert!(
+            change_expiry(&caches, KEY.into(), seen, None, TRIES)
+                .await
+                .unwrap()
+        );
         assert_eq!(caches.get(KEY).await.unwrap().unwrap(), "new");
         let seen = outdated(&carts).await;
-        let error = change_expiry(&carts, KEY.into(), seen, None, TRIES).await.unwrap_err();
+        let error = change_expiry(&carts, KEY.into(), seen, None, TRIES)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Conflict);
-        assert_eq!(carts.read(KEY).await.unwrap().siblings().len(), 2, "both values are siblings");
+        assert_eq!(
+            carts.read(KEY).await.unwrap().siblings().len(),
+            2,
+            "both values are siblings"
+        );
     }
 
     #[tokio::test]
     async fn a_change_of_expiry_that_gives_up_fails() {
         let (_node, [caches, _]) = buckets().await;
         let seen = outdated(&caches).await;
-        let error = change_expiry(&caches, KEY.into(), seen, None, 1).await.unwrap_err();
-        assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Timeout, true));
+        let error = change_expiry(&caches, KEY.into(), seen, None, 1)
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (error.kind(), error.maybe_applied()),
+            (ErrorKind::Timeout, true)
+        );
     }
 
     #[tokio::test]
@@ -247,12 +302,20 @@ mod tests {
             bucket.put(KEY, "session").await.unwrap();
             let seen = bucket.read(KEY).await.unwrap();
             bucket.delete(KEY).context(seen.context()).await.unwrap();
-            assert!(!change_expiry(&bucket, KEY.into(), seen, None, TRIES).await.unwrap());
+            assert!(
+                !change_expiry(&bucket, KEY.into(), seen, None, TRIES)
+                    .await
+                    .unwrap()
+            );
             assert!(bucket.read(KEY).await.unwrap().siblings().is_empty());
             // A later write of the same value is kept.
             bucket.put(KEY, "session").await.unwrap();
             let seen = bucket.read(KEY).await.unwrap();
-            assert!(change_expiry(&bucket, KEY.into(), seen, None, TRIES).await.unwrap());
+            assert!(
+                change_expiry(&bucket, KEY.into(), seen, None, TRIES)
+                    .await
+                    .unwrap()
+            );
         }
     }
 }

@@ -75,9 +75,23 @@ pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node
             ..GatewaySettings::new(listen)
         });
         let (node, page) = ringkeep_admin::open(settings, env).await?;
-        let Some(wanted) = wanted else { return Ok((node, Ports { page, gateway: None })) };
+        let Some(wanted) = wanted else {
+            return Ok((
+                node,
+                Ports {
+                    page,
+                    gateway: None,
+                },
+            ));
+        };
         match Gateway::open(&node, wanted).await {
-            Ok(gateway) => Ok((node, Ports { page, gateway: Some(gateway) })),
+            Ok(gateway) => Ok((
+                node,
+                Ports {
+                    page,
+                    gateway: Some(gateway),
+                },
+            )),
             Err(error) => {
                 // Report the gateway's error, not one from closing the node.
                 let _closed = node.close(None).await;
@@ -91,10 +105,16 @@ pub fn open(mut settings: Settings, env: Env) -> BoxFuture<'static, Result<(Node
 pub async fn warn_of_closed_ports(settings: Settings, env: Env) {
     // The process of the node may still be opening its ports.
     env.sleep(TAKEOVER_TIMEOUT).await;
-    for (setting, address) in [("admin", settings.admin), ("redis.listen", settings.redis.listen)] {
+    for (setting, address) in [
+        ("admin", settings.admin),
+        ("redis.listen", settings.redis.listen),
+    ] {
         let is_fixed = |address: &String| parse_address(address).is_ok_and(|(_, port)| port != 0);
         if let Some(address) = address.filter(is_fixed)
-            && let Ok(Err(error)) = env.deadline(TAKEOVER_TIMEOUT).limit(TcpStream::connect(&address)).await
+            && let Ok(Err(error)) = env
+                .deadline(TAKEOVER_TIMEOUT)
+                .limit(TcpStream::connect(&address))
+                .await
             && error.kind() == ErrorKind::ConnectionRefused
         {
             tracing::warn!(
@@ -220,7 +240,9 @@ impl Shared {
         if self.is_registered.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.node.topology().map_or(Ok(()), |topology| topology.check_members_run_redis())
+        self.node
+            .topology()
+            .map_or(Ok(()), |topology| topology.check_members_run_redis())
     }
 
     pub(super) fn gateways(&self) -> Vec<node::Gateway> {
@@ -235,7 +257,10 @@ impl Shared {
                 .bucket_named(self.buckets.get(database)?)
                 .filter(|bucket| bucket.kind == Kind::Strong)?;
             Some(majority(
-                topology.replica_set(topology.partition_of(bucket.id, b""), bucket).present().len(),
+                topology
+                    .replica_set(topology.partition_of(bucket.id, b""), bucket)
+                    .present()
+                    .len(),
             ))
         };
         count().unwrap_or(0).saturating_sub(1)
@@ -244,7 +269,12 @@ impl Shared {
     /// The sections of `INFO`.
     pub(super) fn sections(&self) -> Vec<(&'static str, Vec<(&'static str, String)>)> {
         let count = |counter: &AtomicU64| counter.load(Ordering::Relaxed).to_string();
-        let port = self.address.rsplit(':').next().unwrap_or_default().to_owned();
+        let port = self
+            .address
+            .rsplit(':')
+            .next()
+            .unwrap_or_default()
+            .to_owned();
         let up = self.unix_ms().saturating_sub(self.began_ms) / 1_000;
         let mut server = server_lines();
         server.extend([("tcp_port", port), ("uptime_in_seconds", up.to_string())]);
@@ -252,7 +282,13 @@ impl Shared {
         vec![
             ("Server", server),
             ("Clients", vec![("connected_clients", count(&self.clients))]),
-            ("Memory", vec![("maxmemory", "0".to_owned()), ("maxmemory_policy", "noeviction".to_owned())]),
+            (
+                "Memory",
+                vec![
+                    ("maxmemory", "0".to_owned()),
+                    ("maxmemory_policy", "noeviction".to_owned()),
+                ],
+            ),
             ("Persistence", vec![("loading", "0".to_owned())]),
             (
                 "Stats",
@@ -261,7 +297,13 @@ impl Shared {
                     ("total_commands_processed", count(&self.commands)),
                 ],
             ),
-            ("Replication", vec![("role", "master".to_owned()), ("connected_slaves", "0".to_owned())]),
+            (
+                "Replication",
+                vec![
+                    ("role", "master".to_owned()),
+                    ("connected_slaves", "0".to_owned()),
+                ],
+            ),
             ("Cluster", vec![("cluster_enabled", "0".to_owned())]),
         ]
     }
@@ -282,19 +324,35 @@ impl Gateway {
     /// `InvalidArgument` if the settings or the token file are invalid, `Io` if it cannot listen.
     pub async fn open(node: &Node, settings: GatewaySettings) -> Result<Self> {
         settings.validate()?;
-        let tokens = settings.tokens.as_deref().map(Tokens::open).transpose()?.map(Arc::new);
+        let tokens = settings
+            .tokens
+            .as_deref()
+            .map(Tokens::open)
+            .transpose()?
+            .map(Arc::new);
         let secure = settings.tls.as_ref().map(SecurePort::open).transpose()?;
-        let fault = |error| Error::io(format!("redis: cannot listen on {}", settings.listen), error);
+        let fault = |error| {
+            Error::io(
+                format!("redis: cannot listen on {}", settings.listen),
+                error,
+            )
+        };
         let listener = listen(node.env(), &settings.listen).await.map_err(fault)?;
         let (mut host, _) = parse_address(&settings.listen)?;
-        if host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
+        if host
+            .parse()
+            .is_ok_and(|ip: std::net::IpAddr| ip.is_unspecified())
             && let Some(own) = node.address()
         {
             // It listens on all interfaces, so announce the host by which members reach this node.
             host = parse_address(own)?.0;
         }
         let port = listener.local_addr().map_err(fault)?.port();
-        let address = if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let address = if host.contains(':') {
+            format!("[{host}]:{port}")
+        } else {
+            format!("{host}:{port}")
+        };
         node.announce_gateway(&address);
         let env = node.env().child();
         if let Some(tokens) = &tokens {
@@ -308,7 +366,11 @@ impl Gateway {
             room_wait_max: settings.room_wait_max,
             handshake: settings.handshake,
             buckets: settings.bucket.map_or_else(
-                || (0..DATABASES).map(|index| format!("redis{index}")).collect(),
+                || {
+                    (0..DATABASES)
+                        .map(|index| format!("redis{index}"))
+                        .collect()
+                },
                 |only| vec![only],
             ),
             scripts: Scripts::default(),
@@ -328,7 +390,11 @@ impl Gateway {
             ..Limits::default()
         });
         let keyspace = Keyspace::new(node.store(), &shared.buckets, node.accounts().of_stranger());
-        let gateway = Self { shared, env, connections };
+        let gateway = Self {
+            shared,
+            env,
+            connections,
+        };
         gateway.accept(listener, keyspace);
         Ok(gateway)
     }
@@ -370,7 +436,11 @@ impl Gateway {
                 };
                 match connections.take(Some(peer.ip().to_canonical())) {
                     Ok(permit) => {
-                        let client = Client { stream, peer, permit };
+                        let client = Client {
+                            stream,
+                            peer,
+                            permit,
+                        };
                         env.spawn(serve(
                             Arc::clone(&shared),
                             env.clone(),
@@ -398,7 +468,10 @@ async fn register(shared: Arc<Shared>) {
     let mut has_warned = false;
     while let Err(error) = node.require_redis().await {
         if error.kind() == ringkeep::ErrorKind::VersionMismatch && !has_warned {
-            tracing::warn!("the Redis port refuses all commands, because {}", error.message());
+            tracing::warn!(
+                "the Redis port refuses all commands, because {}",
+                error.message()
+            );
             has_warned = true;
         }
         node.env().sleep(RETRY_INTERVAL).await;
@@ -420,23 +493,36 @@ async fn serve(
     keyspace: Keyspace,
     closing: CancellationToken,
 ) {
-    let Client { stream, peer, permit } = client;
+    let Client {
+        stream,
+        peer,
+        permit,
+    } = client;
     // Options such as `TCP_NODELAY` and keep-alive are optional: errors only cost latency or delay the
     // detection of dead clients.
     let _configured = configure(&stream);
-    let local = stream.local_addr().ok().map(|address| address.ip().to_canonical());
+    let local = stream
+        .local_addr()
+        .ok()
+        .map(|address| address.ip().to_canonical());
     let address = peer.ip().to_canonical();
     let peer = peer.to_string();
     let (mut stream, certified) = match &shared.secure {
         // Without tokens and TLS, every client may read and write.
-        None if shared.tokens.is_none() => {
-            (Either::Left(stream), Some((AccessLevel::Writer, principal_at(Some(address)))))
-        }
+        None if shared.tokens.is_none() => (
+            Either::Left(stream),
+            Some((AccessLevel::Writer, principal_at(Some(address)))),
+        ),
         None => (Either::Left(stream), None),
         Some(secure) => {
-            let secured = env.deadline(shared.handshake).limit(secure.accept(stream, &peer)).await;
+            let secured = env
+                .deadline(shared.handshake)
+                .limit(secure.accept(stream, &peer))
+                .await;
             // Disconnect without a reply if the handshake fails or takes too long, as on the members' port.
-            let Ok(Ok((stream, grant))) = secured else { return };
+            let Ok(Ok((stream, grant))) = secured else {
+                return;
+            };
             (
                 Either::Right(stream),
                 (grant.level > AccessLevel::Nobody).then(|| (grant.level, grant.principal())),
@@ -449,15 +535,22 @@ async fn serve(
         Err(refusal) => {
             let mut text = bytes::BytesMut::new();
             reply::write(&refusal, &mut text, Version::Resp2);
-            let _told = env.deadline(shared.handshake).limit(stream.write_all(&text)).await;
+            let _told = env
+                .deadline(shared.handshake)
+                .limit(stream.write_all(&text))
+                .await;
             return;
         }
     };
     shared.clients.fetch_add(1, Ordering::Relaxed);
-    Connection::new(stream, session, keyspace, permit).run(&env, closing).await;
+    Connection::new(stream, session, keyspace, permit)
+        .run(&env, closing)
+        .await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);
 }
 
 async fn refuse(mut stream: TcpStream) {
-    let _told = stream.write_all(b"-ERR max number of clients reached\r\n").await;
+    let _told = stream
+        .write_all(b"-ERR max number of clients reached\r\n")
+        .await;
 }

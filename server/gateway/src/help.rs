@@ -82,7 +82,10 @@ pub(super) const SCRIPT: &[&str] = &[
 
 /// Handles `HELP` and unknown subcommands of a command.
 pub(super) fn other_subcommand(command: &str, known: &[&'static str], request: &Request) -> Reply {
-    let name = request.get(1).map(|name| name.get(..128).unwrap_or(name)).unwrap_or_default();
+    let name = request
+        .get(1)
+        .map(|name| name.get(..128).unwrap_or(name))
+        .unwrap_or_default();
     if !name.eq_ignore_ascii_case(b"help") {
         let name = String::from_utf8_lossy(name);
         return Reply::error(format!("unknown subcommand '{name}'. Try {command} HELP."));
@@ -91,5 +94,12 @@ pub(super) fn other_subcommand(command: &str, known: &[&'static str], request: &
         return Reply::wrong_arity(&format!("{}|help", command.to_ascii_lowercase()));
     }
     let last = ["HELP", "    Prints this help."];
-    Reply::Array(known.iter().copied().chain(last).map(Reply::simple).collect())
+    Reply::Array(
+        known
+            .iter()
+            .copied()
+            .chain(last)
+            .map(Reply::simple)
+            .collect(),
+    )
 }

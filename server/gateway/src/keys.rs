@@ -26,17 +26,21 @@ const READ_CONCURRENCY: usize = 8;
 pub(super) fn start(bucket: &Keyspace, call: Call) -> Running {
     let bucket = bucket.clone();
     Running::work(async move {
-        let has_several = call.keys().nth(1).is_some() && call.arguments.len() <= COLOCATED_KEYS_MAX;
+        let has_several =
+            call.keys().nth(1).is_some() && call.arguments.len() <= COLOCATED_KEYS_MAX;
         if has_several && bucket.rules().await?.colocated {
             match run(&bucket, call.clone()).await {
                 // It is too large for one transaction.
-                Err(error) if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
+                Err(error)
+                    if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
                 ended => return ended,
             }
         }
         match call.command {
             Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
-            Command::MGet => Box::pin(bucket.read_together(|| run_for_each_key(&bucket, &call))).await,
+            Command::MGet => {
+                Box::pin(bucket.read_together(|| run_for_each_key(&bucket, &call))).await
+            }
             command if command == Command::MSet || call.keys().nth(1).is_some() => {
                 Box::pin(run_for_each_key(&bucket, &call)).await
             }
@@ -49,11 +53,16 @@ pub(super) fn start(bucket: &Keyspace, call: Call) -> Running {
 ///
 /// # Errors
 /// The error of Redis Cluster if the keys have different tags, so that they may lie on different nodes.
-pub(super) fn shard_key<'a>(colocated: bool, keys: impl Iterator<Item = &'a Bytes>) -> Result<Bytes, Reply> {
+pub(super) fn shard_key<'a>(
+    colocated: bool,
+    keys: impl Iterator<Item = &'a Bytes>,
+) -> Result<Bytes, Reply> {
     let mut keys = keys.filter(|key| !key.is_empty());
     match keys.next() {
         Some(first) if colocated || keys.all(|key| tag(key) == tag(first)) => Ok(first.clone()),
-        Some(_) => Err(Reply::Error("CROSSSLOT Keys in request don't hash to the same slot".to_owned())),
+        Some(_) => Err(Reply::Error(
+            "CROSSSLOT Keys in request don't hash to the same slot".to_owned(),
+        )),
         None => Ok(Bytes::from_static(b"?")),
     }
 }
@@ -68,7 +77,10 @@ pub(super) fn start_extension(
     let bucket = bucket.clone();
     Running::work(async move {
         let arguments = request.get(1..).unwrap_or_default();
-        match shard_key(bucket.strong_rules(command.name).await?.colocated, command.keys.among(arguments)) {
+        match shard_key(
+            bucket.strong_rules(command.name).await?.colocated,
+            command.keys.among(arguments),
+        ) {
             Ok(key) => run(&bucket, command.call(key, arguments, resp3, None)).await,
             Err(refusal) => Ok(refusal),
         }
@@ -96,27 +108,47 @@ pub(super) fn copy<'a>(
             if option.eq_ignore_ascii_case(b"REPLACE") {
                 replaces = Some(option.clone());
             } else {
-                let number = options.next().filter(|_| option.eq_ignore_ascii_case(b"DB"));
-                database = session.database_of(number.ok_or_else(|| Reply::error("syntax error"))?)?;
+                let number = options
+                    .next()
+                    .filter(|_| option.eq_ignore_ascii_case(b"DB"));
+                database =
+                    session.database_of(number.ok_or_else(|| Reply::error("syntax error"))?)?;
             }
         }
         let words = |name: &'static str, keys: [Bytes; 2]| {
-            [name.into()].into_iter().chain(keys).chain(replaces).collect()
+            [name.into()]
+                .into_iter()
+                .chain(keys)
+                .chain(replaces)
+                .collect()
         };
         let source = argument(request, 1);
         let target = argument(request, 2);
         if database == session.database {
             return Ok(run(keyspace, words("copy", [source, target])).await);
         } else if !session.may_use(database) {
-            return Err(Reply::Error(format!("NOPERM this token is not valid for database {database}")));
+            return Err(Reply::Error(format!(
+                "NOPERM this token is not valid for database {database}"
+            )));
         }
-        Ok(match run(keyspace, Request::from_iter(["ringkeep.dump".into(), source])).await {
-            Reply::Bulk(dumped) => {
-                run(&keyspace.database(database), words("ringkeep.restore", [target, dumped])).await
-            }
-            Reply::Null => Reply::Integer(0),
-            refusal => refusal,
-        })
+        Ok(
+            match run(
+                keyspace,
+                Request::from_iter(["ringkeep.dump".into(), source]),
+            )
+            .await
+            {
+                Reply::Bulk(dumped) => {
+                    run(
+                        &keyspace.database(database),
+                        words("ringkeep.restore", [target, dumped]),
+                    )
+                    .await
+                }
+                Reply::Null => Reply::Integer(0),
+                refusal => refusal,
+            },
+        )
     };
     Box::pin(async move { copy.await.unwrap_or_else(|refusal: Reply| refusal) })
 }
@@ -124,7 +156,13 @@ pub(super) fn copy<'a>(
 /// Runs a command on one shard.
 async fn run(bucket: &Keyspace, call: Call) -> Result<Reply> {
     match bucket.rules().await? {
-        Rules { kind: Kind::Strong, .. } => Ok(bucket.run([call].into()).await?.pop().unwrap_or(Reply::Null)),
+        Rules {
+            kind: Kind::Strong, ..
+        } => Ok(bucket
+            .run([call].into())
+            .await?
+            .pop()
+            .unwrap_or(Reply::Null)),
         Rules { ttl_ms, .. } => Box::pin(eventual::run(bucket, &call, ttl_ms)).await,
     }
 }
@@ -151,12 +189,19 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             _ if call.writes() => 1,
             _ => READ_CONCURRENCY,
         };
-        let done = if is_strong { bucket.run_together(&calls).await } else { vec![None; calls.len()] };
-        let has_effect = |done: &Result<Reply>| {
-            done.as_ref().map_or_else(Error::maybe_applied, |reply| *reply != Reply::Integer(0))
+        let done = if is_strong {
+            bucket.run_together(&calls).await
+        } else {
+            vec![None; calls.len()]
         };
-        let done: Vec<_> =
-            done.into_iter().map(|done| done.map(|done| done.map(|(reply, _)| reply))).collect();
+        let has_effect = |done: &Result<Reply>| {
+            done.as_ref()
+                .map_or_else(Error::maybe_applied, |reply| *reply != Reply::Integer(0))
+        };
+        let done: Vec<_> = done
+            .into_iter()
+            .map(|done| done.map(|done| done.map(|(reply, _)| reply)))
+            .collect();
         changed |= done.iter().flatten().any(has_effect);
         let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
             match done {
@@ -164,7 +209,9 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 None => run(bucket, call).await,
             }
         };
-        let mut replies = stream::iter(calls.into_iter().zip(done)).map(finish).buffered(concurrency);
+        let mut replies = stream::iter(calls.into_iter().zip(done))
+            .map(finish)
+            .buffered(concurrency);
         let mut failure = None;
         while let Some(reply) = replies.next().await {
             changed |= has_effect(&reply);
@@ -217,15 +264,19 @@ pub(super) fn flush<'a>(
     keyspace: &'a Keyspace,
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
-    let known =
-        |option: &Bytes| option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC");
+    let known = |option: &Bytes| {
+        option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC")
+    };
     let clear = async move {
         if request.len() > 2 || !request.iter().skip(1).all(known) {
             return Ok(Reply::error("syntax error"));
         }
         keyspace.rules().await?;
-        let is_all = request.first().is_some_and(|name| name.eq_ignore_ascii_case(b"flushall"));
-        for database in (0..session.shared.buckets.len()).filter(|index| is_all || *index == session.database)
+        let is_all = request
+            .first()
+            .is_some_and(|name| name.eq_ignore_ascii_case(b"flushall"));
+        for database in
+            (0..session.shared.buckets.len()).filter(|index| is_all || *index == session.database)
         {
             let bucket = keyspace.database(database);
             if session.may_use(database) && bucket.fetch_rules().await?.is_some() {

@@ -41,20 +41,35 @@ impl Keyspace {
     #[must_use]
     pub(super) fn new(store: &Store, buckets: &[String], account: Arc<Account>) -> Self {
         let databases: Arc<[_]> = buckets.iter().map(|name| store.bucket(name)).collect();
-        let bucket = databases.first().cloned().unwrap_or_else(|| store.default_bucket());
+        let bucket = databases
+            .first()
+            .cloned()
+            .unwrap_or_else(|| store.default_bucket());
         // Start at a random number, so that cursors of an earlier process are recognised as invalid.
         let first = bucket.env().random() >> 16;
-        Self { store: store.clone(), bucket, databases, account, cursors: Arc::new(Cursors::new(first)) }
+        Self {
+            store: store.clone(),
+            bucket,
+            databases,
+            account,
+            cursors: Arc::new(Cursors::new(first)),
+        }
     }
 
     /// The keyspace of a database.
     pub(super) fn database(&self, index: usize) -> Self {
-        Self { bucket: self.databases.get(index).unwrap_or(&self.bucket).clone(), ..self.clone() }
+        Self {
+            bucket: self.databases.get(index).unwrap_or(&self.bucket).clone(),
+            ..self.clone()
+        }
     }
 
     /// The keyspace with the scripts of `SCRIPT LOAD`, by their hashes.
     pub(super) fn scripts(&self) -> Self {
-        Self { bucket: self.store.bucket(BUCKET_SCRIPTS), ..self.clone() }
+        Self {
+            bucket: self.store.bucket(BUCKET_SCRIPTS),
+            ..self.clone()
+        }
     }
 
     /// Maximum size of a reply. The values and their encoding must both fit into the account. A reader can still
@@ -80,8 +95,17 @@ impl Keyspace {
     /// The rules of the bucket, if this node knows it.
     pub(super) fn known_rules(&self) -> Option<Rules> {
         let topology = self.store.topology()?;
-        let &BucketSettings { kind, ttl_ms, colocated, .. } = topology.bucket_named(self.name())?;
-        Some(Rules { kind, ttl_ms, colocated })
+        let &BucketSettings {
+            kind,
+            ttl_ms,
+            colocated,
+            ..
+        } = topology.bucket_named(self.name())?;
+        Some(Rules {
+            kind,
+            ttl_ms,
+            colocated,
+        })
     }
 
     /// Like `known_rules`, but asks the other members. `None` if the bucket does not exist.
@@ -111,12 +135,23 @@ impl Keyspace {
         let mut created = Ok(());
         let is_database = self.name() != BUCKET_SCRIPTS;
         if self.fetch_rules().await?.is_none() && (self.databases.len() > 1 || !is_database) {
-            let n =
-                self.store.topology().and_then(|known| Some(known.bucket_named(BUCKET_DEFAULT)?.n.clone()));
-            let plain = BucketSettings { name: self.name().to_owned(), ..BucketSettings::default() };
+            let n = self
+                .store
+                .topology()
+                .and_then(|known| Some(known.bucket_named(BUCKET_DEFAULT)?.n.clone()));
+            let plain = BucketSettings {
+                name: self.name().to_owned(),
+                ..BucketSettings::default()
+            };
             let n = n.unwrap_or_else(|| plain.n.clone());
             let max_bytes = (!is_database).then_some(super::scripts::BYTES_MAX as u64);
-            let settings = BucketSettings { n, colocated: true, scripts: is_database, max_bytes, ..plain };
+            let settings = BucketSettings {
+                n,
+                colocated: true,
+                scripts: is_database,
+                max_bytes,
+                ..plain
+            };
             // Another node may create it at the same moment.
             created = self.store.create_bucket(settings).await;
         }
@@ -126,20 +161,28 @@ impl Keyspace {
                 format!("bucket {:?} does not exist: create it first", self.name()),
             )
         };
-        self.fetch_rules().await?.ok_or_else(|| created.err().unwrap_or_else(missing))
+        self.fetch_rules()
+            .await?
+            .ok_or_else(|| created.err().unwrap_or_else(missing))
     }
 
     /// Like `rules`, but fails for an eventual bucket, which lacks this command.
     pub(super) async fn strong_rules(&self, command: &str) -> Result<Rules> {
         match self.rules().await? {
-            Rules { kind: Kind::Eventual, .. } => Err(self.needs_strong(&command.to_uppercase())),
+            Rules {
+                kind: Kind::Eventual,
+                ..
+            } => Err(self.needs_strong(&command.to_uppercase())),
             rules => Ok(rules),
         }
     }
 
     /// The error for a command that eventual buckets do not have.
     pub(super) fn needs_strong(&self, what: &str) -> Error {
-        Error::invalid(format!("{what} needs a strong bucket; the bucket {:?} is eventual", self.name()))
+        Error::invalid(format!(
+            "{what} needs a strong bucket; the bucket {:?} is eventual",
+            self.name()
+        ))
     }
 }
 

@@ -38,7 +38,11 @@ pub fn write(reply: &Reply, out: &mut BytesMut, version: Version) {
         Reply::Array(replies) => all(out, version, b'*', replies),
         Reply::Set(replies) => all(out, version, if resp3 { b'~' } else { b'*' }, replies),
         Reply::Map(entries) => {
-            let (kind, count) = if resp3 { (b'%', entries.len()) } else { (b'*', entries.len() * 2) };
+            let (kind, count) = if resp3 {
+                (b'%', entries.len())
+            } else {
+                (b'*', entries.len() * 2)
+            };
             head(out, kind, count);
             for (name, value) in entries {
                 write(name, out, version);
@@ -90,7 +94,10 @@ mod tests {
     fn a_reply_is_written_in_the_version_that_is_spoken() {
         let reply = Reply::map([
             ("a", Reply::Null),
-            ("b", Reply::Set(vec![Reply::Integer(-1), Reply::Text("x".to_owned())])),
+            (
+                "b",
+                Reply::Set(vec![Reply::Integer(-1), Reply::Text("x".to_owned())]),
+            ),
         ]);
         assert_eq!(
             written(&reply, Version::Resp2),
@@ -111,7 +118,13 @@ mod tests {
     #[test]
     fn errors_of_the_store_keep_their_kind() {
         let late = Error::new(ErrorKind::Timeout, "late").maybe_applied_if(true);
-        assert_eq!(Reply::from(late), Reply::Error("TIMEOUT late (it may have been applied)".to_owned()));
-        assert_eq!(Reply::from(Error::invalid("w=9")), Reply::Error("ERR w=9".to_owned()));
+        assert_eq!(
+            Reply::from(late),
+            Reply::Error("TIMEOUT late (it may have been applied)".to_owned())
+        );
+        assert_eq!(
+            Reply::from(Error::invalid("w=9")),
+            Reply::Error("ERR w=9".to_owned())
+        );
     }
 }

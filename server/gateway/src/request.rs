@@ -29,20 +29,32 @@ pub struct RequestLimits {
 
 impl RequestLimits {
     /// Limits for unauthenticated clients, as in Redis.
-    pub const STRANGER: Self = Self { arguments: 10, argument_bytes: 16 << 10, bytes: 64 << 10 };
+    pub const STRANGER: Self = Self {
+        arguments: 10,
+        argument_bytes: 16 << 10,
+        bytes: 64 << 10,
+    };
 
     /// Limits with which a request and its input fit into an account.
     #[must_use]
     pub fn of(account: &Account) -> Self {
         let most = Self::default();
         let all = account.bytes_max();
-        Self { arguments: most.arguments.min(all >> 10), bytes: most.bytes.min(all / 4), ..most }
+        Self {
+            arguments: most.arguments.min(all >> 10),
+            bytes: most.bytes.min(all / 4),
+            ..most
+        }
     }
 }
 
 impl Default for RequestLimits {
     fn default() -> Self {
-        Self { arguments: 1 << 20, argument_bytes: 16 << 20, bytes: 64 << 20 }
+        Self {
+            arguments: 1 << 20,
+            argument_bytes: 16 << 20,
+            bytes: 64 << 20,
+        }
     }
 }
 
@@ -80,7 +92,10 @@ impl Parser {
     /// Creates a parser with these limits.
     #[must_use]
     pub fn new(limits: RequestLimits) -> Self {
-        Self { limits, ..Self::default() }
+        Self {
+            limits,
+            ..Self::default()
+        }
     }
 
     /// Changes the limits for input that is not parsed yet.
@@ -123,7 +138,9 @@ impl Parser {
     /// Minimum number of bytes that are missing from the request, for reserving buffer space.
     #[must_use]
     pub fn missing(&self, input: &BytesMut) -> usize {
-        self.length.map_or(0, |length| (self.at + length + 2).saturating_sub(input.len()))
+        self.length.map_or(0, |length| {
+            (self.at + length + 2).saturating_sub(input.len())
+        })
     }
 
     /// The number of arguments that a partial request has so far.
@@ -135,12 +152,18 @@ impl Parser {
     /// The memory for the positions of a partial request.
     #[must_use]
     pub fn byte_len(&self) -> usize {
-        if self.spans.spilled() { self.spans.capacity() * size_of::<(usize, usize)>() } else { 0 }
+        if self.spans.spilled() {
+            self.spans.capacity() * size_of::<(usize, usize)>()
+        } else {
+            0
+        }
     }
 
     /// Parses the number of arguments. 0 stands for empty requests, which Redis ignores.
     fn count(&mut self, input: &BytesMut) -> Result<Option<usize>, Malformed> {
-        let Some(line) = self.line(input, "too big mbulk count string")? else { return Ok(None) };
+        let Some(line) = self.line(input, "too big mbulk count string")? else {
+            return Ok(None);
+        };
         match number(line.get(1..).unwrap_or_default()) {
             Some(count) if count <= 0 => Ok(Some(0)),
             Some(count) => match usize::try_from(count) {
@@ -156,10 +179,15 @@ impl Parser {
         let length = match self.length {
             Some(length) => length,
             None => {
-                let Some(line) = self.line(input, "too big bulk count string")? else { return Ok(false) };
+                let Some(line) = self.line(input, "too big bulk count string")? else {
+                    return Ok(false);
+                };
                 if line.first() != Some(&b'$') {
                     let found = line.first().copied().unwrap_or(b'\r');
-                    return malformed(format!("expected '$', got '{}'", char::from(found).escape_default()));
+                    return malformed(format!(
+                        "expected '$', got '{}'",
+                        char::from(found).escape_default()
+                    ));
                 }
                 let length = number(line.get(1..).unwrap_or_default());
                 let length = length.and_then(|length| usize::try_from(length).ok());
@@ -184,12 +212,20 @@ impl Parser {
     }
 
     /// Returns the next line without its line break, and moves past it.
-    fn line<'a>(&mut self, input: &'a BytesMut, too_long: &str) -> Result<Option<&'a [u8]>, Malformed> {
+    fn line<'a>(
+        &mut self,
+        input: &'a BytesMut,
+        too_long: &str,
+    ) -> Result<Option<&'a [u8]>, Malformed> {
         let from = self.at + self.searched;
         let rest = input.get(from..).unwrap_or_default();
         let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
             self.searched += rest.len();
-            return if self.searched > LINE_BYTES_MAX { malformed(too_long) } else { Ok(None) };
+            return if self.searched > LINE_BYTES_MAX {
+                malformed(too_long)
+            } else {
+                Ok(None)
+            };
         };
         let line = input.get(self.at..from + end).unwrap_or_default();
         self.at = from + end + 1;
@@ -201,8 +237,12 @@ impl Parser {
     }
 
     fn inline(&mut self, input: &mut BytesMut) -> Result<Option<Request>, Malformed> {
-        let Some(line) = self.line(input, "too big inline request")? else { return Ok(None) };
-        let Some(words) = words(line) else { return malformed("unbalanced quotes in request") };
+        let Some(line) = self.line(input, "too big inline request")? else {
+            return Ok(None);
+        };
+        let Some(words) = words(line) else {
+            return malformed("unbalanced quotes in request");
+        };
         self.skip(input);
         Ok(Some(words))
     }
@@ -216,7 +256,10 @@ impl Parser {
         let whole = Bytes::copy_from_slice(input.get(..self.at).unwrap_or_default());
         self.skip(input);
         self.left = None;
-        std::mem::take(&mut self.spans).into_iter().map(|(from, to)| whole.slice(from..to)).collect()
+        std::mem::take(&mut self.spans)
+            .into_iter()
+            .map(|(from, to)| whole.slice(from..to))
+            .collect()
     }
 }
 
@@ -239,7 +282,10 @@ fn word(mut rest: &[u8]) -> Option<(Vec<u8>, &[u8])> {
             b'"' | b'\'' => {
                 rest = quoted(*byte, after, &mut word)?;
                 // A closing quote must be followed by a space or the end of the line.
-                return rest.first().is_none_or(u8::is_ascii_whitespace).then_some((word, rest));
+                return rest
+                    .first()
+                    .is_none_or(u8::is_ascii_whitespace)
+                    .then_some((word, rest));
             }
             byte if byte.is_ascii_whitespace() => break,
             byte => word.push(*byte),
@@ -273,7 +319,10 @@ fn quoted<'a>(quote: u8, mut rest: &'a [u8], word: &mut Vec<u8>) -> Option<&'a [
 /// Decodes an escape sequence after its backslash. Returns the byte and the length of the sequence.
 fn escape(rest: &[u8]) -> Option<(u8, usize)> {
     if let [b'x', high, low, ..] = rest
-        && let (Some(high), Some(low)) = (char::from(*high).to_digit(16), char::from(*low).to_digit(16))
+        && let (Some(high), Some(low)) = (
+            char::from(*high).to_digit(16),
+            char::from(*low).to_digit(16),
+        )
     {
         return Some((u8::try_from(high << 4 | low).ok()?, 3));
     }

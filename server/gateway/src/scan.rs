@@ -32,18 +32,29 @@ struct Wanted {
 impl Wanted {
     fn parse(options: &[Bytes]) -> Result<Self, Reply> {
         let syntax = || Reply::error("syntax error");
-        let mut wanted = Self { pattern: Bytes::from_static(b"*"), count: COUNT_DEFAULT, kind: None };
+        let mut wanted = Self {
+            pattern: Bytes::from_static(b"*"),
+            count: COUNT_DEFAULT,
+            kind: None,
+        };
         for option in options.chunks(2) {
-            let [name, value] = option else { return Err(syntax()) };
+            let [name, value] = option else {
+                return Err(syntax());
+            };
             match name.to_ascii_uppercase().as_slice() {
                 b"MATCH" => {
                     glob::check(value)?;
                     wanted.pattern = value.clone();
                 }
-                b"TYPE" => wanted.kind = Some(value.iter().take(16).map(u8::to_ascii_lowercase).collect()),
+                b"TYPE" => {
+                    wanted.kind = Some(value.iter().take(16).map(u8::to_ascii_lowercase).collect())
+                }
                 b"COUNT" => {
                     let count = number(value).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
-                    let count = u64::try_from(count).ok().filter(|count| *count > 0).ok_or_else(syntax)?;
+                    let count = u64::try_from(count)
+                        .ok()
+                        .filter(|count| *count > 0)
+                        .ok_or_else(syntax)?;
                     wanted.count = count.min(COUNT_MAX);
                 }
                 _ => return Err(syntax()),
@@ -54,8 +65,12 @@ impl Wanted {
 }
 
 pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
-    let cursor = std::str::from_utf8(&argument(request, 1)).ok().and_then(|text| text.parse::<u64>().ok());
-    let Some(cursor) = cursor else { return Running::ended(Reply::error("invalid cursor")) };
+    let cursor = std::str::from_utf8(&argument(request, 1))
+        .ok()
+        .and_then(|text| text.parse::<u64>().ok());
+    let Some(cursor) = cursor else {
+        return Running::ended(Reply::error("invalid cursor"));
+    };
     let wanted = match Wanted::parse(request.get(2..).unwrap_or_default()) {
         Ok(wanted) => wanted,
         Err(reply) => return Running::ended(reply),
@@ -64,8 +79,7 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         (0, _) => Bytes::new(),
         (_, Some(after)) => next_key(&after),
         (_, None) => {
-            let text =
-                "invalid cursor: it belongs to another node or client, or has expired; start again with 0";
+            let text = "invalid cursor: it belongs to another node or client, or has expired; start again with 0";
             return Running::ended(Reply::error(text));
         }
     };
@@ -73,7 +87,12 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
     Running::work(async move {
         let prefix = Bytes::copy_from_slice(glob::prefix(&wanted.pattern));
         keyspace.rules().await?;
-        let options = ScanOptions { prefix, start, limit: Some(wanted.count), ..ScanOptions::default() };
+        let options = ScanOptions {
+            prefix,
+            start,
+            limit: Some(wanted.count),
+            ..ScanOptions::default()
+        };
         let mut scan = keyspace.scan(options).with_collections();
         let mut keys = Vec::new();
         let mut last = Bytes::new();
@@ -87,8 +106,15 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
             last = Bytes::copy_from_slice(&item.key);
             account::turn().await;
             account::work(last.len() * wanted.pattern.len());
-            let kind = item.entry.siblings().first().map_or("", |value| type_name(&value.bytes));
-            if wanted.kind.as_ref().is_none_or(|wanted| wanted == kind.as_bytes())
+            let kind = item
+                .entry
+                .siblings()
+                .first()
+                .map_or("", |value| type_name(&value.bytes));
+            if wanted
+                .kind
+                .as_ref()
+                .is_none_or(|wanted| wanted == kind.as_bytes())
                 && glob::matches(&wanted.pattern, &last)
             {
                 charge.set(charge.bytes() + ITEM_BYTES + last.len())?;
@@ -98,8 +124,17 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
         let bytes = charge.bytes();
         let now_ms = keyspace.unix_ms();
         let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
-        let next = if ended { 0 } else { keyspace.cursors.note(&keyspace.account, last, cursor, now_ms)? };
-        Ok(Reply::Array(vec![Reply::Bulk(charge.attach(bytes, next.to_string().into())), Reply::Array(keys)]))
+        let next = if ended {
+            0
+        } else {
+            keyspace
+                .cursors
+                .note(&keyspace.account, last, cursor, now_ms)?
+        };
+        Ok(Reply::Array(vec![
+            Reply::Bulk(charge.attach(bytes, next.to_string().into())),
+            Reply::Array(keys),
+        ]))
     })
 }
 
@@ -112,11 +147,20 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
     Running::work(async move {
         keyspace.rules().await?;
         let prefix = Bytes::copy_from_slice(glob::prefix(&pattern));
-        let mut scan = keyspace.scan(ScanOptions { prefix, ..ScanOptions::default() }).with_collections();
+        let mut scan = keyspace
+            .scan(ScanOptions {
+                prefix,
+                ..ScanOptions::default()
+            })
+            .with_collections();
         let mut keys = Vec::new();
         let mut charge = keyspace.account.results();
         // Copy each key, because it shares its memory with a whole page of values.
-        while let Some(key) = scan.next().await?.map(|item| Bytes::copy_from_slice(&item.key)) {
+        while let Some(key) = scan
+            .next()
+            .await?
+            .map(|item| Bytes::copy_from_slice(&item.key))
+        {
             account::turn().await;
             account::work(key.len() * pattern.len());
             if glob::matches(&pattern, &key) {
@@ -128,9 +172,13 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
             }
         }
         // The charge lasts as long as the reply.
-        let last =
-            keys.pop().map(|last| (charge.bytes(), last)).map(|(bytes, last)| charge.attach(bytes, last));
-        Ok(Reply::Array(keys.into_iter().chain(last).map(Reply::Bulk).collect()))
+        let last = keys
+            .pop()
+            .map(|last| (charge.bytes(), last))
+            .map(|(bytes, last)| charge.attach(bytes, last));
+        Ok(Reply::Array(
+            keys.into_iter().chain(last).map(Reply::Bulk).collect(),
+        ))
     })
 }
 

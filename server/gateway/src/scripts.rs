@@ -38,7 +38,11 @@ struct Known {
 
 impl Scripts {
     fn get(&self, hash: &[u8]) -> Option<Bytes> {
-        self.0.lock().by_hash.get(&hash.get(..=HASH_BYTES).unwrap_or(hash).to_ascii_lowercase()).cloned()
+        self.0
+            .lock()
+            .by_hash
+            .get(&hash.get(..=HASH_BYTES).unwrap_or(hash).to_ascii_lowercase())
+            .cloned()
     }
 
     /// Remembers a script if it is valid. Returns its hash.
@@ -51,14 +55,22 @@ impl Scripts {
         account::work(64 * source.len());
         check_script(source)?;
         let known = &mut *self.0.lock();
-        if known.by_hash.insert(hash.clone().into(), Bytes::copy_from_slice(source)).is_none() {
+        if known
+            .by_hash
+            .insert(hash.clone().into(), Bytes::copy_from_slice(source))
+            .is_none()
+        {
             known.order.push_back(hash.clone().into());
             known.bytes += 2 * ITEM_BYTES + source.len();
         }
         while known.bytes > BYTES_MAX
             && let Some(oldest) = known.order.pop_front()
         {
-            known.bytes -= 2 * ITEM_BYTES + known.by_hash.remove(&oldest).map_or(0, |source| source.len());
+            known.bytes -= 2 * ITEM_BYTES
+                + known
+                    .by_hash
+                    .remove(&oldest)
+                    .map_or(0, |source| source.len());
         }
         Ok(hash)
     }
@@ -91,7 +103,10 @@ impl Scripts {
         let hash = self.load(source)?;
         let store = async {
             keyspace.scripts().rules().await?;
-            keyspace.scripts().put(hash.clone(), Bytes::copy_from_slice(source)).await
+            keyspace
+                .scripts()
+                .put(hash.clone(), Bytes::copy_from_slice(source))
+                .await
         };
         match store.await {
             // A full cluster must still run the scripts that empty it.
@@ -114,10 +129,18 @@ async fn flush(session: &Session, keyspace: &Keyspace) -> Result<Reply, Error> {
 ///
 /// # Errors
 /// The same as for a read.
-pub(super) async fn prepare(session: &Session, keyspace: &Keyspace, request: &Request) -> Result<(), Error> {
+pub(super) async fn prepare(
+    session: &Session,
+    keyspace: &Keyspace,
+    request: &Request,
+) -> Result<(), Error> {
     let is_word = |at, word: &str| argument(request, at).eq_ignore_ascii_case(word.as_bytes());
     if is_word(0, "evalsha") || is_word(0, "evalsha_ro") {
-        session.shared.scripts.fetch(keyspace, &argument(request, 1)).await?;
+        session
+            .shared
+            .scripts
+            .fetch(keyspace, &argument(request, 1))
+            .await?;
     } else if is_word(0, "script") && is_word(1, "load") {
         let _reported_when_it_runs = session.shared.scripts.load(&argument(request, 2));
     }
@@ -134,11 +157,17 @@ pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<C
     let mut arguments = request.get(1..).unwrap_or_default().to_vec();
     let unknown = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned());
     match arguments.first_mut() {
-        Some(hash) if name.starts_with(b"evalsha") => *hash = scripts.get(hash).ok_or_else(unknown)?,
+        Some(hash) if name.starts_with(b"evalsha") => {
+            *hash = scripts.get(hash).ok_or_else(unknown)?
+        }
         _ => drop(scripts.load(&argument(request, 1))?),
     }
-    let command = ringkeep_redis::find(if name.ends_with(b"_ro") { b"eval_ro" } else { b"eval" })
-        .ok_or_else(unknown)?;
+    let command = ringkeep_redis::find(if name.ends_with(b"_ro") {
+        b"eval_ro"
+    } else {
+        b"eval"
+    })
+    .ok_or_else(unknown)?;
     Ok(command.call(key, &arguments, session.has_resp3(), None))
 }
 
@@ -158,10 +187,15 @@ pub(super) fn eval<'a>(
     request: &'a Request,
 ) -> BoxFuture<'a, Reply> {
     let run = async move {
-        let keys = ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
+        let keys =
+            ringkeep_commands::Keys::LaterCounted.among(request.get(1..).unwrap_or_default());
         let key = shard_key(keyspace.strong_rules("EVAL").await?.colocated, keys)?;
         prepare(session, keyspace, request).await?;
-        let reply = keyspace.run([call(session, request, key)?].into()).await?.pop().unwrap_or(Reply::Null);
+        let reply = keyspace
+            .run([call(session, request, key)?].into())
+            .await?
+            .pop()
+            .unwrap_or(Reply::Null);
         Ok(finish(session, keyspace, reply).await)
     };
     Box::pin(async move { run.await.unwrap_or_else(|refusal: Reply| refusal) })
@@ -178,10 +212,17 @@ pub(super) fn script<'a>(
 async fn run_subcommand(session: &Session, keyspace: &Keyspace, request: &Request) -> Reply {
     let scripts = &session.shared.scripts;
     let subcommand = argument(request, 1).to_ascii_lowercase();
-    let is_mode = |word: &Bytes| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+    let is_mode =
+        |word: &Bytes| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
     match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
-        (b"load", [source]) => scripts.share(keyspace, source).await.unwrap_or_else(|refusal| refusal),
-        (b"exists", hashes @ [_, ..]) => scripts.exist(keyspace, hashes).await.unwrap_or_else(Reply::from),
+        (b"load", [source]) => scripts
+            .share(keyspace, source)
+            .await
+            .unwrap_or_else(|refusal| refusal),
+        (b"exists", hashes @ [_, ..]) => scripts
+            .exist(keyspace, hashes)
+            .await
+            .unwrap_or_else(Reply::from),
         (b"flush", modes) if modes.len() < 2 && modes.iter().all(is_mode) => {
             flush(session, keyspace).await.unwrap_or_else(Reply::from)
         }

@@ -89,9 +89,14 @@ impl Session {
     fn describe(&self) -> String {
         let name = String::from_utf8_lossy(&self.name);
         let version = 2 + u8::from(self.has_resp3());
-        let line =
-            format!("id={} addr={} name={name} db={} resp={version}\n", self.id, self.peer, self.database);
-        self.shared.descriptions.lock().insert(self.id, (self.account().principal().id, line.clone()));
+        let line = format!(
+            "id={} addr={} name={name} db={} resp={version}\n",
+            self.id, self.peer, self.database
+        );
+        self.shared
+            .descriptions
+            .lock()
+            .insert(self.id, (self.account().principal().id, line.clone()));
         line
     }
 
@@ -106,7 +111,10 @@ impl Session {
 
     /// Whether the client's token is valid for a database.
     pub(super) fn may_use(&self, database: usize) -> bool {
-        self.shared.buckets.get(database).is_some_and(|bucket| self.access.may_use(bucket))
+        self.shared
+            .buckets
+            .get(database)
+            .is_some_and(|bucket| self.access.may_use(bucket))
     }
 
     /// The account that the client's commands are charged to.
@@ -141,12 +149,19 @@ impl Session {
         }
         if command.name == "select"
             && self.transaction.is_used()
-            && self.database_of(&command::argument(request, 1)).is_ok_and(|other| other != self.database)
+            && self
+                .database_of(&command::argument(request, 1))
+                .is_ok_and(|other| other != self.database)
         {
-            return Err(Reply::error("SELECT cannot change the database after MULTI or WATCH"));
+            return Err(Reply::error(
+                "SELECT cannot change the database after MULTI or WATCH",
+            ));
         }
         if arguments > ARGUMENTS_MAX
-            && matches!(command.run, Run::Now(_) | Run::Alone(_) | Run::Subscription(_))
+            && matches!(
+                command.run,
+                Run::Now(_) | Run::Alone(_) | Run::Subscription(_)
+            )
         {
             let text = format!("{} takes at most {ARGUMENTS_MAX} arguments", command.name);
             return Err(Reply::error(text));
@@ -155,7 +170,10 @@ impl Session {
             && !matches!(command.name, "echo" | "ping" | "script")
             && request.iter().map(Bytes::len).sum::<usize>() > ARGUMENT_BYTES_MAX
         {
-            let text = format!("the arguments of {} have at most {ARGUMENT_BYTES_MAX} bytes", command.name);
+            let text = format!(
+                "the arguments of {} have at most {ARGUMENT_BYTES_MAX} bytes",
+                command.name
+            );
             return Err(Reply::error(text));
         }
         Ok(())
@@ -197,7 +215,10 @@ impl Session {
         {
             return Some(error.into());
         }
-        self.access.refusal(command, database.and_then(|database| self.shared.buckets.get(database)))
+        self.access.refusal(
+            command,
+            database.and_then(|database| self.shared.buckets.get(database)),
+        )
     }
 
     /// Whether the client may run a command now. Unlike `refusal`, this has no consequences.
@@ -208,14 +229,19 @@ impl Session {
     /// Returns the Unix time in seconds, and the remaining microseconds.
     pub(super) fn time(&mut self, _: &Request) -> Reply {
         let now = self.shared.unix_ms();
-        Reply::Array([now / 1_000, now % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into())
+        Reply::Array(
+            [now / 1_000, now % 1_000 * 1_000]
+                .map(|part| Reply::bulk(part.to_string()))
+                .into(),
+        )
     }
 
     pub(super) fn ping(&mut self, request: &Request) -> Reply {
         match request.as_slice() {
-            [_] | [_, _] if self.is_listening() => {
-                Reply::Array(vec![Reply::bulk("pong"), Reply::Bulk(command::argument(request, 1))])
-            }
+            [_] | [_, _] if self.is_listening() => Reply::Array(vec![
+                Reply::bulk("pong"),
+                Reply::Bulk(command::argument(request, 1)),
+            ]),
             [_] => Reply::simple("PONG"),
             [_, text] => Reply::Bulk(text.clone()),
             _ => Reply::wrong_arity("ping"),
@@ -257,7 +283,9 @@ impl Session {
     /// Parses the number of a database.
     pub(super) fn database_of(&self, text: &[u8]) -> Result<usize, Reply> {
         let index = number(text).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;
-        let index = usize::try_from(index).ok().filter(|index| *index < self.shared.buckets.len());
+        let index = usize::try_from(index)
+            .ok()
+            .filter(|index| *index < self.shared.buckets.len());
         index.ok_or_else(|| Reply::error("DB index is out of range"))
     }
 
@@ -331,7 +359,9 @@ impl Session {
             };
         }
         if !self.access.is_known() {
-            return Reply::Error("NOAUTH HELLO must be called with AUTH <user> <password> here.".to_owned());
+            return Reply::Error(
+                "NOAUTH HELLO must be called with AUTH <user> <password> here.".to_owned(),
+            );
         }
         self.version = version;
         self.name = name.unwrap_or_else(|| self.name.clone());
@@ -339,7 +369,10 @@ impl Session {
         Reply::map([
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
-            ("proto", Reply::Integer(if version == Version::Resp3 { 3 } else { 2 })),
+            (
+                "proto",
+                Reply::Integer(if version == Version::Resp3 { 3 } else { 2 }),
+            ),
             ("id", Reply::count(self.id)),
             ("mode", Reply::bulk("standalone")),
             ("role", Reply::bulk("master")),
@@ -348,7 +381,10 @@ impl Session {
     }
 
     pub(super) fn client(&mut self, request: &Request) -> Reply {
-        let subcommand = request.get(1).map(|name| name.to_ascii_lowercase()).unwrap_or_default();
+        let subcommand = request
+            .get(1)
+            .map(|name| name.to_ascii_lowercase())
+            .unwrap_or_default();
         match (subcommand.as_slice(), request.get(2..).unwrap_or_default()) {
             (b"id", []) => Reply::count(self.id),
             (b"getname", []) if self.name.is_empty() => Reply::Null,
@@ -369,7 +405,10 @@ impl Session {
                 let own = self.account().principal().id;
                 self.account().work(all.len() * 16);
                 Reply::Text(
-                    all.values().filter(|(client, _)| *client == own).map(|(_, line)| &**line).collect(),
+                    all.values()
+                        .filter(|(client, _)| *client == own)
+                        .map(|(_, line)| &**line)
+                        .collect(),
                 )
             }
             (b"list", _) => Reply::error("syntax error"),
@@ -384,20 +423,24 @@ impl Session {
 /// Whether the request is a line of HTTP. A website can make a browser send HTTP to this port, with commands
 /// in the body. Redis looks for the same two words.
 fn is_http(request: &Request) -> bool {
-    request
-        .first()
-        .is_some_and(|name| name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:"))
+    request.first().is_some_and(|name| {
+        name.eq_ignore_ascii_case(b"post") || name.eq_ignore_ascii_case(b"host:")
+    })
 }
 
 fn checked(name: &Bytes) -> Result<Bytes, Reply> {
     if name.len() > NAME_BYTES_MAX {
-        return Err(Reply::error(format!("a client's name has at most {NAME_BYTES_MAX} bytes")));
+        return Err(Reply::error(format!(
+            "a client's name has at most {NAME_BYTES_MAX} bytes"
+        )));
     }
     if name.iter().all(|byte| (b'!'..=b'~').contains(byte)) {
         // Copy the name, because it shares its memory with other requests.
         return Ok(Bytes::copy_from_slice(name));
     }
-    Err(Reply::error("Client names cannot contain spaces, newlines or special characters."))
+    Err(Reply::error(
+        "Client names cannot contain spaces, newlines or special characters.",
+    ))
 }
 
 #[cfg(test)]

@@ -15,14 +15,23 @@ pub(super) fn read(bucket: &Keyspace, request: &Request) -> Running {
     let read = bucket.read(argument(request, 1));
     Running::work(async move {
         let entry = read.await?;
-        let values = entry.siblings().iter().map(|value| Reply::Bulk(value.bytes.clone())).collect();
-        Ok(Reply::Array(vec![Reply::Bulk(entry.context().to_bytes()), Reply::Array(values)]))
+        let values = entry
+            .siblings()
+            .iter()
+            .map(|value| Reply::Bulk(value.bytes.clone()))
+            .collect();
+        Ok(Reply::Array(vec![
+            Reply::Bulk(entry.context().to_bytes()),
+            Reply::Array(values),
+        ]))
     })
 }
 
 /// `RINGKEEP.RESOLVE key context value`: replaces all siblings that the context covers by one value.
 pub(super) fn resolve(bucket: &Keyspace, request: &Request) -> Running {
     let context = Context::from_bytes(argument(request, 2));
-    let put = bucket.put(argument(request, 1), argument(request, 3)).context(&context);
+    let put = bucket
+        .put(argument(request, 1), argument(request, 3))
+        .context(&context);
     Running::work(async move { put.await.map(|_| Reply::Ok) })
 }

@@ -59,7 +59,12 @@ impl Queued {
             Run::Script => return Some(scripts::call(session, &self.request, key.clone())),
             _ => ringkeep_redis::find(self.command.name.as_bytes())?,
         };
-        Some(Ok(extension.call(key.clone(), self.request.get(1..)?, session.has_resp3(), None)))
+        Some(Ok(extension.call(
+            key.clone(),
+            self.request.get(1..)?,
+            session.has_resp3(),
+            None,
+        )))
     }
 }
 
@@ -92,28 +97,40 @@ impl Queue {
             ));
         }
         let is_allowed = match command.run {
-            Run::Store(_) => self.colocated && ringkeep_redis::find(command.name.as_bytes()).is_some(),
+            Run::Store(_) => {
+                self.colocated && ringkeep_redis::find(command.name.as_bytes()).is_some()
+            }
             Run::Alone(_) => matches!(command.name, "publish" | "pubsub" | "script"),
             Run::Subscription(_) => false,
             Run::Now(_) | Run::Keys(_) | Run::Extension(_) | Run::Script => true,
         };
         if !is_allowed {
             let name = command.name.to_uppercase();
-            return Err(Reply::error(format!("{name} cannot be part of a transaction")));
+            return Err(Reply::error(format!(
+                "{name} cannot be part of a transaction"
+            )));
         }
         if self.state == State::Failed {
             return Ok(());
         }
         self.bytes += size_of::<Queued>();
-        self.bytes += request.iter().map(|argument| size_of::<Bytes>() + argument.len()).sum::<usize>();
+        self.bytes += request
+            .iter()
+            .map(|argument| size_of::<Bytes>() + argument.len())
+            .sum::<usize>();
         if self.bytes > QUEUE_BYTES_MAX {
-            let text = format!("the commands of a transaction have more than {QUEUE_BYTES_MAX} bytes");
+            let text =
+                format!("the commands of a transaction have more than {QUEUE_BYTES_MAX} bytes");
             return Err(Reply::error(text));
         }
         // The list of calls grows by doubling.
-        self.charge.set(self.bytes + self.calls.len() * size_of::<Queued>())?;
+        self.charge
+            .set(self.bytes + self.calls.len() * size_of::<Queued>())?;
         // Copy the arguments, because they share their memory with other requests.
-        let request = request.iter().map(|argument| Bytes::copy_from_slice(argument)).collect();
+        let request = request
+            .iter()
+            .map(|argument| Bytes::copy_from_slice(argument))
+            .collect();
         self.calls.push(Queued { command, request });
         Ok(())
     }
@@ -157,7 +174,9 @@ impl Transaction {
             Reply::Error(text) if command.is_some_and(|command| command.name == "exec") => {
                 *self = Self::default();
                 let text = text.strip_prefix("ERR ").unwrap_or(&text);
-                Reply::Error(format!("EXECABORT Transaction discarded because of: {text}"))
+                Reply::Error(format!(
+                    "EXECABORT Transaction discarded because of: {text}"
+                ))
             }
             refusal => refusal,
         }
@@ -178,7 +197,13 @@ pub(super) fn multi<'a>(
             Err(error) => (State::Refused, false, Reply::from(error)),
         };
         let charge = keyspace.account.input();
-        session.transaction.queue = Some(Queue { state, calls: Vec::new(), bytes: 0, charge, colocated });
+        session.transaction.queue = Some(Queue {
+            state,
+            calls: Vec::new(),
+            bytes: 0,
+            charge,
+            colocated,
+        });
         reply
     })
 }
@@ -206,26 +231,40 @@ pub(super) fn watch<'a>(
         if session.transaction.queue.is_some() {
             return Reply::error("WATCH inside MULTI is not allowed");
         }
-        watch_all(&mut session.transaction, keyspace, request).await.unwrap_or_else(Reply::from)
+        watch_all(&mut session.transaction, keyspace, request)
+            .await
+            .unwrap_or_else(Reply::from)
     })
 }
 
-async fn watch_all(transaction: &mut Transaction, keyspace: &Keyspace, request: &Request) -> Result<Reply> {
-    let Transaction { watched, charges, .. } = transaction;
+async fn watch_all(
+    transaction: &mut Transaction,
+    keyspace: &Keyspace,
+    request: &Request,
+) -> Result<Reply> {
+    let Transaction {
+        watched, charges, ..
+    } = transaction;
     let colocated = keyspace.strong_rules("WATCH").await?.colocated;
     let keys = request.get(1..).unwrap_or_default();
     if let Err(refusal) = shard_key(colocated, watched.keys().take(1).chain(keys)) {
         return Ok(refusal);
     }
     if watched.len() + keys.len() > KEYS_MAX {
-        return Ok(Reply::error(format!("at most {KEYS_MAX} keys can be watched")));
+        return Ok(Reply::error(format!(
+            "at most {KEYS_MAX} keys can be watched"
+        )));
     }
     for key in keys {
         if !watched.contains_key(key) {
             let mut charge = keyspace.account.input();
             charge.set(2 * ITEM_BYTES + key.len())?;
             let read = [ringkeep_commands::Command::GetLatest.call([key.clone()])];
-            let found = keyspace.run(read.into()).await?.pop().and_then(Reply::into_found);
+            let found = keyspace
+                .run(read.into())
+                .await?
+                .pop()
+                .and_then(Reply::into_found);
             let expected = found.map_or(Expected::Absent, |found| Expected::Version(found.version));
             // Copy the key, because it shares its memory with other requests.
             watched.insert(Bytes::copy_from_slice(key), expected);
@@ -240,7 +279,11 @@ pub(super) fn exec<'a>(
     keyspace: &'a Keyspace,
     _: &'a Request,
 ) -> BoxFuture<'a, Reply> {
-    Box::pin(async move { run_queue(session, keyspace).await.unwrap_or_else(Reply::from) })
+    Box::pin(async move {
+        run_queue(session, keyspace)
+            .await
+            .unwrap_or_else(Reply::from)
+    })
 }
 
 async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> {
@@ -253,27 +296,45 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         return Ok(Reply::Error(ABORTED.to_owned()));
     }
     // The client's token may allow less than when it sent the commands.
-    if let Some(refusal) = queue.calls.iter().find_map(|call| session.refusal(call.command)) {
+    if let Some(refusal) = queue
+        .calls
+        .iter()
+        .find_map(|call| session.refusal(call.command))
+    {
         return Ok(refusal);
     }
-    let keys = queue.calls.iter().flat_map(|call| call.command.keys_of(&call.request));
+    let keys = queue
+        .calls
+        .iter()
+        .flat_map(|call| call.command.keys_of(&call.request));
     let key = match shard_key(queue.colocated, watched.keys().chain(keys)) {
         Ok(key) => key,
         Err(refusal) => return Ok(refusal),
     };
     account::work(queue.bytes);
-    let mut calls: Vec<_> = watched.into_iter().map(|(key, expected)| Call::check(key, expected)).collect();
+    let mut calls: Vec<_> = watched
+        .into_iter()
+        .map(|(key, expected)| Call::check(key, expected))
+        .collect();
     // For each command that has a call, whether the leader gets it.
     let checked = calls.len();
     let mut sent = Vec::with_capacity(queue.calls.len());
     for queued in &queue.calls {
         account::turn().await;
         scripts::prepare(session, keyspace, &queued.request).await?;
-        sent.push(queued.call(session, &key).map(|call| call.map(|call| calls.push(call))));
+        sent.push(
+            queued
+                .call(session, &key)
+                .map(|call| call.map(|call| calls.push(call))),
+        );
     }
     let calls = Calls::from(calls);
     let writes = calls.iter().any(Call::writes);
-    let mut done = match if calls.is_empty() { Ok(Replies::new()) } else { keyspace.run(calls).await } {
+    let mut done = match if calls.is_empty() {
+        Ok(Replies::new())
+    } else {
+        keyspace.run(calls).await
+    } {
         Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(Reply::NullArray),
         done => done?.into_iter().skip(checked),
     };
@@ -282,7 +343,9 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     for (Queued { command, request }, sent) in queue.calls.iter().zip(sent) {
         let reply = match (sent, command.run) {
             (Some(Ok(())), Run::Script) => {
-                replies.push(scripts::finish(session, keyspace, done.next().unwrap_or(Reply::Null)).await);
+                replies.push(
+                    scripts::finish(session, keyspace, done.next().unwrap_or(Reply::Null)).await,
+                );
                 continue;
             }
             (Some(Ok(())), _) => {
@@ -298,14 +361,23 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         account::work(REQUEST_WORK + reply.byte_len());
         let bytes = charge.bytes() + reply.byte_len();
         let most = keyspace.reply_bytes_max();
-        let too_large =
-            || Error::invalid(format!("the values of the transaction have more than {most} bytes together"));
-        replies.push(match if bytes > most { Err(too_large()) } else { charge.set(bytes) } {
-            Ok(()) => reply,
-            // The client needs the replies of the writes, which have taken effect.
-            Err(_) if writes => Reply::error("reply too large"),
-            Err(error) => return Err(error),
-        });
+        let too_large = || {
+            Error::invalid(format!(
+                "the values of the transaction have more than {most} bytes together"
+            ))
+        };
+        replies.push(
+            match if bytes > most {
+                Err(too_large())
+            } else {
+                charge.set(bytes)
+            } {
+                Ok(()) => reply,
+                // The client needs the replies of the writes, which have taken effect.
+                Err(_) if writes => Reply::error("reply too large"),
+                Err(error) => return Err(error),
+            },
+        );
     }
     Ok(Reply::Array(replies))
 }
@@ -319,8 +391,16 @@ mod tests {
 
     fn queue() -> Queue {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let charge = Accounts::new(&env, &Settings::default()).of_stranger().input();
-        Queue { state: State::Open, calls: Vec::new(), bytes: 0, charge, colocated: false }
+        let charge = Accounts::new(&env, &Settings::default())
+            .of_stranger()
+            .input();
+        Queue {
+            state: State::Open,
+            calls: Vec::new(),
+            bytes: 0,
+            charge,
+            colocated: false,
+        }
     }
 
     #[tokio::test]
@@ -337,6 +417,10 @@ mod tests {
     #[tokio::test]
     async fn empty_arguments_count_towards_the_size_of_a_transaction() {
         let request = Request::from_elem(Bytes::new(), QUEUE_BYTES_MAX / size_of::<Bytes>());
-        assert!(queue().add(command::find(b"del").unwrap(), &request).is_err());
+        assert!(
+            queue()
+                .add(command::find(b"del").unwrap(), &request)
+                .is_err()
+        );
     }
 }

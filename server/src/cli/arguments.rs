@@ -131,7 +131,9 @@ impl Command {
             | Self::Secret(common)
             | Self::Settings(common)
             | Self::Completions(Completions { common, .. }) => common.json,
-            Self::Backup(Backup { client, .. }) | Self::Restore(Restore { client, .. }) => client.json,
+            Self::Backup(Backup { client, .. }) | Self::Restore(Restore { client, .. }) => {
+                client.json
+            }
         }
     }
 }
@@ -158,7 +160,10 @@ impl RingCommand {
             | Self::Repair(Repair { client, .. })
             | Self::Alter(Alter { client, .. })
             | Self::Leave(Leave { client, .. })
-            | Self::Remove(Remove { member: Member { client, .. }, .. })
+            | Self::Remove(Remove {
+                member: Member { client, .. },
+                ..
+            })
             | Self::Export(Export { client, .. })
             | Self::Import(Import { client, .. })
             | Self::Bench(Bench { client, .. }) => client,

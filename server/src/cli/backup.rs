@@ -30,17 +30,34 @@ pub(super) fn backup(Backup { file, path, client }: &Backup) -> Outcome {
     })
 }
 
-pub(super) fn restore(Restore { files, merge, path, client }: &Restore) -> Outcome {
+pub(super) fn restore(
+    Restore {
+        files,
+        merge,
+        path,
+        client,
+    }: &Restore,
+) -> Outcome {
     let file = match (path, &files[..]) {
         (Some(path), _) => return local::restore(path, client, files),
         (None, [file]) => file,
-        _ => return Err(Error::invalid("give one file, or the backups of nodes with --path").into()),
+        _ => {
+            return Err(
+                Error::invalid("give one file, or the backups of nodes with --path").into(),
+            );
+        }
     };
-    Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let out = Output::new(client.json);
-        let restore = AdminOperation::RestoreFile { path: file.clone(), merge: *merge };
-        let job = connect(client).await?.start_job(restore).await?;
-        jobs::wait(&job, out, None).await?;
-        jobs::done(out, "restore", &job.report().detail)
-    })
+    Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let out = Output::new(client.json);
+            let restore = AdminOperation::RestoreFile {
+                path: file.clone(),
+                merge: *merge,
+            };
+            let job = connect(client).await?.start_job(restore).await?;
+            jobs::wait(&job, out, None).await?;
+            jobs::done(out, "restore", &job.report().detail)
+        })
 }

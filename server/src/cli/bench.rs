@@ -24,8 +24,12 @@ const IN_FLIGHT_MAX: u32 = 10_000;
 const FILL_CONCURRENCY: usize = 64;
 /// Precision of the histogram in significant digits.
 const DIGITS: u8 = 3;
-const PERCENTILES: [(&str, f64); 4] =
-    [("p50_ms", 50.0), ("p90_ms", 90.0), ("p99_ms", 99.0), ("p99_9_ms", 99.9)];
+const PERCENTILES: [(&str, f64); 4] = [
+    ("p50_ms", 50.0),
+    ("p90_ms", 90.0),
+    ("p99_ms", 99.0),
+    ("p99_9_ms", 99.9),
+];
 /// Width of the longest histogram bar.
 const BAR: u64 = 50;
 
@@ -50,7 +54,10 @@ struct Load {
 pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
     let seen = || -> std::result::Result<_, Failure> {
         let micros = Histogram::new(DIGITS).map_err(|error| Error::invalid(error.to_string()))?;
-        Ok(Mutex::new(Seen { micros, failed: BTreeMap::new() }))
+        Ok(Mutex::new(Seen {
+            micros,
+            failed: BTreeMap::new(),
+        }))
     };
     let load = Arc::new(Load {
         env: client.env().clone(),
@@ -65,7 +72,9 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
     });
     let mut progress = Progress::new(out);
     let keys = load.wanted.keys;
-    let mut storing = stream::iter(0..keys).map(|key| load.store(key)).buffer_unordered(FILL_CONCURRENCY);
+    let mut storing = stream::iter(0..keys)
+        .map(|key| load.store(key))
+        .buffer_unordered(FILL_CONCURRENCY);
     let mut stored: u64 = 0;
     while storing.try_next().await?.is_some() {
         stored += 1;
@@ -89,10 +98,15 @@ pub(super) async fn run(client: Client, out: Output, wanted: Bench) -> Outcome {
         )?;
         return Ok(());
     }
-    let heads = ["", "done", "a second", "failed", "50%", "90%", "99%", "99.9%", "max"].map(str::to_owned);
+    let heads = [
+        "", "done", "a second", "failed", "50%", "90%", "99%", "99.9%", "max",
+    ]
+    .map(str::to_owned);
     out.table(&[heads, reads.row("reads", took), writes.row("writes", took)])?;
     let mut latencies = reads.micros.clone();
-    latencies.add(&writes.micros).map_err(|error| Error::invalid(error.to_string()))?;
+    latencies
+        .add(&writes.micros)
+        .map_err(|error| Error::invalid(error.to_string()))?;
     for line in bars(&latencies) {
         out.line(line)?;
     }
@@ -128,7 +142,9 @@ async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
             // Lets the caller check for an interrupt.
             tokio::task::yield_now().await;
         }
-        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else { break };
+        let Ok(permit) = Arc::clone(&in_flight).acquire_owned().await else {
+            break;
+        };
         load.env.spawn(request(Arc::clone(load), due, permit));
     }
     // All permits are available once every request has ended.
@@ -139,7 +155,14 @@ async fn send(load: &Arc<Load>, progress: &mut Progress) -> Duration {
 async fn request(load: Arc<Load>, due: tokio::time::Instant, _permit: OwnedSemaphorePermit) {
     let key = load.env.random_below(load.wanted.keys);
     let (seen, done) = if load.env.random_below(100) < load.wanted.reads.into() {
-        (&load.reads, load.bucket.get(name(key)).options(load.read.clone()).await.map(drop))
+        (
+            &load.reads,
+            load.bucket
+                .get(name(key))
+                .options(load.read.clone())
+                .await
+                .map(drop),
+        )
     } else {
         (&load.writes, load.store(key).await)
     };
@@ -163,7 +186,11 @@ fn name(key: u64) -> String {
 
 impl Load {
     async fn store(&self, key: u64) -> Result<()> {
-        self.bucket.put(name(key), self.value.clone()).options(self.write.clone()).await.map(drop)
+        self.bucket
+            .put(name(key), self.value.clone())
+            .options(self.write.clone())
+            .await
+            .map(drop)
     }
 }
 
@@ -177,25 +204,40 @@ impl Seen {
     }
 
     fn json(&self, took: Duration) -> Value {
-        let percentiles =
-            PERCENTILES.map(|(name, part)| (name, json!(ms(self.micros.value_at_percentile(part)))));
+        let percentiles = PERCENTILES
+            .map(|(name, part)| (name, json!(ms(self.micros.value_at_percentile(part)))));
         let others = [
             ("done", json!(self.micros.len())),
             ("a_second", json!(self.a_second(took))),
             ("failed", json!(self.failed)),
             ("max_ms", json!(ms(self.micros.max()))),
         ];
-        percentiles.into_iter().chain(others).map(|(name, value)| (name.to_owned(), value)).collect()
+        percentiles
+            .into_iter()
+            .chain(others)
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 
     fn row(&self, name: &str, took: Duration) -> [String; 9] {
-        let [p50, p90, p99, p99_9] = PERCENTILES
-            .map(|(_, percentile)| format!("{:.2} ms", ms(self.micros.value_at_percentile(percentile))));
+        let [p50, p90, p99, p99_9] = PERCENTILES.map(|(_, percentile)| {
+            format!("{:.2} ms", ms(self.micros.value_at_percentile(percentile)))
+        });
         let done = self.micros.len().to_string();
         let a_second = format!("{:.0}", self.a_second(took));
         let failed = self.failed.values().sum::<u64>().to_string();
         let max = format!("{:.2} ms", ms(self.micros.max()));
-        [name.to_owned(), done, a_second, failed, p50, p90, p99, p99_9, max]
+        [
+            name.to_owned(),
+            done,
+            a_second,
+            failed,
+            p50,
+            p90,
+            p99,
+            p99_9,
+            max,
+        ]
     }
 }
 
@@ -205,11 +247,18 @@ fn bars(micros: &Histogram<u64>) -> Vec<String> {
         .iter_log(64, 2.0)
         .map(|step| (step.value_iterated_to(), step.count_since_last_iteration()))
         .collect();
-    let most = steps.iter().map(|(_, count)| *count).max().unwrap_or_default().max(1);
+    let most = steps
+        .iter()
+        .map(|(_, count)| *count)
+        .max()
+        .unwrap_or_default()
+        .max(1);
     let used = steps.into_iter().skip_while(|(_, count)| *count == 0);
     used.map(|(to, count)| {
         let bar = "#".repeat(usize::try_from((count * BAR).div_ceil(most)).unwrap_or_default());
-        format!("{:>9.2} ms  {bar} {count}", ms(to + 1)).trim_end().to_owned()
+        format!("{:>9.2} ms  {bar} {count}", ms(to + 1))
+            .trim_end()
+            .to_owned()
     })
     .collect()
 }

@@ -105,7 +105,10 @@ impl SettingOptions {
 
 /// Parses a number, a name, or a number for each data centre: `2`, `quorum`, `eu=3,us=2`.
 fn parse_value(text: &str) -> Result<Value, String> {
-    let number_or_name = |text: &str| text.parse::<u64>().map_or_else(|_| Value::from(text), Value::from);
+    let number_or_name = |text: &str| {
+        text.parse::<u64>()
+            .map_or_else(|_| Value::from(text), Value::from)
+    };
     if !text.contains('=') {
         return Ok(number_or_name(text));
     }
@@ -113,15 +116,27 @@ fn parse_value(text: &str) -> Result<Value, String> {
         Some((centre, owners)) => Ok((centre.to_owned(), number_or_name(owners))),
         None => Err(format!("{part:?} has no data centre")),
     };
-    text.split(',').map(part).collect::<Result<Map<String, Value>, String>>().map(Value::Object)
+    text.split(',')
+        .map(part)
+        .collect::<Result<Map<String, Value>, String>>()
+        .map(Value::Object)
 }
 
 pub(super) async fn run(client: Client, out: Output, buckets: Buckets) -> Outcome {
     match buckets.command.unwrap_or(BucketCommand::List) {
         BucketCommand::List => list(&client.buckets()?, out),
-        BucketCommand::Create { name, kind, colocated, settings } => {
-            let bucket_settings =
-                BucketSettings { name, kind: kind.parse()?, colocated, ..settings.convert()? };
+        BucketCommand::Create {
+            name,
+            kind,
+            colocated,
+            settings,
+        } => {
+            let bucket_settings = BucketSettings {
+                name,
+                kind: kind.parse()?,
+                colocated,
+                ..settings.convert()?
+            };
             client.create_bucket(bucket_settings).await?;
             done(out, "create")
         }
@@ -131,7 +146,12 @@ pub(super) async fn run(client: Client, out: Output, buckets: Buckets) -> Outcom
         }
         BucketCommand::Clear { name } => clear(&client, out, &name).await,
         BucketCommand::Drop { name } => {
-            jobs::follow(client.drop_bucket(&name).await?, out, buckets.client.timeout).await
+            jobs::follow(
+                client.drop_bucket(&name).await?,
+                out,
+                buckets.client.timeout,
+            )
+            .await
         }
     }
 }
@@ -161,14 +181,20 @@ impl Drop for Clearing {
         if self.out.json {
             complain(&serde_json::json!({ "interrupted": "clear", "keys": keys }).to_string());
         } else {
-            complain(&format!("ringkeep: interrupted: at least {keys} keys are deleted, the others are not"));
+            complain(&format!(
+                "ringkeep: interrupted: at least {keys} keys are deleted, the others are not"
+            ));
         }
     }
 }
 
 async fn clear(client: &Client, out: Output, name: &str) -> Outcome {
     // Created before the progress bar, so that its message is printed after the bar has ended.
-    let mut clearing = Clearing { out, keys: AtomicU64::new(0), ended: false };
+    let mut clearing = Clearing {
+        out,
+        keys: AtomicU64::new(0),
+        ended: false,
+    };
     let bucket = client.bucket(name);
     let progress = Progress::new(out);
     let whole = Whole::default();
@@ -199,8 +225,18 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
         out.value(&buckets)?;
         return Ok(());
     }
-    let heads =
-        ["name", "kind", "n", "ttl", "local reads", "r", "w", "sloppy", "resolver"].map(str::to_owned);
+    let heads = [
+        "name",
+        "kind",
+        "n",
+        "ttl",
+        "local reads",
+        "r",
+        "w",
+        "sloppy",
+        "resolver",
+    ]
+    .map(str::to_owned);
     let row = |bucket: &BucketSettings| {
         let name = bucket.name.clone();
         let mut kind = text(&bucket.kind);
@@ -211,18 +247,28 @@ fn list(buckets: &[BucketSettings], out: Output) -> Outcome {
             kind += &format!(", cache of {bytes} bytes");
         }
         let n = text(&bucket.n);
-        let ttl = bucket.ttl_ms.map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));
+        let ttl = bucket
+            .ttl_ms
+            .map_or_else(|| "never".to_owned(), |ttl| format!("{ttl} ms"));
         let [r, w, sloppy, resolver] = match bucket.kind {
             Kind::Strong => ["-"; 4].map(str::to_owned),
-            Kind::Eventual => {
-                [text(&bucket.r), text(&bucket.w), text(&bucket.sloppy), text(&bucket.resolver)]
-            }
+            Kind::Eventual => [
+                text(&bucket.r),
+                text(&bucket.w),
+                text(&bucket.sloppy),
+                text(&bucket.resolver),
+            ],
         };
-        let local_reads =
-            if bucket.kind == Kind::Strong { text(&bucket.local_reads) } else { "-".to_owned() };
+        let local_reads = if bucket.kind == Kind::Strong {
+            text(&bucket.local_reads)
+        } else {
+            "-".to_owned()
+        };
         [name, kind, n, ttl, local_reads, r, w, sloppy, resolver]
     };
-    let rows: Vec<_> = std::iter::once(heads).chain(buckets.iter().map(row)).collect();
+    let rows: Vec<_> = std::iter::once(heads)
+        .chain(buckets.iter().map(row))
+        .collect();
     Ok(out.table(&rows)?)
 }
 

@@ -18,18 +18,44 @@ pub(super) async fn status(client: Client, out: Output) -> Outcome {
     if status.available {
         return Ok(());
     }
-    let text = format!("{} of {} partitions have a quorum", status.partitions_available, status.partitions);
-    Err(Failure::Store(ringkeep::Error::new(ringkeep::ErrorKind::QuorumUnavailable, text)))
+    let text = format!(
+        "{} of {} partitions have a quorum",
+        status.partitions_available, status.partitions
+    );
+    Err(Failure::Store(ringkeep::Error::new(
+        ringkeep::ErrorKind::QuorumUnavailable,
+        text,
+    )))
 }
 
 fn status_lines(status: &Status) -> Vec<String> {
-    let heads =
-        ["", "id", "state", "address", "owns", "hints_pending", "location", "version"].map(str::to_owned);
+    let heads = [
+        "",
+        "id",
+        "state",
+        "address",
+        "owns",
+        "hints_pending",
+        "location",
+        "version",
+    ]
+    .map(str::to_owned);
     let member = |member: &MemberInfo| {
         let [number, id, state, address, owns, pending] = cells(member);
-        [number, id, state, address, owns, pending, member.location.clone(), member.version.clone()]
+        [
+            number,
+            id,
+            state,
+            address,
+            owns,
+            pending,
+            member.location.clone(),
+            member.version.clone(),
+        ]
     };
-    let rows: Vec<_> = std::iter::once(heads).chain(status.members.iter().map(member)).collect();
+    let rows: Vec<_> = std::iter::once(heads)
+        .chain(status.members.iter().map(member))
+        .collect();
     let mut lines = vec![summary(status)];
     lines.extend(columns(&rows));
     lines.extend(status.notes.iter().cloned());
@@ -54,7 +80,10 @@ pub(super) fn summary(status: &Status) -> String {
         0 => String::new(),
         moving => format!(", {moving} moving"),
     };
-    format!("{}: epoch {}, {} partitions{moving}", status.health, status.epoch, status.partitions)
+    format!(
+        "{}: epoch {}, {} partitions{moving}",
+        status.health, status.epoch, status.partitions
+    )
 }
 
 /// The members that store a partition, by id.
@@ -67,8 +96,10 @@ struct Placed {
 pub(super) async fn ring(client: Client, out: Output, wanted: &Ring) -> Outcome {
     let bucket = client.bucket(&wanted.bucket);
     let leaders = bucket.leaders().await?.into_iter();
-    let ring: Vec<_> =
-        leaders.zip(bucket.owners()?).map(|(leader, owners)| Placed { leader, owners }).collect();
+    let ring: Vec<_> = leaders
+        .zip(bucket.owners()?)
+        .map(|(leader, owners)| Placed { leader, owners })
+        .collect();
     if out.json {
         out.value(&ring)?;
         return Ok(());
@@ -89,7 +120,11 @@ pub(super) fn event_line(event: &ClusterEvent) -> String {
         (Some(number), None) => format!(" n{number}"),
         _ => String::new(),
     };
-    let detail = if event.detail.is_empty() { String::new() } else { format!(": {}", event.detail) };
+    let detail = if event.detail.is_empty() {
+        String::new()
+    } else {
+        format!(": {}", event.detail)
+    };
     format!("{}{node}{detail}", event.kind)
 }
 
@@ -107,7 +142,10 @@ pub(super) async fn events(client: Client, out: Output, wanted: &Events) -> Outc
 }
 
 pub(super) async fn explain(client: Client, out: Output, wanted: &Explain) -> Outcome {
-    let explanation = client.bucket(&wanted.bucket).explain(wanted.key.clone()).await?;
+    let explanation = client
+        .bucket(&wanted.bucket)
+        .explain(wanted.key.clone())
+        .await?;
     if out.json {
         out.value(&explanation)?;
         return Ok(());
@@ -127,10 +165,17 @@ pub(super) async fn explain(client: Client, out: Output, wanted: &Explain) -> Ou
                 } else {
                     String::new()
                 };
-                format!("{} values{more}, {} ms old, hash {}", held.values, held.age_ms, held.hash)
+                format!(
+                    "{} values{more}, {} ms old, hash {}",
+                    held.values, held.age_ms, held.hash
+                )
             }
         };
-        let state = if replica.recovering { "recovering".to_owned() } else { replica.state.clone() };
+        let state = if replica.recovering {
+            "recovering".to_owned()
+        } else {
+            replica.state.clone()
+        };
         [
             format!("n{}", replica.number),
             replica.role.clone(),
@@ -139,10 +184,16 @@ pub(super) async fn explain(client: Client, out: Output, wanted: &Explain) -> Ou
             replica.hints_pending.to_string(),
         ]
     };
-    let rows: Vec<_> = std::iter::once(heads).chain(explanation.replicas.iter().map(replica)).collect();
+    let rows: Vec<_> = std::iter::once(heads)
+        .chain(explanation.replicas.iter().map(replica))
+        .collect();
     out.table(&rows)?;
     for read in &explanation.reads {
-        let why = read.reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let why = read
+            .reason
+            .as_ref()
+            .map(|reason| format!(": {reason}"))
+            .unwrap_or_default();
         out.line(format!("r={} answers {}{why}", read.r, read.answer))?;
     }
     Ok(())

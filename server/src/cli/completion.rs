@@ -16,7 +16,14 @@ use tokio::runtime::Handle;
 const KEYS_MAX: u64 = 100;
 /// Time limit for reading the keys.
 const TIMEOUT: Duration = Duration::from_millis(500);
-const LEVELS: [&str; 6] = ["one", "quorum", "all", "local_one", "local_quorum", "each_quorum"];
+const LEVELS: [&str; 6] = [
+    "one",
+    "quorum",
+    "all",
+    "local_one",
+    "local_quorum",
+    "each_quorum",
+];
 
 /// Completes command lines, with names and keys from a cluster.
 pub(super) struct Completion {
@@ -40,18 +47,29 @@ struct Candidates {
 impl Completion {
     pub(super) fn new(mut grammar: Command, client: Client, runtime: Handle) -> Self {
         grammar.build();
-        Self { grammar, client, runtime, earlier: HistoryHinter::new() }
+        Self {
+            grammar,
+            client,
+            runtime,
+            earlier: HistoryHinter::new(),
+        }
     }
 
     fn offers(&self, candidates: Candidates, begun: &str) -> Vec<String> {
         let of_ring = match candidates.argument.as_deref() {
-            Some("key" | "prefix") => self.keys(candidates.bucket.as_deref().unwrap_or("default"), begun),
+            Some("key" | "prefix") => {
+                self.keys(candidates.bucket.as_deref().unwrap_or("default"), begun)
+            }
             Some("bucket" | "name") => {
                 let buckets = self.client.buckets().unwrap_or_default();
                 buckets.into_iter().map(|bucket| bucket.name).collect()
             }
             Some("id") => self.client.topology().map_or_else(Vec::new, |topology| {
-                topology.members.values().map(|member| member.id.clone()).collect()
+                topology
+                    .members
+                    .values()
+                    .map(|member| member.id.clone())
+                    .collect()
             }),
             Some("consistency") => LEVELS.map(str::to_owned).to_vec(),
             _ => Vec::new(),
@@ -61,8 +79,11 @@ impl Completion {
     }
 
     fn keys(&self, bucket: &str, prefix: &str) -> Vec<String> {
-        let options =
-            ScanOptions { prefix: prefix.to_owned().into(), limit: Some(KEYS_MAX), ..ScanOptions::default() };
+        let options = ScanOptions {
+            prefix: prefix.to_owned().into(),
+            limit: Some(KEYS_MAX),
+            ..ScanOptions::default()
+        };
         let mut scan = self.client.bucket(bucket).scan(options);
         let mut keys = Vec::new();
         let reading = async {
@@ -92,7 +113,9 @@ fn candidates(grammar: &Command, before: &[String], begun: &str) -> Candidates {
                 candidates.bucket = Some(word.clone());
             }
         } else if word.starts_with('-') {
-            open = command.get_arguments().find(|option| is_called(option, word));
+            open = command
+                .get_arguments()
+                .find(|option| is_called(option, word));
             open = open.filter(|option| option.get_action().takes_values());
         } else if let Some(inner) = command.find_subcommand(word) {
             command = inner;
@@ -107,19 +130,28 @@ fn candidates(grammar: &Command, before: &[String], begun: &str) -> Candidates {
         return candidates;
     }
     if open.is_none() && arguments == 0 {
-        candidates.words = command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
+        candidates.words = command
+            .get_subcommands()
+            .map(|command| command.get_name().to_owned())
+            .collect();
     }
     if let Some(argument) = open.or_else(|| command.get_positionals().nth(arguments)) {
         let values = argument.get_possible_values().into_iter();
-        candidates.words.extend(values.map(|value| value.get_name().to_owned()));
+        candidates
+            .words
+            .extend(values.map(|value| value.get_name().to_owned()));
         candidates.argument = Some(argument.get_id().to_string());
     }
     candidates
 }
 
 fn is_called(option: &Arg, word: &str) -> bool {
-    let long = option.get_long().is_some_and(|name| word.strip_prefix("--") == Some(name));
-    long || option.get_short().is_some_and(|name| word.strip_prefix('-') == Some(name.to_string().as_str()))
+    let long = option
+        .get_long()
+        .is_some_and(|name| word.strip_prefix("--") == Some(name));
+    long || option
+        .get_short()
+        .is_some_and(|name| word.strip_prefix('-') == Some(name.to_string().as_str()))
 }
 
 /// Returns the start of the last word: after the last space outside quotes.
@@ -141,20 +173,30 @@ fn last_word(line: &str) -> usize {
 impl Completer for Completion {
     type Candidate = Pair;
 
-    fn complete(&self, line: &str, at: usize, _: &Context<'_>) -> rustyline::Result<(usize, Vec<Pair>)> {
+    fn complete(
+        &self,
+        line: &str,
+        at: usize,
+        _: &Context<'_>,
+    ) -> rustyline::Result<(usize, Vec<Pair>)> {
         let line = line.get(..at).unwrap_or(line);
         let start = last_word(line);
         let (before, begun) = line.split_at(start);
         let before = shlex::split(before).unwrap_or_default();
         let begun = begun.trim_start_matches(['\'', '"']);
-        let offers = self.offers(candidates(&self.grammar, &before, begun), begun).into_iter();
+        let offers = self
+            .offers(candidates(&self.grammar, &before, begun), begun)
+            .into_iter();
         // Skip names with control characters: they could manipulate the terminal, and zero bytes cannot be
         // quoted.
         let mut pairs: Vec<_> = offers
             .filter(|offer| !offer.contains(char::is_control))
             .filter_map(|display| {
                 let replacement = shlex::try_quote(&display).ok()?.into_owned();
-                Some(Pair { display, replacement })
+                Some(Pair {
+                    display,
+                    replacement,
+                })
             })
             .collect();
         if let [only] = pairs.as_mut_slice() {
@@ -200,7 +242,10 @@ mod tests {
         assert!(at("").words.contains(&"get".to_owned()));
         assert!(at("get --cons").words.contains(&"--consistency".to_owned()));
         assert!(at("buckets ").words.contains(&"drop".to_owned()));
-        assert_eq!(at("buckets create carts --kind ").words, ["strong", "eventual"]);
+        assert_eq!(
+            at("buckets create carts --kind ").words,
+            ["strong", "eventual"]
+        );
         for (line, argument, bucket) in [
             ("get us", Some("key"), None),
             ("get -b carts 'a b", Some("key"), Some("carts")),
@@ -223,6 +268,13 @@ mod tests {
 
     #[test]
     fn a_quoted_word_goes_on_after_a_space() {
-        assert_eq!([last_word("get k"), last_word("get 'a b"), last_word("get 'a b' ")], [4, 4, 10]);
+        assert_eq!(
+            [
+                last_word("get k"),
+                last_word("get 'a b"),
+                last_word("get 'a b' ")
+            ],
+            [4, 4, 10]
+        );
     }
 }

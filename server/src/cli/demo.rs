@@ -102,7 +102,11 @@ pub(super) fn run(demo: &Demo) -> Outcome {
 }
 
 async fn show(demo: &Demo) -> Outcome {
-    let cluster = Cluster::start(ClusterOptions { size: NODES, ..ClusterOptions::default() }).await?;
+    let cluster = Cluster::start(ClusterOptions {
+        size: NODES,
+        ..ClusterOptions::default()
+    })
+    .await?;
     let cluster = Arc::new(cluster);
     let client = cluster.client().await?;
     let carts = BucketSettings {
@@ -114,8 +118,18 @@ async fn show(demo: &Demo) -> Outcome {
     let seen = Arc::<Seen>::default();
     for node in 0..NODES {
         for _ in 0..CUSTOMERS {
-            env.spawn(order(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
-            env.spawn(shop(env.clone(), Arc::clone(&cluster), Arc::clone(&seen), node));
+            env.spawn(order(
+                env.clone(),
+                Arc::clone(&cluster),
+                Arc::clone(&seen),
+                node,
+            ));
+            env.spawn(shop(
+                env.clone(),
+                Arc::clone(&cluster),
+                Arc::clone(&seen),
+                node,
+            ));
         }
     }
     env.spawn(listen(client, Arc::clone(&seen)));
@@ -138,7 +152,9 @@ async fn show(demo: &Demo) -> Outcome {
             }
             Some('k') => {
                 // Keep one node running, so that the demo can go on.
-                let running: Vec<_> = (0..NODES).filter(|index| cluster.node(*index).is_ok()).collect();
+                let running: Vec<_> = (0..NODES)
+                    .filter(|index| cluster.node(*index).is_ok())
+                    .collect();
                 if let [_, .., last] = running.as_slice() {
                     cluster.kill(*last).await?;
                 }
@@ -165,10 +181,16 @@ async fn show(demo: &Demo) -> Outcome {
 
 /// A customer who orders at one node. Each order gets the next number.
 async fn order(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
-    let Some(customers) = seen.customers.get(index) else { return };
+    let Some(customers) = seen.customers.get(index) else {
+        return;
+    };
     loop {
         if let Ok(node) = cluster.node(index) {
-            let number = node.default_bucket().incr("orders", 1).timeout(TIMEOUT).await;
+            let number = node
+                .default_bucket()
+                .incr("orders", 1)
+                .timeout(TIMEOUT)
+                .await;
             if let Ok(number) = &number {
                 seen.check(*number);
             }
@@ -183,7 +205,9 @@ async fn order(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
 
 /// A customer who puts items into carts at one node. The node asks no others, and merges concurrent changes.
 async fn shop(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
-    let Some(customers) = seen.customers.get(index) else { return };
+    let Some(customers) = seen.customers.get(index) else {
+        return;
+    };
     loop {
         if let Ok(node) = cluster.node(index) {
             let cart = env.random_below(CARTS);
@@ -193,9 +217,13 @@ async fn shop(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
                 if siblings.len() > 1 {
                     merging.merged.fetch_add(1, Ordering::Relaxed);
                 }
-                let stored = siblings.iter().flat_map(|value| value.bytes.split(|byte| *byte == b','));
+                let stored = siblings
+                    .iter()
+                    .flat_map(|value| value.bytes.split(|byte| *byte == b','));
                 let items: BTreeSet<_> = stored.chain([item.as_bytes()]).collect();
-                Ok(Some(items.into_iter().collect::<Vec<_>>().join(&b',').into()))
+                Ok(Some(
+                    items.into_iter().collect::<Vec<_>>().join(&b',').into(),
+                ))
             };
             let changing = node.bucket("carts").merge(format!("cart {cart}"), merge);
             let changed = changing.consistency(Consistency::One).await.is_ok();
@@ -209,7 +237,9 @@ async fn shop(env: Env, cluster: Arc<Cluster>, seen: Arc<Seen>, index: usize) {
 
 /// Keeps the latest events that a client receives.
 async fn listen(client: Client, seen: Arc<Seen>) {
-    let Ok(mut events) = client.events().await else { return };
+    let Ok(mut events) = client.events().await else {
+        return;
+    };
     while let Ok(event) = events.next().await {
         let mut newest = seen.events.lock();
         newest.push_back(event_line(&event));
@@ -257,7 +287,11 @@ impl View {
                 healthy = false;
                 continue;
             };
-            hints_pending += status.members.iter().map(|member| member.hints_pending).sum::<u64>();
+            hints_pending += status
+                .members
+                .iter()
+                .map(|member| member.hints_pending)
+                .sum::<u64>();
             healthy &= status.health == "healthy";
         }
         let mut views = Vec::new();
@@ -267,7 +301,11 @@ impl View {
                 Some(_) => UP,
                 None => KILLED,
             };
-            views.push(NodeView { state, orders: customers.orders.take(), carts: customers.carts.take() });
+            views.push(NodeView {
+                state,
+                orders: customers.orders.take(),
+                carts: customers.carts.take(),
+            });
         }
         Self {
             nodes: views,
@@ -299,10 +337,18 @@ impl View {
 
 /// Counts the carts that have siblings on a running node.
 async fn conflicts(nodes: &[Option<Node>]) -> u64 {
-    let Some(node) = nodes.iter().flatten().last() else { return 0 };
-    let read =
-        ReadOptions { consistency: Some(Consistency::One), timeout: Some(TICK), ..ReadOptions::default() };
-    let mut carts = node.bucket("carts").scan(ScanOptions { read, ..ScanOptions::default() });
+    let Some(node) = nodes.iter().flatten().last() else {
+        return 0;
+    };
+    let read = ReadOptions {
+        consistency: Some(Consistency::One),
+        timeout: Some(TICK),
+        ..ReadOptions::default()
+    };
+    let mut carts = node.bucket("carts").scan(ScanOptions {
+        read,
+        ..ScanOptions::default()
+    });
     let mut conflicts = 0;
     while let Ok(Some(cart)) = carts.next().await {
         if cart.entry.conflicted() {
@@ -314,9 +360,15 @@ async fn conflicts(nodes: &[Option<Node>]) -> u64 {
 
 /// Formats the latest frame with sparklines, followed by the events.
 fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
-    let Some(view) = past.back() else { return Vec::new() };
+    let Some(view) = past.back() else {
+        return Vec::new();
+    };
     let row = |name: &str, number: fn(&View) -> u64| {
-        format!("  {name:<20}{:>6}  {}", number(view), Look::Quiet.paint(&course(past.iter().map(number))))
+        format!(
+            "  {name:<20}{:>6}  {}",
+            number(view),
+            Look::Quiet.paint(&course(past.iter().map(number)))
+        )
     };
     let columns = |state: &str, [orders, no_orders, carts, no_carts]: [&str; 4]| {
         format!("{state:<10}{orders:>17}{no_orders:>9}{carts:>20}{no_carts:>9}")
@@ -329,21 +381,42 @@ fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
         };
         let orders = &node.orders;
         let carts = &node.carts;
-        let loads = [orders.per_second, orders.refused, carts.per_second, carts.refused];
+        let loads = [
+            orders.per_second,
+            orders.refused,
+            carts.per_second,
+            carts.refused,
+        ];
         let loads = loads.map(|load| load.to_string());
         let loads = columns(node.state, loads.each_ref().map(String::as_str));
         format!("  {} node {}   {loads}", look.paint("●"), index + 1)
     };
     let head = "ringkeep demo: three nodes in this process, each with all data and customers";
-    let heads = columns("", ["strong: orders/s", "refused", "eventual: carts/s", "refused"]);
-    let mut lines = vec![Look::Head.paint(head), String::new(), format!("{:13}{heads}", "")];
+    let heads = columns(
+        "",
+        [
+            "strong: orders/s",
+            "refused",
+            "eventual: carts/s",
+            "refused",
+        ],
+    );
+    let mut lines = vec![
+        Look::Head.paint(head),
+        String::new(),
+        format!("{:13}{heads}", ""),
+    ];
     for (index, node) in view.nodes.iter().enumerate() {
         lines.push(node_line(index, node));
     }
     lines.extend([
         String::new(),
-        row("orders a second", |view| view.nodes.iter().map(|node| node.orders.per_second).sum()),
-        row("carts a second", |view| view.nodes.iter().map(|node| node.carts.per_second).sum()),
+        row("orders a second", |view| {
+            view.nodes.iter().map(|node| node.orders.per_second).sum()
+        }),
+        row("carts a second", |view| {
+            view.nodes.iter().map(|node| node.carts.per_second).sum()
+        }),
         row("numbers given twice", |view| view.given_twice),
         row("carts in conflict", |view| view.conflicts),
         row("merged so far", |view| view.merged),
@@ -354,6 +427,10 @@ fn lines(past: &VecDeque<View>, events: &VecDeque<String>) -> Vec<String> {
         "  k kill a node   p cut node 1 off   h heal everything   q quit".to_owned(),
         String::new(),
     ]);
-    lines.extend(events.iter().map(|event| Look::Quiet.paint(&format!("  {event}"))));
+    lines.extend(
+        events
+            .iter()
+            .map(|event| Look::Quiet.paint(&format!("  {event}"))),
+    );
     lines
 }

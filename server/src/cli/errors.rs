@@ -15,10 +15,17 @@ pub(super) fn tell(asked: &Kind) -> Outcome {
     let out = Output::new(asked.common.json);
     let codes = ErrorKind::ALL.map(ErrorKind::code);
     let Some(code) = &asked.code else {
-        return if out.json { Ok(out.value(&codes)?) } else { Ok(out.line(codes.join("\n"))?) };
+        return if out.json {
+            Ok(out.value(&codes)?)
+        } else {
+            Ok(out.line(codes.join("\n"))?)
+        };
     };
     let name = code.to_ascii_uppercase();
-    let name = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix)).unwrap_or(&name);
+    let name = PREFIXES
+        .iter()
+        .find_map(|prefix| name.strip_prefix(prefix))
+        .unwrap_or(&name);
     let Some(text) = page(name) else {
         return Err(Failure::Usage(vec![format!(
             "{code:?} is not an error code. The codes are: {}",
@@ -34,7 +41,9 @@ pub(super) fn tell(asked: &Kind) -> Outcome {
 /// Returns the documentation of an error code.
 fn page(code: &str) -> Option<&'static str> {
     let mut pages = PAGES.split("\n## ").skip(1);
-    pages.find_map(|page| page.strip_prefix(code)?.strip_prefix('\n')).map(str::trim_end)
+    pages
+        .find_map(|page| page.strip_prefix(code)?.strip_prefix('\n'))
+        .map(str::trim_end)
 }
 
 #[cfg(test)]

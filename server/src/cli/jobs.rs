@@ -33,7 +33,9 @@ impl WaitLimit {
         let text = format!(
             "{what} is at {done} % and continues in the background; `ringkeep status` shows its progress"
         );
-        Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true).into())
+        Err(Error::new(ErrorKind::Timeout, text)
+            .maybe_applied_if(true)
+            .into())
     }
 }
 
@@ -53,7 +55,11 @@ pub(super) async fn wait(job: &Job, out: Output, patience: Option<Duration>) -> 
         let ended = job.wait(Some(POLL_INTERVAL)).await;
         let report = job.report();
         progress.show(Some(report.progress), &report.detail);
-        if report.outcome.is_none() && ended.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) {
+        if report.outcome.is_none()
+            && ended
+                .as_ref()
+                .is_err_and(|error| error.kind() == ErrorKind::Timeout)
+        {
             patience.check(&report.kind, report.progress)?;
             continue;
         }
@@ -66,7 +72,10 @@ pub(super) fn done(out: Output, kind: &str, detail: &str) -> Outcome {
     if out.json {
         out.value(&json!({ "done": kind, "detail": detail }))?;
     } else {
-        out.line(format!("{kind} done{}{detail}", if detail.is_empty() { "" } else { ": " }))?;
+        out.line(format!(
+            "{kind} done{}{detail}",
+            if detail.is_empty() { "" } else { ": " }
+        ))?;
     }
     Ok(())
 }
@@ -75,11 +84,17 @@ pub(super) fn done(out: Output, kind: &str, detail: &str) -> Outcome {
 pub(super) fn node_in(directory: &Path) -> Result<Client, Error> {
     let socket = ringkeep_node::attached::socket_in(directory)?;
     if !Path::new(&socket).exists() {
-        let text =
-            format!("no ephemeral node has {} open: give the id of the member instead", directory.display());
+        let text = format!(
+            "no ephemeral node has {} open: give the id of the member instead",
+            directory.display()
+        );
         return Err(Error::invalid(text));
     }
-    Client::at_socket(&socket, Settings::default(), Env::system(tokio::runtime::Handle::current())?)
+    Client::at_socket(
+        &socket,
+        Settings::default(),
+        Env::system(tokio::runtime::Handle::current())?,
+    )
 }
 
 /// Lets a member hand over its data and leave.
@@ -93,9 +108,14 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             if !status.members.iter().any(|member| member.id == id) {
                 return done(out, "leave", "this node is not a member");
             }
-            client.driver().refresh(client.env().deadline(Settings::default().timeout())).await?;
+            client
+                .driver()
+                .refresh(client.env().deadline(Settings::default().timeout()))
+                .await?;
             let may_be_permanent = match client.topology() {
-                Some(topology) => topology.member_with_id(&id).is_some_and(|member| !member.ephemeral),
+                Some(topology) => topology
+                    .member_with_id(&id)
+                    .is_some_and(|member| !member.ephemeral),
                 None => true,
             };
             if may_be_permanent {
@@ -107,19 +127,33 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             id
         }
     };
-    let job = client.start_job(AdminOperation::Leave { node_id: Some(node_id) }).await?;
+    let job = client
+        .start_job(AdminOperation::Leave {
+            node_id: Some(node_id),
+        })
+        .await?;
     follow(job, out, leave.client.timeout).await
 }
 
 /// Rebuilds the voters, and removes the ephemeral members that are lost.
 pub(super) async fn recover(client: &Client, out: Output) -> Outcome {
     client.recover().await?;
-    done(out, "recover", "`ringkeep status` shows whether dead members remain to be removed")
+    done(
+        out,
+        "recover",
+        "`ringkeep status` shows whether dead members remain to be removed",
+    )
 }
 
 /// Changes the capacity or location of a member. Partitions then move in the background.
 pub(super) async fn alter(client: &Client, out: Output, alter: &Alter) -> Outcome {
     let location = alter.location.as_deref().map(Location::parse).transpose()?;
-    client.alter_member(&alter.id, alter.capacity, location).await?;
-    done(out, "alter", "`ringkeep status` shows how many partitions are still moving")
+    client
+        .alter_member(&alter.id, alter.capacity, location)
+        .await?;
+    done(
+        out,
+        "alter",
+        "`ringkeep status` shows how many partitions are still moving",
+    )
 }

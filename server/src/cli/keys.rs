@@ -10,8 +10,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use ringkeep::{
-    Bucket, Change, Client, Condition, Context, Error, ReadOptions, Receipt, ScanOptions, Ttl, Version,
-    WatchOptions, WriteOptions,
+    Bucket, Change, Client, Condition, Context, Error, ReadOptions, Receipt, ScanOptions, Ttl,
+    Version, WatchOptions, WriteOptions,
 };
 use ringkeep_base::hex;
 use ringkeep_store::Value;
@@ -193,24 +193,37 @@ impl Conditions {
         } else if self.if_present {
             Some(Condition::Present)
         } else {
-            self.if_match.map(|version| Condition::Version(Version::from_number(version)))
+            self.if_match
+                .map(|version| Condition::Version(Version::from_number(version)))
         }
     }
 }
 
 pub(super) fn read_options(level: &Level) -> Result<ReadOptions, Error> {
     let consistency = level.consistency.as_deref().map(str::parse).transpose()?;
-    Ok(ReadOptions { consistency, ..ReadOptions::default() })
+    Ok(ReadOptions {
+        consistency,
+        ..ReadOptions::default()
+    })
 }
 
 pub(super) fn write_options(level: &Level) -> Result<WriteOptions, Error> {
     let consistency = level.consistency.as_deref().map(str::parse).transpose()?;
-    Ok(WriteOptions { consistency, ..WriteOptions::default() })
+    Ok(WriteOptions {
+        consistency,
+        ..WriteOptions::default()
+    })
 }
 
 /// Converts `--ttl`: 0 means that the value never expires.
 fn expiry(ttl: Option<Duration>) -> Option<Ttl> {
-    ttl.map(|ttl| if ttl.is_zero() { Ttl::Never } else { Ttl::After(ttl) })
+    ttl.map(|ttl| {
+        if ttl.is_zero() {
+            Ttl::Never
+        } else {
+            Ttl::After(ttl)
+        }
+    })
 }
 
 /// Returns the value from the command line, or reads it from standard input.
@@ -242,7 +255,12 @@ fn bytes_of(digits: &str) -> Result<Bytes, Error> {
 
 fn value_json(value: &Value) -> serde_json::Value {
     serde_json::Value::Object(
-        [named("value", &value.bytes), ("expires".to_owned(), json!(value.expires))].into_iter().collect(),
+        [
+            named("value", &value.bytes),
+            ("expires".to_owned(), json!(value.expires)),
+        ]
+        .into_iter()
+        .collect(),
     )
 }
 
@@ -251,15 +269,28 @@ fn version_json(version: Option<Version>) -> serde_json::Value {
     json!(version.map(|version| version.to_string()))
 }
 
-fn entry_json(key: &[u8], values: &[Value], version: Option<Version>) -> Map<String, serde_json::Value> {
+fn entry_json(
+    key: &[u8],
+    values: &[Value],
+    version: Option<Version>,
+) -> Map<String, serde_json::Value> {
     let values: Vec<_> = values.iter().map(value_json).collect();
     let version = ("version".to_owned(), version_json(version));
-    [named("key", key), ("values".to_owned(), json!(values)), version].into_iter().collect()
+    [
+        named("key", key),
+        ("values".to_owned(), json!(values)),
+        version,
+    ]
+    .into_iter()
+    .collect()
 }
 
 pub(super) async fn get(client: Client, out: Output, get: Get) -> Outcome {
     let key = get.key.as_bytes();
-    let read = client.bucket(&get.level.bucket).read(get.key.clone()).options(read_options(&get.level)?);
+    let read = client
+        .bucket(&get.level.bucket)
+        .read(get.key.clone())
+        .options(read_options(&get.level)?);
     let entry = read.await?;
     if get.siblings {
         let context = hex::encode(&entry.context().to_bytes());
@@ -273,25 +304,52 @@ pub(super) async fn get(client: Client, out: Output, get: Get) -> Outcome {
                 out.stored(&String::from_utf8_lossy(&value.bytes))?;
             }
         }
-        return if entry.siblings().is_empty() { Err(Failure::Absent) } else { Ok(()) };
+        return if entry.siblings().is_empty() {
+            Err(Failure::Absent)
+        } else {
+            Ok(())
+        };
     }
     let value = entry.value()?;
     if out.json {
-        out.value(&entry_json(key, value.map(std::slice::from_ref).unwrap_or_default(), entry.version()))?;
+        out.value(&entry_json(
+            key,
+            value.map(std::slice::from_ref).unwrap_or_default(),
+            entry.version(),
+        ))?;
     } else if let Some(value) = value {
         out.bytes(&value.bytes)?;
     }
-    if value.is_some() { Ok(()) } else { Err(Failure::Absent) }
+    if value.is_some() {
+        Ok(())
+    } else {
+        Err(Failure::Absent)
+    }
 }
 
 pub(super) async fn put(client: Client, out: Output, put: Put) -> Outcome {
-    let context = put.context.as_deref().map(bytes_of).transpose()?.map(Context::from_bytes);
+    let context = put
+        .context
+        .as_deref()
+        .map(bytes_of)
+        .transpose()?
+        .map(Context::from_bytes);
     let condition = put.conditions.chosen();
     let ttl = expiry(put.ttl);
     let retry = put.repeat.retry;
-    let options = WriteOptions { ttl, condition, context, retry, ..write_options(&put.level)? };
+    let options = WriteOptions {
+        ttl,
+        condition,
+        context,
+        retry,
+        ..write_options(&put.level)?
+    };
     let value = input(put.value)?;
-    let receipt = client.bucket(&put.level.bucket).put(put.key, value).options(options).await?;
+    let receipt = client
+        .bucket(&put.level.bucket)
+        .put(put.key, value)
+        .options(options)
+        .await?;
     receipt_shown(out, &receipt)
 }
 
@@ -310,14 +368,30 @@ fn receipt_shown(out: Output, receipt: &Receipt) -> Outcome {
 pub(super) async fn delete(client: Client, out: Output, delete: Delete) -> Outcome {
     let condition = delete.conditions.chosen();
     let retry = delete.repeat.retry;
-    let options = WriteOptions { condition, retry, ..write_options(&delete.level)? };
-    let receipt = client.bucket(&delete.level.bucket).delete(delete.key).options(options).await?;
+    let options = WriteOptions {
+        condition,
+        retry,
+        ..write_options(&delete.level)?
+    };
+    let receipt = client
+        .bucket(&delete.level.bucket)
+        .delete(delete.key)
+        .options(options)
+        .await?;
     receipt_shown(out, &receipt)
 }
 
 pub(super) async fn incr(client: Client, out: Output, incr: Incr) -> Outcome {
-    let options = WriteOptions { ttl: expiry(incr.ttl), retry: incr.repeat.retry, ..WriteOptions::default() };
-    let sum = client.bucket(&incr.bucket).incr(incr.key, incr.by).options(options).await?;
+    let options = WriteOptions {
+        ttl: expiry(incr.ttl),
+        retry: incr.repeat.retry,
+        ..WriteOptions::default()
+    };
+    let sum = client
+        .bucket(&incr.bucket)
+        .incr(incr.key, incr.by)
+        .options(options)
+        .await?;
     if out.json {
         out.value(&json!({ "value": sum }))?;
     } else {
@@ -327,10 +401,17 @@ pub(super) async fn incr(client: Client, out: Output, incr: Incr) -> Outcome {
 }
 
 pub(super) async fn append(client: Client, out: Output, append: Append) -> Outcome {
-    let options =
-        WriteOptions { ttl: expiry(append.ttl), retry: append.repeat.retry, ..WriteOptions::default() };
+    let options = WriteOptions {
+        ttl: expiry(append.ttl),
+        retry: append.repeat.retry,
+        ..WriteOptions::default()
+    };
     let value = input(append.value)?;
-    let length = client.bucket(&append.bucket).append(append.key, value).options(options).await?;
+    let length = client
+        .bucket(&append.bucket)
+        .append(append.key, value)
+        .options(options)
+        .await?;
     if out.json {
         out.value(&json!({ "length": length }))?;
     }
@@ -348,13 +429,21 @@ pub(super) async fn scan(client: Client, out: Output, wanted: Scan) -> Outcome {
     while let Some(item) = scan.next().await? {
         let key = String::from_utf8_lossy(&item.key);
         if out.json {
-            let values = if wanted.keys { &[] } else { item.entry.siblings() };
+            let values = if wanted.keys {
+                &[]
+            } else {
+                item.entry.siblings()
+            };
             out.value(&entry_json(&item.key, values, item.entry.version()))?;
         } else if wanted.keys {
             out.stored(&key)?;
         } else {
-            let values: Vec<_> =
-                item.entry.siblings().iter().map(|value| String::from_utf8_lossy(&value.bytes)).collect();
+            let values: Vec<_> = item
+                .entry
+                .siblings()
+                .iter()
+                .map(|value| String::from_utf8_lossy(&value.bytes))
+                .collect();
             out.stored(&format!("{key}\t{}", values.join("\t")))?;
         }
     }
@@ -370,7 +459,11 @@ pub(super) async fn watch(client: Client, out: Output, wanted: Watch) -> Outcome
     };
     let watch = client.bucket(&wanted.bucket).watch(options).await?;
     for _ in 0..wanted.limit.unwrap_or(u64::MAX) {
-        let Change { key, value, version } = loop {
+        let Change {
+            key,
+            value,
+            version,
+        } = loop {
             match watch.next(None).await {
                 Ok(Some(change)) => break change,
                 Ok(None) => {}
@@ -379,14 +472,18 @@ pub(super) async fn watch(client: Client, out: Output, wanted: Watch) -> Outcome
             }
         };
         if out.json {
-            let value =
-                value.map_or_else(|| ("value".to_owned(), json!(null)), |value| named("value", &value));
+            let value = value.map_or_else(
+                || ("value".to_owned(), json!(null)),
+                |value| named("value", &value),
+            );
             let version = ("version".to_owned(), version_json(version));
             out.value(&Map::from_iter([named("key", &key), value, version]))?;
         } else {
             let key = String::from_utf8_lossy(&key);
             match value {
-                Some(value) => out.stored(&format!("{key}\t{}", String::from_utf8_lossy(&value)))?,
+                Some(value) => {
+                    out.stored(&format!("{key}\t{}", String::from_utf8_lossy(&value)))?
+                }
                 None => out.stored(&key)?,
             }
         }
@@ -447,9 +544,15 @@ fn file_fault(path: &std::path::Path) -> impl Fn(io::Error) -> Error {
 
 /// Converts the error of an export. A closed pipe is not a failure.
 fn export_fault(error: Error) -> Failure {
-    let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+    let cause = error
+        .source()
+        .and_then(|cause| cause.downcast_ref::<io::Error>());
     let unread = cause.is_some_and(|cause| cause.kind() == io::ErrorKind::BrokenPipe);
-    if unread { Failure::Unread } else { Failure::Store(error) }
+    if unread {
+        Failure::Unread
+    } else {
+        Failure::Store(error)
+    }
 }
 
 pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outcome {
@@ -457,7 +560,8 @@ pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outc
     let mut target: Box<dyn Write + Send> = match &export.file {
         Some(path) => {
             let file = if Replacement::suits(path) {
-                let begun = Replacement::begin(path, client.env().random()).map_err(file_fault(path))?;
+                let begun =
+                    Replacement::begin(path, client.env().random()).map_err(file_fault(path))?;
                 replacement.insert(begun).file()
             } else {
                 File::create(path)
@@ -495,18 +599,26 @@ pub(super) async fn import(client: Client, out: Output, import: &Import) -> Outc
         Some(path) => {
             let file = File::open(path).map_err(file_fault(path))?;
             whole = file.metadata()?.len();
-            Box::new(BufReader::new(Reading { file, read: Arc::clone(&read) }))
+            Box::new(BufReader::new(Reading {
+                file,
+                read: Arc::clone(&read),
+            }))
         }
         None => Box::new(BufReader::new(io::stdin())),
     };
     // The length of a pipe is unknown.
     let share = |_| (whole > 0).then(|| read.load(Ordering::Relaxed) as f64 / whole as f64);
-    let done =
-        client.bucket(&import.bucket).import(&mut *source, &keys_so_far(Progress::new(out), share)).await?;
+    let done = client
+        .bucket(&import.bucket)
+        .import(&mut *source, &keys_so_far(Progress::new(out), share))
+        .await?;
     if out.json {
         out.value(&json!({ "keys": done.keys, "values": done.values, "expired": done.expired }))?;
     } else {
-        out.line(format!("{} keys with {} values; {} had expired", done.keys, done.values, done.expired))?;
+        out.line(format!(
+            "{} keys with {} values; {} had expired",
+            done.keys, done.values, done.expired
+        ))?;
     }
     Ok(())
 }

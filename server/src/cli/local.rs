@@ -84,7 +84,11 @@ async fn answer(node: &Node, stream: tokio::net::UnixStream) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut line = String::new();
     let mut read = tokio::io::BufReader::new(read.take(LINE_BYTES_MAX));
-    let come = node.env().deadline(TIMEOUT).limit(read.read_line(&mut line)).await;
+    let come = node
+        .env()
+        .deadline(TIMEOUT)
+        .limit(read.read_line(&mut line))
+        .await;
     come.map_err(|_| io::ErrorKind::TimedOut)??;
     let so_far = Mutex::new((0, 0));
     let advance = |done: u64, total: u64| *so_far.lock() = (done, total);
@@ -121,30 +125,52 @@ async fn carry_out(
     match serde_json::from_str(line).map_err(|error| Error::invalid(error.to_string()))? {
         LocalRequest::Backup(directory) => {
             let done = node.backup(&directory, advance).await?;
-            Ok(format!("{} files with {} bytes in {}", done.files, done.bytes, directory.display()))
+            Ok(format!(
+                "{} files with {} bytes in {}",
+                done.files,
+                done.bytes,
+                directory.display()
+            ))
         }
         LocalRequest::Restore(directories) => {
             let done = node.restore(&directories, advance).await?;
-            let notes = done.notes.iter().map(|note| format!("; {note}")).collect::<String>();
-            Ok(format!("{} records and {} buckets{notes}", done.records, done.buckets))
+            let notes = done
+                .notes
+                .iter()
+                .map(|note| format!("; {note}"))
+                .collect::<String>();
+            Ok(format!(
+                "{} records and {} buckets{notes}",
+                done.records, done.buckets
+            ))
         }
     }
 }
 
 pub(super) fn backup(path: &Path, options: &ClientOptions, directory: &Path) -> Outcome {
     if directory == Path::new("-") {
-        return Err(
-            Error::invalid("the backup of a node is a directory: leave out --path for a stream").into()
-        );
+        return Err(Error::invalid(
+            "the backup of a node is a directory: leave out --path for a stream",
+        )
+        .into());
     }
     ask(path, options, &LocalRequest::Backup(absolute(directory)?))
 }
 
 pub(super) fn restore(path: &Path, options: &ClientOptions, directories: &[PathBuf]) -> Outcome {
-    if directories.iter().any(|directory| directory.is_file() || directory == Path::new("-")) {
-        return Err(Error::invalid("the backup of a node is a directory: leave out --path for a file").into());
+    if directories
+        .iter()
+        .any(|directory| directory.is_file() || directory == Path::new("-"))
+    {
+        return Err(Error::invalid(
+            "the backup of a node is a directory: leave out --path for a file",
+        )
+        .into());
     }
-    let directories = directories.iter().map(absolute).collect::<io::Result<_>>()?;
+    let directories = directories
+        .iter()
+        .map(absolute)
+        .collect::<io::Result<_>>()?;
     ask(path, options, &LocalRequest::Restore(directories))
 }
 
@@ -153,9 +179,14 @@ fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome 
     let timeout = options.timeout.unwrap_or(SILENCE_MAX);
     let socket = path.join(SOCKET);
     let reached = SocketPath::new(&socket).and_then(|socket| UnixStream::connect(&*socket));
-    let mut stream = reached
-        .map_err(|error| Error::io(format_args!("no node on this machine uses {}", path.display()), error))?;
-    let mut line = serde_json::to_vec(request).map_err(|error| Error::invalid(error.to_string()))?;
+    let mut stream = reached.map_err(|error| {
+        Error::io(
+            format_args!("no node on this machine uses {}", path.display()),
+            error,
+        )
+    })?;
+    let mut line =
+        serde_json::to_vec(request).map_err(|error| Error::invalid(error.to_string()))?;
     line.push(b'\n');
     stream.write_all(&line)?;
     // The node reports progress regularly, so silence means a problem.
@@ -174,7 +205,10 @@ fn ask(path: &Path, options: &ClientOptions, request: &LocalRequest) -> Outcome 
             // The total is unknown.
             LocalReply::Progress(done, 0) => progress.show(None, &format!("{done} so far")),
             LocalReply::Progress(done, total) => {
-                progress.show(Some(done as f64 / total as f64), &format!("{done} of {total}"));
+                progress.show(
+                    Some(done as f64 / total as f64),
+                    &format!("{done} of {total}"),
+                );
             }
             LocalReply::Done(what) => {
                 progress.end();

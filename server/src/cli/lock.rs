@@ -65,34 +65,41 @@ pub(super) struct Lock {
 }
 
 pub(super) fn run(wanted: &Lock) -> Outcome {
-    Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let client = wanted.connect().await.map_err(|error| wanted.failed(error))?;
-        let lock = wanted.acquire(&client).await?;
-        let ended = wanted.run_command(&lock, client.env()).await;
-        if let Ok(None) = ended {
-            // Nothing is left to release.
-            return Err(Failure::Reported(FAILED));
-        }
-        match lock.release().await {
-            Ok(()) => {}
-            Err(error) if error.kind() == ErrorKind::ConditionFailed => {
-                wanted.tell_loss();
+    Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let client = wanted
+                .connect()
+                .await
+                .map_err(|error| wanted.failed(error))?;
+            let lock = wanted.acquire(&client).await?;
+            let ended = wanted.run_command(&lock, client.env()).await;
+            if let Ok(None) = ended {
+                // Nothing is left to release.
                 return Err(Failure::Reported(FAILED));
             }
-            // The command has done its work, and the lock expires by itself.
-            Err(error) => Failure::Store(error).tell(wanted.client.json),
-        }
-        match ended?.map_or(0, exit_code) {
-            0 => Ok(()),
-            code => Err(Failure::Reported(code)),
-        }
-    })
+            match lock.release().await {
+                Ok(()) => {}
+                Err(error) if error.kind() == ErrorKind::ConditionFailed => {
+                    wanted.tell_loss();
+                    return Err(Failure::Reported(FAILED));
+                }
+                // The command has done its work, and the lock expires by itself.
+                Err(error) => Failure::Store(error).tell(wanted.client.json),
+            }
+            match ended?.map_or(0, exit_code) {
+                0 => Ok(()),
+                code => Err(Failure::Reported(code)),
+            }
+        })
 }
 
 /// Returns the exit code of a command as shells do: 128 plus the signal's number if a signal has ended it.
 fn exit_code(status: ExitStatus) -> u8 {
     let code = status.code().or_else(|| Some(128 + status.signal()?));
-    code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX)
+    code.and_then(|code| u8::try_from(code).ok())
+        .unwrap_or(u8::MAX)
 }
 
 impl Lock {
@@ -102,32 +109,53 @@ impl Lock {
         let waiting = env.deadline(self.wait.unwrap_or_default());
         loop {
             match connect(&self.client).await {
-                Err(error) if error.retryable() && !waiting.passed() => env.sleep(CONNECT_PAUSE).await,
+                Err(error) if error.retryable() && !waiting.passed() => {
+                    env.sleep(CONNECT_PAUSE).await
+                }
                 connected => return connected,
             }
         }
     }
 
     async fn acquire(&self, client: &Client) -> Result<ringkeep::Lock, Failure> {
-        let lock = client.bucket(&self.bucket).lock(self.name.clone()).ttl(self.ttl).permits(self.permits);
-        lock.wait(self.wait.unwrap_or(self.ttl)).await.map_err(|error| {
-            if error.kind() != ErrorKind::ConditionFailed {
-                return self.failed(error);
-            }
-            self.tell(format!("another process holds the lock {:?}: try again, or use --wait", self.name));
-            Failure::Reported(HELD)
-        })
+        let lock = client
+            .bucket(&self.bucket)
+            .lock(self.name.clone())
+            .ttl(self.ttl)
+            .permits(self.permits);
+        lock.wait(self.wait.unwrap_or(self.ttl))
+            .await
+            .map_err(|error| {
+                if error.kind() != ErrorKind::ConditionFailed {
+                    return self.failed(error);
+                }
+                self.tell(format!(
+                    "another process holds the lock {:?}: try again, or use --wait",
+                    self.name
+                ));
+                Failure::Reported(HELD)
+            })
     }
 
     /// Runs the command until it ends, and passes signals on. If the lock is lost, ends the command and returns
     /// `None`.
-    async fn run_command(&self, lock: &ringkeep::Lock, env: &Env) -> Result<Option<ExitStatus>, Failure> {
-        let (program, arguments) =
-            self.command.split_first().ok_or_else(|| Error::invalid("give a command to run"))?;
+    async fn run_command(
+        &self,
+        lock: &ringkeep::Lock,
+        env: &Env,
+    ) -> Result<Option<ExitStatus>, Failure> {
+        let (program, arguments) = self
+            .command
+            .split_first()
+            .ok_or_else(|| Error::invalid("give a command to run"))?;
         let mut command = process::Command::new(program);
         command.args(arguments).env(FENCE, lock.fence().to_string());
         // Node.js lets these be closed when a program is executed. A descriptor that is not open stays so.
-        for stream in [io::stdin().as_fd(), io::stdout().as_fd(), io::stderr().as_fd()] {
+        for stream in [
+            io::stdin().as_fd(),
+            io::stdout().as_fd(),
+            io::stderr().as_fd(),
+        ] {
             let _closed = rustix::io::fcntl_setfd(stream, rustix::io::FdFlags::empty());
         }
         let foreground = is_foreground();
@@ -143,7 +171,9 @@ impl Lock {
         if let Some(group) = group {
             command.process_group(group.as_raw_nonzero().get());
         }
-        let mut child = command.spawn().map_err(|error| self.cannot_run(program, error))?;
+        let mut child = command
+            .spawn()
+            .map_err(|error| self.cannot_run(program, error))?;
         let pid = Pid::from_child(&child);
         if let Err(error) = watchdog.watch(child.id()) {
             send(Signal::KILL, pid, group);
@@ -188,7 +218,11 @@ impl Lock {
     }
 
     fn cannot_run(&self, program: &OsStr, error: io::Error) -> Failure {
-        let code = if error.kind() == io::ErrorKind::NotFound { NOT_FOUND } else { NOT_EXECUTABLE };
+        let code = if error.kind() == io::ErrorKind::NotFound {
+            NOT_FOUND
+        } else {
+            NOT_EXECUTABLE
+        };
         let error = Error::io(format_args!("cannot run {}", program.display()), error);
         Failure::Store(error).tell(self.client.json);
         Failure::Reported(code)
@@ -217,7 +251,8 @@ fn send(signal: Signal, pid: Pid, group: Option<Pid>) {
     // The command may have founded another group, as timeout(1) does.
     for group in [group, pid] {
         // A stopped process handles the signal once it continues.
-        let _sent = kill_process_group(group, signal).and_then(|()| kill_process_group(group, Signal::CONT));
+        let _sent = kill_process_group(group, signal)
+            .and_then(|()| kill_process_group(group, Signal::CONT));
     }
 }
 
@@ -231,7 +266,9 @@ fn is_foreground() -> bool {
 fn ignored() -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
     let signals = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
-    signals.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok()).unwrap_or_default()
+    signals
+        .and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok())
+        .unwrap_or_default()
 }
 
 /// The signals that this program passes on to the command.

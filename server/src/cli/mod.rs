@@ -112,7 +112,12 @@ fn carry_out(command: Command) -> Outcome {
         Command::Completions(asked) => {
             let out = Output::new(asked.common.json);
             let mut script = Vec::new();
-            clap_complete::generate(asked.shell, &mut Arguments::command(), "ringkeep", &mut script);
+            clap_complete::generate(
+                asked.shell,
+                &mut Arguments::command(),
+                "ringkeep",
+                &mut script,
+            );
             if out.json {
                 return Ok(out.value(&String::from_utf8_lossy(&script))?);
             }
@@ -141,7 +146,12 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Buckets(buckets) => buckets::run(client, out, buckets).await,
         RingCommand::Repair(repair) => {
             let patience = repair.client.timeout;
-            jobs::follow(client.repair(repair.bucket.as_deref()).await?, out, patience).await
+            jobs::follow(
+                client.repair(repair.bucket.as_deref()).await?,
+                out,
+                patience,
+            )
+            .await
         }
         RingCommand::Alter(alter) => jobs::alter(&client, out, &alter).await,
         RingCommand::Leave(leave) => jobs::leave(client, out, leave).await,
@@ -160,7 +170,10 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
 /// The members that an application with these variables would join, or else a node on this machine.
 fn default_uri(variables: &Variables) -> String {
     let seeds = variables.get("seeds").unwrap_or_default().split(',');
-    let seeds: Vec<_> = seeds.map(str::trim).filter(|seed| !seed.is_empty()).collect();
+    let seeds: Vec<_> = seeds
+        .map(str::trim)
+        .filter(|seed| !seed.is_empty())
+        .collect();
     if seeds.is_empty() {
         "ringkeep://127.0.0.1:7400".to_owned()
     } else {
@@ -171,12 +184,28 @@ fn default_uri(variables: &Variables) -> String {
 async fn connect(options: &ClientOptions) -> Result<Client, Error> {
     let env = Env::system(tokio::runtime::Handle::current())?;
     let variables = Variables::new(std::env::vars_os());
-    let uri = options.connect.clone().unwrap_or_else(|| default_uri(&variables));
+    let uri = options
+        .connect
+        .clone()
+        .unwrap_or_else(|| default_uri(&variables));
     let mut connect_options = remote::ConnectOptions::parse(&uri)?;
     let secrets = [
         ("token", "RINGKEEP_TOKEN", connect_options.token.is_some()),
-        ("secret", "RINGKEEP_SECRET", connect_options.secret.is_some()),
-        ("key", "RINGKEEP_TLS_KEY", connect_options.tls.key.as_deref().and_then(pem_text).is_some()),
+        (
+            "secret",
+            "RINGKEEP_SECRET",
+            connect_options.secret.is_some(),
+        ),
+        (
+            "key",
+            "RINGKEEP_TLS_KEY",
+            connect_options
+                .tls
+                .key
+                .as_deref()
+                .and_then(pem_text)
+                .is_some(),
+        ),
     ];
     for (what, variable, is_given) in secrets {
         if is_given && variables.get("connect") != Some(&uri) {
@@ -187,5 +216,7 @@ async fn connect(options: &ClientOptions) -> Result<Client, Error> {
     }
     connect_options.defaults.timeout = options.timeout.or(connect_options.defaults.timeout);
     let connect_options = connect_options.with_variables(&variables)?;
-    Client::connect_by(connect_options, env).await.map_err(|error| error.during("connect"))
+    Client::connect_by(connect_options, env)
+        .await
+        .map_err(|error| error.during("connect"))
 }

@@ -52,7 +52,9 @@ impl Failure {
                 // Fails only if the output is closed.
                 let _told = error.print();
             }
-            Self::Line(error) if !as_json => complain(redact(&error.render().to_string()).trim_end()),
+            Self::Line(error) if !as_json => {
+                complain(redact(&error.render().to_string()).trim_end())
+            }
             _ => {
                 for line in self.lines(as_json) {
                     complain(&line);
@@ -143,7 +145,17 @@ mod tests {
     fn an_error_names_the_request_that_may_have_been_applied() {
         let late = Error::new(ErrorKind::Timeout, "late").maybe_applied_if(true);
         let failure = Failure::Store(late.with_request(Some("1-2-3".to_owned())));
-        assert!(failure.lines(false).concat().contains("(it may have been applied: request 1-2-3)"));
-        assert!(failure.lines(true).concat().contains(r#""request":"1-2-3""#));
+        assert!(
+            failure
+                .lines(false)
+                .concat()
+                .contains("(it may have been applied: request 1-2-3)")
+        );
+        assert!(
+            failure
+                .lines(true)
+                .concat()
+                .contains(r#""request":"1-2-3""#)
+        );
     }
 }

@@ -50,7 +50,11 @@ impl Output {
 
     /// Writes a line with keys or values from the store.
     pub(super) fn stored(self, line: &str) -> io::Result<()> {
-        if io::stdout().is_terminal() { self.line(printable(line)) } else { self.line(line) }
+        if io::stdout().is_terminal() {
+            self.line(printable(line))
+        } else {
+            self.line(line)
+        }
     }
 
     /// Writes a table. The first row is the header.
@@ -65,8 +69,13 @@ pub(super) fn printable(text: &str) -> Cow<'_, str> {
     if !text.contains(steers) {
         return text.into();
     }
-    let shown =
-        |letter: char| if steers(letter) { letter.escape_default().to_string() } else { letter.into() };
+    let shown = |letter: char| {
+        if steers(letter) {
+            letter.escape_default().to_string()
+        } else {
+            letter.into()
+        }
+    };
     text.chars().map(shown).collect::<String>().into()
 }
 
@@ -79,7 +88,11 @@ pub(super) fn columns<const N: usize>(rows: &[[String; N]]) -> Vec<String> {
         }
     }
     let line = |row: &[String; N]| {
-        let cells: Vec<_> = row.iter().zip(widths).map(|(cell, width)| format!("{cell:width$}")).collect();
+        let cells: Vec<_> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:width$}"))
+            .collect();
         cells.join("  ").trim_end().to_owned()
     };
     rows.iter().map(line).collect()
@@ -96,7 +109,11 @@ pub(super) struct Progress {
 
 impl Progress {
     pub(super) fn new(out: Output) -> Self {
-        Self { json: out.json, terminal: io::stderr().is_terminal(), last: String::new() }
+        Self {
+            json: out.json,
+            terminal: io::stderr().is_terminal(),
+            last: String::new(),
+        }
     }
 
     /// Whether progress is shown at all.
@@ -109,9 +126,15 @@ impl Progress {
         let line = match done {
             _ if self.json => serde_json::json!({ "progress": done, "detail": detail }).to_string(),
             Some(done) => {
-                let full = (1..=BAR).take_while(|part| *part as f64 <= done * BAR as f64).count();
+                let full = (1..=BAR)
+                    .take_while(|part| *part as f64 <= done * BAR as f64)
+                    .count();
                 let percent = (done * 100.0).floor();
-                format!("[{}{}] {percent:3}%  {detail}", "#".repeat(full), " ".repeat(BAR - full))
+                format!(
+                    "[{}{}] {percent:3}%  {detail}",
+                    "#".repeat(full),
+                    " ".repeat(BAR - full)
+                )
             }
             None => detail.to_owned(),
         };
@@ -149,6 +172,9 @@ mod tests {
     #[test]
     fn nothing_that_steers_a_terminal_is_shown_as_it_is() {
         assert_eq!(printable("käse\tund\nbrot"), "käse\tund\nbrot");
-        assert_eq!(printable("a\x1b]52;c;eA==\x07b\u{9b}2J"), "a\\u{1b}]52;c;eA==\\u{7}b\\u{9b}2J");
+        assert_eq!(
+            printable("a\x1b]52;c;eA==\x07b\u{9b}2J"),
+            "a\\u{1b}]52;c;eA==\\u{7}b\\u{9b}2J"
+        );
     }
 }

@@ -24,12 +24,20 @@ pub(super) async fn run(client: Client, out: Output, wanted: &Queues) -> Outcome
     if out.json {
         return Ok(out.value(&queues)?);
     }
-    let mut rows = vec![["BUCKET", "QUEUE", "WAITING", "CLAIMED", "DEAD", "AGE"].map(str::to_owned)];
+    let mut rows =
+        vec![["BUCKET", "QUEUE", "WAITING", "CLAIMED", "DEAD", "AGE"].map(str::to_owned)];
     for queue in queues {
         let [waiting, claimed, dead] =
             [queue.waiting, queue.claimed, queue.dead].map(|count| count.to_string());
         let age = format!("{}.{} s", queue.age_ms / 1_000, queue.age_ms % 1_000 / 100);
-        rows.push([queue.bucket, printable(&queue.name).into_owned(), waiting, claimed, dead, age]);
+        rows.push([
+            queue.bucket,
+            printable(&queue.name).into_owned(),
+            waiting,
+            claimed,
+            dead,
+            age,
+        ]);
     }
     Ok(out.table(&rows)?)
 }

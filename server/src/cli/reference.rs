@@ -16,15 +16,26 @@ pub(super) fn print(common: &Common) -> Outcome {
         return Ok(out.line(template(&groups))?);
     }
     let described = |setting: &Setting| {
-        let range = setting.range.as_ref().map(|range| [*range.start(), *range.end()]);
+        let range = setting
+            .range
+            .as_ref()
+            .map(|range| [*range.start(), *range.end()]);
         json!({ "name": setting.name, "default": setting.value, "range": range, "text": setting.text() })
     };
-    let settings: Vec<Value> = groups.iter().flat_map(|group| &group.settings).map(described).collect();
+    let settings: Vec<Value> = groups
+        .iter()
+        .flat_map(|group| &group.settings)
+        .map(described)
+        .collect();
     Ok(out.value(&settings)?)
 }
 
 fn title(group: &Group) -> &str {
-    if group.name.is_empty() { "general" } else { group.name }
+    if group.name.is_empty() {
+        "general"
+    } else {
+        group.name
+    }
 }
 
 /// Returns a settings file with all defaults as comments.
@@ -39,7 +50,11 @@ fn template(groups: &[Group]) -> String {
             if let Some(range) = setting.accepts() {
                 lines.push(format!("# Accepts {range}."));
             }
-            let value = if setting.value.is_null() { Value::from("") } else { setting.value.clone() };
+            let value = if setting.value.is_null() {
+                Value::from("")
+            } else {
+                setting.value.clone()
+            };
             lines.push(format!("#{} = {value}", setting.name));
         }
     }
@@ -53,8 +68,7 @@ mod tests {
     use super::*;
 
     /// Separates the introduction of the document from the generated part.
-    const MARK: &str =
-        "<!-- To generate the rest, run: UPDATE_SETTINGS=1 cargo test -p ringkeep-server reference -->\n";
+    const MARK: &str = "<!-- To generate the rest, run: UPDATE_SETTINGS=1 cargo test -p ringkeep-server reference -->\n";
 
     fn markdown(groups: &[Group]) -> String {
         let mut text = String::new();
@@ -65,12 +79,16 @@ mod tests {
             for setting in &group.settings {
                 let default = match &setting.value {
                     Value::Null => "not set".to_owned(),
-                    value => {
-                        value.as_u64().map_or_else(|| format!("`{value}`"), |number| setting.readable(number))
-                    }
+                    value => value
+                        .as_u64()
+                        .map_or_else(|| format!("`{value}`"), |number| setting.readable(number)),
                 };
                 let accepts = setting.accepts().unwrap_or_default();
-                text += &format!("| `{}` | {default} | {accepts} | {} |\n", setting.name, setting.text());
+                text += &format!(
+                    "| `{}` | {default} | {accepts} | {} |\n",
+                    setting.name,
+                    setting.text()
+                );
             }
         }
         text
@@ -81,7 +99,10 @@ mod tests {
         let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/SETTINGS.md");
         let committed = std::fs::read_to_string(&path).unwrap();
         let (introduction, _) = committed.split_once(MARK).unwrap();
-        let generated = format!("{introduction}{MARK}{}", markdown(&Settings::default().groups()));
+        let generated = format!(
+            "{introduction}{MARK}{}",
+            markdown(&Settings::default().groups())
+        );
         if std::env::var_os("UPDATE_SETTINGS").is_some() {
             return std::fs::write(&path, generated).unwrap();
         }
@@ -103,7 +124,10 @@ mod tests {
             .filter(is_set)
             .collect();
         assert!(lines.contains(&"partitions = 256"), "{text}");
-        assert_eq!(Settings::from_toml(&lines.join("\n")).unwrap(), Settings::default());
+        assert_eq!(
+            Settings::from_toml(&lines.join("\n")).unwrap(),
+            Settings::default()
+        );
         assert_eq!(Settings::from_toml(&text).unwrap(), Settings::default());
     }
 }

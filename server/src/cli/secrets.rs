@@ -33,7 +33,12 @@ pub(super) fn secret(common: &Common) -> Outcome {
 /// Returns random hexadecimal digits. Messages hide a text of this form.
 fn random() -> Result<String, Error> {
     let mut bytes = [0; RANDOM_BYTES];
-    let failed = |_| Error::new(ErrorKind::Io, "cannot get random numbers from the operating system");
+    let failed = |_| {
+        Error::new(
+            ErrorKind::Io,
+            "cannot get random numbers from the operating system",
+        )
+    };
     SystemRandom::new().fill(&mut bytes).map_err(failed)?;
     Ok(ringkeep_base::hex::encode(&bytes))
 }
@@ -55,7 +60,12 @@ pub(super) fn certs(certs: &Certs) -> Outcome {
     create(&directory.join("ca.pem"), &authority.pem(), 0o644)?;
     let issuer = Issuer::new(params, key);
     for role in AccessLevel::ALL {
-        sign(directory, &role.to_string(), vec![role.name().to_owned()], &issuer)?;
+        sign(
+            directory,
+            &role.to_string(),
+            vec![role.name().to_owned()],
+            &issuer,
+        )?;
     }
     let shown = directory.display();
     if out.json {
@@ -80,13 +90,19 @@ fn certify(directory: &Path, id: &str, out: Output) -> Outcome {
     let path = directory.join("ca.key.pem");
     let key = fs::read_to_string(&path).map_err(|error| io_error(&path, error))?;
     let issuer = Issuer::new(authority()?, made(KeyPair::from_pem(&key))?);
-    let names = vec![AccessLevel::Member.name().to_owned(), format!("{id}{}", ringkeep_wire::NODE_SUFFIX)];
+    let names = vec![
+        AccessLevel::Member.name().to_owned(),
+        format!("{id}{}", ringkeep_wire::NODE_SUFFIX),
+    ];
     sign(directory, id, names, &issuer)?;
     let shown = directory.join(format!("{id}.pem"));
     if out.json {
         return Ok(out.value(&json!({ "certificate": shown }))?);
     }
-    Ok(out.line(format!("the certificate for member {id} is in {}", shown.display()))?)
+    Ok(out.line(format!(
+        "the certificate for member {id} is in {}",
+        shown.display()
+    ))?)
 }
 
 /// Parameters of the authority. Later certificates must be signed with exactly the same ones.
@@ -99,8 +115,16 @@ fn authority() -> Result<CertificateParams, Failure> {
 fn sign(directory: &Path, file: &str, names: Vec<String>, issuer: &Issuer<'_, KeyPair>) -> Outcome {
     let key = made(KeyPair::generate())?;
     let certificate = made(params(&format!("Ringkeep {file}"), names)?.signed_by(&key, issuer))?;
-    create(&directory.join(format!("{file}.key.pem")), &key.serialize_pem(), 0o600)?;
-    create(&directory.join(format!("{file}.pem")), &certificate.pem(), 0o644)
+    create(
+        &directory.join(format!("{file}.key.pem")),
+        &key.serialize_pem(),
+        0o600,
+    )?;
+    create(
+        &directory.join(format!("{file}.pem")),
+        &certificate.pem(),
+        0o644,
+    )
 }
 
 fn params(name: &str, names: Vec<String>) -> Result<CertificateParams, Failure> {
@@ -110,12 +134,22 @@ fn params(name: &str, names: Vec<String>) -> Result<CertificateParams, Failure> 
 }
 
 fn made<T>(result: Result<T, rcgen::Error>) -> Result<T, Failure> {
-    result.map_err(|error| Failure::Store(Error::invalid(format!("cannot create a certificate: {error}"))))
+    result.map_err(|error| {
+        Failure::Store(Error::invalid(format!(
+            "cannot create a certificate: {error}"
+        )))
+    })
 }
 
 fn create(path: &Path, text: &str, mode: u32) -> Outcome {
-    let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    Ok(file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(|error| io_error(path, error))?)
+    let file = OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path);
+    Ok(file
+        .and_then(|mut file| file.write_all(text.as_bytes()))
+        .map_err(|error| io_error(path, error))?)
 }
 
 fn io_error(path: &Path, error: io::Error) -> Error {
@@ -130,8 +164,13 @@ pub(super) fn token(token: &Token) -> Outcome {
         read => read.map_err(|error| io_error(&token.file, error))?,
     };
     let fault = |what: String| Failure::Usage(vec![what]);
-    let table: toml::Table = toml::from_str(&known)
-        .map_err(|error| fault(format!("{}: {}", token.file.display(), settings::fault(&known, &error))))?;
+    let table: toml::Table = toml::from_str(&known).map_err(|error| {
+        fault(format!(
+            "{}: {}",
+            token.file.display(),
+            settings::fault(&known, &error)
+        ))
+    })?;
     if table.contains_key(&token.name) {
         return Err(fault(format!(
             "{} already has a token {:?}: choose another name, or remove it from the file",
@@ -157,7 +196,8 @@ pub(super) fn token(token: &Token) -> Outcome {
         .open(&token.file)
         .map_err(|error| io_error(&token.file, error))?;
     let apart = if known.is_empty() { "" } else { "\n" };
-    file.write_all(format!("{apart}{entry}").as_bytes()).map_err(|error| io_error(&token.file, error))?;
+    file.write_all(format!("{apart}{entry}").as_bytes())
+        .map_err(|error| io_error(&token.file, error))?;
     if out.json {
         return Ok(out.value(&json!({ "name": token.name, "token": secret }))?);
     }

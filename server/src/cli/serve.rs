@@ -45,16 +45,31 @@ pub(super) fn run(serve: &Serve) -> Outcome {
     {
         runtime.worker_threads(threads);
     }
-    let runtime = runtime.on_thread_start(log::capture_this_thread).enable_all().build()?;
+    let runtime = runtime
+        .on_thread_start(log::capture_this_thread)
+        .enable_all()
+        .build()?;
     let env = Env::system(runtime.handle().clone())?;
     let (output, written) = Log::begin(serve.json, env.clone())?;
     let log_output = output.clone();
-    log::forward(LogLevel::Info, move |LogRecord { level, target, message, .. }| {
-        if log_output.has_room() {
-            let text = format!("{}: {message}", target.trim_start_matches("ringkeep::"));
-            log_output.say("log", &text, json!({ "level": level.name(), "target": target }));
-        }
-    })?;
+    log::forward(
+        LogLevel::Info,
+        move |LogRecord {
+                  level,
+                  target,
+                  message,
+                  ..
+              }| {
+            if log_output.has_room() {
+                let text = format!("{}: {message}", target.trim_start_matches("ringkeep::"));
+                log_output.say(
+                    "log",
+                    &text,
+                    json!({ "level": level.name(), "target": target }),
+                );
+            }
+        },
+    )?;
     let outcome = runtime.block_on(host(settings, env, &output));
     log::stop_forwarding();
     let waiting = Arc::clone(&output.waiting);
@@ -78,7 +93,14 @@ fn raise_descriptor_limit() {
     let maximum = limit.maximum.unwrap_or(u64::MAX);
     for wanted in DESCRIPTORS.map(|wanted| wanted.min(maximum)) {
         if limit.current.is_none_or(|current| current >= wanted)
-            || setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), ..limit }).is_ok()
+            || setrlimit(
+                Resource::Nofile,
+                Rlimit {
+                    current: Some(wanted),
+                    ..limit
+                },
+            )
+            .is_ok()
         {
             return;
         }
@@ -89,10 +111,12 @@ fn raise_descriptor_limit() {
 fn tell(failure: Failure, json: bool) -> Failure {
     let reported = Failure::Reported(failure.exit_code());
     let (writes, written) = channel::<()>();
-    let writer = std::thread::Builder::new().name("ringkeep-lines".to_owned()).spawn(move || {
-        let _until_it_ends = writes;
-        failure.tell(json);
-    });
+    let writer = std::thread::Builder::new()
+        .name("ringkeep-lines".to_owned())
+        .spawn(move || {
+            let _until_it_ends = writes;
+            failure.tell(json);
+        });
     // Without a thread, the message is lost.
     if let Ok(_writer) = writer {
         let _written = written.recv_timeout(LOG_FLUSH_TIMEOUT);
@@ -116,7 +140,13 @@ impl Log {
     fn begin(json: bool, env: Env) -> std::io::Result<(Self, Receiver<()>)> {
         let (lines, receiver) = channel::<String>();
         let (writes, written) = channel::<()>();
-        let log = Self { json, env, lines, waiting: Arc::default(), lost: Arc::default() };
+        let log = Self {
+            json,
+            env,
+            lines,
+            waiting: Arc::default(),
+            lost: Arc::default(),
+        };
         let waiting = Arc::clone(&log.waiting);
         let lost = Arc::clone(&log.lost);
         let env = log.env.clone();
@@ -155,7 +185,11 @@ impl Log {
         let time_ms = self.env.unix_ms();
         if !self.json {
             // Scripts wait for exactly the line `ringkeep: ready`.
-            let time = if kind == "ready" { String::new() } else { timestamp(time_ms) + " " };
+            let time = if kind == "ready" {
+                String::new()
+            } else {
+                timestamp(time_ms) + " "
+            };
             return self.write(format!("{time}ringkeep: {text}"));
         }
         let mut line = json!({ "time_ms": time_ms, "kind": kind, "detail": text });
@@ -167,8 +201,18 @@ impl Log {
 
     fn event(&self, event: &ClusterEvent) {
         if self.has_room() {
-            let text = || format!("{} {}", timestamp(event.time_ms), super::cluster::event_line(event));
-            self.write(if self.json { json!(event).to_string() } else { text() });
+            let text = || {
+                format!(
+                    "{} {}",
+                    timestamp(event.time_ms),
+                    super::cluster::event_line(event)
+                )
+            };
+            self.write(if self.json {
+                json!(event).to_string()
+            } else {
+                text()
+            });
         }
     }
 
@@ -195,7 +239,10 @@ struct Ends {
 
 impl Ends {
     fn new() -> std::io::Result<Self> {
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
+        Ok(Self {
+            terminate: signal(SignalKind::terminate())?,
+            interrupt: signal(SignalKind::interrupt())?,
+        })
     }
 
     async fn asked(&mut self) {
@@ -215,7 +262,11 @@ async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
     if let Some(path) = path.as_deref()
         && let Err(error) = local::listen(&node, path)
     {
-        log.say("local_socket", &format!("`ringkeep backup` will not work: {error}"), json!({}));
+        log.say(
+            "local_socket",
+            &format!("`ringkeep backup` will not work: {error}"),
+            json!({}),
+        );
     }
     let outcome = tokio::select! {
         biased;
@@ -240,7 +291,10 @@ async fn stop(
     log: &Log,
 ) -> Outcome {
     notify::tell("STOPPING=1");
-    let text = format!("stopping: running requests have {} s to finish", patience.as_secs_f64());
+    let text = format!(
+        "stopping: running requests have {} s to finish",
+        patience.as_secs_f64()
+    );
     log.say("stopping", &text, json!({}));
     let stopped = async {
         let deadline = node.env().deadline(patience);
@@ -248,7 +302,8 @@ async fn stop(
             // Half of the time, so that one stalled Redis client does not use up the time of all others.
             gateway.close(patience / 2).await;
         }
-        node.close(Some(deadline.remaining().max(CLOSE_TIME_MIN))).await
+        node.close(Some(deadline.remaining().max(CLOSE_TIME_MIN)))
+            .await
     };
     let mut stopped = std::pin::pin!(stopped);
     loop {
@@ -278,14 +333,24 @@ async fn stop(
 async fn serve(node: &Node, gateway: Option<&Gateway>, page: Option<&Page>, log: &Log) -> Error {
     let address = node.address().unwrap_or_default();
     let redis = gateway.map(Gateway::address);
-    let speaks = redis.map(|redis| format!(", redis on {redis}")).unwrap_or_default();
+    let speaks = redis
+        .map(|redis| format!(", redis on {redis}"))
+        .unwrap_or_default();
     let admin = page.map(Page::address);
-    let shows = admin.map(|admin| format!(", dashboard on http://{admin}")).unwrap_or_default();
+    let shows = admin
+        .map(|admin| format!(", dashboard on http://{admin}"))
+        .unwrap_or_default();
     let details = json!({ "id": node.id(), "address": address, "redis": redis, "admin": admin });
-    log.say("listening", &format!("node {} listens on {address}{speaks}{shows}", node.id()), details);
+    log.say(
+        "listening",
+        &format!("node {} listens on {address}{speaks}{shows}", node.id()),
+        details,
+    );
     notify::tell("STATUS=joining the cluster");
     let ready = loop {
-        let Err(error) = node.ready(Some(NOT_READY_INTERVAL)).await else { break true };
+        let Err(error) = node.ready(Some(NOT_READY_INTERVAL)).await else {
+            break true;
+        };
         let is_member = node.topology().is_some();
         if error.kind() != ErrorKind::Timeout && !is_member {
             return error;
@@ -293,7 +358,10 @@ async fn serve(node: &Node, gateway: Option<&Gateway>, page: Option<&Page>, log:
         // A member counts as started, even if others are unavailable. The message must be one line, because
         // systemd reads each line as a separate variable.
         let started = if is_member { "READY=1\n" } else { "" };
-        notify::tell(&format!("{started}STATUS={}", error.message().replace('\n', " ")));
+        notify::tell(&format!(
+            "{started}STATUS={}",
+            error.message().replace('\n', " ")
+        ));
         log.say("waiting", error.message(), json!({}));
         if is_member && error.kind() != ErrorKind::Timeout {
             // For example, the disk is full. The node still serves what it can.
@@ -320,6 +388,9 @@ async fn serve(node: &Node, gateway: Option<&Gateway>, page: Option<&Page>, log:
 mod tests {
     #[test]
     fn times_are_in_utc_with_milliseconds() {
-        assert_eq!(super::timestamp(1_709_168_523_004), "2024-02-29T01:02:03.004Z");
+        assert_eq!(
+            super::timestamp(1_709_168_523_004),
+            "2024-02-29T01:02:03.004Z"
+        );
     }
 }

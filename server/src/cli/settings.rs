@@ -22,9 +22,11 @@ struct Gathered {
 impl Gathered {
     fn file(&mut self, path: &Path) {
         let place = path.display().to_string();
-        let table = std::fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|text| {
-            toml::from_str::<Map<String, Value>>(&text).map_err(|error| fault(&text, &error))
-        });
+        let table = std::fs::read_to_string(path)
+            .map_err(|error| error.to_string())
+            .and_then(|text| {
+                toml::from_str::<Map<String, Value>>(&text).map_err(|error| fault(&text, &error))
+            });
         match table {
             Ok(table) => {
                 for (name, value) in table {
@@ -43,7 +45,9 @@ impl Gathered {
                     self.refuse_visible("tls.key");
                 }
                 Some((name, text)) => self.node.set_text("--set", name, text),
-                None => self.node.fault("--set", format!("{pair:?} has no '=': write NAME=VALUE")),
+                None => self
+                    .node
+                    .fault("--set", format!("{pair:?} has no '=': write NAME=VALUE")),
             }
         }
         let flag = |on: bool| on.then(|| "true".to_owned());
@@ -57,7 +61,10 @@ impl Gathered {
             ("admin", serve.admin.clone()),
             ("redis.listen", serve.redis.clone()),
             ("insecure", flag(serve.insecure)),
-            ("timeout_ms", serve.timeout.map(|timeout| timeout.as_millis().to_string())),
+            (
+                "timeout_ms",
+                serve.timeout.map(|timeout| timeout.as_millis().to_string()),
+            ),
         ] {
             if let Some(text) = text {
                 let option = name.trim_end_matches(".listen").replace('_', "-");
@@ -68,8 +75,10 @@ impl Gathered {
 
     fn refuse_visible(&mut self, name: &str) {
         let variable = Variables::name(name);
-        self.node
-            .fault("--set", format!("other users of this machine can read {name}: set {variable} instead"));
+        self.node.fault(
+            "--set",
+            format!("other users of this machine can read {name}: set {variable} instead"),
+        );
     }
 }
 
@@ -79,7 +88,12 @@ pub(super) fn fault(text: &str, error: &toml::de::Error) -> String {
         return error.message().to_owned();
     };
     let line = before.matches('\n').count() + 1;
-    let column = before.chars().rev().take_while(|letter| *letter != '\n').count() + 1;
+    let column = before
+        .chars()
+        .rev()
+        .take_while(|letter| *letter != '\n')
+        .count()
+        + 1;
     format!("line {line}, column {column}: {}", error.message())
 }
 
@@ -96,7 +110,14 @@ pub(super) fn gather(serve: &Serve, variables: &Variables) -> Result<Settings, F
     gathered.command_line(serve);
     let given = gathered.node.unchecked();
     let is_public = !given.seeds.is_empty() && (given.has_tls() || given.insecure);
-    gathered.node.set_default("listen", if is_public { Settings::LISTEN_WITH_SEEDS } else { LISTEN_DEFAULT });
+    gathered.node.set_default(
+        "listen",
+        if is_public {
+            Settings::LISTEN_WITH_SEEDS
+        } else {
+            LISTEN_DEFAULT
+        },
+    );
     gathered.node.checked().map_err(Failure::Usage)
 }
 
@@ -129,7 +150,12 @@ mod tests {
         else {
             panic!("serve")
         };
-        let redis = gather(&serve, &Variables::new([("RINGKEEP_REDIS_BUCKET", "orders")])).unwrap().redis;
+        let redis = gather(
+            &serve,
+            &Variables::new([("RINGKEEP_REDIS_BUCKET", "orders")]),
+        )
+        .unwrap()
+        .redis;
         assert_eq!(
             (redis.listen.as_deref(), redis.bucket.as_deref()),
             (Some("127.0.0.1:6379"), Some("orders"))

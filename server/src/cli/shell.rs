@@ -41,7 +41,10 @@ enum Input {
 
 pub(super) fn run(options: &ClientOptions) -> Outcome {
     // One worker thread keeps the connections alive while the user types.
-    let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()?;
     let client = runtime.block_on(connect(options))?;
     let config = Config::builder()
         .completion_type(CompletionType::List)
@@ -49,9 +52,17 @@ pub(super) fn run(options: &ClientOptions) -> Outcome {
         .auto_add_history(true)
         .build();
     let mut editor = Editor::<Completion, FileHistory>::with_config(config).map_err(fault)?;
-    editor.set_helper(Some(Completion::new(Line::command(), client.clone(), runtime.handle().clone())));
+    editor.set_helper(Some(Completion::new(
+        Line::command(),
+        client.clone(),
+        runtime.handle().clone(),
+    )));
     let typed = io::stdin().is_terminal();
-    let history = if typed { std::env::home_dir().map(|home| home.join(HISTORY)) } else { None };
+    let history = if typed {
+        std::env::home_dir().map(|home| home.join(HISTORY))
+    } else {
+        None
+    };
     if let Some(history) = &history {
         // The file does not exist yet when the shell is used for the first time.
         let _loaded = editor.load_history(history);
@@ -92,9 +103,12 @@ fn fault(error: ReadlineError) -> io::Error {
 }
 
 fn greet(client: &Client) -> io::Result<()> {
-    let members = client.topology().map_or(0, |topology| topology.members.len());
-    Output::new(false)
-        .line(format!("a cluster of {members}: Tab completes, `help` lists the commands, Ctrl-D ends"))
+    let members = client
+        .topology()
+        .map_or(0, |topology| topology.members.len());
+    Output::new(false).line(format!(
+        "a cluster of {members}: Tab completes, `help` lists the commands, Ctrl-D ends"
+    ))
 }
 
 /// Saves the history after each line, so that closing the terminal loses nothing.
@@ -125,24 +139,40 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     };
     if reads_input {
         // Standard input contains the next commands, not data.
-        return Err(Failure::Usage(vec!["in the shell, the value must be part of the line".to_owned()]));
+        return Err(Failure::Usage(vec![
+            "in the shell, the value must be part of the line".to_owned(),
+        ]));
     }
     let own = own_options(&matches, command.client(), options);
     let out = Output::new(own.json);
     let same = own.connect == options.connect && own.timeout == options.timeout;
-    let client = if same { client.clone() } else { connect(&own).await? };
+    let client = if same {
+        client.clone()
+    } else {
+        connect(&own).await?
+    };
     ask(client, out, command).await?;
     Ok(false)
 }
 
 /// Merges the options of a line with those of the shell. The line wins.
-fn own_options(matches: &ArgMatches, given: &ClientOptions, shell: &ClientOptions) -> ClientOptions {
+fn own_options(
+    matches: &ArgMatches,
+    given: &ClientOptions,
+    shell: &ClientOptions,
+) -> ClientOptions {
     let typed = |name: &str| {
-        let source = matches.subcommand().and_then(|(_, matches)| matches.value_source(name));
+        let source = matches
+            .subcommand()
+            .and_then(|(_, matches)| matches.value_source(name));
         source == Some(ValueSource::CommandLine)
     };
     ClientOptions {
-        connect: if typed("connect") { given.connect.clone() } else { shell.connect.clone() },
+        connect: if typed("connect") {
+            given.connect.clone()
+        } else {
+            shell.connect.clone()
+        },
         timeout: given.timeout.or(shell.timeout),
         json: given.json || shell.json,
     }

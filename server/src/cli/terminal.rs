@@ -28,14 +28,20 @@ impl Screen {
     pub(super) fn new(out: Output) -> io::Result<Self> {
         let stdin = io::stdin();
         if out.json || !stdin.is_terminal() || !io::stdout().is_terminal() {
-            return Ok(Self { out: Output::new(true), before: None });
+            return Ok(Self {
+                out: Output::new(true),
+                before: None,
+            });
         }
         let before = tcgetattr(&stdin)?;
         let mut keys = before.clone();
         keys.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
         tcsetattr(&stdin, OptionalActions::Now, &keys)?;
         write!(io::stdout(), "{ENTER}")?;
-        Ok(Self { out, before: Some(before) })
+        Ok(Self {
+            out,
+            before: Some(before),
+        })
     }
 
     /// Draws a frame: as many lines as fit on the screen, or `value` as a line of JSON.
@@ -44,7 +50,11 @@ impl Screen {
             return self.out.value(value);
         }
         let rows = tcgetwinsize(io::stdout()).map_or(usize::MAX, |size| size.ws_row.into());
-        let lines: Vec<_> = lines.iter().take(rows).map(|line| format!("{line}\x1b[K")).collect();
+        let lines: Vec<_> = lines
+            .iter()
+            .take(rows)
+            .map(|line| format!("{line}\x1b[K"))
+            .collect();
         let mut out = io::stdout().lock();
         write!(out, "\x1b[H{}\x1b[J", lines.join("\n"))?;
         out.flush()

@@ -84,14 +84,24 @@ pub(super) async fn run(client: Client, out: Output, top: &Top) -> Outcome {
 impl Past {
     async fn look(&mut self, client: &Client) -> ringkeep::Result<View> {
         let mut status = client.status().await?;
-        let reports =
-            join_all(status.members.iter().map(|member| client.member_status(&member.id, TIMEOUT))).await;
+        let reports = join_all(
+            status
+                .members
+                .iter()
+                .map(|member| client.member_status(&member.id, TIMEOUT)),
+        )
+        .await;
         let now = client.env().now();
         // The hints for a member are stored on the other members, so add up their reports.
         for member in &mut status.members {
-            let reported = reports.iter().flatten().flat_map(|report| &report.cluster.members);
-            member.hints_pending =
-                reported.filter(|other| other.id == member.id).map(|other| other.hints_pending).sum();
+            let reported = reports
+                .iter()
+                .flatten()
+                .flat_map(|report| &report.cluster.members);
+            member.hints_pending = reported
+                .filter(|other| other.id == member.id)
+                .map(|other| other.hints_pending)
+                .sum();
         }
         let mut busy = Vec::new();
         for (member, report) in status.members.iter().zip(reports) {
@@ -112,7 +122,8 @@ impl Past {
             let seconds = (now - then).as_secs_f64();
             let done = report.done.since(&before.done);
             row.operations_per_second = Some(done.count() as f64 / seconds);
-            row.failed_per_second = Some(report.failed.saturating_sub(before.failed) as f64 / seconds);
+            row.failed_per_second =
+                Some(report.failed.saturating_sub(before.failed) as f64 / seconds);
             row.p99_ms = done.quantile(0.99).map(|took| took.as_secs_f64() * 1e3);
             let course = self.courses.entry(member.id.clone()).or_default();
             course.push_back(done.count());
@@ -127,19 +138,38 @@ impl Past {
     }
 
     fn lines(&self, view: &View) -> Vec<String> {
-        let heads = ["", "id", "state", "address", "owns", "hints_pending", "ops/s", "failed/s", "p99", ""]
-            .map(str::to_owned);
-        let number =
-            |number: Option<f64>| number.map_or_else(|| "-".to_owned(), |number| format!("{number:.0}"));
+        let heads = [
+            "",
+            "id",
+            "state",
+            "address",
+            "owns",
+            "hints_pending",
+            "ops/s",
+            "failed/s",
+            "p99",
+            "",
+        ]
+        .map(str::to_owned);
+        let number = |number: Option<f64>| {
+            number.map_or_else(|| "-".to_owned(), |number| format!("{number:.0}"))
+        };
         let row_cells = |row: &Row| {
             let [index, id, state, address, owns, pending] = cells(&row.member);
-            let [operations, failed] = [row.operations_per_second, row.failed_per_second].map(number);
-            let p99 = row.p99_ms.map_or_else(|| "-".to_owned(), |ms| format!("{ms:.2} ms"));
+            let [operations, failed] =
+                [row.operations_per_second, row.failed_per_second].map(number);
+            let p99 = row
+                .p99_ms
+                .map_or_else(|| "-".to_owned(), |ms| format!("{ms:.2} ms"));
             let past = self.courses.get(&row.member.id);
             let past = past.map_or_else(String::new, |past| course(past.iter().copied()));
-            [index, id, state, address, owns, pending, operations, failed, p99, past]
+            [
+                index, id, state, address, owns, pending, operations, failed, p99, past,
+            ]
         };
-        let rows: Vec<_> = std::iter::once(heads).chain(view.busy.iter().map(row_cells)).collect();
+        let rows: Vec<_> = std::iter::once(heads)
+            .chain(view.busy.iter().map(row_cells))
+            .collect();
         let table = columns(&rows);
         let looks = view.busy.iter().map(|row| match row.member.state.as_str() {
             "up" => Look::Plain,

@@ -34,9 +34,10 @@ pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOpt
         let Obstacle { reason, unsettled } = match obstacle(&mut client, options).await {
             Ok(None) => break,
             Ok(Some(obstacle)) => obstacle,
-            Err(error) if error.retryable() || error.kind() == ErrorKind::Io => {
-                Obstacle { reason: error.message().to_owned(), unsettled: None }
-            }
+            Err(error) if error.retryable() || error.kind() == ErrorKind::Io => Obstacle {
+                reason: error.message().to_owned(),
+                unsettled: None,
+            },
             Err(error) => return Err(error.into()),
         };
         // A new client learns of members that have joined meanwhile.
@@ -49,13 +50,16 @@ pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOpt
         let mut share_done = None;
         if let Some(unsettled) = unsettled {
             unsettled_max = unsettled_max.max(unsettled);
-            share_done = Some(f64::from(unsettled_max - unsettled.max(1)) / f64::from(unsettled_max));
+            share_done =
+                Some(f64::from(unsettled_max - unsettled.max(1)) / f64::from(unsettled_max));
         }
         progress.show(share_done, &reason);
         if deadline.is_some_and(Deadline::passed) {
-            return Err(
-                Error::new(ErrorKind::Timeout, format!("the cluster is not healthy: {reason}")).into()
-            );
+            return Err(Error::new(
+                ErrorKind::Timeout,
+                format!("the cluster is not healthy: {reason}"),
+            )
+            .into());
         }
         env.sleep(INTERVAL).await;
     }
@@ -70,24 +74,44 @@ pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOpt
 }
 
 /// Asks each member, because the others learn of its problems only by gossip.
-async fn obstacle(client: &mut Option<Client>, options: &ClientOptions) -> Result<Option<Obstacle>> {
+async fn obstacle(
+    client: &mut Option<Client>,
+    options: &ClientOptions,
+) -> Result<Option<Obstacle>> {
     let client = match client {
         Some(client) => client,
         None => client.insert(super::connect(options).await?),
     };
     let status = client.status().await?;
-    let members = status.members.iter().filter(|member| member.state != "down" && !member.address.is_empty());
+    let members = status
+        .members
+        .iter()
+        .filter(|member| member.state != "down" && !member.address.is_empty());
     let reports =
-        match try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT))).await {
+        match try_join_all(members.map(|member| client.member_status(&member.id, ANSWER_TIMEOUT)))
+            .await
+        {
             Ok(reports) => reports,
             // The client may not know a new member yet.
-            Err(error) => return Ok(Some(Obstacle { reason: error.message().to_owned(), unsettled: None })),
+            Err(error) => {
+                return Ok(Some(Obstacle {
+                    reason: error.message().to_owned(),
+                    unsettled: None,
+                }));
+            }
         };
-    let unsettled =
-        reports.iter().map(|report| report.unsettled).fold(status.partitions_moving, u32::saturating_add);
+    let unsettled = reports
+        .iter()
+        .map(|report| report.unsettled)
+        .fold(status.partitions_moving, u32::saturating_add);
     let mut views = std::iter::once(&status).chain(reports.iter().map(|report| &report.cluster));
-    let Some(view) = views.find(|view| view.health != "healthy") else { return Ok(None) };
-    let absent = view.members.iter().find(|member| member.state != "up" && member.state != "leaving");
+    let Some(view) = views.find(|view| view.health != "healthy") else {
+        return Ok(None);
+    };
+    let absent = view
+        .members
+        .iter()
+        .find(|member| member.state != "up" && member.state != "leaving");
     let reason = if let Some(member) = absent {
         format!("{} (n{}) is {}", member.id, member.number, member.state)
     } else if let Some(note) = view.notes.first() {
@@ -95,5 +119,8 @@ async fn obstacle(client: &mut Option<Client>, options: &ClientOptions) -> Resul
     } else {
         summary(view)
     };
-    Ok(Some(Obstacle { reason, unsettled: Some(unsettled) }))
+    Ok(Some(Obstacle {
+        reason,
+        unsettled: Some(unsettled),
+    }))
 }

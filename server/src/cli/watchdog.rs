@@ -51,8 +51,15 @@ pub(super) struct Watchdog {
 /// Starts a script in a new process group.
 fn shell(script: &str, arguments: &[String]) -> io::Result<Child> {
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-c", script, "ringkeep-watchdog"]).args(arguments);
-    shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).process_group(0).spawn()
+    shell
+        .args(["-c", script, "ringkeep-watchdog"])
+        .args(arguments);
+    shell
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .process_group(0)
+        .spawn()
 }
 
 impl Watchdog {
@@ -61,9 +68,16 @@ impl Watchdog {
     /// The command's group exists before the command. So the watchdog knows it even if this program is killed at
     /// the moment at which the command starts.
     pub(super) fn start(grace: Duration, foreground: bool) -> io::Result<Self> {
-        let founder = if foreground { None } else { Some(shell("read -r end", &[])?) };
+        let founder = if foreground {
+            None
+        } else {
+            Some(shell("read -r end", &[])?)
+        };
         let step = format!("{:.3}", (grace / STEPS).as_secs_f64());
-        let group = founder.as_ref().map(|founder| format!("-{}", founder.id())).unwrap_or_default();
+        let group = founder
+            .as_ref()
+            .map(|founder| format!("-{}", founder.id()))
+            .unwrap_or_default();
         Ok(Self {
             shell: shell(SCRIPT, &[step, group])?,
             group: founder.as_ref().map(Pid::from_child),

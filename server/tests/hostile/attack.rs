@@ -32,12 +32,27 @@ pub(crate) struct Attack {
 
 impl fmt::Debug for Attack {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { port, messages, connections, reads, .. } = self;
-        writeln!(f, "{port:?}, {connections} connections, reads: {reads}, {} messages:", messages.len())?;
+        let Self {
+            port,
+            messages,
+            connections,
+            reads,
+            ..
+        } = self;
+        writeln!(
+            f,
+            "{port:?}, {connections} connections, reads: {reads}, {} messages:",
+            messages.len()
+        )?;
         let mut different: Vec<_> = messages.iter().collect();
         different.dedup();
         for (kind, bytes) in different.iter().take(12) {
-            writeln!(f, "{kind:?}, {} bytes: {:?}", bytes.len(), bytes.slice(..bytes.len().min(100)))?;
+            writeln!(
+                f,
+                "{kind:?}, {} bytes: {:?}",
+                bytes.len(),
+                bytes.slice(..bytes.len().min(100))
+            )?;
         }
         Ok(())
     }
@@ -45,7 +60,12 @@ impl fmt::Debug for Attack {
 
 impl Attack {
     /// Runs the attack, and returns its open connections.
-    pub(crate) async fn run(&self, env: &Env, tls: &TlsSettings, node: &NodeProcess) -> Box<dyn Any> {
+    pub(crate) async fn run(
+        &self,
+        env: &Env,
+        tls: &TlsSettings,
+        node: &NodeProcess,
+    ) -> Box<dyn Any> {
         let address = node.address(self.port);
         if self.port != Port::Wire {
             let mut streams = Vec::new();
@@ -58,7 +78,9 @@ impl Attack {
         }
         // Its own environment, so that the sockets close when it is dropped.
         let own = Stopping(Env::system(env.handle().clone()).unwrap());
-        let transport = TcpTransport::new(&own.0, Limits::default()).secured_by(tls).unwrap();
+        let transport = TcpTransport::new(&own.0, Limits::default())
+            .secured_by(tls)
+            .unwrap();
         let mut duplexes = Vec::new();
         for _ in 0..self.connections {
             duplexes.extend(greet(&transport, address).await);
@@ -85,11 +107,22 @@ impl Attack {
     }
 
     async fn send_frames(&self, duplex: &mut Duplex) {
-        let Duplex { sender, receiver, .. } = duplex;
+        let Duplex {
+            sender, receiver, ..
+        } = duplex;
         let sends = async {
             for ((kind, tail), id) in self.messages.iter().zip(0..) {
                 let version = VersionRange::SUPPORTED.most;
-                if sender.send(Outgoing { version, kind: kind.unwrap(), id, head: &[], tail }).is_err() {
+                if sender
+                    .send(Outgoing {
+                        version,
+                        kind: kind.unwrap(),
+                        id,
+                        head: &[],
+                        tail,
+                    })
+                    .is_err()
+                {
                     break;
                 }
                 if tail.len() > 64 << 10 {
@@ -98,8 +131,14 @@ impl Attack {
                 }
             }
         };
-        let reads =
-            async { while self.reads && receiver.receive(&mut Vec::new()).await.is_ok_and(|more| more) {} };
+        let reads = async {
+            while self.reads
+                && receiver
+                    .receive(&mut Vec::new())
+                    .await
+                    .is_ok_and(|more| more)
+            {}
+        };
         tokio::join!(sends, reads, std::future::pending::<()>());
     }
 }
@@ -125,10 +164,20 @@ async fn connect(address: &str, port: Port) -> TcpStream {
 async fn greet(transport: &TcpTransport, address: &str) -> Option<Duplex> {
     let mut duplex = transport.dial(address).await.ok()?;
     let mut head = Vec::new();
-    Hello { token: Some(Token::new("reader").unwrap()), ..Hello::client(1) }.encode(&mut head);
+    Hello {
+        token: Some(Token::new("reader").unwrap()),
+        ..Hello::client(1)
+    }
+    .encode(&mut head);
     duplex
         .sender
-        .send(Outgoing { version: 0, kind: Kind::Hello, id: 0, head: &head, tail: &Bytes::new() })
+        .send(Outgoing {
+            version: 0,
+            kind: Kind::Hello,
+            id: 0,
+            head: &head,
+            tail: &Bytes::new(),
+        })
         .ok()?;
     let answer = duplex.receiver.receive_hello().await.ok()??;
     (answer.kind == Kind::Hello).then_some(duplex)
@@ -136,27 +185,55 @@ async fn greet(transport: &TcpTransport, address: &str) -> Option<Duplex> {
 
 /// Runs commands 300 times each, with a further argument of 1 kB. `#` stands for the number of the run.
 pub(crate) async fn fill(node: &NodeProcess, commands: [&str; 5]) {
-    let (mut stream, mut replies) = (connect(node.address(Port::Redis), Port::Redis).await, String::new());
+    let (mut stream, mut replies) = (
+        connect(node.address(Port::Redis), Port::Redis).await,
+        String::new(),
+    );
     let line = |command: &str, number: u32| {
-        format!("{} {number:01000}\r\n", command.replace('#', &number.to_string()))
+        format!(
+            "{} {number:01000}\r\n",
+            command.replace('#', &number.to_string())
+        )
     };
-    let lines: String =
-        commands.iter().flat_map(|command| (0..300).map(|number| line(command, number))).collect();
-    stream.write_all(format!("AUTH admin\r\n{lines}QUIT\r\n").as_bytes()).await.unwrap();
+    let lines: String = commands
+        .iter()
+        .flat_map(|command| (0..300).map(|number| line(command, number)))
+        .collect();
+    stream
+        .write_all(format!("AUTH admin\r\n{lines}QUIT\r\n").as_bytes())
+        .await
+        .unwrap();
     stream.read_to_string(&mut replies).await.unwrap();
-    assert!(!replies.contains("\n-") && replies.ends_with("+OK\r\n"), "{replies}");
+    assert!(
+        !replies.contains("\n-") && replies.ends_with("+OK\r\n"),
+        "{replies}"
+    );
 }
 
 /// Returns the subcommands of each Redis command, from its help.
 pub(crate) async fn subcommands(node: &NodeProcess) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     for command in COMMANDS.iter() {
-        let (mut stream, mut help) = (connect(node.address(Port::Redis), Port::Redis).await, Vec::new());
-        stream.write_all(format!("{} HELP\r\nQUIT\r\n", command.name).as_bytes()).await.unwrap();
+        let (mut stream, mut help) = (
+            connect(node.address(Port::Redis), Port::Redis).await,
+            Vec::new(),
+        );
+        stream
+            .write_all(format!("{} HELP\r\nQUIT\r\n", command.name).as_bytes())
+            .await
+            .unwrap();
         stream.read_to_end(&mut help).await.unwrap();
         let help = String::from_utf8_lossy(&help);
-        let words = help.lines().skip(2).filter_map(|line| line.strip_prefix('+')?.split(' ').next());
-        all.push(words.filter(|word| !["", "OK"].contains(word)).map(str::to_owned).collect());
+        let words = help
+            .lines()
+            .skip(2)
+            .filter_map(|line| line.strip_prefix('+')?.split(' ').next());
+        all.push(
+            words
+                .filter(|word| !["", "OK"].contains(word))
+                .map(str::to_owned)
+                .collect(),
+        );
     }
     all
 }

@@ -5,8 +5,14 @@
 //! The requests come from the tables of commands, routes and messages, so a new one is attacked at once.
 //! `RINGKEEP_SEED` selects other attacks, and `RINGKEEP_ROUNDS` sets the number of mixed ones.
 
-#![expect(clippy::unwrap_used, reason = "a test that finds something else than it expects fails")]
-#![expect(clippy::print_stdout, reason = "the harness shows the measurements of a failed test")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test that finds something else than it expects fails"
+)]
+#![expect(
+    clippy::print_stdout,
+    reason = "the harness shows the measurements of a failed test"
+)]
 
 mod attack;
 mod node;
@@ -33,8 +39,11 @@ static ALLOCATOR: Cap<PeakAlloc> = Cap::new(PeakAlloc, usize::MAX);
 
 const BYTES_MAX: usize = 64 << 20;
 /// The numbers of bytes correspond to the CPU time: a pause of 44 ms had 624 MiB of work, and allocated 248 MiB.
-const PAUSE_MAX: Pause =
-    Pause { work_bytes: 1_400 << 20, allocated_bytes: 512 << 20, cpu_time: Duration::from_millis(100) };
+const PAUSE_MAX: Pause = Pause {
+    work_bytes: 1_400 << 20,
+    allocated_bytes: 512 << 20,
+    cpu_time: Duration::from_millis(100),
+};
 /// No machine explains a pause with this much CPU time. It reveals a loop that neither counts its work nor allocates.
 const HANG_TIME: Duration = Duration::from_secs(2);
 /// Charges that may remain after an attack: cursors, and the connections of the honest client.
@@ -57,10 +66,18 @@ struct Target {
 }
 
 fn write_secrets(directory: &Path) {
-    let made = Command::new(env!("CARGO_BIN_EXE_ringkeep")).arg("certs").arg(directory).output().unwrap();
+    let made = Command::new(env!("CARGO_BIN_EXE_ringkeep"))
+        .arg("certs")
+        .arg(directory)
+        .output()
+        .unwrap();
     assert!(made.status.success(), "{made:?}");
-    let entry =
-        |role| format!("[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n", hash(&Token::new(role).unwrap()));
+    let entry = |role| {
+        format!(
+            "[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n",
+            hash(&Token::new(role).unwrap())
+        )
+    };
     std::fs::write(directory.join("tokens"), entry("reader") + &entry("admin")).unwrap();
 }
 
@@ -69,7 +86,12 @@ async fn large_values(bucket: &Bucket) -> usize {
     let count = async || {
         let (mut scan, mut found) = (bucket.scan(Default::default()), 0);
         while let Some(item) = scan.next().await? {
-            found += item.entry.siblings().iter().filter(|value| value.bytes.len() > 7 << 20).count();
+            found += item
+                .entry
+                .siblings()
+                .iter()
+                .filter(|value| value.bytes.len() > 7 << 20)
+                .count();
         }
         Ok::<_, ringkeep::Error>(found)
     };
@@ -87,7 +109,11 @@ async fn put_patiently(bucket: &ringkeep::Bucket, key: &'static str, bytes: usiz
     let deadline = bucket.env().deadline(TIMEOUT);
     while let Err(error) = bucket.put(key, vec![b'7'; bytes]).await {
         assert!(error.retryable() && !deadline.passed(), "{error}");
-        let entry = bucket.read(key).consistency(ringkeep::Consistency::All).await.unwrap();
+        let entry = bucket
+            .read(key)
+            .consistency(ringkeep::Consistency::All)
+            .await
+            .unwrap();
         if entry.siblings().len() >= number {
             return;
         }
@@ -96,14 +122,19 @@ async fn put_patiently(bucket: &ringkeep::Bucket, key: &'static str, bytes: usiz
 
 impl Target {
     async fn start(size: usize) -> Self {
-        let (directory, env) =
-            (tempfile::tempdir().unwrap(), Env::system(tokio::runtime::Handle::current()).unwrap());
+        let (directory, env) = (
+            tempfile::tempdir().unwrap(),
+            Env::system(tokio::runtime::Handle::current()).unwrap(),
+        );
         write_secrets(directory.path());
         let mut nodes: Vec<NodeProcess> = Vec::new();
         for number in 0..size {
             nodes.push(NodeProcess::start(directory.path(), number, nodes.first()));
         }
-        let tls = TlsSettings { ca: Some(directory.path().join("ca.pem")), ..TlsSettings::default() };
+        let tls = TlsSettings {
+            ca: Some(directory.path().join("ca.pem")),
+            ..TlsSettings::default()
+        };
         let uri = format!("ringkeep://{}?timeout=120s", nodes[0].address(Port::Wire));
         let mut options = ConnectOptions::parse(&uri).unwrap();
         (options.tls, options.token) = (tls.clone(), Some(Token::new("admin").unwrap()));
@@ -111,16 +142,35 @@ impl Target {
         let mut settings = ringkeep::Settings::default();
         settings.timeouts.connect_ms = 60_000;
         settings.timeouts.peer_ms = 60_000;
-        let transport = TcpTransport::new(&env, Limits::of(&settings)).secured_by(&tls).unwrap();
-        let honest = Client::connect_with(options, settings, env.clone(), std::sync::Arc::new(transport))
+        let transport = TcpTransport::new(&env, Limits::of(&settings))
+            .secured_by(&tls)
+            .unwrap();
+        let honest = Client::connect_with(
+            options,
+            settings,
+            env.clone(),
+            std::sync::Arc::new(transport),
+        )
+        .await
+        .unwrap();
+        let eventual = BucketSettings::eventual("eventual", Replicas::Count(3));
+        honest
+            .create_bucket(BucketSettings {
+                resolver: Resolver::Siblings,
+                ..eventual
+            })
             .await
             .unwrap();
-        let eventual = BucketSettings::eventual("eventual", Replicas::Count(3));
-        honest.create_bucket(BucketSettings { resolver: Resolver::Siblings, ..eventual }).await.unwrap();
         for key in SIBLING_KEYS {
             // Without a context, the second write becomes a sibling. Together they are the largest record.
             for number in [1, 2] {
-                put_patiently(&honest.bucket("eventual"), key, (8 << 20) - (64 << 10), number).await;
+                put_patiently(
+                    &honest.bucket("eventual"),
+                    key,
+                    (8 << 20) - (64 << 10),
+                    number,
+                )
+                .await;
             }
         }
         for bucket in [honest.default_bucket(), honest.bucket("eventual")] {
@@ -133,9 +183,22 @@ impl Target {
             assert!(bucket.put_many(long).await.iter().all(Result::is_ok));
         }
         // A scan loads all shards. The members' lists leave out large values, but each must appear in its page.
-        assert_eq!(large_values(&honest.default_bucket()).await, LARGE_KEYS.len());
-        assert_eq!(large_values(&honest.bucket("eventual")).await, LARGE_KEYS.len() + 2 * SIBLING_KEYS.len());
-        let mut target = Self { env, tls, nodes, honest, idle_bytes: Vec::new(), _directory: directory };
+        assert_eq!(
+            large_values(&honest.default_bucket()).await,
+            LARGE_KEYS.len()
+        );
+        assert_eq!(
+            large_values(&honest.bucket("eventual")).await,
+            LARGE_KEYS.len() + 2 * SIBLING_KEYS.len()
+        );
+        let mut target = Self {
+            env,
+            tls,
+            nodes,
+            honest,
+            idle_bytes: Vec::new(),
+            _directory: directory,
+        };
         target.settle().await;
         target.nodes.iter_mut().for_each(NodeProcess::compact);
         target.settle().await;
@@ -148,7 +211,9 @@ impl Target {
         while quiet < 5 {
             self.env.sleep(Duration::from_millis(200)).await;
             let measured = self.measure();
-            let is_quiet = measured.iter().all(|node| node.peak_bytes < node.bytes + (1 << 20));
+            let is_quiet = measured
+                .iter()
+                .all(|node| node.peak_bytes < node.bytes + (1 << 20));
             quiet = if is_quiet { quiet + 1 } else { 0 };
             self.idle_bytes = measured.iter().map(|node| node.bytes).collect();
         }
@@ -162,10 +227,17 @@ impl Target {
     async fn survive(&mut self, attacks: &[Attack], node: usize) -> (usize, Pause) {
         self.measure();
         let (env, bucket) = (&self.env, self.honest.default_bucket());
-        let attacked = join_all(attacks.iter().map(|attack| attack.run(env, &self.tls, &self.nodes[node])));
+        let attacked = join_all(
+            attacks
+                .iter()
+                .map(|attack| attack.run(env, &self.tls, &self.nodes[node])),
+        );
         // The connections stay open, so the reader still holds what it has.
         let connections = attacked.await;
-        assert_eq!(bucket.get(MEDIUM_KEYS[0]).await.unwrap().unwrap().len(), 60_000);
+        assert_eq!(
+            bucket.get(MEDIUM_KEYS[0]).await.unwrap().unwrap().len(),
+            60_000
+        );
         drop(connections);
         let mut bytes = 0;
         let mut pause = Pause::default();
@@ -173,12 +245,21 @@ impl Target {
         loop {
             let measured = self.measure();
             for (node, idle) in measured.iter().zip(&self.idle_bytes) {
-                (bytes, pause) = (bytes.max(node.peak_bytes.saturating_sub(*idle)), pause.max(node.pause));
+                (bytes, pause) = (
+                    bytes.max(node.peak_bytes.saturating_sub(*idle)),
+                    pause.max(node.pause),
+                );
             }
-            if measured.iter().all(|node| node.charged_bytes <= LEFT_BYTES_MAX) {
+            if measured
+                .iter()
+                .all(|node| node.charged_bytes <= LEFT_BYTES_MAX)
+            {
                 return (bytes, pause);
             }
-            assert!(!deadline.passed(), "requests outlive their client: {measured:?} after {attacks:#?}");
+            assert!(
+                !deadline.passed(),
+                "requests outlive their client: {measured:?} after {attacks:#?}"
+            );
             self.env.sleep(Duration::from_millis(5)).await;
         }
     }
@@ -189,8 +270,17 @@ async fn attack(size: usize, each: bool) {
     let target = Target::start(size).await;
     let seed = variable("RINGKEEP_SEED", 1);
     let words = attack::subcommands(&target.nodes[0]).await;
-    let generator = Generator::new(seed, target.honest.topology().unwrap(), words, Group::Strings);
-    let mut rounds: Vec<_> = generator.known_attacks().into_iter().map(|attack| vec![attack]).collect();
+    let generator = Generator::new(
+        seed,
+        target.honest.topology().unwrap(),
+        words,
+        Group::Strings,
+    );
+    let mut rounds: Vec<_> = generator
+        .known_attacks()
+        .into_iter()
+        .map(|attack| vec![attack])
+        .collect();
     rounds.extend(generator.attacks_on_large_records());
     if each {
         rounds.extend(
@@ -200,7 +290,11 @@ async fn attack(size: usize, each: bool) {
                 .map(|attack| vec![attack]),
         );
     }
-    let mixed_rounds = if std::env::var_os("TEST_ALL").is_some() { 4 } else { 1 };
+    let mixed_rounds = if std::env::var_os("TEST_ALL").is_some() {
+        4
+    } else {
+        1
+    };
     for _ in 0..variable("RINGKEEP_ROUNDS", mixed_rounds) {
         rounds.push(
             [Port::Wire, Port::Redis, Port::Http, Port::EventualRedis]
@@ -215,7 +309,11 @@ async fn attack(size: usize, each: bool) {
 async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
     let size = target.nodes.len();
     let is_measured = std::env::var_os("RINGKEEP_MEASURE").is_some();
-    let cpu_time_max = if is_measured { PAUSE_MAX.cpu_time } else { HANG_TIME };
+    let cpu_time_max = if is_measured {
+        PAUSE_MAX.cpu_time
+    } else {
+        HANG_TIME
+    };
     let is_too_slow = |pause: Pause| pause.cpu_time > cpu_time_max;
     let mut failures = Vec::new();
     for (attacks, round) in rounds.iter().zip(usize::try_from(seed).unwrap()..) {
@@ -225,14 +323,19 @@ async fn run(mut target: Target, rounds: &[Vec<Attack>], seed: u64) {
             if is_too_slow(pause) {
                 let (bytes_again, pause_again) = target.survive(attacks, round % size).await;
                 bytes = bytes.max(bytes_again);
-                pause = Pause { cpu_time: pause_again.cpu_time, ..pause.max(pause_again) };
+                pause = Pause {
+                    cpu_time: pause_again.cpu_time,
+                    ..pause.max(pause_again)
+                };
             }
         }
-        let result =
-            format!("seed {seed}, round {round}: {} MiB and {pause:?} during {attacks:#?}", bytes >> 20);
+        let result = format!(
+            "seed {seed}, round {round}: {} MiB and {pause:?} during {attacks:#?}",
+            bytes >> 20
+        );
         println!("{result}");
-        let works_too_long =
-            pause.work_bytes > PAUSE_MAX.work_bytes || pause.allocated_bytes > PAUSE_MAX.allocated_bytes;
+        let works_too_long = pause.work_bytes > PAUSE_MAX.work_bytes
+            || pause.allocated_bytes > PAUSE_MAX.allocated_bytes;
         if bytes > BYTES_MAX || works_too_long || is_too_slow(pause) {
             failures.push(result);
         }
@@ -250,10 +353,22 @@ async fn the_limits_of_a_reader_also_hold_for_collections_scripts_and_channels()
     let (target, seed) = (Target::start(1).await, variable("RINGKEEP_SEED", 1));
     attack::fill(&target.nodes[0], COLLECTIONS.map(|(.., command)| command)).await;
     let words = attack::subcommands(&target.nodes[0]).await;
-    let generator = Generator::new(seed, target.honest.topology().unwrap(), words, Group::Collections);
-    let attacks =
-        generator.attacks_on_collections().into_iter().chain(generator.attack_with_each(&[Port::Redis]));
-    run(target, &attacks.map(|attack| vec![attack]).collect::<Vec<_>>(), seed).await;
+    let generator = Generator::new(
+        seed,
+        target.honest.topology().unwrap(),
+        words,
+        Group::Collections,
+    );
+    let attacks = generator
+        .attacks_on_collections()
+        .into_iter()
+        .chain(generator.attack_with_each(&[Port::Redis]));
+    run(
+        target,
+        &attacks.map(|attack| vec![attack]).collect::<Vec<_>>(),
+        seed,
+    )
+    .await;
 }
 
 #[tokio::test]

@@ -64,13 +64,20 @@ impl NodeProcess {
             // Otherwise `base::buffer` asks for blocks that it never touches, and they would count.
             .env("MALLOC_MMAP_THRESHOLD_", "524288")
             .env("HOSTILE_DATA", directory.join(number.to_string()))
-            .env("HOSTILE_SEEDS", seed.map_or("", |seed| seed.address(Port::Wire)))
+            .env(
+                "HOSTILE_SEEDS",
+                seed.map_or("", |seed| seed.address(Port::Wire)),
+            )
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
-        let mut node = Self { child, output, addresses: Vec::new() };
+        let mut node = Self {
+            child,
+            output,
+            addresses: Vec::new(),
+        };
         node.addresses = node.words();
         node
     }
@@ -81,14 +88,20 @@ impl NodeProcess {
 
     fn words(&mut self) -> Vec<String> {
         let mut lines = (&mut self.output).lines().map(Result::unwrap);
-        let line =
-            lines.find_map(|line| Some(line.split_once(MARK)?.1.to_owned())).expect("the node has ended");
+        let line = lines
+            .find_map(|line| Some(line.split_once(MARK)?.1.to_owned()))
+            .expect("the node has ended");
         line.split(' ').map(str::to_owned).collect()
     }
 
     /// Merges all tables. Otherwise scans start a compaction, whose memory belongs to no client.
     pub(crate) fn compact(&mut self) {
-        self.child.stdin.as_ref().unwrap().write_all(b"compact\n").unwrap();
+        self.child
+            .stdin
+            .as_ref()
+            .unwrap()
+            .write_all(b"compact\n")
+            .unwrap();
         self.words();
     }
 
@@ -113,10 +126,21 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
         key: file("member.key.pem"),
         tokens: file("tokens"),
     };
-    let (listen, admin) = (Some("127.0.0.1:0".to_owned()), Some("127.0.0.1:0".to_owned()));
+    let (listen, admin) = (
+        Some("127.0.0.1:0".to_owned()),
+        Some("127.0.0.1:0".to_owned()),
+    );
     let (path, create) = (Some(path), seeds.is_empty());
-    let mut settings =
-        Settings { path, listen, admin, create, seeds, tls, timeout_ms: 60_000, ..Settings::default() };
+    let mut settings = Settings {
+        path,
+        listen,
+        admin,
+        create,
+        seeds,
+        tls,
+        timeout_ms: 60_000,
+        ..Settings::default()
+    };
     (settings.timeouts.connect_ms, settings.timeouts.peer_ms) = (60_000, 20_000);
     // Large values are in tables and not cached, so each read allocates.
     settings.memory_bytes = 16 << 20;
@@ -149,14 +173,26 @@ async fn watch_pauses(node: Node, longest: Arc<Mutex<Pause>>) {
 #[test]
 #[ignore = "the other tests run it as a process"]
 fn serve() {
-    let (Some(path), Ok(seeds)) = (std::env::var_os("HOSTILE_DATA"), std::env::var("HOSTILE_SEEDS")) else {
+    let (Some(path), Ok(seeds)) = (
+        std::env::var_os("HOSTILE_DATA"),
+        std::env::var("HOSTILE_SEEDS"),
+    ) else {
         return;
     };
-    let settings = settings(path.into(), seeds.split_terminator(',').map(str::to_owned).collect());
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let settings = settings(
+        path.into(),
+        seeds.split_terminator(',').map(str::to_owned).collect(),
+    );
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap();
     let env = Env::system(runtime.handle().clone()).unwrap();
     let (tokens, handshake) = (settings.tls.tokens.clone(), TIMEOUT);
-    let (node, page) = runtime.block_on(ringkeep_admin::open(settings, env.clone())).unwrap();
+    let (node, page) = runtime
+        .block_on(ringkeep_admin::open(settings, env.clone()))
+        .unwrap();
     runtime.block_on(node.ready(Some(TIMEOUT))).unwrap();
     let redis = GatewaySettings {
         tokens,
@@ -165,9 +201,15 @@ fn serve() {
         room_wait_max: Duration::from_millis(200),
         ..GatewaySettings::new("127.0.0.1:0")
     };
-    let eventual = GatewaySettings { bucket: Some("eventual".to_owned()), ..redis.clone() };
+    let eventual = GatewaySettings {
+        bucket: Some("eventual".to_owned()),
+        ..redis.clone()
+    };
     let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
-    let (gateway, page) = (runtime.block_on(Gateway::open(&node, redis)).unwrap(), page.unwrap());
+    let (gateway, page) = (
+        runtime.block_on(Gateway::open(&node, redis)).unwrap(),
+        page.unwrap(),
+    );
     let longest = Arc::default();
     env.spawn(watch_pauses(node.clone(), Arc::clone(&longest)));
     println!(

@@ -36,8 +36,8 @@ pub(crate) const COLLECTIONS: [(char, &str, &str); 5] = [
     ('z', "{a}zset", "ZADD {a}zset #"),
 ];
 const WORDS: [&str; 15] = [
-    "0", "1", "-1", "3", "10000", "8000000", "-8000000", "-", "+", "*", "*0*0*0*1", "MATCH", "COUNT", "get",
-    "all",
+    "0", "1", "-1", "3", "10000", "8000000", "-8000000", "-", "+", "*", "*0*0*0*1", "MATCH",
+    "COUNT", "get", "all",
 ];
 /// Most bytes that one connection sends.
 const SENT_BYTES_MAX: usize = 24 << 20;
@@ -62,7 +62,8 @@ pub(crate) enum Group {
 
 impl Group {
     fn of(command: &ringkeep_gateway::command::Command) -> Self {
-        let is_named = command.uses_channels() || matches!(command.name, "keys" | "script" | "wait");
+        let is_named =
+            command.uses_channels() || matches!(command.name, "keys" | "script" | "wait");
         if is_named || matches!(command.run, Run::Extension(_) | Run::Script) {
             Self::Collections
         } else {
@@ -84,8 +85,10 @@ pub(crate) struct Generator {
 
 fn vectors(file: &str) -> impl Iterator<Item = Bytes> + use<> {
     let path = format!("{}/../tests/vectors/{file}", env!("CARGO_MANIFEST_DIR"));
-    let all: BTreeMap<String, String> = serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
-    all.into_values().map(|digits| hex::decode(&digits).unwrap().into())
+    let all: BTreeMap<String, String> =
+        serde_json::from_slice(&std::fs::read(path).unwrap()).unwrap();
+    all.into_values()
+        .map(|digits| hex::decode(&digits).unwrap().into())
 }
 
 fn command<T: AsRef<[u8]>>(arguments: &[T]) -> Message {
@@ -108,11 +111,20 @@ fn frame(request: &Request) -> Message {
 /// Repeats a message. Bytes are joined, so that many arrive in one read.
 fn repeated((kind, bytes): Message, times: usize) -> Vec<Message> {
     let times = times.min(SENT_BYTES_MAX / bytes.len().max(1)).max(1);
-    if kind.is_some() { vec![(kind, bytes); times] } else { vec![(None, bytes.repeat(times).into())] }
+    if kind.is_some() {
+        vec![(kind, bytes); times]
+    } else {
+        vec![(None, bytes.repeat(times).into())]
+    }
 }
 
 fn transaction(commands: Vec<Message>) -> Vec<Message> {
-    [vec![command(&["MULTI"])], commands, vec![command(&["EXEC"])]].concat()
+    [
+        vec![command(&["MULTI"])],
+        commands,
+        vec![command(&["EXEC"])],
+    ]
+    .concat()
 }
 
 impl Generator {
@@ -122,13 +134,35 @@ impl Generator {
         subcommands: Vec<Vec<String>>,
         group: Group,
     ) -> Self {
-        let random = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), seed, String::new());
-        let decode =
-            |bytes: Bytes| FrameDecoder::new(1 << 20).decode(&mut BytesMut::from(bytes)).unwrap().unwrap();
-        let frames = vectors("wire.json").map(decode).map(|frame| (frame.kind, frame.body));
-        let frames = frames.chain(vectors("control.json").map(|body| (Kind::ControlRequest, body))).collect();
-        let commands = (0..COMMANDS.len()).filter(|index| Group::of(&COMMANDS[*index]) == group).collect();
-        Self { commands, random, topology, subcommands, frames, filler: vec![b'x'; 8 << 20].into() }
+        let random = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            seed,
+            String::new(),
+        );
+        let decode = |bytes: Bytes| {
+            FrameDecoder::new(1 << 20)
+                .decode(&mut BytesMut::from(bytes))
+                .unwrap()
+                .unwrap()
+        };
+        let frames = vectors("wire.json")
+            .map(decode)
+            .map(|frame| (frame.kind, frame.body));
+        let frames = frames
+            .chain(vectors("control.json").map(|body| (Kind::ControlRequest, body)))
+            .collect();
+        let commands = (0..COMMANDS.len())
+            .filter(|index| Group::of(&COMMANDS[*index]) == group)
+            .collect();
+        Self {
+            commands,
+            random,
+            topology,
+            subcommands,
+            frames,
+            filler: vec![b'x'; 8 << 20].into(),
+        }
     }
 
     fn below(&self, bound: usize) -> usize {
@@ -150,23 +184,34 @@ impl Generator {
 
     fn argument(&self) -> Bytes {
         match self.below(6) {
-            0 => self.filler.slice(..self.pick(&[0, 1_000, 30_000, 1 << 20, 8 << 20])),
+            0 => self
+                .filler
+                .slice(..self.pick(&[0, 1_000, 30_000, 1 << 20, 8 << 20])),
             1 => self.key(),
             _ => self.pick(&WORDS).into(),
         }
     }
 
     fn redis(&self, index: usize) -> Vec<Message> {
-        let (entry, subcommands) = (&COMMANDS[self.commands[index]], &self.subcommands[self.commands[index]]);
-        let more = if entry.arity < 0 { self.pick(&[0, 0, 1, 2, 4, 1_000, 40_000]) } else { 0 };
+        let (entry, subcommands) = (
+            &COMMANDS[self.commands[index]],
+            &self.subcommands[self.commands[index]],
+        );
+        let more = if entry.arity < 0 {
+            self.pick(&[0, 0, 1, 2, 4, 1_000, 40_000])
+        } else {
+            0
+        };
         let mut arguments = vec![Bytes::from(entry.name)];
         if !subcommands.is_empty() {
             arguments.push(self.pick(subcommands).into());
         }
         let (count, mut bytes) = (usize::try_from(entry.arity.abs()).unwrap() + more, 0);
-        let has_collection = matches!(entry.run, Run::Extension(command) if command.group != "bitmap");
-        let collection =
-            COLLECTIONS.iter().find(|(letter, ..)| has_collection && entry.name.starts_with(*letter));
+        let has_collection =
+            matches!(entry.run, Run::Extension(command) if command.group != "bitmap");
+        let collection = COLLECTIONS
+            .iter()
+            .find(|(letter, ..)| has_collection && entry.name.starts_with(*letter));
         let key = || collection.map_or_else(|| self.key(), |(_, key, _)| Bytes::from(*key));
         let same = (more > 4).then(|| self.argument());
         while arguments.len() < count && bytes < 9 << 20 {
@@ -174,7 +219,9 @@ impl Generator {
                 (Keys::Counted, 1) => (count - 2).to_string().into(),
                 (Keys::Streams, 1) => "STREAMS".into(),
                 (Keys::Streams, at) if at > count / 2 => "0".into(),
-                (Keys::All | Keys::Counted | Keys::Streams, _) | (Keys::First | Keys::Pairs, 1) => key(),
+                (Keys::All | Keys::Counted | Keys::Streams, _) | (Keys::First | Keys::Pairs, 1) => {
+                    key()
+                }
                 (Keys::Everything, 1) => "0".into(),
                 _ => same.clone().unwrap_or_else(|| self.argument()),
             };
@@ -192,8 +239,10 @@ impl Generator {
     fn http(&self, index: usize) -> Vec<Message> {
         let (route, bucket) = (&ROUTES[index], self.pick(&["default", "eventual"]));
         let (method, path, key) = (route.method, route.path, hex::encode(&self.key()));
-        let headers = "host: localhost\r\nauthorization: Bearer reader\r\ncontent-type: application/json";
-        let request = format!("{method} {path}?bucket={bucket}&key_hex={key} HTTP/1.1\r\n{headers}\r\n\r\n");
+        let headers =
+            "host: localhost\r\nauthorization: Bearer reader\r\ncontent-type: application/json";
+        let request =
+            format!("{method} {path}?bucket={bucket}&key_hex={key} HTTP/1.1\r\n{headers}\r\n\r\n");
         repeated((None, request.into()), self.pick(&[2, 1_000]))
     }
 
@@ -204,15 +253,34 @@ impl Generator {
     fn route(&self, bucket: &str) -> Route {
         let (bucket, epoch) = (self.bucket(bucket), self.topology.epoch);
         let partition = self.topology.partition_of(bucket, b"{a}");
-        Route { bucket, partition, epoch, sloppy: false, trace: TraceId(1) }
+        Route {
+            bucket,
+            partition,
+            epoch,
+            sloppy: false,
+            trace: TraceId(1),
+        }
     }
 
     /// A batch in which this many commands share each transaction.
     fn transact(&self, calls: impl Iterator<Item = Call>, length: usize, stale: bool) -> Request {
-        let Route { bucket, partition, epoch, trace, .. } = self.route("default");
+        let Route {
+            bucket,
+            partition,
+            epoch,
+            trace,
+            ..
+        } = self.route("default");
         let calls: Vec<_> = calls.collect();
-        let transactions = calls.chunks(length).map(|calls| Transaction::new(partition, calls)).collect();
-        Request::Transact(Transact { trace, stale, ..Transact::new(bucket, epoch, 60_000, transactions) })
+        let transactions = calls
+            .chunks(length)
+            .map(|calls| Transaction::new(partition, calls))
+            .collect();
+        Request::Transact(Transact {
+            trace,
+            stale,
+            ..Transact::new(bucket, epoch, 60_000, transactions)
+        })
     }
 
     /// Aims a request from the vectors at the stored values, with the largest numbers.
@@ -223,7 +291,8 @@ impl Generator {
                 // `attacks_on_collections` has the commands of the extension.
                 let own = &Command::ALL[..Command::ExtensionRead as usize];
                 let (command, count) = (self.pick(own), self.pick(&[1, 1, 2, 4, KEYS_MAX]));
-                let (arguments, length) = (self.pick(&[1, 1, 2, 3, 60]), self.pick(&[1, 2, KEYS_MAX]));
+                let (arguments, length) =
+                    (self.pick(&[1, 1, 2, 3, 60]), self.pick(&[1, 2, KEYS_MAX]));
                 let calls = (0..count).map(|_| match self.below(2) {
                     0 => Call::check(self.key(), Expected::Present),
                     _ if command.spec().rights == Rights::Read || name == "eventual" => {
@@ -233,11 +302,22 @@ impl Generator {
                 });
                 return self.transact(calls, length, self.below(4) == 0);
             }
-            Request::Read { route, key, need, timeout_ms } => {
-                (*route, *key, *need, *timeout_ms) =
-                    (self.route("eventual"), self.key(), RequestedLevel::Default, 60_000);
+            Request::Read {
+                route,
+                key,
+                need,
+                timeout_ms,
+            } => {
+                (*route, *key, *need, *timeout_ms) = (
+                    self.route("eventual"),
+                    self.key(),
+                    RequestedLevel::Default,
+                    60_000,
+                );
             }
-            Request::Write { change, .. } => *change = ringkeep_causality::Payload::Value(self.argument()),
+            Request::Write { change, .. } => {
+                *change = ringkeep_causality::Payload::Value(self.argument())
+            }
             Request::Scan(ScanPageRequest {
                 bucket,
                 epoch,
@@ -252,21 +332,35 @@ impl Generator {
             }) => {
                 (*bucket, *epoch, *need, *sloppy) =
                     (self.bucket(name), latest, RequestedLevel::Default, false);
-                (*after, *end, *prefix) =
-                    (self.pick(&[Bytes::new(), self.key()]), Bytes::new(), Bytes::new());
+                (*after, *end, *prefix) = (
+                    self.pick(&[Bytes::new(), self.key()]),
+                    Bytes::new(),
+                    Bytes::new(),
+                );
                 (*items_max, *timeout_ms) = (self.pick(&[1, u32::MAX]), 60_000);
             }
             Request::Control(bytes) => match control::decode(bytes) {
                 Ok(control::Kind::Explain(explain)) => {
-                    let (bucket, key, epoch) = (self.bucket(name).0, self.key(), Some(latest.into()));
-                    let mut explain = proto::Explain { bucket, key, epoch, ..explain };
+                    let (bucket, key, epoch) =
+                        (self.bucket(name).0, self.key(), Some(latest.into()));
+                    let mut explain = proto::Explain {
+                        bucket,
+                        key,
+                        epoch,
+                        ..explain
+                    };
                     explain.timeout_ms = 60_000;
                     *bytes = control::encode(control::Kind::Explain(explain));
                 }
                 Ok(control::Kind::FetchEvents(fetch)) => {
                     let (after, source) = (Some(self.pick(&[0, u64::MAX])), String::new());
-                    let fetch =
-                        proto::FetchEvents { after, source, max: u32::MAX, wait_ms: u32::MAX, ..fetch };
+                    let fetch = proto::FetchEvents {
+                        after,
+                        source,
+                        max: u32::MAX,
+                        wait_ms: u32::MAX,
+                        ..fetch
+                    };
                     *bytes = control::encode(control::Kind::FetchEvents(fetch));
                 }
                 _ => {}
@@ -288,7 +382,12 @@ impl Generator {
     }
 
     fn entries(&self, port: Port) -> usize {
-        [self.frames.len(), self.commands.len(), ROUTES.len(), self.commands.len()][port as usize]
+        [
+            self.frames.len(),
+            self.commands.len(),
+            ROUTES.len(),
+            self.commands.len(),
+        ][port as usize]
     }
 
     fn messages(&self, port: Port, index: usize) -> Vec<Message> {
@@ -297,7 +396,13 @@ impl Generator {
 
     fn attack(&self, port: Port, messages: Vec<Message>, ms: u64) -> Attack {
         let (connections, reads) = (self.pick(&[1, 4, 30, 30, 100]), self.below(2) == 0);
-        Attack { port, messages, connections, reads, duration: Duration::from_millis(ms) }
+        Attack {
+            port,
+            messages,
+            connections,
+            reads,
+            duration: Duration::from_millis(ms),
+        }
     }
 
     /// One attack for each entry of the tables.
@@ -311,8 +416,15 @@ impl Generator {
                     Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[index]].writes,
                     Port::Http => ROUTES[index].right == ringkeep_admin::Right::Watch,
                 };
-                let attack = self.attack(port, self.messages(port, index), if reads { 100 } else { 10 });
-                attacks.push(Attack { connections: if reads { attack.connections } else { 4 }, ..attack });
+                let attack = self.attack(
+                    port,
+                    self.messages(port, index),
+                    if reads { 100 } else { 10 },
+                );
+                attacks.push(Attack {
+                    connections: if reads { attack.connections } else { 4 },
+                    ..attack
+                });
             }
         }
         attacks
@@ -325,8 +437,16 @@ impl Generator {
             Port::Redis | Port::EventualRedis => !COMMANDS[self.commands[*index]].writes,
             Port::Http => true,
         };
-        let chosen = std::iter::repeat_with(|| self.below(self.entries(port))).filter(reads).take(4);
-        self.attack(port, chosen.flat_map(|index| self.messages(port, index)).collect(), 400)
+        let chosen = std::iter::repeat_with(|| self.below(self.entries(port)))
+            .filter(reads)
+            .take(4);
+        self.attack(
+            port,
+            chosen
+                .flat_map(|index| self.messages(port, index))
+                .collect(),
+            400,
+        )
     }
 
     /// Reads and scans of the largest records, on ports that fill the account together.
@@ -334,8 +454,16 @@ impl Generator {
         let (epoch, need, timeout_ms) = (self.topology.epoch, RequestedLevel::Default, 60_000);
         let read = |key: &'static str| {
             let (key, route) = (Bytes::from(key), self.route("eventual"));
-            let route = Route { partition: self.topology.partition_of(route.bucket, &key), ..route };
-            frame(&Request::Read { route, key, need, timeout_ms })
+            let route = Route {
+                partition: self.topology.partition_of(route.bucket, &key),
+                ..route
+            };
+            frame(&Request::Read {
+                route,
+                key,
+                need,
+                timeout_ms,
+            })
         };
         let scan = |bucket, after: &str| {
             frame(&Request::Scan(ScanPageRequest {
@@ -356,35 +484,63 @@ impl Generator {
         };
         let attack = |port, messages: &[Message], reads| {
             let messages = messages.iter().cycle().take(30).cloned().collect();
-            Attack { port, messages, connections: 4, reads, duration: Duration::from_millis(500) }
+            Attack {
+                port,
+                messages,
+                connections: 4,
+                reads,
+                duration: Duration::from_millis(500),
+            }
         };
-        let scans =
-            ["", "medium", "{a}1", "{a}3"].map(|after| [scan("default", after), scan("eventual", after)]);
+        let scans = ["", "medium", "{a}1", "{a}3"]
+            .map(|after| [scan("default", after), scan("eventual", after)]);
         let siblings = SIBLING_KEYS.map(|key| command(&["RINGKEEP.READ", key]));
-        let open = [command(&["MULTI"]), command(&[&b"ECHO"[..], &self.filler[..4 << 20]])];
+        let open = [
+            command(&["MULTI"]),
+            command(&[&b"ECHO"[..], &self.filler[..4 << 20]]),
+        ];
         let mut rounds = Vec::new();
         for (port, messages) in [
             (Port::Wire, &SIBLING_KEYS.map(read)[..]),
             (Port::Wire, scans.as_flattened()),
             (Port::EventualRedis, &siblings),
-            (Port::EventualRedis, &[command(&["SCAN", "0", "COUNT", "10000"])]),
+            (
+                Port::EventualRedis,
+                &[command(&["SCAN", "0", "COUNT", "10000"])],
+            ),
         ] {
-            let input = Attack { messages: open.to_vec(), ..attack(Port::Redis, &open, false) };
-            rounds.extend([vec![attack(port, messages, false)], vec![input, attack(port, messages, true)]]);
+            let input = Attack {
+                messages: open.to_vec(),
+                ..attack(Port::Redis, &open, false)
+            };
+            rounds.extend([
+                vec![attack(port, messages, false)],
+                vec![input, attack(port, messages, true)],
+            ]);
         }
         // The value of this key is tiny, but lies in one block with a large one.
         let before_large = command(&["TYPE", &format!("{{a}}{:04000}", 299)]);
         for port in [Port::EventualRedis, Port::Redis] {
             let messages = repeated(before_large.clone(), 2_000);
-            rounds.push(vec![Attack { messages, connections: 1, ..attack(port, &open, true) }]);
+            rounds.push(vec![Attack {
+                messages,
+                connections: 1,
+                ..attack(port, &open, true)
+            }]);
         }
         // Each waiting scan has a position in each partition.
         for bucket in ["default", "eventual"] {
             let messages = repeated(scan(bucket, &"z".repeat(4_000)), 300);
-            rounds.push(vec![Attack { messages, ..attack(Port::Wire, &open, true) }]);
+            rounds.push(vec![Attack {
+                messages,
+                ..attack(Port::Wire, &open, true)
+            }]);
         }
         rounds.extend([1, 500].map(|sessions| {
-            vec![Attack { messages: self.feeds(sessions), ..attack(Port::Wire, &open, true) }]
+            vec![Attack {
+                messages: self.feeds(sessions),
+                ..attack(Port::Wire, &open, true)
+            }]
         }));
         rounds
     }
@@ -395,18 +551,38 @@ impl Generator {
         let requests = (0..40 * sessions.min(12)).flat_map(|number| {
             let (session, count) = (number % sessions, if number < 40 { TOPICS_MAX } else { 1 });
             let name = |index| format!("{number:02000}{index:02000}").into();
-            let topics =
-                (0..count).map(|index| (Topic { is_channel: false, is_prefix: true, name: name(index) }, 1));
+            let topics = (0..count).map(|index| {
+                (
+                    Topic {
+                        is_channel: false,
+                        is_prefix: true,
+                        name: name(index),
+                    },
+                    1,
+                )
+            });
             let follow = FeedAction::Follow {
                 session,
                 opens: number < sessions,
                 revision: 1,
                 topics: topics.collect(),
             };
-            [follow, FeedAction::Poll { session, wait_ms: u32::MAX }]
+            [
+                follow,
+                FeedAction::Poll {
+                    session,
+                    wait_ms: u32::MAX,
+                },
+            ]
         });
         requests
-            .map(|action| frame(&Request::Feed(FeedRequest { bucket, member: NodeNumber(1), action })))
+            .map(|action| {
+                frame(&Request::Feed(FeedRequest {
+                    bucket,
+                    member: NodeNumber(1),
+                    action,
+                }))
+            })
             .collect()
     }
 
@@ -425,42 +601,86 @@ impl Generator {
         ] {
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
             attacks.push((Port::Redis, repeated(command(&words), 50)));
-            if let Run::Extension(extension) = ringkeep_gateway::command::find(&words[0]).unwrap().run {
+            if let Run::Extension(extension) =
+                ringkeep_gateway::command::find(&words[0]).unwrap().run
+            {
                 let call = extension.call(words[1].clone(), &words[1..], false, None);
-                attacks.push((Port::Wire, repeated(frame(&self.transact([call].into_iter(), 1, false)), 50)));
+                attacks.push((
+                    Port::Wire,
+                    repeated(frame(&self.transact([call].into_iter(), 1, false)), 50),
+                ));
             }
         }
-        attacks.push((Port::Redis, transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 200))));
-        let attack = |(port, messages)| Attack { connections: 4, ..self.attack(port, messages, 100) };
+        attacks.push((
+            Port::Redis,
+            transaction(repeated(command(&["LRANGE", "{a}list", "0", "-1"]), 200)),
+        ));
+        let attack = |(port, messages)| Attack {
+            connections: 4,
+            ..self.attack(port, messages, 100)
+        };
         attacks.into_iter().map(attack).collect()
     }
 
     /// Attacks that have worked before, or that need a sequence which chance rarely finds.
     pub(crate) fn known_attacks(&self) -> Vec<Attack> {
         let key = |number: usize| Bytes::from(LARGE_KEYS[number % 3]);
-        let gets =
-            |count| frame(&self.transact((0..count).map(|number| Call::get(key(number))), KEYS_MAX, false));
+        let gets = |count| {
+            frame(&self.transact(
+                (0..count).map(|number| Call::get(key(number))),
+                KEYS_MAX,
+                false,
+            ))
+        };
         let checks = (0..KEYS_MAX).map(|number| Call::check(key(number), Expected::Present));
         let mut names = vec![command(&[&b"CLIENT"[..], b"SETNAME", &self.filler])];
-        names.extend(transaction(repeated(command(&["CLIENT", "GETNAME"]), 20_000)));
+        names.extend(transaction(repeated(
+            command(&["CLIENT", "GETNAME"]),
+            20_000,
+        )));
         let mut watch = vec!["WATCH".to_owned()];
         watch.extend((0..1_000).map(|number| format!("{{a}}{number:04000}")));
         // Tests compile the gateway without optimisation, and a match cannot yield within one key.
         let pattern = "*0".repeat(100) + "x";
-        let refused =
-            |line| repeated((None, format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").into()), 1_000);
+        let refused = |line| {
+            repeated(
+                (
+                    None,
+                    format!("{line} HTTP/1.1\r\nhost: localhost\r\n\r\n").into(),
+                ),
+                1_000,
+            )
+        };
         let leaders = "GET /api/v1/ring?bucket=default HTTP/1.1\r\nhost: localhost\r\nauthorization: Bearer reader\r\n\r\n";
         let attacks = [
             (Port::Http, repeated((None, leaders.into()), 10)),
             (Port::Wire, repeated(gets(1), 60)),
             (Port::Wire, repeated(gets(2), 60)),
-            (Port::Wire, repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10)),
+            (
+                Port::Wire,
+                repeated(frame(&self.transact(checks, KEYS_MAX, false)), 10),
+            ),
             (Port::Redis, names),
             (Port::Redis, vec![command(&watch)]),
-            (Port::Redis, transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000))),
-            (Port::Redis, transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250))),
-            (Port::Redis, repeated(command(&["MGET", LARGE_KEYS[0], LARGE_KEYS[1]]), 10)),
-            (Port::Redis, repeated(command(&["SCAN", "0", "COUNT", "10000", "MATCH", &pattern]), 10)),
+            (
+                Port::Redis,
+                transaction(repeated(command(&["COMMAND", "DOCS"]), 20_000)),
+            ),
+            (
+                Port::Redis,
+                transaction(repeated(command(&["GET", MEDIUM_KEYS[0]]), 250)),
+            ),
+            (
+                Port::Redis,
+                repeated(command(&["MGET", LARGE_KEYS[0], LARGE_KEYS[1]]), 10),
+            ),
+            (
+                Port::Redis,
+                repeated(
+                    command(&["SCAN", "0", "COUNT", "10000", "MATCH", &pattern]),
+                    10,
+                ),
+            ),
             (Port::Http, refused("POST /health")),
             (Port::Http, refused("GET /metrics")),
         ];

@@ -10,11 +10,21 @@ use crate::serving::{PROGRAM, Serving};
 /// Finds a browser: the one that `CHROMIUM` names, or the first on the path.
 fn browser() -> Option<String> {
     let named = std::env::var("CHROMIUM").ok();
-    let names = named.as_deref().into_iter().chain(["chromium", "chromium-browser", "google-chrome"]);
+    let names =
+        named
+            .as_deref()
+            .into_iter()
+            .chain(["chromium", "chromium-browser", "google-chrome"]);
     let path = std::env::var("PATH").unwrap_or_default();
-    let found =
-        |name: &str| path.split(':').map(|folder| Path::new(folder).join(name)).find(|file| file.is_file());
-    names.filter_map(found).map(|file| file.display().to_string()).next()
+    let found = |name: &str| {
+        path.split(':')
+            .map(|folder| Path::new(folder).join(name))
+            .find(|file| file.is_file())
+    };
+    names
+        .filter_map(found)
+        .map(|file| file.display().to_string())
+        .next()
 }
 
 #[test]
@@ -32,9 +42,14 @@ fn the_page_shows_the_ring_live_and_a_killed_node_in_red() {
     let (guarded, eyes, _) = guarded(folder.path());
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap();
     let mut node = Command::new("node");
-    node.args(["--test", "server/browser/page.test.js"]).current_dir(top).env("CHROMIUM", browser);
-    node.env("PAGE", format!("http://{}/", first.admin)).env("VICTIM", third.process().to_string());
-    node.env("GUARDED", format!("http://{}/", guarded.admin)).env("TOKEN", eyes);
-    node.env("PROGRAM", PROGRAM).env("RINGKEEP_CONNECT", first.uri());
+    node.args(["--test", "server/browser/page.test.js"])
+        .current_dir(top)
+        .env("CHROMIUM", browser);
+    node.env("PAGE", format!("http://{}/", first.admin))
+        .env("VICTIM", third.process().to_string());
+    node.env("GUARDED", format!("http://{}/", guarded.admin))
+        .env("TOKEN", eyes);
+    node.env("PROGRAM", PROGRAM)
+        .env("RINGKEEP_CONNECT", first.uri());
     assert!(node.status().unwrap().success());
 }

@@ -21,7 +21,10 @@ fn a_member_is_given_a_larger_share_and_another_place() {
         member["location"] == "cloud/eu/e" && member["owns"].as_f64() > Some(0.3)
     };
     assert!((0..2_000).any(holds_more), "{:?}", first.run(&["status"]));
-    contains(&first.run(&["alter", id, "--location", "cloud/us/a"]).ok(), &["alter done"]);
+    contains(
+        &first.run(&["alter", id, "--location", "cloud/us/a"]).ok(),
+        &["alter done"],
+    );
     // The first replicas go to different data centres, so the only member there owns one replica of each
     // partition.
     let holds_again = |_| {
@@ -35,13 +38,27 @@ fn a_member_is_given_a_larger_share_and_another_place() {
     let refused = alone.run(&["alter", &alone.id, "--location", "cloud/us/a"]);
     assert_eq!(refused.code, 2, "{refused:?}");
     contains(&refused.err, &["last node"]);
-    assert_eq!(first.run(&["alter", id]).code, 2, "the command names no change");
+    assert_eq!(
+        first.run(&["alter", id]).code,
+        2,
+        "the command names no change"
+    );
 }
 
 #[test]
 fn a_bucket_has_its_owners_in_the_data_centres_that_it_names() {
     let node = Serving::start(&["--create", "--location", "cloud/eu/a"]);
-    let geo = ["buckets", "create", "geo", "--kind", "eventual", "-n", "eu=2", "-w", "each_quorum"];
+    let geo = [
+        "buckets",
+        "create",
+        "geo",
+        "--kind",
+        "eventual",
+        "-n",
+        "eu=2",
+        "-w",
+        "each_quorum",
+    ];
     node.run(&geo).ok();
     assert_eq!(node.run(&["buckets", "--json"]).json()[1]["n"]["eu"], 2);
     node.run(&["put", "k", "v", "-b", "geo"]).ok();
@@ -54,22 +71,49 @@ fn a_bucket_has_its_owners_in_the_data_centres_that_it_names() {
 #[test]
 fn a_bucket_is_cleared_and_stays_with_its_rules() {
     let node = Serving::start(&["--create"]);
-    node.run(&["buckets", "create", "carts", "--ttl", "1h"]).ok();
+    node.run(&["buckets", "create", "carts", "--ttl", "1h"])
+        .ok();
     node.run(&["put", "k", "v"]).ok();
     for key in ["a", "b"] {
         node.run(&["put", key, "v", "-b", "carts"]).ok();
     }
-    assert_eq!(node.run(&["buckets", "clear", "carts"]).ok(), "2 keys deleted\n");
+    assert_eq!(
+        node.run(&["buckets", "clear", "carts"]).ok(),
+        "2 keys deleted\n"
+    );
     assert_eq!(node.run(&["scan", "-b", "carts"]).ok(), "");
-    assert_eq!(node.run(&["get", "k"]).ok(), "v", "other buckets keep their keys");
+    assert_eq!(
+        node.run(&["get", "k"]).ok(),
+        "v",
+        "other buckets keep their keys"
+    );
     let again = node.run(&["buckets", "clear", "carts", "--json"]).json();
-    assert_eq!((&again["done"], &again["keys"]), (&"clear".into(), &0.into()));
-    assert_eq!(node.run(&["buckets", "--json"]).json()[1]["ttl_ms"], 3_600_000);
-    node.run(&["bench", "--bucket", "carts", "--keys", "600", "--lasting", "100ms"]).ok();
+    assert_eq!(
+        (&again["done"], &again["keys"]),
+        (&"clear".into(), &0.into())
+    );
+    assert_eq!(
+        node.run(&["buckets", "--json"]).json()[1]["ttl_ms"],
+        3_600_000
+    );
+    node.run(&[
+        "bench",
+        "--bucket",
+        "carts",
+        "--keys",
+        "600",
+        "--lasting",
+        "100ms",
+    ])
+    .ok();
     let known = progress(&node, &["buckets", "clear", "carts"]);
     assert!(known.is_sorted(), "{known:?}");
     let nowhere = node.run(&["buckets", "clear", "nowhere", "--timeout", "10s"]);
-    assert_eq!((nowhere.code, nowhere.err.lines().count()), (2, 1), "{nowhere:?}");
+    assert_eq!(
+        (nowhere.code, nowhere.err.lines().count()),
+        (2, 1),
+        "{nowhere:?}"
+    );
     contains(&nowhere.err, &["\"nowhere\" does not exist"]);
 }
 
@@ -79,10 +123,16 @@ fn wait_returns_once_any_node_may_stop() {
     first.run(&["put", "k", "v"]).ok();
     let mut others = [(); 2].map(|()| Serving::start(&["--seeds", &first.address]));
     assert_eq!(first.run(&["wait"]).ok(), "healthy\n");
-    assert_eq!(first.run(&["status", "--json"]).json()["partitions_moving"], 0);
+    assert_eq!(
+        first.run(&["status", "--json"]).json()["partitions_moving"],
+        0
+    );
     others[0].terminate();
     let refused = first.run(&["wait", "--timeout", "1s"]);
-    assert!(refused.code == 4 && refused.err.contains("not healthy"), "{refused:?}");
+    assert!(
+        refused.code == 4 && refused.err.contains("not healthy"),
+        "{refused:?}"
+    );
 }
 
 #[test]
@@ -90,13 +140,34 @@ fn an_ephemeral_node_leaves_through_its_directory() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_str().unwrap();
     let first = Serving::start(&["--create"]);
-    assert_eq!(first.run(&["leave", "--path", path]).code, 2, "no node has the directory");
+    assert_eq!(
+        first.run(&["leave", "--path", path]).code,
+        2,
+        "no node has the directory"
+    );
     first.run(&["put", "k", "v"]).ok();
-    let mut second = Serving::start(&["--seeds", &first.address, "--path", path, "--set", "ephemeral=true"]);
+    let mut second = Serving::start(&[
+        "--seeds",
+        &first.address,
+        "--path",
+        path,
+        "--set",
+        "ephemeral=true",
+    ]);
     first.until_healthy(2);
-    assert!(first.run(&["leave", "--path", path]).ok().contains("leave done"));
+    assert!(
+        first
+            .run(&["leave", "--path", path])
+            .ok()
+            .contains("leave done")
+    );
     first.until_healthy(1);
-    assert!(first.run(&["leave", "--path", path]).ok().contains("not a member"));
+    assert!(
+        first
+            .run(&["leave", "--path", path])
+            .ok()
+            .contains("not a member")
+    );
     assert_eq!(second.terminate(), Some(0));
     assert_eq!(first.run(&["get", "k"]).ok(), "v");
 }

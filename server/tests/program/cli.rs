@@ -10,7 +10,11 @@ use serde_json::Value;
 use crate::serving::{self, Ran, Serving, command};
 
 pub(crate) fn run(arguments: &[&str]) -> Ran {
-    let output = command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).output().unwrap();
+    let output = command(arguments)
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .output()
+        .unwrap();
     Ran::from(output)
 }
 
@@ -24,61 +28,109 @@ pub(crate) fn contains(text: &str, parts: &[&str]) {
 fn keys_are_stored_shown_and_deleted() {
     let node = Serving::start(&["--create"]);
     assert_eq!(node.run(&["put", "k", "a value"]).ok(), "");
-    assert_eq!(node.run(&["get", "k"]).ok(), "a value", "a pipe gets only the value");
+    assert_eq!(
+        node.run(&["get", "k"]).ok(),
+        "a value",
+        "a pipe gets only the value"
+    );
     assert_eq!(node.run_with(&["put", "from input"], b"\x01\n").ok(), "");
     assert_eq!(node.run(&["get", "from input"]).ok(), "\x01\n");
     let receipt = node.run(&["put", "k", "2", "--ttl", "1h", "--json"]).json();
     assert_eq!(receipt["owners"], 1);
     let shown = node.run(&["get", "k", "--json"]).json();
-    assert_eq!((&shown["values"][0]["value"], &shown["version"]), (&"2".into(), &receipt["version"]));
+    assert_eq!(
+        (&shown["values"][0]["value"], &shown["version"]),
+        (&"2".into(), &receipt["version"])
+    );
     assert!(shown["values"][0]["expires"].as_u64().is_some());
     assert_eq!(node.run(&["scan"]).ok(), "from input\t\u{1}\n\nk\t2\n");
-    assert_eq!(node.run(&["scan", "k", "--keys", "--limit", "1"]).ok(), "k\n");
+    assert_eq!(
+        node.run(&["scan", "k", "--keys", "--limit", "1"]).ok(),
+        "k\n"
+    );
     assert_eq!(node.run(&["delete", "k"]).ok(), "");
     let absent = node.run(&["get", "k"]);
-    assert_eq!((absent.code, absent.out.as_str(), absent.err.as_str()), (1, "", ""));
+    assert_eq!(
+        (absent.code, absent.out.as_str(), absent.err.as_str()),
+        (1, "", "")
+    );
     assert_eq!(node.run(&["get", "k", "--siblings"]).code, 1);
 }
 
 #[test]
 fn siblings_are_merged_by_their_context() {
     let node = Serving::start(&["--create"]);
-    let carts = ["buckets", "create", "carts", "--kind", "eventual", "--resolver", "siblings"];
-    node.run(&[&carts[..], &["-n", "3", "-r", "quorum", "-w", "1"]].concat()).ok();
+    let carts = [
+        "buckets",
+        "create",
+        "carts",
+        "--kind",
+        "eventual",
+        "--resolver",
+        "siblings",
+    ];
+    node.run(&[&carts[..], &["-n", "3", "-r", "quorum", "-w", "1"]].concat())
+        .ok();
     node.run(&["put", "k", "a", "-b", "carts"]).ok();
     node.run(&["put", "k", "b", "-b", "carts"]).ok();
     let conflict = node.run(&["get", "k", "-b", "carts"]);
     assert_eq!(conflict.code, 3);
     contains(&conflict.err, &["ringkeep: ", "2 live siblings"]);
-    let entry = node.run(&["get", "k", "-b", "carts", "--siblings", "--json"]).json();
+    let entry = node
+        .run(&["get", "k", "-b", "carts", "--siblings", "--json"])
+        .json();
     assert_eq!(entry["values"].as_array().map(Vec::len), Some(2));
     let context = entry["context"].as_str().unwrap();
-    node.run(&["put", "k", "ab", "-b", "carts", "--context", context]).ok();
+    node.run(&["put", "k", "ab", "-b", "carts", "--context", context])
+        .ok();
     assert_eq!(node.run(&["get", "k", "-b", "carts"]).ok(), "ab");
-    assert_eq!(node.run(&["put", "other", "x", "-b", "carts", "--context", context]).code, 2);
+    assert_eq!(
+        node.run(&["put", "other", "x", "-b", "carts", "--context", context])
+            .code,
+        2
+    );
 }
 
 #[test]
 fn buckets_are_listed_changed_and_dropped() {
     let node = Serving::start(&["--create"]);
-    node.run(&["buckets", "create", "b", "--kind", "eventual", "--ttl", "1h"]).ok();
-    node.run(&["buckets", "alter", "b", "-n", "2", "--ttl", "0", "--sloppy", "true"]).ok();
+    node.run(&[
+        "buckets", "create", "b", "--kind", "eventual", "--ttl", "1h",
+    ])
+    .ok();
+    node.run(&[
+        "buckets", "alter", "b", "-n", "2", "--ttl", "0", "--sloppy", "true",
+    ])
+    .ok();
     let buckets = node.run(&["buckets", "--json"]).json();
     let rules = ["name", "kind", "n", "sloppy"].map(|rule| buckets[1][rule].to_string());
     assert_eq!(rules, ["\"b\"", "\"eventual\"", "2", "true"]);
     assert!(buckets[1]["ttl_ms"].is_null());
-    contains(&node.run(&["buckets", "list"]).ok(), &["kind", "default  strong", "lww", "never"]);
-    contains(&node.run(&["buckets", "drop", "b"]).ok(), &["drop_bucket done"]);
+    contains(
+        &node.run(&["buckets", "list"]).ok(),
+        &["kind", "default  strong", "lww", "never"],
+    );
+    contains(
+        &node.run(&["buckets", "drop", "b"]).ok(),
+        &["drop_bucket done"],
+    );
     let gone = node.run(&["get", "k", "-b", "b"]);
     assert_eq!(gone.code, 2);
     contains(&gone.err, &["\"b\" does not exist"]);
-    node.run(&["buckets", "alter", "default", "--local-reads", "true"]).ok();
-    assert_eq!(node.run(&["buckets", "--json"]).json()[0]["local_reads"], true);
+    node.run(&["buckets", "alter", "default", "--local-reads", "true"])
+        .ok();
+    assert_eq!(
+        node.run(&["buckets", "--json"]).json()[0]["local_reads"],
+        true
+    );
     // Without --kind, a bucket is strong and has no r.
     let strong = ["create", "c", "-r", "1"];
-    for bad in
-        [strong, ["create", "c", "-n", "9"], ["create", "c", "--kind", "x"], ["alter", "b", "-r", "most"]]
-    {
+    for bad in [
+        strong,
+        ["create", "c", "-n", "9"],
+        ["create", "c", "--kind", "x"],
+        ["alter", "b", "-r", "most"],
+    ] {
         let refused = node.run(&[&["buckets"], bad.as_slice()].concat());
         assert_eq!(refused.code, 2, "{refused:?}");
     }
@@ -90,26 +142,59 @@ fn a_ring_is_looked_into_and_members_come_and_go() {
     let mut second = Serving::start(&["--seeds", &first.address]);
     first.until_healthy(2);
     first.run(&["put", "k", "v"]).ok();
-    contains(&first.run(&["status"]).ok(), &["healthy", &first.id, &second.id, &second.address]);
-    assert_eq!(first.run(&["status", "--json"]).json()["members"].as_array().map(Vec::len), Some(2));
-    contains(&first.run(&["ring"]).ok(), &["partition", "leader", &first.id]);
-    first.run(&["buckets", "create", "carts", "--kind", "eventual"]).ok();
+    contains(
+        &first.run(&["status"]).ok(),
+        &["healthy", &first.id, &second.id, &second.address],
+    );
+    assert_eq!(
+        first.run(&["status", "--json"]).json()["members"]
+            .as_array()
+            .map(Vec::len),
+        Some(2)
+    );
+    contains(
+        &first.run(&["ring"]).ok(),
+        &["partition", "leader", &first.id],
+    );
+    first
+        .run(&["buckets", "create", "carts", "--kind", "eventual"])
+        .ok();
     let leads = |bucket: &str| {
         let ring = first.run(&["ring", "--bucket", bucket, "--json"]).json();
         let partitions = ring.as_array().unwrap();
         assert!(partitions.len() == 256 && partitions[0]["owners"].as_array().unwrap().len() == 2);
-        partitions.iter().any(|one| one["leader"] == first.id.as_str())
+        partitions
+            .iter()
+            .any(|one| one["leader"] == first.id.as_str())
     };
     // The command does not wait for leaders that answer late.
     assert!((0..100).any(|_| leads("default")) && !leads("carts"));
     // The other member may store the write a moment later.
-    let has_both = |_| first.run(&["explain", "k"]).ok().contains("r=2 answers value");
-    assert!((0..2_000).any(has_both), "{:?}", first.run(&["explain", "k"]));
+    let has_both = |_| {
+        first
+            .run(&["explain", "k"])
+            .ok()
+            .contains("r=2 answers value")
+    };
+    assert!(
+        (0..2_000).any(has_both),
+        "{:?}",
+        first.run(&["explain", "k"])
+    );
     contains(&first.run(&["explain", "k"]).ok(), &["partition", "leader"]);
-    assert_eq!(first.run(&["explain", "k", "--json"]).json()["replicas"].as_array().map(Vec::len), Some(2));
+    assert_eq!(
+        first.run(&["explain", "k", "--json"]).json()["replicas"]
+            .as_array()
+            .map(Vec::len),
+        Some(2)
+    );
     contains(&first.run(&["repair"]).ok(), &["repair done"]);
     contains(&first.run(&["leave", &second.id]).ok(), &["leave done"]);
-    assert_eq!(second.exit_code(), Some(0), "a node that has left shuts down");
+    assert_eq!(
+        second.exit_code(),
+        Some(0),
+        "a node that has left shuts down"
+    );
     let mut third = Serving::start(&["--seeds", &first.address]);
     first.until_healthy(2);
     assert_eq!(third.terminate(), Some(0));
@@ -128,9 +213,21 @@ fn a_bucket_is_exported_and_a_node_backed_up_and_restored() {
     let lines = node.run(&["export"]).ok();
     assert_eq!(lines.lines().count(), 2);
     contains(&node.run(&["export", &path("lines")]).ok(), &["2 keys"]);
-    let mode = std::fs::metadata(path("lines")).unwrap().permissions().mode();
-    assert_eq!(mode & 0o777, 0o600, "only the owner can read exported values");
-    contains(&node.run(&["backup", &path("backup"), "--path", &path("data")]).ok(), &["files with"]);
+    let mode = std::fs::metadata(path("lines"))
+        .unwrap()
+        .permissions()
+        .mode();
+    assert_eq!(
+        mode & 0o777,
+        0o600,
+        "only the owner can read exported values"
+    );
+    contains(
+        &node
+            .run(&["backup", &path("backup"), "--path", &path("data")])
+            .ok(),
+        &["files with"],
+    );
     let again = node.run(&["backup", &path("backup"), "--path", &path("data")]);
     assert_eq!(again.code, 2, "{again:?}");
     assert_eq!(node.terminate(), Some(0));
@@ -138,11 +235,24 @@ fn a_bucket_is_exported_and_a_node_backed_up_and_restored() {
     assert_eq!(nobody.code, 3);
     contains(&nobody.err, &["no node on this machine"]);
     // A backup can be restored only once it is older than the maximum clock skew, so lower that limit.
-    let other = Serving::start(&["--create", "--path", &path("other"), "--set", "limits.clock_skew_ms=1"]);
-    contains(&other.run(&["restore", &path("backup"), "--path", &path("other")]).ok(), &["2 records"]);
+    let other = Serving::start(&[
+        "--create",
+        "--path",
+        &path("other"),
+        "--set",
+        "limits.clock_skew_ms=1",
+    ]);
+    contains(
+        &other
+            .run(&["restore", &path("backup"), "--path", &path("other")])
+            .ok(),
+        &["2 records"],
+    );
     assert_eq!(other.run(&["scan"]).ok(), "a\t1\nb\t2\n");
     other.run(&["buckets", "create", "copy"]).ok();
-    let done = other.run_with(&["import", "-b", "copy", "--json"], lines.as_bytes()).json();
+    let done = other
+        .run_with(&["import", "-b", "copy", "--json"], lines.as_bytes())
+        .json();
     assert_eq!((&done["keys"], &done["values"]), (&2.into(), &2.into()));
     assert_eq!(other.run(&["scan", "-b", "copy"]).ok(), "a\t1\nb\t2\n");
     let wrong = other.run_with(&["import"], b"{}\n");
@@ -172,9 +282,16 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
     let made = |arguments: &[&str]| Ran::from(command(arguments).output().unwrap());
     contains(&made(&["certs", &path("certs")]).ok(), &["tls.cert="]);
-    assert_eq!(made(&["certs", &path("certs")]).code, 3, "existing files are not overwritten");
+    assert_eq!(
+        made(&["certs", &path("certs")]).code,
+        3,
+        "existing files are not overwritten"
+    );
     let file = path("tokens.toml");
-    let token = made(&["token", "ops", "--role", "admin", "--bucket", "carts", "--file", &file]).ok();
+    let token = made(&[
+        "token", "ops", "--role", "admin", "--bucket", "carts", "--file", &file,
+    ])
+    .ok();
     assert_eq!(
         made(&["token", "ops", "--role", "reader", "--file", &file]).code,
         2,
@@ -187,17 +304,32 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     });
     let tokens = format!("tls.tokens={file}");
     let mut serve = vec!["--create", "--set", &tokens];
-    settings.iter().for_each(|setting| serve.extend(["--set", setting]));
+    settings
+        .iter()
+        .for_each(|setting| serve.extend(["--set", setting]));
     let mut node = Serving::start(&serve);
     let connect = |arguments: &[&str], token: &str| {
-        let uri = format!("ringkeep://{}?timeout=60s&tls.ca={}", node.address, path("certs/ca.pem"));
+        let uri = format!(
+            "ringkeep://{}?timeout=60s&tls.ca={}",
+            node.address,
+            path("certs/ca.pem")
+        );
         let mut command = command(arguments);
-        Ran::from(command.env("RINGKEEP_CONNECT", uri).env("RINGKEEP_TOKEN", token).output().unwrap())
+        Ran::from(
+            command
+                .env("RINGKEEP_CONNECT", uri)
+                .env("RINGKEEP_TOKEN", token)
+                .output()
+                .unwrap(),
+        )
     };
     connect(&["buckets", "create", "carts"], token.trim()).ok();
     connect(&["put", "k", "v", "--bucket", "carts"], token.trim()).ok();
     contains(&connect(&["get", "k"], token.trim()).err, &["carts"]);
-    contains(&connect(&["backup", "-"], writer.trim()).err, &["right to back up"]);
+    contains(
+        &connect(&["backup", "-"], writer.trim()).err,
+        &["right to back up"],
+    );
     contains(&connect(&["status"], "guessed").err, &["not known"]);
     // The node accepts a certificate that is valid for this member only, without a restart.
     let status = connect(&["status", "--json"], token.trim()).json();
@@ -205,7 +337,11 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     made(&["certs", &path("certs"), "--node", id]).ok();
     assert_eq!(made(&["certs", &path("certs"), "--node", "../x"]).code, 2);
     for end in ["pem", "key.pem"] {
-        std::fs::copy(path(&format!("certs/{id}.{end}")), path(&format!("certs/member.{end}"))).unwrap();
+        std::fs::copy(
+            path(&format!("certs/{id}.{end}")),
+            path(&format!("certs/member.{end}")),
+        )
+        .unwrap();
     }
     connect(&["put", "k", "w", "--bucket", "carts"], token.trim()).ok();
     let is_told = |log: &str| log.contains("create_bucket carts") && log.contains("token ops");
@@ -215,12 +351,31 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
 #[test]
 fn every_error_is_explained_where_it_is_met() {
     let run = |arguments: &[&str]| Ran::from(command(arguments).output().unwrap());
-    let nobody = || run(&["get", "k", "--connect", "ringkeep://127.0.0.1:1", "--timeout", "200ms"]);
+    let nobody = || {
+        run(&[
+            "get",
+            "k",
+            "--connect",
+            "ringkeep://127.0.0.1:1",
+            "--timeout",
+            "200ms",
+        ])
+    };
     // On a busy machine, the time can be over before the connection is refused.
-    let is_told = |_| nobody().err.contains("`ringkeep error QUORUM_UNAVAILABLE` says more");
+    let is_told = |_| {
+        nobody()
+            .err
+            .contains("`ringkeep error QUORUM_UNAVAILABLE` says more")
+    };
     assert!((0..50).any(is_told), "{:?}", nobody());
-    contains(&run(&["error", "QUORUM_UNAVAILABLE"]).ok(), &["Too few owners", "Try again"]);
-    contains(&run(&["error", "rk_timeout", "--json", "--timeout", "1s"]).ok(), &["\"TIMEOUT\"", "deadline"]);
+    contains(
+        &run(&["error", "QUORUM_UNAVAILABLE"]).ok(),
+        &["Too few owners", "Try again"],
+    );
+    contains(
+        &run(&["error", "rk_timeout", "--json", "--timeout", "1s"]).ok(),
+        &["\"TIMEOUT\"", "deadline"],
+    );
     assert_eq!(run(&["error"]).ok().lines().count(), 20);
     let unknown = run(&["error", "HICCUP"]);
     assert_eq!(unknown.code, 2);
@@ -229,21 +384,45 @@ fn every_error_is_explained_where_it_is_met() {
 
 #[test]
 fn every_setting_is_printed_with_its_default() {
-    contains(&run(&["settings"]).ok(), &["\n#partitions = 256", "# Accepts 1 to 16384."]);
+    contains(
+        &run(&["settings"]).ok(),
+        &["\n#partitions = 256", "# Accepts 1 to 16384."],
+    );
     let settings = run(&["settings", "--json"]).json();
-    let timeout = settings.as_array().unwrap().iter().find(|setting| setting["name"] == "timeout_ms");
+    let timeout = settings
+        .as_array()
+        .unwrap()
+        .iter()
+        .find(|setting| setting["name"] == "timeout_ms");
     assert_eq!(timeout.unwrap()["default"], 5_000);
 }
 
 #[test]
 fn bench_sends_at_the_given_rate_and_reports_percentiles() {
     let node = Serving::start(&["--create"]);
-    let load = ["bench", "--rate", "500", "--lasting", "400ms", "--keys", "10", "--reads", "50", "--json"];
+    let load = [
+        "bench",
+        "--rate",
+        "500",
+        "--lasting",
+        "400ms",
+        "--keys",
+        "10",
+        "--reads",
+        "50",
+        "--json",
+    ];
     let result = node.run(&load).json();
     let done = |kind: &str| result[kind]["done"].as_u64().unwrap();
     assert_eq!(done("reads") + done("writes"), 200, "{result}");
-    assert!(result["reads"]["p99_9_ms"].as_f64() <= result["reads"]["max_ms"].as_f64(), "{result}");
-    assert_eq!(node.run(&["scan", "bench:", "--keys"]).ok().lines().count(), 10);
+    assert!(
+        result["reads"]["p99_9_ms"].as_f64() <= result["reads"]["max_ms"].as_f64(),
+        "{result}"
+    );
+    assert_eq!(
+        node.run(&["scan", "bench:", "--keys"]).ok().lines().count(),
+        10
+    );
     contains(&node.run(&load[..9]).ok(), &["a second", "99.9%", "#"]);
     let nowhere = node.run(&["bench", "--bucket", "nowhere"]);
     assert_eq!(nowhere.code, 2, "{nowhere:?}");
@@ -254,25 +433,41 @@ fn lines_from_a_pipe_are_a_script_that_its_first_failure_ends() {
     let node = Serving::start(&["--create"]);
     let done = node.run_with(&["shell"], b"put 'a key' value\nget absent\nget 'a key'\n");
     assert_eq!(done.ok(), "value");
-    for (line, code) in [("get k -b nowhere", 2), ("gett k", 2), ("put 'k", 2), ("get k", 0)] {
+    for (line, code) in [
+        ("get k -b nowhere", 2),
+        ("gett k", 2),
+        ("put 'k", 2),
+        ("get k", 0),
+    ] {
         let ended = node.run_with(&["shell"], format!("{line}\nput after x\n").as_bytes());
         assert_eq!(ended.code, code, "{line}: {ended:?}");
-        assert_eq!(node.run(&["get", "after"]).code, if code == 0 { 0 } else { 1 }, "{line}");
+        assert_eq!(
+            node.run(&["get", "after"]).code,
+            if code == 0 { 0 } else { 1 },
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn top_shows_the_load_of_each_member() {
     let node = Serving::start(&["--create"]);
-    let mut top =
-        node.command(&["top", "--json", "--every", "200ms"]).stdout(Stdio::piped()).spawn().unwrap();
-    let busy = BufReader::new(top.stdout.take().unwrap()).lines().take(100).any(|line| {
-        node.run(&["put", "k", "v"]).ok();
-        let view: Value = serde_json::from_str(&line.unwrap()).unwrap();
-        let member = &view["members"][0];
-        assert_eq!(member["id"], node.id.as_str());
-        member["operations_per_second"].as_f64() > Some(0.0) && member["p99_ms"].as_f64() > Some(0.0)
-    });
+    let mut top = node
+        .command(&["top", "--json", "--every", "200ms"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let busy = BufReader::new(top.stdout.take().unwrap())
+        .lines()
+        .take(100)
+        .any(|line| {
+            node.run(&["put", "k", "v"]).ok();
+            let view: Value = serde_json::from_str(&line.unwrap()).unwrap();
+            let member = &view["members"][0];
+            assert_eq!(member["id"], node.id.as_str());
+            member["operations_per_second"].as_f64() > Some(0.0)
+                && member["p99_ms"].as_f64() > Some(0.0)
+        });
     assert!(busy, "`top` showed no write");
     // A closed output is not an error.
     assert_eq!(top.wait().unwrap().code(), Some(0));
@@ -282,10 +477,25 @@ fn top_shows_the_load_of_each_member() {
 fn every_invalid_setting_is_reported_with_its_source() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("ringkeep.toml");
-    std::fs::write(&file, "colour = \"red\"\nn = \"many\"\npartitions = 100\nredis.listen = 6379\n").unwrap();
+    std::fs::write(
+        &file,
+        "colour = \"red\"\nn = \"many\"\npartitions = 100\nredis.listen = 6379\n",
+    )
+    .unwrap();
     let name = file.to_str().unwrap();
-    let mut serve = command(&["serve", "--config", name, "--set", "create=maybe", "--set", "oops"]);
-    serve.env("RINGKEEP_TIMEOUT_MS", "soon").stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut serve = command(&[
+        "serve",
+        "--config",
+        name,
+        "--set",
+        "create=maybe",
+        "--set",
+        "oops",
+    ]);
+    serve
+        .env("RINGKEEP_TIMEOUT_MS", "soon")
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped());
     let refused = Ran::from(serve.output().unwrap());
     assert_eq!(refused.code, 2);
     let parts = [
@@ -301,34 +511,64 @@ fn every_invalid_setting_is_reported_with_its_source() {
     assert_eq!(refused.err.lines().count(), parts.len(), "{}", refused.err);
     std::fs::write(&file, "n = = 1").unwrap();
     contains(&run(&["serve", "--config", name]).err, &["line 1"]);
-    contains(&run(&["serve", "--config", "nowhere.toml"]).err, &["nowhere.toml: No such file"]);
-    let bare = ["serve", "--create", "--redis", "127.0.0.1:0", "--set", "redis.tls=true", "--set", "n=0"];
+    contains(
+        &run(&["serve", "--config", "nowhere.toml"]).err,
+        &["nowhere.toml: No such file"],
+    );
+    let bare = [
+        "serve",
+        "--create",
+        "--redis",
+        "127.0.0.1:0",
+        "--set",
+        "redis.tls=true",
+        "--set",
+        "n=0",
+    ];
     contains(&run(&bare).err, &["tls needs cert, key and ca", "n=0"]);
-    contains(&run(&["serve", "--create", "--redis", "0.0.0.0:1"]).err, &["set insecure to allow it"]);
+    contains(
+        &run(&["serve", "--create", "--redis", "0.0.0.0:1"]).err,
+        &["set insecure to allow it"],
+    );
 }
 
 #[test]
 fn the_command_line_goes_before_the_environment_and_that_before_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("ringkeep.toml");
-    std::fs::write(&file, "partitions = 8\nlocation = \"a/b/file\"\ncreate = true\nlimits.value_bytes = 3\n")
-        .unwrap();
+    std::fs::write(
+        &file,
+        "partitions = 8\nlocation = \"a/b/file\"\ncreate = true\nlimits.value_bytes = 3\n",
+    )
+    .unwrap();
     let mut node = Serving::start_in(
         &["--config", file.to_str().unwrap(), "--location", "a/b/flag"],
-        &[("RINGKEEP_PARTITIONS", "16"), ("RINGKEEP_LOCATION", "a/b/environment")],
+        &[
+            ("RINGKEEP_PARTITIONS", "16"),
+            ("RINGKEEP_LOCATION", "a/b/environment"),
+        ],
     );
     let status = node.run(&["status", "--json"]).json();
-    assert_eq!((&status["partitions"], &status["members"][0]["location"]), (&16.into(), &"a/b/flag".into()));
+    assert_eq!(
+        (&status["partitions"], &status["members"][0]["location"]),
+        (&16.into(), &"a/b/flag".into())
+    );
     assert_eq!(node.terminate(), Some(0));
 }
 
 #[test]
 fn wrong_usage_and_absent_rings_have_their_exit_codes() {
     let help = run(&["--help"]);
-    contains(&help.ok(), &["serve", "backup", "Exit codes: 0 done, 1 the key is absent"]);
-    for wrong in
-        [&["gett", "k"][..], &["get"], &["get", "k", "--timeout", "soon"], &["put", "k", "v", "--ttl", "x"]]
-    {
+    contains(
+        &help.ok(),
+        &["serve", "backup", "Exit codes: 0 done, 1 the key is absent"],
+    );
+    for wrong in [
+        &["gett", "k"][..],
+        &["get"],
+        &["get", "k", "--timeout", "soon"],
+        &["put", "k", "v", "--ttl", "x"],
+    ] {
         let refused = run(wrong);
         assert_eq!(refused.code, 2, "{refused:?}");
     }
@@ -343,19 +583,33 @@ fn wrong_usage_and_absent_rings_have_their_exit_codes() {
 
 #[test]
 fn wrong_usage_is_reported_as_json_if_requested() {
-    for wrong in
-        [&["gett", "k", "--json"][..], &["get", "--json"], &["get", "k", "--json", "--timeout", "soon"]]
-    {
+    for wrong in [
+        &["gett", "k", "--json"][..],
+        &["get", "--json"],
+        &["get", "k", "--json", "--timeout", "soon"],
+    ] {
         let refused = run(wrong);
         let result: Value = serde_json::from_str(&refused.err).unwrap();
-        assert_eq!((refused.code, result["error"].as_str()), (2, Some("INVALID_ARGUMENT")), "{refused:?}");
-        assert!(!result["message"].as_str().unwrap().starts_with("error"), "{result}");
+        assert_eq!(
+            (refused.code, result["error"].as_str()),
+            (2, Some("INVALID_ARGUMENT")),
+            "{refused:?}"
+        );
+        assert!(
+            !result["message"].as_str().unwrap().starts_with("error"),
+            "{result}"
+        );
     }
 }
 
 #[test]
 fn a_token_on_the_command_line_is_refused() {
-    let refused = run(&["get", "k", "--connect", "ringkeep://127.0.0.1:1?token=hunter2&tls.ca=ca.pem"]);
+    let refused = run(&[
+        "get",
+        "k",
+        "--connect",
+        "ringkeep://127.0.0.1:1?token=hunter2&tls.ca=ca.pem",
+    ]);
     assert_eq!(refused.code, 2);
     contains(&refused.err, &["RINGKEEP_TOKEN"]);
     assert!(!refused.err.contains("hunter2"), "{refused:?}");
@@ -368,15 +622,25 @@ fn signal(node: &Serving, name: &str) {
 
 /// Starts two nodes, suspends the second, and starts a write at the first that waits for the second.
 fn with_a_write_under_way() -> (Serving, Serving, std::process::Child) {
-    let patient = ["--create", "--set", "kind=eventual", "--set", "timeouts.peer_ms=20000"];
+    let patient = [
+        "--create",
+        "--set",
+        "kind=eventual",
+        "--set",
+        "timeouts.peer_ms=20000",
+    ];
     let node = Serving::start(&patient);
     let other = Serving::start(&["--seeds", &node.address]);
     node.until_healthy(2);
     node.run(&["put", "before", "v"]).ok();
     // Find a key whose requests go to this node first.
-    let is_first =
-        |key: &String| node.run(&["explain", key, "--json"]).json()["replicas"][0]["id"] == node.id.as_str();
-    let key = (0..100).map(|number| format!("k{number}")).find(is_first).unwrap();
+    let is_first = |key: &String| {
+        node.run(&["explain", key, "--json"]).json()["replicas"][0]["id"] == node.id.as_str()
+    };
+    let key = (0..100)
+        .map(|number| format!("k{number}"))
+        .find(is_first)
+        .unwrap();
     signal(&other, "-STOP");
     let put = ["put", &key, "v", "--consistency", "all", "--timeout", "20s"];
     let put = node.command(&put).stderr(Stdio::piped()).spawn().unwrap();
@@ -403,11 +667,17 @@ fn a_node_that_is_asked_twice_ends_at_once() {
     signal(&node, "-TERM");
     node.wait_for("stopping");
     signal(&node, "-TERM");
-    assert_eq!(node.wait_for("stopped")["detail"], "stopped at once after a second signal");
+    assert_eq!(
+        node.wait_for("stopped")["detail"],
+        "stopped at once after a second signal"
+    );
     assert_eq!(node.exit_code(), Some(0));
     let put = Ran::from(put.wait_with_output().unwrap());
     signal(&other, "-CONT");
-    assert_ne!(put.code, 0, "the write cannot have been confirmed by all owners: {put:?}");
+    assert_ne!(
+        put.code, 0,
+        "the write cannot have been confirmed by all owners: {put:?}"
+    );
 }
 
 #[test]
@@ -415,8 +685,14 @@ fn watch_prints_present_values_and_then_changes() {
     use std::io::{BufRead, BufReader};
     let node = Serving::start(&["--create"]);
     node.run(&["put", "job:1", "new"]).ok();
-    let mut watch = node.command(&["watch", "job:", "--limit", "3"]).stdout(Stdio::piped()).spawn().unwrap();
-    let mut lines = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut watch = node
+        .command(&["watch", "job:", "--limit", "3"])
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(watch.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
     assert_eq!(lines.next().unwrap(), "job:1\tnew");
     node.run(&["put", "other", "v"]).ok();
     node.run(&["put", "job:2", "two"]).ok();
@@ -424,15 +700,24 @@ fn watch_prints_present_values_and_then_changes() {
     node.run(&["delete", "job:1"]).ok();
     assert_eq!(lines.collect::<Vec<_>>(), ["job:1"]);
     assert!(watch.wait().unwrap().success());
-    let change = node.run(&["watch", "--key", "job:2", "--limit", "1", "--json"]).json();
-    assert!(change["value"] == "two" && change["version"].is_string(), "{change}");
+    let change = node
+        .run(&["watch", "--key", "job:2", "--limit", "1", "--json"])
+        .json();
+    assert!(
+        change["value"] == "two" && change["version"].is_string(),
+        "{change}"
+    );
 }
 
 #[test]
 fn events_are_printed_as_lines_of_json() {
     let node = Serving::start(&["--create"]);
     let events = ["events", "--limit", "2", "--json"];
-    let mut events = node.command(&events).stdout(Stdio::piped()).spawn().unwrap();
+    let mut events = node
+        .command(&events)
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     // The test cannot see when the command starts to listen, so create buckets until it has printed two
     // events and exits.
     let ended = |number| {
@@ -451,11 +736,21 @@ fn events_are_printed_as_lines_of_json() {
 /// Runs a long operation and returns the progress that it reported, without the entries of unknown total.
 pub(crate) fn progress(node: &Serving, arguments: &[&str]) -> Vec<f64> {
     let ran = node.run(&[arguments, &["--json"]].concat());
-    let of = |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap()["progress"].take();
+    let of =
+        |line: &str| serde_json::from_str::<serde_json::Value>(line).unwrap()["progress"].take();
     let result: Vec<_> = ran.err.lines().map(of).collect();
-    assert!(ran.code == 0 && !result.is_empty(), "{arguments:?}: {ran:?}");
-    let known: Vec<f64> = result.iter().filter_map(serde_json::Value::as_f64).collect();
-    assert!(known.iter().all(|done| (0.0..=1.0).contains(done)), "{result:?}");
+    assert!(
+        ran.code == 0 && !result.is_empty(),
+        "{arguments:?}: {ran:?}"
+    );
+    let known: Vec<f64> = result
+        .iter()
+        .filter_map(serde_json::Value::as_f64)
+        .collect();
+    assert!(
+        known.iter().all(|done| (0.0..=1.0).contains(done)),
+        "{result:?}"
+    );
     known
 }
 
@@ -470,9 +765,21 @@ fn long_operations_report_their_progress() {
         let known = progress(&node, &[long, &path("lines")]);
         assert!(known.is_sorted(), "{long}: {known:?}");
     }
-    assert_eq!(progress(&node, &["backup", &path("backup"), "--path", &path("data")]).last(), Some(&1.0));
-    let other = Serving::start(&["--create", "--path", &path("other"), "--set", "limits.clock_skew_ms=1"]);
-    progress(&other, &["restore", &path("backup"), "--path", &path("other")]);
+    assert_eq!(
+        progress(&node, &["backup", &path("backup"), "--path", &path("data")]).last(),
+        Some(&1.0)
+    );
+    let other = Serving::start(&[
+        "--create",
+        "--path",
+        &path("other"),
+        "--set",
+        "limits.clock_skew_ms=1",
+    ]);
+    progress(
+        &other,
+        &["restore", &path("backup"), "--path", &path("other")],
+    );
     for way in ["leave", "remove"] {
         let mut second = Serving::start(&["--seeds", &node.address]);
         node.until_healthy(2);
@@ -494,7 +801,10 @@ fn a_service_manager_is_notified_when_the_node_starts_and_stops() {
         String::from_utf8_lossy(&text[..length]).into_owned()
     };
     let mut node = Serving::start_in(&["--create"], &[("NOTIFY_SOCKET", path.to_str().unwrap())]);
-    assert_eq!([hear(), hear()], ["STATUS=joining the cluster", "READY=1\nSTATUS=serving"]);
+    assert_eq!(
+        [hear(), hear()],
+        ["STATUS=joining the cluster", "READY=1\nSTATUS=serving"]
+    );
     assert_eq!(node.terminate(), Some(0));
     assert_eq!(hear(), "STOPPING=1");
 }
@@ -504,7 +814,12 @@ fn an_unread_log_does_not_delay_shutdown() {
     let mut node = Serving::start(&["--create"]);
     // Each bucket logs two lines, so this is more than a pipe buffers.
     for number in 0..250 {
-        node.run(&["buckets", "create", &format!("bucket-with-a-long-name-{number:040}")]).ok();
+        node.run(&[
+            "buckets",
+            "create",
+            &format!("bucket-with-a-long-name-{number:040}"),
+        ])
+        .ok();
     }
     signal(&node, "-TERM");
     assert_eq!(node.exit_code(), Some(0));
@@ -516,7 +831,12 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
     let env = ringkeep::Env::system(tokio::runtime::Handle::current()).unwrap();
     let client = ringkeep::Client::connect(&old.uri(), env).await.unwrap();
     for value in ["one", "two"] {
-        client.default_bucket().queue("mail").push(value).await.unwrap();
+        client
+            .default_bucket()
+            .queue("mail")
+            .push(value)
+            .await
+            .unwrap();
     }
     let _held = client.default_bucket().queue("mail").claim().await.unwrap();
     let folder = tempfile::tempdir().unwrap();
@@ -533,11 +853,19 @@ async fn queues_are_shown_and_come_back_from_a_backup_file() {
     used.claim().await.unwrap().unwrap().done().await.unwrap();
     new.run(&["restore", &file]).ok();
     contains(&new.run(&["queues"]).ok(), &["WAITING", "default  mail"]);
-    let fetched: Value =
-        serde_json::from_str(old.fetch("/api/v1/queues").split_once("\r\n\r\n").unwrap().1).unwrap();
+    let fetched: Value = serde_json::from_str(
+        old.fetch("/api/v1/queues")
+            .split_once("\r\n\r\n")
+            .unwrap()
+            .1,
+    )
+    .unwrap();
     for shown in [new.run(&["queues", "--json"]).json(), fetched] {
         let counts = ["waiting", "claimed"].map(|name| shown[0][name].as_u64().unwrap());
-        assert!(counts.iter().sum::<u64>() == 2 && shown[0]["age_ms"].as_u64() > Some(0), "{shown}");
+        assert!(
+            counts.iter().sum::<u64>() == 2 && shown[0]["age_ms"].as_u64() > Some(0),
+            "{shown}"
+        );
     }
     assert_eq!(new.run(&["scan"]).ok(), "");
 }

@@ -19,7 +19,9 @@ fn top() -> &'static Path {
 
 fn pytest() -> Command {
     let mut pytest = Command::new(top().join("build/.venv/bin/python"));
-    pytest.args(["-m", "pytest", "-q", "-rs", "-p", "no:cacheprovider"]).current_dir(top());
+    pytest
+        .args(["-m", "pytest", "-q", "-rs", "-p", "no:cacheprovider"])
+        .current_dir(top());
     pytest
 }
 
@@ -28,11 +30,22 @@ struct Redis(Child, u16);
 
 impl Redis {
     fn start() -> Option<Self> {
-        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        let port = std::net::TcpListener::bind("127.0.0.1:0")
+            .unwrap()
+            .local_addr()
+            .unwrap()
+            .port();
         let mut command = Command::new("redis-server");
         // `SORT` follows the locale.
         command.env("LC_ALL", "C");
-        command.args(["--save", "", "--bind", "127.0.0.1", "--port", &port.to_string()]);
+        command.args([
+            "--save",
+            "",
+            "--bind",
+            "127.0.0.1",
+            "--port",
+            &port.to_string(),
+        ]);
         Some(Self(command.stdout(Stdio::null()).spawn().ok()?, port))
     }
 }
@@ -51,7 +64,9 @@ fn redis_py_redis_cli_and_redis_benchmark_work_unchanged() {
     let serving = Serving::start(&["--create"]);
     let redis = Redis::start();
     let mut pytest = pytest();
-    pytest.args(["server/clients", "--ignore", OWN_SUITE]).env("GATEWAY", &serving.redis);
+    pytest
+        .args(["server/clients", "--ignore", OWN_SUITE])
+        .env("GATEWAY", &serving.redis);
     if let Some(Redis(_, port)) = &redis {
         pytest.env("REDIS", format!("127.0.0.1:{port}"));
     }
@@ -62,14 +77,28 @@ fn redis_py_redis_cli_and_redis_benchmark_work_unchanged() {
 #[ignore = "needs redis-py"]
 fn redis_py_passes_its_own_suite() {
     let serving = Serving::start(&["--create"]);
-    assert!(pytest().arg(OWN_SUITE).env("GATEWAY", &serving.redis).status().unwrap().success());
+    assert!(
+        pytest()
+            .arg(OWN_SUITE)
+            .env("GATEWAY", &serving.redis)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 #[test]
 #[ignore = "needs redis-py, Django and limits"]
 fn programs_for_redis_survive_the_loss_of_their_leader() {
     let samples = ["-k", "sample", "server/programs/test_programs.py"];
-    assert!(pytest().args(samples).env("PROGRAM", PROGRAM).status().unwrap().success());
+    assert!(
+        pytest()
+            .args(samples)
+            .env("PROGRAM", PROGRAM)
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 #[test]
@@ -79,12 +108,25 @@ fn a_ring_is_a_cluster_to_ioredis_and_redis_benchmark() {
     let second = Serving::start(&["--seeds", &first.address]);
     first.until_healthy(2);
     let mut node = Command::new("node");
-    node.args(["--test", "server/clients/ioredis.test.js"]).current_dir(top());
-    node.env("GATEWAY", &first.redis).env("OTHER_GATEWAY", &second.redis);
+    node.args(["--test", "server/clients/ioredis.test.js"])
+        .current_dir(top());
+    node.env("GATEWAY", &first.redis)
+        .env("OTHER_GATEWAY", &second.redis);
     assert!(node.status().unwrap().success());
     let (host, port) = first.redis.rsplit_once(':').unwrap();
     let mut benchmark = Command::new("redis-benchmark");
-    benchmark.args(["-h", host, "-p", port, "--cluster", "-n", "2000", "-t", "set,get", "-q"]);
+    benchmark.args([
+        "-h",
+        host,
+        "-p",
+        port,
+        "--cluster",
+        "-n",
+        "2000",
+        "-t",
+        "set,get",
+        "-q",
+    ]);
     assert!(benchmark.status().unwrap().success());
 }
 
@@ -101,15 +143,23 @@ fn redis_cli_speaks_tls_and_does_what_its_certificate_allows() {
             .success()
     );
     let settings = [("ca", "ca"), ("cert", "member"), ("key", "member.key")];
-    let settings = settings.map(|(name, file)| format!("tls.{name}={}", path(&format!("{file}.pem"))));
+    let settings =
+        settings.map(|(name, file)| format!("tls.{name}={}", path(&format!("{file}.pem"))));
     let mut serve = vec!["--create", "--set", "redis.tls=true"];
-    settings.iter().for_each(|setting| serve.extend(["--set", setting]));
+    settings
+        .iter()
+        .for_each(|setting| serve.extend(["--set", setting]));
     let serving = Serving::start(&serve);
     let (host, port) = serving.redis.rsplit_once(':').unwrap();
     let ask = |role: &str, words: &[&str]| {
         let mut client = Command::new("redis-cli");
         client.args(["-h", host, "-p", port, "--tls", "--cacert", &path("ca.pem")]);
-        client.args(["--cert", &path(&format!("{role}.pem")), "--key", &path(&format!("{role}.key.pem"))]);
+        client.args([
+            "--cert",
+            &path(&format!("{role}.pem")),
+            "--key",
+            &path(&format!("{role}.key.pem")),
+        ]);
         let output = client.args(words).output().unwrap().stdout;
         String::from_utf8(output).unwrap().trim().to_owned()
     };
@@ -121,17 +171,35 @@ fn redis_cli_speaks_tls_and_does_what_its_certificate_allows() {
     let nameless = "openssl req -newkey rsa:2048 -nodes -subj /CN=nobody -keyout $1 -out $1.csr 2>/dev/null && \
                     echo basicConstraints=CA:FALSE | openssl x509 -req -extfile /dev/stdin -in $1.csr -CA $2 -CAkey $3 -out $4 -days 1 2>/dev/null";
     let made = Command::new("sh")
-        .args(["-c", nameless, "sh", &named("nobody.key.pem"), &named("ca.pem"), &named("ca.key.pem")])
+        .args([
+            "-c",
+            nameless,
+            "sh",
+            &named("nobody.key.pem"),
+            &named("ca.pem"),
+            &named("ca.key.pem"),
+        ])
         .arg(named("nobody.pem"))
         .status();
     assert!(made.unwrap().success());
     assert!(ask("nobody", &["set", "k", "w"]).starts_with("NOAUTH"));
-    let clear = Command::new("redis-cli").args(["-h", host, "-p", port, "get", "k"]).output().unwrap();
-    assert!(!String::from_utf8(clear.stdout).unwrap().contains('v'), "the gateway answered without TLS");
+    let clear = Command::new("redis-cli")
+        .args(["-h", host, "-p", port, "get", "k"])
+        .output()
+        .unwrap();
+    assert!(
+        !String::from_utf8(clear.stdout).unwrap().contains('v'),
+        "the gateway answered without TLS"
+    );
     // A client that starts a TLS handshake and stalls is disconnected.
     let mut stalled = TcpStream::connect(&serving.redis).unwrap();
     stalled.write_all(&[22, 3, 1, 2, 0]).unwrap();
-    stalled.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+    stalled
+        .set_read_timeout(Some(Duration::from_secs(60)))
+        .unwrap();
     let ended = stalled.read(&mut [0]);
-    assert!(!matches!(&ended, Err(error) if error.kind() == ErrorKind::WouldBlock), "{ended:?}");
+    assert!(
+        !matches!(&ended, Err(error) if error.kind() == ErrorKind::WouldBlock),
+        "{ended:?}"
+    );
 }

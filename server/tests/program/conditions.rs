@@ -20,15 +20,23 @@ fn a_write_is_refused_if_its_condition_does_not_hold() {
     let version = seat["version"].as_str().unwrap();
     contains(&taken.err, &["the key has version", version]);
     assert_eq!(write(&["put", "seat", "Eve", "--if-match", version]), 0);
-    for late in
-        [&["put", "seat", "Bob", "--if-match", version][..], &["delete", "seat", "--if-match", version]]
-    {
+    for late in [
+        &["put", "seat", "Bob", "--if-match", version][..],
+        &["delete", "seat", "--if-match", version],
+    ] {
         assert_eq!(write(late), 1, "{late:?}");
     }
     assert_eq!(node.run(&["get", "seat"]).ok(), "Eve");
-    assert_eq!([0, 1].map(|_| write(&["delete", "seat", "--if-present"])), [0, 1]);
-    assert_eq!(write(&["put", "seat", "Ada", "--if-absent", "--if-present"]), 2);
-    node.run(&["buckets", "create", "carts", "--kind", "eventual"]).ok();
+    assert_eq!(
+        [0, 1].map(|_| write(&["delete", "seat", "--if-present"])),
+        [0, 1]
+    );
+    assert_eq!(
+        write(&["put", "seat", "Ada", "--if-absent", "--if-present"]),
+        2
+    );
+    node.run(&["buckets", "create", "carts", "--kind", "eventual"])
+        .ok();
     let eventual = node.run(&["put", "k", "v", "--if-absent", "-b", "carts"]);
     assert_eq!(eventual.code, 2);
     contains(&eventual.err, &["need a strong bucket"]);
@@ -37,8 +45,12 @@ fn a_write_is_refused_if_its_condition_does_not_hold() {
 #[test]
 fn commands_that_count_at_the_same_time_get_different_numbers() {
     let node = Serving::start(&["--create"]);
-    let counting =
-        [(); 8].map(|()| node.command(&["incr", "visits"]).stdout(Stdio::piped()).spawn().unwrap());
+    let counting = [(); 8].map(|()| {
+        node.command(&["incr", "visits"])
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap()
+    });
     let mut numbers = counting.map(|incr| {
         let printed = Ran::from(incr.wait_with_output().unwrap()).ok();
         printed.trim_end().parse::<i64>().unwrap()
@@ -46,11 +58,18 @@ fn commands_that_count_at_the_same_time_get_different_numbers() {
     numbers.sort_unstable();
     assert_eq!(numbers, [1, 2, 3, 4, 5, 6, 7, 8]);
     assert_eq!(node.run(&["incr", "visits", "-10"]).ok(), "-2\n");
-    assert_eq!(node.run(&["incr", "visits", "5", "--json"]).json()["value"], 3);
+    assert_eq!(
+        node.run(&["incr", "visits", "5", "--json"]).json()["value"],
+        3
+    );
     node.run(&["incr", "limit", "--ttl", "1h"]).ok();
     assert!(node.run(&["get", "limit", "--json"]).json()["values"][0]["expires"].is_u64());
     node.run(&["put", "name", "Ada"]).ok();
-    assert_eq!(node.run(&["incr", "name"]).code, 2, "the value is not a number");
+    assert_eq!(
+        node.run(&["incr", "name"]).code,
+        2,
+        "the value is not a number"
+    );
 }
 
 #[test]
@@ -58,10 +77,16 @@ fn text_is_appended_from_the_command_line_and_from_a_pipe() {
     let node = Serving::start(&["--create"]);
     assert_eq!(node.run(&["append", "log", "one\n"]).ok(), "");
     node.run_with(&["append", "log"], b"two\n").ok();
-    assert_eq!(node.run(&["append", "log", "three\n", "--json"]).json()["length"], 14);
+    assert_eq!(
+        node.run(&["append", "log", "three\n", "--json"]).json()["length"],
+        14
+    );
     assert_eq!(node.run(&["get", "log"]).ok(), "one\ntwo\nthree\n");
     let script = node.run_with(&["shell"], b"append log\nput after x\n");
-    assert_eq!(script.code, 2, "the lines of a script are commands, not values: {script:?}");
+    assert_eq!(
+        script.code, 2,
+        "the lines of a script are commands, not values: {script:?}"
+    );
 }
 
 /// A member stores the increment of a key that it leads, but cannot confirm it while the other one is stopped.
@@ -78,13 +103,23 @@ fn an_increment_that_was_not_confirmed_is_repeated_without_counting_twice() {
     let lost = keys.iter().find_map(|key| {
         let failed = node.run(&["incr", key, "--timeout", "1s", "--json"]);
         let error: Value = serde_json::from_str(&failed.err).unwrap();
-        error["request"].as_str().map(|request| (key, request.to_owned()))
+        error["request"]
+            .as_str()
+            .map(|request| (key, request.to_owned()))
     });
     signal(other.process(), "-CONT");
     let (key, request) = lost.unwrap();
     let again: [&str; 4] = ["incr", key, "--retry", &request];
-    assert!((0..100).any(|_| node.run(&again).code == 0), "{:?}", node.run(&again));
+    assert!(
+        (0..100).any(|_| node.run(&again).code == 0),
+        "{:?}",
+        node.run(&again)
+    );
     assert_eq!(node.run(&again).ok(), "1\n");
-    assert_eq!(node.run(&["append", key, "1", "--retry", &request]).code, 2, "this is another command");
+    assert_eq!(
+        node.run(&["append", key, "1", "--retry", &request]).code,
+        2,
+        "this is another command"
+    );
     assert_eq!(node.run(&["incr", key]).ok(), "2\n");
 }

@@ -14,16 +14,25 @@ fn serves(view: &Value, node: usize, kind: &str) -> bool {
 
 #[test]
 fn orders_need_a_majority_and_carts_do_not() {
-    let mut demo = command(&["demo", "--json"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut keys, mut lines) =
-        (demo.stdin.take().unwrap(), BufReader::new(demo.stdout.take().unwrap()).lines());
+    let mut demo = command(&["demo", "--json"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let (mut keys, mut lines) = (
+        demo.stdin.take().unwrap(),
+        BufReader::new(demo.stdout.take().unwrap()).lines(),
+    );
     let mut see = |wanted: &dyn Fn(&Value) -> bool| {
         let seen = lines.by_ref().take(600).any(|line| {
             let view: Value = serde_json::from_str(&line.unwrap()).unwrap();
             assert_eq!(view["given_twice"], 0, "{view}");
             wanted(&view)
         });
-        assert!(seen, "the demo did not reach this state within five minutes");
+        assert!(
+            seen,
+            "the demo did not reach this state within five minutes"
+        );
     };
     let has_state = |view: &Value, node: usize, state: &str| view["nodes"][node]["state"] == state;
     let has_hints = |view: &Value| view["hints_pending"].as_u64() > Some(0);
@@ -34,8 +43,12 @@ fn orders_need_a_majority_and_carts_do_not() {
     see(&|view| has_state(view, 2, "up") && !has_hints(view));
     keys.write_all(b"p").unwrap();
     see(&|view| {
-        let refuses = view["nodes"][0]["orders"]["refused"].as_u64() > Some(0) && !serves(view, 0, "orders");
-        has_state(view, 0, "cut off") && refuses && serves(view, 0, "carts") && serves(view, 1, "orders")
+        let refuses =
+            view["nodes"][0]["orders"]["refused"].as_u64() > Some(0) && !serves(view, 0, "orders");
+        has_state(view, 0, "cut off")
+            && refuses
+            && serves(view, 0, "carts")
+            && serves(view, 1, "orders")
     });
     keys.write_all(b"h").unwrap();
     see(&|view| view["merged"].as_u64() > Some(0) && !has_hints(view) && serves(view, 0, "orders"));

@@ -19,8 +19,15 @@ fn a_fault_in_the_text_of_a_settings_file_is_one_line_without_that_text() {
     let file = folder.path().join("ringkeep.toml");
     std::fs::write(&file, "n = 3\nlocation = hunter2\n").unwrap();
     let refused = run(&["serve", "--config", file.to_str().unwrap()]);
-    assert_eq!((refused.code, refused.err.lines().count()), (2, 1), "{refused:?}");
-    assert!(refused.err.contains("ringkeep.toml: line 2, column "), "{refused:?}");
+    assert_eq!(
+        (refused.code, refused.err.lines().count()),
+        (2, 1),
+        "{refused:?}"
+    );
+    assert!(
+        refused.err.contains("ringkeep.toml: line 2, column "),
+        "{refused:?}"
+    );
     assert!(!refused.err.contains("hunter2"), "{refused:?}");
 }
 
@@ -29,18 +36,43 @@ fn an_error_in_a_token_file_does_not_quote_the_file() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("tokens.toml");
     std::fs::write(&file, "[shop]\ntoken = hunter2\n").unwrap();
-    let refused = run(&["token", "web", "--role", "reader", "--file", file.to_str().unwrap()]);
-    assert_eq!((refused.code, refused.err.lines().count()), (2, 1), "{refused:?}");
+    let refused = run(&[
+        "token",
+        "web",
+        "--role",
+        "reader",
+        "--file",
+        file.to_str().unwrap(),
+    ]);
+    assert_eq!(
+        (refused.code, refused.err.lines().count()),
+        (2, 1),
+        "{refused:?}"
+    );
     contains(&refused.err, &["tokens.toml: line 2, column "]);
-    assert!(!refused.err.contains("hunter2") && refused.out.is_empty(), "{refused:?}");
+    assert!(
+        !refused.err.contains("hunter2") && refused.out.is_empty(),
+        "{refused:?}"
+    );
 }
 
 #[test]
 fn a_port_in_use_is_reported_in_one_line() {
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = taken.local_addr().unwrap().to_string();
-    let refused = run(&["serve", "--create", "--listen", "127.0.0.1:0", "--admin", &address]);
-    assert_eq!((refused.code, refused.err.lines().count()), (3, 1), "{refused:?}");
+    let refused = run(&[
+        "serve",
+        "--create",
+        "--listen",
+        "127.0.0.1:0",
+        "--admin",
+        &address,
+    ]);
+    assert_eq!(
+        (refused.code, refused.err.lines().count()),
+        (3, 1),
+        "{refused:?}"
+    );
     contains(&refused.err, &["admin", &address, "in use"]);
 }
 
@@ -55,11 +87,17 @@ fn an_export_that_fails_or_is_interrupted_leaves_the_one_before() {
     let node = Serving::start(&["--create", "--set", "timeouts.peer_ms=20000"]);
     assert_eq!(node.run(&["export", name, "--bucket", "nowhere"]).code, 2);
     assert!(is_there());
-    contains(&node.run(&["export", "/dev/stdout"]).ok(), &["0 keys written to /dev/stdout"]);
+    contains(
+        &node.run(&["export", "/dev/stdout"]).ok(),
+        &["0 keys written to /dev/stdout"],
+    );
     let other = Serving::start(&["--seeds", &node.address]);
     node.until_healthy(2);
     signal(other.process(), "-STOP");
-    let mut export = node.command(&["export", name, "--timeout", "20s"]).spawn().unwrap();
+    let mut export = node
+        .command(&["export", name, "--timeout", "20s"])
+        .spawn()
+        .unwrap();
     assert!((0..LOOKS).any(|_| files() == 2), "the export did not start");
     signal(export.id(), "-INT");
     assert_eq!(export.wait().unwrap().code(), Some(130));
@@ -69,13 +107,18 @@ fn an_export_that_fails_or_is_interrupted_leaves_the_one_before() {
 #[test]
 fn a_clear_that_is_interrupted_says_how_far_it_came() {
     let node = Serving::start(&["--create"]);
-    node.run(&["bench", "--keys", "1000", "--lasting", "100ms"]).ok();
+    node.run(&["bench", "--keys", "1000", "--lasting", "100ms"])
+        .ok();
     // Fill the pipe, so that the command blocks when it reports progress for the first time, after 256 keys.
     let (result, mut full) = std::io::pipe().unwrap();
     rustix::io::ioctl_fionbio(&full, true).unwrap();
     while full.write_all(b"\n").is_ok() {}
     rustix::io::ioctl_fionbio(&full, false).unwrap();
-    let mut clear = node.command(&["buckets", "clear", "default", "--json"]).stderr(full).spawn().unwrap();
+    let mut clear = node
+        .command(&["buckets", "clear", "default", "--json"])
+        .stderr(full)
+        .spawn()
+        .unwrap();
     // This is the 113th key in order, and 64 keys are deleted at a time.
     let has_begun = |_| node.run(&["get", "bench:2"]).code == 1;
     assert!((0..2_000).any(has_begun), "the clear did not start");
@@ -84,16 +127,25 @@ fn a_clear_that_is_interrupted_says_how_far_it_came() {
     assert_eq!(clear.wait().unwrap().code(), Some(130));
     let last: Value = serde_json::from_str(result.lines().next_back().unwrap()).unwrap();
     assert_eq!(last["interrupted"], "clear");
-    let (deleted, left) =
-        (last["keys"].as_u64().unwrap(), node.run(&["scan", "--keys"]).ok().lines().count());
-    assert!(deleted >= 64 && left > 0 && deleted + left as u64 <= 1_000, "{last}, but {left} keys are left");
+    let (deleted, left) = (
+        last["keys"].as_u64().unwrap(),
+        node.run(&["scan", "--keys"]).ok().lines().count(),
+    );
+    assert!(
+        deleted >= 64 && left > 0 && deleted + left as u64 <= 1_000,
+        "{last}, but {left} keys are left"
+    );
 }
 
 #[test]
 fn top_can_be_quit_while_a_member_is_paused() {
     let node = Serving::start(&["--create"]);
     let mut top = node.command(&["top", "--json", "--every", "0"]);
-    let mut top = top.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let mut top = top
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
     let mut views = BufReader::new(top.stdout.take().unwrap()).lines();
     assert!(views.next().is_some());
     signal(node.process(), "-STOP");
@@ -108,10 +160,22 @@ fn a_script_ends_when_it_is_interrupted() {
     // If the tests run in the background, they may ignore SIGINT, and child processes inherit that.
     let shell = node.command(&["shell"]);
     let mut heeding = Command::new("env");
-    heeding.arg("--default-signal=INT").arg(shell.get_program()).args(shell.get_args());
+    heeding
+        .arg("--default-signal=INT")
+        .arg(shell.get_program())
+        .args(shell.get_args());
     heeding.env("RINGKEEP_CONNECT", node.uri());
-    let mut shell = heeding.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
-    shell.stdin.take().unwrap().write_all(b"top --limit 2 --every 10s\nput after x\n").unwrap();
+    let mut shell = heeding
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    shell
+        .stdin
+        .take()
+        .unwrap()
+        .write_all(b"top --limit 2 --every 10s\nput after x\n")
+        .unwrap();
     let mut views = BufReader::new(shell.stdout.take().unwrap()).lines();
     assert!(views.next().is_some());
     signal(shell.id(), "-INT");
@@ -124,8 +188,14 @@ fn an_export_that_is_read_in_part_is_no_failure() {
     let node = Serving::start(&["--create"]);
     node.run(&["put", "a", "1"]).ok();
     // More than a pipe buffers.
-    node.run_with(&["put", "b"], "x".repeat(1 << 20).as_bytes()).ok();
-    let mut export = node.command(&["export"]).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    node.run_with(&["put", "b"], "x".repeat(1 << 20).as_bytes())
+        .ok();
+    let mut export = node
+        .command(&["export"])
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
     let first = BufReader::new(export.stdout.take().unwrap()).lines().next();
     assert!(first.is_some());
     let ended = Ran::from(export.wait_with_output().unwrap());
@@ -143,8 +213,9 @@ fn a_command_stops_waiting_for_its_job_at_the_timeout() {
     }
     signal(other.process(), "-STOP");
     // On a busy machine, the time can be over before the job begins.
-    let mut drops =
-        buckets.into_iter().map(|bucket| node.run(&["buckets", "drop", bucket, "--timeout", "3s"]));
+    let mut drops = buckets
+        .into_iter()
+        .map(|bucket| node.run(&["buckets", "drop", bucket, "--timeout", "3s"]));
     let left = drops.find(|left| left.err.contains("continues in the background"));
     signal(other.process(), "-CONT");
     assert_eq!(left.expect("a command says that its job continues").code, 3);

@@ -13,7 +13,9 @@ impl Disk {
     fn mount() -> Self {
         let folder = tempfile::tempdir().unwrap();
         let mut mount = Command::new("mount");
-        mount.args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(folder.path());
+        mount
+            .args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"])
+            .arg(folder.path());
         assert!(mount.status().unwrap().success());
         Self(folder)
     }
@@ -34,7 +36,15 @@ impl Drop for Disk {
 fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     let disk = Disk::mount();
     let path = disk.path().join("data").display().to_string();
-    let serve = || Serving::start(&["--create", "--path", &path, "--set", "memory_bytes=16777216"]);
+    let serve = || {
+        Serving::start(&[
+            "--create",
+            "--path",
+            &path,
+            "--set",
+            "memory_bytes=16777216",
+        ])
+    };
     let mut node = serve();
     let value = vec![b'x'; 1 << 20];
     let put = |node: &Serving, key: usize| node.run_with(&["put", &format!("k{key}")], &value);
@@ -58,8 +68,14 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     let status = node.run(&["status", "--json"]);
     assert_eq!(status.code, 4, "{status:?}");
     contains(&status.out, &["the disk is full", "\"available\":false"]);
-    contains(&node.fetch("/metrics"), &["ringkeep_problem{kind=\"disk_full\"} 1"]);
-    contains(&node.fetch("/ready"), &["HTTP/1.1 503 ", "the disk is full"]);
+    contains(
+        &node.fetch("/metrics"),
+        &["ringkeep_problem{kind=\"disk_full\"} 1"],
+    );
+    contains(
+        &node.fetch("/ready"),
+        &["HTTP/1.1 503 ", "the disk is full"],
+    );
 
     // With a full disk, the node can still be read, restarted and emptied.
     assert_eq!(node.terminate(), Some(0));
@@ -71,6 +87,11 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     // The space returns table by table, so the first write can fill the disk again.
     let written = |_| !refused(&put(&node, 0)) && !refused(&node.run(&["status"]));
     assert!((0..2_000).any(written), "{:?}", node.run(&["status"]));
-    assert!(!node.run(&["status", "--json"]).ok().contains("the disk is full"));
+    assert!(
+        !node
+            .run(&["status", "--json"])
+            .ok()
+            .contains("the disk is full")
+    );
     contains(&node.fetch("/ready"), &["HTTP/1.1 200 "]);
 }

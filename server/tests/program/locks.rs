@@ -17,7 +17,9 @@ impl Holder {
     fn start(node: &Serving, options: &[&str], script: &str) -> Self {
         let lock = [&["lock", "report"], options, &["--", "sh", "-c", script]].concat();
         let mut lock = node.command(&lock);
-        lock.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        lock.stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
         // In the background, even if the tests run in a terminal.
         lock.process_group(0);
         let mut child = lock.spawn().unwrap();
@@ -33,7 +35,10 @@ impl Holder {
         drop(self.child.stdin.take());
         let mut rest = String::new();
         self.output.read_to_string(&mut rest).unwrap();
-        Ran { out: rest, ..Ran::from(self.child.wait_with_output().unwrap()) }
+        Ran {
+            out: rest,
+            ..Ran::from(self.child.wait_with_output().unwrap())
+        }
     }
 }
 
@@ -41,14 +46,28 @@ impl Holder {
 fn a_lock_is_held_while_the_command_runs_and_its_fence_rises() {
     let node = Serving::start(&["--create"]);
     // The script ends when its input does.
-    let first = Holder::start(&node, &[], "echo begun; read end; echo $RINGKEEP_FENCE; exit 7");
-    let second = ["lock", "report", "--wait", "0", "--", "sh", "-c", "echo $RINGKEEP_FENCE"];
+    let first = Holder::start(
+        &node,
+        &[],
+        "echo begun; read end; echo $RINGKEEP_FENCE; exit 7",
+    );
+    let second = [
+        "lock",
+        "report",
+        "--wait",
+        "0",
+        "--",
+        "sh",
+        "-c",
+        "echo $RINGKEEP_FENCE",
+    ];
     let refused = node.run(&second);
     assert_eq!((refused.code, refused.out.as_str()), (4, ""));
     contains(&refused.err, &["another process holds the lock \"report\""]);
     let first = first.end();
     assert_eq!(first.code, 7, "{first:?}");
-    let fences = [first.out, node.run(&second).ok()].map(|fence| fence.trim_end().parse::<u64>().unwrap());
+    let fences =
+        [first.out, node.run(&second).ok()].map(|fence| fence.trim_end().parse::<u64>().unwrap());
     assert!(fences.is_sorted() && fences[0] != fences[1], "{fences:?}");
 }
 
@@ -60,7 +79,16 @@ fn a_command_gets_the_signals_of_the_program_that_holds_its_lock() {
     signal(holder.child.id(), "-TERM");
     let ended = holder.end();
     assert_eq!((ended.code, ended.out.as_str()), (5, "stopped\n"));
-    let killed = node.run(&["lock", "report", "--wait", "0", "--", "sh", "-c", "kill -KILL $$"]);
+    let killed = node.run(&[
+        "lock",
+        "report",
+        "--wait",
+        "0",
+        "--",
+        "sh",
+        "-c",
+        "kill -KILL $$",
+    ]);
     assert_eq!(killed.code, 128 + 9, "{killed:?}");
 }
 
@@ -68,7 +96,11 @@ fn a_command_gets_the_signals_of_the_program_that_holds_its_lock() {
 fn signals_reach_the_child_processes_of_a_command() {
     let node = Serving::start(&["--create"]);
     for start in ["", "exec setsid"] {
-        let holder = Holder::start(&node, &[], &format!("{start} sh -c 'echo begun; sleep 600; echo after'"));
+        let holder = Holder::start(
+            &node,
+            &[],
+            &format!("{start} sh -c 'echo begun; sleep 600; echo after'"),
+        );
         signal(holder.child.id(), "-TERM");
         // The output ends when the last process has closed it.
         let ended = holder.end();
@@ -79,9 +111,19 @@ fn signals_reach_the_child_processes_of_a_command() {
 #[test]
 fn a_command_inherits_which_signals_are_ignored() {
     let node = Serving::start(&["--create"]);
-    let lock = node.command(&["lock", "report", "--", "sh", "-c", "kill -HUP $$; echo alive"]);
+    let lock = node.command(&[
+        "lock",
+        "report",
+        "--",
+        "sh",
+        "-c",
+        "kill -HUP $$; echo alive",
+    ]);
     let mut ignoring = Command::new("env");
-    ignoring.arg("--ignore-signal=HUP").arg(lock.get_program()).args(lock.get_args());
+    ignoring
+        .arg("--ignore-signal=HUP")
+        .arg(lock.get_program())
+        .args(lock.get_args());
     ignoring.env("RINGKEEP_CONNECT", node.uri());
     assert_eq!(Ran::from(ignoring.output().unwrap()).ok(), "alive\n");
 }
@@ -89,7 +131,11 @@ fn a_command_inherits_which_signals_are_ignored() {
 #[test]
 fn a_command_is_ended_when_its_lock_is_lost() {
     let node = Serving::start(&["--create"]);
-    let holder = Holder::start(&node, &["--ttl", "10s"], "echo begun; sleep 600; echo after");
+    let holder = Holder::start(
+        &node,
+        &["--ttl", "10s"],
+        "echo begun; sleep 600; echo after",
+    );
     node.run(&["delete", "report"]).ok();
     let ended = holder.end();
     assert_eq!(ended.code, 3);
@@ -104,9 +150,19 @@ fn a_command_that_cannot_run_leaves_no_lock() {
         assert_eq!(refused.code, code);
         contains(&refused.err, &["cannot run ", program]);
     }
-    node.run(&["lock", "report", "--wait", "0", "--", "true"]).ok();
-    assert_eq!(node.run(&["lock", "report"]).code, 2, "the command to run is missing");
-    assert_eq!(node.run(&["lock", "report", "--ttl", "1ms", "--", "true"]).code, 2, "the ttl is too short");
+    node.run(&["lock", "report", "--wait", "0", "--", "true"])
+        .ok();
+    assert_eq!(
+        node.run(&["lock", "report"]).code,
+        2,
+        "the command to run is missing"
+    );
+    assert_eq!(
+        node.run(&["lock", "report", "--ttl", "1ms", "--", "true"])
+            .code,
+        2,
+        "the ttl is too short"
+    );
 }
 
 #[test]

@@ -1,6 +1,9 @@
 //! Tests of the program `ringkeep`: its commands, its servers and its Redis gateway.
 
-#![expect(clippy::unwrap_used, reason = "a test that finds something else than it expects fails")]
+#![expect(
+    clippy::unwrap_used,
+    reason = "a test that finds something else than it expects fails"
+)]
 
 mod backup;
 mod browser;

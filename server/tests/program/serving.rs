@@ -24,7 +24,13 @@ pub(crate) fn command(arguments: &[&str]) -> Command {
 
 /// Sends a signal to a process.
 pub(crate) fn signal(process: u32, name: &str) {
-    assert!(Command::new("kill").args([name, &process.to_string()]).status().unwrap().success());
+    assert!(
+        Command::new("kill")
+            .args([name, &process.to_string()])
+            .status()
+            .unwrap()
+            .success()
+    );
 }
 
 /// A running node on free ports. Dropping it kills it.
@@ -49,17 +55,37 @@ impl Serving {
 
     /// Like `start`, with additional environment variables.
     pub(crate) fn start_in(arguments: &[&str], environment: &[(&str, &str)]) -> Self {
-        let always = ["serve", "--json", "--listen", "127.0.0.1:0", "--redis", "127.0.0.1:0"];
+        let always = [
+            "serve",
+            "--json",
+            "--listen",
+            "127.0.0.1:0",
+            "--redis",
+            "127.0.0.1:0",
+        ];
         let mut serve = command(&always);
         serve.args(["--admin", "127.0.0.1:0"]);
         // A busy machine can stand still for seconds.
-        serve.envs([("RINGKEEP_TIMEOUT_MS", "60000"), ("RINGKEEP_TIMEOUTS_PEER_MS", "20000")]);
+        serve.envs([
+            ("RINGKEEP_TIMEOUT_MS", "60000"),
+            ("RINGKEEP_TIMEOUTS_PEER_MS", "20000"),
+        ]);
         serve.env("RINGKEEP_TIMEOUTS_CONNECT_MS", "10000");
-        serve.args(arguments).envs(environment.iter().copied()).stdout(Stdio::piped());
+        serve
+            .args(arguments)
+            .envs(environment.iter().copied())
+            .stdout(Stdio::piped());
         let mut child = serve.spawn().unwrap();
         let log = BufReader::new(child.stdout.take().unwrap());
         let (address, redis, admin, id) = Default::default();
-        let mut serving = Self { child, log, address, redis, admin, id };
+        let mut serving = Self {
+            child,
+            log,
+            address,
+            redis,
+            admin,
+            id,
+        };
         let first = serving.wait_for("listening");
         let text = |name: &str| first[name].as_str().unwrap().to_owned();
         (serving.address, serving.redis) = (text("address"), text("redis"));
@@ -85,7 +111,10 @@ impl Serving {
     fn wait_for_line(&mut self, name: &str, is_wanted: impl Fn(&Value) -> bool) -> Value {
         loop {
             let mut line = String::new();
-            assert!(self.log.read_line(&mut line).unwrap() > 0, "the node ended before it printed {name}");
+            assert!(
+                self.log.read_line(&mut line).unwrap() > 0,
+                "the node ended before it printed {name}"
+            );
             let line: Value = serde_json::from_str(&line).unwrap();
             if is_wanted(&line) {
                 return line;
@@ -113,8 +142,12 @@ impl Serving {
     /// Runs a command with standard input.
     pub(crate) fn run_with(&self, arguments: &[&str], input: &[u8]) -> Ran {
         let mut command = self.command(arguments);
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
         // Fails if the command ends before it has read everything.
         let _written = child.stdin.take().unwrap().write_all(input);
         Ran::from(child.wait_with_output().unwrap())
@@ -124,7 +157,11 @@ impl Serving {
     pub(crate) fn fetch(&self, path: &str) -> String {
         let mut stream = TcpStream::connect(&self.admin).unwrap();
         let host = &self.admin;
-        write!(stream, "GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n").unwrap();
+        write!(
+            stream,
+            "GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n"
+        )
+        .unwrap();
         let mut answer = String::new();
         stream.read_to_string(&mut answer).unwrap();
         answer
@@ -135,7 +172,8 @@ impl Serving {
         let healthy = |_| {
             let status = self.run(&["status", "--json"]);
             let status: Value = serde_json::from_str(&status.out).unwrap_or_default();
-            status["health"] == "healthy" && status["members"].as_array().map(Vec::len) == Some(members)
+            status["health"] == "healthy"
+                && status["members"].as_array().map(Vec::len) == Some(members)
         };
         assert!((0..2_000).any(healthy), "{:?}", self.run(&["status"]));
     }
@@ -171,7 +209,11 @@ pub(crate) struct Ran {
 impl From<Output> for Ran {
     fn from(output: Output) -> Self {
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-        Self { code: output.status.code().unwrap_or(-1), out: text(output.stdout), err: text(output.stderr) }
+        Self {
+            code: output.status.code().unwrap_or(-1),
+            out: text(output.stdout),
+            err: text(output.stderr),
+        }
     }
 }
 

@@ -42,7 +42,10 @@ fn the_shell_completes_and_remembers() {
     let node = Serving::start(&["--create"]);
     let terminal = Terminal::start(&["shell"], &node.address);
     terminal.prompts();
-    terminal.enter(&["pu", "Tab", "'a greeting' hello"], "ringkeep> put 'a greeting' hello");
+    terminal.enter(
+        &["pu", "Tab", "'a greeting' hello"],
+        "ringkeep> put 'a greeting' hello",
+    );
     terminal.enter(&["sc", "Tab"], "ringkeep> scan");
     terminal.see(&["a greeting", "a cluster of 1"]);
     terminal.enter(&["get a", "Tab"], "ringkeep> get 'a greeting'");
@@ -90,7 +93,10 @@ fn progress_bars_appear_only_on_a_terminal() {
     assert_eq!(node.run(&["repair"]).err, "");
     let terminal = Terminal::start(&["repair"], &node.address);
     terminal.see(&["##########] 100%", "repair done", "ended with 0"]);
-    let terminal = Terminal::start(&["bench", "--keys", "1000", "--lasting", "100ms"], &node.address);
+    let terminal = Terminal::start(
+        &["bench", "--keys", "1000", "--lasting", "100ms"],
+        &node.address,
+    );
     terminal.see(&["[", "%  ", "99.9%", "ended with 0"]);
     let terminal = Terminal::start(&["buckets", "clear", "default"], &node.address);
     terminal.see(&["768 keys\n1000 keys deleted", "ended with 0"]);
@@ -102,19 +108,31 @@ fn a_command_that_holds_a_lock_gets_ctrl_c_once() {
     let node = Serving::start(&["--create"]);
     let script = "'trap \"echo caught\" INT; trap \"echo asked\" USR1; echo begun; \
                   read name </dev/tty; echo $name $PPID; while :; do sleep 0.1; done'";
-    let terminal =
-        Terminal::start(&["lock", "report", "--", "sh", "-c", script, "</dev/null"], &node.address);
+    let terminal = Terminal::start(
+        &["lock", "report", "--", "sh", "-c", script, "</dev/null"],
+        &node.address,
+    );
     terminal.see(&["begun"]);
     // The command can read from the terminal, and prints the process id of `ringkeep lock`.
     terminal.press(&["parent", "Enter"]);
     terminal.see(&["parent "]);
     let screen = terminal.screen();
-    let lock = screen.lines().find_map(|line| line.strip_prefix("parent ")).unwrap().trim().parse().unwrap();
+    let lock = screen
+        .lines()
+        .find_map(|line| line.strip_prefix("parent "))
+        .unwrap()
+        .trim()
+        .parse()
+        .unwrap();
     // This is what Ctrl-C sends to `ringkeep lock`. It must not pass it on.
     signal(lock, "-INT");
     signal(lock, "-USR1");
     terminal.see(&["asked"]);
-    assert!(!terminal.screen().contains("caught"), "{}", terminal.screen());
+    assert!(
+        !terminal.screen().contains("caught"),
+        "{}",
+        terminal.screen()
+    );
     terminal.press(&["C-c"]);
     terminal.see(&["caught"]);
 }

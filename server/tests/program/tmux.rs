@@ -19,21 +19,45 @@ pub(crate) struct Terminal {
 impl Terminal {
     /// Runs the program in a new terminal, connected to the node at `address`.
     pub(crate) fn start(arguments: &[&str], address: &str) -> Self {
-        let server = format!("ringkeep-{}-{}", std::process::id(), TERMINALS.fetch_add(1, Ordering::Relaxed));
-        let terminal = Self { server, home: tempfile::tempdir().unwrap() };
+        let server = format!(
+            "ringkeep-{}-{}",
+            std::process::id(),
+            TERMINALS.fetch_add(1, Ordering::Relaxed)
+        );
+        let terminal = Self {
+            server,
+            home: tempfile::tempdir().unwrap(),
+        };
         let run = format!("{PROGRAM} {}; echo ended with $?; cat", arguments.join(" "));
         let home = format!("HOME={}", terminal.home.path().display());
         let ring = format!("RINGKEEP_CONNECT=ringkeep://{address}?timeout=60s");
         let size = ["-x", "110", "-y", "40"];
         terminal.tmux(
-            &[&["-f", "/dev/null", "new-session", "-d", "-e", &home, "-e", &ring], &size[..], &[&run]]
-                .concat(),
+            &[
+                &[
+                    "-f",
+                    "/dev/null",
+                    "new-session",
+                    "-d",
+                    "-e",
+                    &home,
+                    "-e",
+                    &ring,
+                ],
+                &size[..],
+                &[&run],
+            ]
+            .concat(),
         );
         terminal
     }
 
     fn tmux(&self, arguments: &[&str]) -> String {
-        let output = Command::new("tmux").args(["-L", &self.server]).args(arguments).output().unwrap();
+        let output = Command::new("tmux")
+            .args(["-L", &self.server])
+            .args(arguments)
+            .output()
+            .unwrap();
         assert!(output.status.success(), "{arguments:?}: {output:?}");
         String::from_utf8(output.stdout).unwrap()
     }
@@ -72,13 +96,19 @@ impl Terminal {
             let screen = self.screen();
             parts.iter().all(|part| screen.contains(part))
         });
-        assert!(seen, "the terminal does not show {parts:?}, but\n{}", self.screen());
+        assert!(
+            seen,
+            "the terminal does not show {parts:?}, but\n{}",
+            self.screen()
+        );
     }
 }
 
 impl Drop for Terminal {
     fn drop(&mut self) {
         // Fails if the server has already ended.
-        let _ended = Command::new("tmux").args(["-L", &self.server, "kill-server"]).output();
+        let _ended = Command::new("tmux")
+            .args(["-L", &self.server, "kill-server"])
+            .output();
     }
 }

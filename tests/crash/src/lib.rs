@@ -18,7 +18,10 @@ const KEYS: u64 = 400;
 
 /// Opens the directory with small memtables, so that a short run flushes and compacts.
 pub fn open(path: &Path, durability: Durability) -> Result<DiskEngine> {
-    let settings = Settings { durability, ..Settings::default() };
+    let settings = Settings {
+        durability,
+        ..Settings::default()
+    };
     let mut settings = DiskSettings::new(&settings, boot_id());
     settings.memtable_bytes = 128 << 10;
     settings.sync_interval = Duration::from_millis(20);
@@ -45,7 +48,10 @@ fn value(writer: u8, batch: u64) -> Bytes {
 pub fn write(engine: &dyn Engine, writer: u8, number: u64) -> Result<Lsn> {
     let mut batch = Batch::new();
     batch.put(key(writer, number), value(writer, number));
-    batch.put(key(writer, number.wrapping_mul(31)), value(writer, number + 1));
+    batch.put(
+        key(writer, number.wrapping_mul(31)),
+        value(writer, number + 1),
+    );
     batch.delete(key(writer, number + KEYS / 2));
     batch.put(last_key(writer), Bytes::from(number.to_be_bytes().to_vec()));
     engine.apply(batch)
@@ -56,8 +62,12 @@ pub fn write(engine: &dyn Engine, writer: u8, number: u64) -> Result<Lsn> {
 /// # Errors
 /// `Corruption` if the stored number is too short.
 pub fn last(engine: &dyn Engine, writer: u8) -> Result<u64> {
-    let Some(value) = engine.get(&last_key(writer))? else { return Ok(0) };
-    let bytes = value.first_chunk().ok_or_else(|| Error::corrupt("the writer's number is torn"))?;
+    let Some(value) = engine.get(&last_key(writer))? else {
+        return Ok(0);
+    };
+    let bytes = value
+        .first_chunk()
+        .ok_or_else(|| Error::corrupt("the writer's number is torn"))?;
     Ok(u64::from_be_bytes(*bytes))
 }
 
@@ -75,7 +85,10 @@ pub fn check(engine: &dyn Engine, writer: u8, acknowledged: u64) -> Result<()> {
     let mut expected = BTreeMap::new();
     for number in 1..=last {
         expected.insert(key(writer, number), value(writer, number));
-        expected.insert(key(writer, number.wrapping_mul(31)), value(writer, number + 1));
+        expected.insert(
+            key(writer, number.wrapping_mul(31)),
+            value(writer, number + 1),
+        );
         expected.remove(&key(writer, number + KEYS / 2));
     }
     let page = engine.scan(&[1, writer], &last_key(writer), usize::MAX, usize::MAX)?;

@@ -24,11 +24,17 @@ fn main() -> ExitCode {
 
 fn run() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
-    let path = arguments.next().ok_or_else(|| Error::invalid("which directory?"))?;
+    let path = arguments
+        .next()
+        .ok_or_else(|| Error::invalid("which directory?"))?;
     let durability = match arguments.next().as_deref() {
         Some("sync") => Durability::Sync,
         Some("interval") => Durability::Interval,
-        other => return Err(Error::invalid(format!("durability {other:?} is not sync or interval"))),
+        other => {
+            return Err(Error::invalid(format!(
+                "durability {other:?} is not sync or interval"
+            )));
+        }
     };
     let engine = Arc::new(open(Path::new(&path), durability)?);
     std::thread::scope(|scope| {
@@ -40,15 +46,18 @@ fn run() -> Result<()> {
                 })
             })
             .collect();
-        writers
-            .into_iter()
-            .try_for_each(|writer| writer.join().unwrap_or_else(|_| Err(Error::invalid("a writer panicked"))))
+        writers.into_iter().try_for_each(|writer| {
+            writer
+                .join()
+                .unwrap_or_else(|_| Err(Error::invalid("a writer panicked")))
+        })
     })
 }
 
 fn write_for_ever(engine: &DiskEngine, writer: u8) -> Result<()> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().build().map_err(|error| Error::io("runtime", error))?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .map_err(|error| Error::io("runtime", error))?;
     let mut number = last(engine, writer)?;
     loop {
         number += 1;
@@ -58,6 +67,9 @@ fn write_for_ever(engine: &DiskEngine, writer: u8) -> Result<()> {
         }
         // One system call per line, so the reader gets a whole line or nothing.
         let line = format!("{writer} {number}\n");
-        std::io::stdout().lock().write_all(line.as_bytes()).map_err(|error| Error::io("stdout", error))?;
+        std::io::stdout()
+            .lock()
+            .write_all(line.as_bytes())
+            .map_err(|error| Error::io("stdout", error))?;
     }
 }

@@ -12,7 +12,10 @@ use ringkeep_crash::{WRITERS, check, last, open};
 use ringkeep_storage::Engine;
 
 fn kills() -> u64 {
-    std::env::var("RINGKEEP_KILLS").ok().and_then(|text| text.parse().ok()).unwrap_or(10)
+    std::env::var("RINGKEEP_KILLS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(10)
 }
 
 /// Pseudo-random number from a seed (SplitMix64). Chooses the moment of each kill.
@@ -37,7 +40,10 @@ fn run_and_kill(path: &Path, durability: &str, lines: u64) -> [u64; WRITERS as u
     let mut acknowledged = [0; WRITERS as usize];
     let mut hear = |line: &str| {
         // The kill may cut off the last line. Its batch does not count as acknowledged.
-        if let Some((writer, number)) = line.strip_suffix('\n').and_then(|line| line.split_once(' ')) {
+        if let Some((writer, number)) = line
+            .strip_suffix('\n')
+            .and_then(|line| line.split_once(' '))
+        {
             acknowledged[writer.parse::<usize>().unwrap()] = number.parse().unwrap();
         }
     };
@@ -46,7 +52,12 @@ fn run_and_kill(path: &Path, durability: &str, lines: u64) -> [u64; WRITERS as u
         line.clear();
         if output.read_line(&mut line).unwrap() == 0 {
             let mut error = String::new();
-            child.stderr.take().unwrap().read_to_string(&mut error).unwrap();
+            child
+                .stderr
+                .take()
+                .unwrap()
+                .read_to_string(&mut error)
+                .unwrap();
             panic!("the writer ended by itself: {error}");
         }
         hear(&line);
@@ -67,7 +78,11 @@ fn kill_again_and_again(durability: Durability, name: &str) {
     let mut promised = [0; WRITERS as usize];
     for round in 0..kills() {
         // Every fifth round kills during startup; the others mostly hit flushes and compactions.
-        let lines = if round % 5 == 4 { 0 } else { mix(round) % 1_500 };
+        let lines = if round % 5 == 4 {
+            0
+        } else {
+            mix(round) % 1_500
+        };
         let acknowledged = run_and_kill(&path, name, lines);
         for (promised, acknowledged) in promised.iter_mut().zip(acknowledged) {
             *promised = (*promised).max(acknowledged);
@@ -83,15 +98,21 @@ fn kill_again_and_again(durability: Durability, name: &str) {
             "the operating system was not restarted, so nothing is lost"
         );
         for (writer, promised) in (0..WRITERS).zip(promised) {
-            check(&engine, writer, promised).unwrap_or_else(|error| panic!("round {round}: {error}"));
+            check(&engine, writer, promised)
+                .unwrap_or_else(|error| panic!("round {round}: {error}"));
         }
         if round % 4 == 1 {
             engine.close().unwrap();
         }
     }
     let engine = open(&path, durability).unwrap();
-    let written: u64 = (0..WRITERS).map(|writer| last(&engine, writer).unwrap()).sum();
-    assert!(written > kills() * 100, "only {written} batches: the kill came too early");
+    let written: u64 = (0..WRITERS)
+        .map(|writer| last(&engine, writer).unwrap())
+        .sum();
+    assert!(
+        written > kills() * 100,
+        "only {written} batches: the kill came too early"
+    );
 }
 
 #[test]

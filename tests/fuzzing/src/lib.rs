@@ -8,7 +8,11 @@ use proptest::sample::{Index, select};
 /// Runs this number of cases in tests whose cases take long, unless `PROPTEST_CASES` sets another.
 pub fn cases(cases: u32) -> ProptestConfig {
     let config = ProptestConfig::default();
-    if std::env::var_os("PROPTEST_CASES").is_some() { config } else { ProptestConfig { cases, ..config } }
+    if std::env::var_os("PROPTEST_CASES").is_some() {
+        config
+    } else {
+        ProptestConfig { cases, ..config }
+    }
 }
 
 /// Positions, each with the number of bytes to remove and the bytes to insert.
@@ -31,11 +35,13 @@ pub fn any_damage() -> impl Strategy<Value = Damage> {
 impl Damage {
     /// Returns a corrupted copy of the input.
     pub fn of(&self, bytes: &[u8]) -> Vec<u8> {
-        self.0.iter().fold(bytes.to_vec(), |mut bytes, (at, (gone, new))| {
-            let at = at.index(bytes.len() + 1);
-            let end = at.saturating_add(*gone).min(bytes.len());
-            bytes.splice(at..end, new.iter().copied());
-            bytes
-        })
+        self.0
+            .iter()
+            .fold(bytes.to_vec(), |mut bytes, (at, (gone, new))| {
+                let at = at.index(bytes.len() + 1);
+                let end = at.saturating_add(*gone).min(bytes.len());
+                bytes.splice(at..end, new.iter().copied());
+                bytes
+            })
     }
 }

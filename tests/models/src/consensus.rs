@@ -81,7 +81,11 @@ impl Model for World {
 
     fn init_states(&self) -> Vec<State> {
         let acceptor = (Acceptor::default(), Acceptor::default().encode());
-        let seat = AcceptorState { attempt: None, attempts: 0, accepting: false };
+        let seat = AcceptorState {
+            attempt: None,
+            attempts: 0,
+            accepting: false,
+        };
         vec![State {
             acceptors: vec![acceptor; usize::try_from(ACCEPTORS).unwrap()],
             proposers: vec![seat; 2],
@@ -99,15 +103,23 @@ impl Model for World {
         }
         for message in &state.sent {
             if matches!(message, Message::Prepare(_) | Message::Accept(..)) {
-                actions.extend((0..state.acceptors.len()).map(|to| Action::Ask(to, message.clone())));
+                actions
+                    .extend((0..state.acceptors.len()).map(|to| Action::Ask(to, message.clone())));
             }
         }
         for (proposer, seat) in state.proposers.iter().enumerate() {
-            let answers: Vec<(u32, &Message)> =
-                state.sent.iter().filter_map(|message| Some((seat.hears(message)?, message))).collect();
+            let answers: Vec<(u32, &Message)> = state
+                .sent
+                .iter()
+                .filter_map(|message| Some((seat.hears(message)?, message)))
+                .collect();
             for (at, (from, first)) in answers.iter().enumerate() {
-                let others = answers.iter().skip(at + 1).filter(|(other, _)| other != from);
-                let pair = |second: &Message| Action::Answer(proposer, [(*first).clone(), second.clone()]);
+                let others = answers
+                    .iter()
+                    .skip(at + 1)
+                    .filter(|(other, _)| other != from);
+                let pair =
+                    |second: &Message| Action::Answer(proposer, [(*first).clone(), second.clone()]);
                 actions.extend(others.map(|(_, second)| pair(second)));
             }
         }
@@ -135,16 +147,23 @@ impl Model for World {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("at most one value is decided", |_, state: &State| state.decided.len() <= 1),
+            Property::always("at most one value is decided", |_, state: &State| {
+                state.decided.len() <= 1
+            }),
             Property::always("a decided value was proposed", |_, state: &State| {
-                state.decided.iter().all(|value| (0..2).any(|proposer| own_value(proposer) == *value))
+                state
+                    .decided
+                    .iter()
+                    .all(|value| (0..2).any(|proposer| own_value(proposer) == *value))
             }),
-            Property::sometimes("the first proposer's value is decided", |_, state: &State| {
-                state.decided.contains(&own_value(0))
-            }),
-            Property::sometimes("the second proposer's value is decided", |_, state: &State| {
-                state.decided.contains(&own_value(1))
-            }),
+            Property::sometimes(
+                "the first proposer's value is decided",
+                |_, state: &State| state.decided.contains(&own_value(0)),
+            ),
+            Property::sometimes(
+                "the second proposer's value is decided",
+                |_, state: &State| state.decided.contains(&own_value(1)),
+            ),
         ]
     }
 }
@@ -166,13 +185,21 @@ impl World {
         let seat = &mut state.proposers[proposer];
         seat.attempts += 1;
         let ballot = match self.flaw {
-            Flaw::ReusesBallot => Ballot { round: 1, node: NodeNumber(1) },
-            _ => {
-                Ballot { round: seat.attempts.into(), node: NodeNumber(u32::try_from(proposer).unwrap() + 1) }
-            }
+            Flaw::ReusesBallot => Ballot {
+                round: 1,
+                node: NodeNumber(1),
+            },
+            _ => Ballot {
+                round: seat.attempts.into(),
+                node: NodeNumber(u32::try_from(proposer).unwrap() + 1),
+            },
         };
         seat.accepting = false;
-        seat.attempt = Some(Proposer::new(ballot, usize::try_from(ACCEPTORS).unwrap(), own_value(proposer)));
+        seat.attempt = Some(Proposer::new(
+            ballot,
+            usize::try_from(ACCEPTORS).unwrap(),
+            own_value(proposer),
+        ));
         state.sent.insert(Message::Prepare(ballot));
     }
 
@@ -183,7 +210,11 @@ impl World {
             Message::Prepare(ballot) => {
                 let Promise { promised, accepted } = memory.prepare(ballot);
                 let accepted = accepted.map(|vote| (vote.ballot, vote.value));
-                (ballot, promised, Message::Promise(ballot, from, promised, accepted))
+                (
+                    ballot,
+                    promised,
+                    Message::Promise(ballot, from, promised, accepted),
+                )
             }
             Message::Accept(ballot, value) => {
                 let promised = memory.accept(ballot, value);
@@ -202,14 +233,22 @@ impl World {
 
     fn answer(&self, state: &mut State, proposer: usize, messages: &[Message; 2]) {
         let seat = &mut state.proposers[proposer];
-        let Some(attempt) = &mut seat.attempt else { return };
+        let Some(attempt) = &mut seat.attempt else {
+            return;
+        };
         let mut decided = seat.accepting.then(|| attempt.clone());
         for message in messages {
             let step = match (message, &mut decided) {
                 (Message::Promise(_, from, promised, accepted), None) => {
                     let accepted = accepted.clone().filter(|_| self.flaw != Flaw::IgnoresVotes);
                     let accepted = accepted.map(|(ballot, value)| Vote { ballot, value });
-                    attempt.take_promise(NodeNumber(*from), Promise { promised: *promised, accepted })
+                    attempt.take_promise(
+                        NodeNumber(*from),
+                        Promise {
+                            promised: *promised,
+                            accepted,
+                        },
+                    )
                 }
                 // Counts votes on a copy: the attempt itself stays unchanged, which reduces the number of
                 // states.
@@ -234,7 +273,11 @@ impl World {
 
 #[test]
 fn one_value_is_decided_despite_lost_messages_and_crashes() {
-    let world = World { attempts: [1, 1], crashes: 1, flaw: Flaw::None };
+    let world = World {
+        attempts: [1, 1],
+        crashes: 1,
+        flaw: Flaw::None,
+    };
     let checker = world.checker().spawn_bfs().join();
     checker.assert_properties();
     assert!(
@@ -246,9 +289,21 @@ fn one_value_is_decided_despite_lost_messages_and_crashes() {
 
 #[test]
 fn planted_flaws_are_seen() {
-    for (flaw, crashes) in [(Flaw::AnswersBeforeDisk, 1), (Flaw::IgnoresVotes, 0), (Flaw::ReusesBallot, 0)] {
-        let world = World { attempts: [1, 1], crashes, flaw };
-        let checker = world.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
+    for (flaw, crashes) in [
+        (Flaw::AnswersBeforeDisk, 1),
+        (Flaw::IgnoresVotes, 0),
+        (Flaw::ReusesBallot, 0),
+    ] {
+        let world = World {
+            attempts: [1, 1],
+            crashes,
+            flaw,
+        };
+        let checker = world
+            .checker()
+            .finish_when(HasDiscoveries::AnyFailures)
+            .spawn_bfs()
+            .join();
         let found = checker.discovery("at most one value is decided");
         assert!(found.is_some(), "the checker did not find {flaw:?}");
     }

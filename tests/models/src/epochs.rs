@@ -85,27 +85,49 @@ impl World {
     fn new(flaw: Flaw) -> Self {
         let bucket = |name: &str| BucketSettings::eventual(name, Replicas::Count(3));
         let members = (0..NODES).map(member).collect();
-        let first =
-            Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket("default"), members, true).unwrap();
+        let first = Topology::found(
+            ClusterId([1; 16]),
+            [2; 16],
+            1,
+            bucket("default"),
+            members,
+            true,
+        )
+        .unwrap();
         let changes = [
             TopologyChange::Leave("node0".to_owned()),
             TopologyChange::Leave("node1".to_owned()),
             TopologyChange::CreateBucket(bucket("one")),
             TopologyChange::CreateBucket(bucket("other")),
         ];
-        let mut world = Self { flaw, topologies: vec![first], proposals: Vec::new() };
+        let mut world = Self {
+            flaw,
+            topologies: vec![first],
+            proposals: Vec::new(),
+        };
         while let Some(topology) = world.topologies.get(world.proposals.len()).cloned() {
             let mut proposals = [None; PROPOSERS.len()];
             for (at, change) in changes.iter().enumerate() {
                 if u64::try_from(at / 2).unwrap() + 1 == topology.epoch.number {
                     proposals[at] = Some(u8::try_from(world.topologies.len()).unwrap());
-                    world.topologies.push(change.apply(&topology).unwrap().unwrap());
+                    world
+                        .topologies
+                        .push(change.apply(&topology).unwrap().unwrap());
                 }
             }
             world.proposals.push(proposals);
         }
-        let voters = |at: usize| world.topologies[at].voters.iter().map(|voter| voter.0).collect::<Vec<_>>();
-        assert_eq!([voters(0), voters(1), voters(2)], [[1, 2, 3], [2, 3, 4], [1, 3, 4]]);
+        let voters = |at: usize| {
+            world.topologies[at]
+                .voters
+                .iter()
+                .map(|voter| voter.0)
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(
+            [voters(0), voters(1), voters(2)],
+            [[1, 2, 3], [2, 3, 4], [1, 3, 4]]
+        );
         world
     }
 
@@ -114,7 +136,11 @@ impl World {
     }
 
     fn voters(&self, attempt: usize, under: u8) -> &[NodeNumber] {
-        let under = if self.flaw == Flaw::FormerVotersCount && attempt == 2 { 0 } else { under };
+        let under = if self.flaw == Flaw::FormerVotersCount && attempt == 2 {
+            0
+        } else {
+            under
+        };
         &self.topologies[usize::from(under)].voters
     }
 
@@ -127,7 +153,10 @@ impl World {
         vote: impl FnOnce(&mut Chain, Decree) -> T,
     ) -> Option<T> {
         let topology = self.known(state, voter);
-        let decree = Decree { cluster: topology.cluster, epoch: decree };
+        let decree = Decree {
+            cluster: topology.cluster,
+            epoch: decree,
+        };
         let admitted = admit(decree, Some(topology), Some(number(voter)), None).is_ok();
         let flawed = match self.flaw {
             Flaw::None => false,
@@ -138,7 +167,11 @@ impl World {
             return None;
         }
         let stored = &state.votes[voter];
-        let mut chain = if stored.is_empty() { Chain::default() } else { Chain::decode(stored).unwrap() };
+        let mut chain = if stored.is_empty() {
+            Chain::default()
+        } else {
+            Chain::decode(stored).unwrap()
+        };
         let answer = vote(&mut chain, decree);
         state.votes[voter] = chain.acceptor_entry();
         Some(answer)
@@ -147,12 +180,22 @@ impl World {
     fn begin(&self, state: &mut State, at: usize) {
         let node = PROPOSERS[at];
         let under = state.knows[node];
-        let Some(proposal) = self.proposals[usize::from(under)][at] else { return };
+        let Some(proposal) = self.proposals[usize::from(under)][at] else {
+            return;
+        };
         let decree = self.topologies[usize::from(proposal)].epoch;
-        let ballot = Ballot { round: decree.number, node: number(node) };
+        let ballot = Ballot {
+            round: decree.number,
+            node: number(node),
+        };
         let value = Bytes::from(vec![proposal]);
         let proposer = Proposer::new(ballot, self.voters(at, under).len(), value);
-        state.attempts[at] = Some(Attempt { decree, under, proposer, value: None });
+        state.attempts[at] = Some(Attempt {
+            decree,
+            under,
+            proposer,
+            value: None,
+        });
     }
 
     /// Keeps the state space small by dropping state without further effect: votes on an epoch by members
@@ -164,11 +207,19 @@ impl World {
             let there = (0..NODES).filter(|node| voters.contains(&number(*node)));
             there.filter(|node| knows(*node, attempt.decree)).count() > voters.len() / 2
         };
-        let over: Vec<bool> =
-            state.attempts.iter().map(|attempt| attempt.as_ref().is_some_and(done)).collect();
+        let over: Vec<bool> = state
+            .attempts
+            .iter()
+            .map(|attempt| attempt.as_ref().is_some_and(done))
+            .collect();
         let second = Epoch { era: 0, number: 2 };
         let moot: Vec<bool> = (0..NODES).map(|node| knows(node, second)).collect();
-        for (attempt, _) in state.attempts.iter_mut().zip(over).filter(|(_, over)| *over) {
+        for (attempt, _) in state
+            .attempts
+            .iter_mut()
+            .zip(over)
+            .filter(|(_, over)| *over)
+        {
             *attempt = None;
         }
         for (votes, _) in state.votes.iter_mut().zip(moot).filter(|(_, moot)| *moot) {
@@ -188,8 +239,13 @@ impl World {
                     let ballot = attempt.proposer.ballot();
                     let mut proposer = Proposer::new(ballot, 3, value.clone());
                     for voter in 0..2 {
-                        let _step = proposer
-                            .take_promise(number(voter), Promise { promised: ballot, accepted: None });
+                        let _step = proposer.take_promise(
+                            number(voter),
+                            Promise {
+                                promised: ballot,
+                                accepted: None,
+                            },
+                        );
                     }
                     (attempt.proposer, attempt.value) = (proposer, Some(value));
                 }
@@ -206,7 +262,12 @@ impl Model for World {
 
     fn init_states(&self) -> Vec<State> {
         let votes = std::array::from_fn(|_| Bytes::new());
-        vec![State { knows: [0; NODES], votes, attempts: [const { None }; PROPOSERS.len()], decided: 0 }]
+        vec![State {
+            knows: [0; NODES],
+            votes,
+            attempts: [const { None }; PROPOSERS.len()],
+            decided: 0,
+        }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -215,7 +276,9 @@ impl Model for World {
                 actions.push(Action::Begin(at));
                 continue;
             };
-            for voter in (0..NODES).filter(|node| self.voters(at, attempt.under).contains(&number(*node))) {
+            for voter in
+                (0..NODES).filter(|node| self.voters(at, attempt.under).contains(&number(*node)))
+            {
                 match attempt.value {
                     None => actions.extend([true, false].map(|heard| Action::Prepare {
                         attempt: at,
@@ -241,22 +304,40 @@ impl Model for World {
                     state.knows[node] = topology;
                 }
             }
-            Action::Prepare { attempt: at, voter, heard } => {
-                let Attempt { decree, proposer, .. } = last.attempts[at].as_ref()?;
+            Action::Prepare {
+                attempt: at,
+                voter,
+                heard,
+            } => {
+                let Attempt {
+                    decree, proposer, ..
+                } = last.attempts[at].as_ref()?;
                 let ballot = proposer.ballot();
-                let promise =
-                    self.vote(&mut state, voter, *decree, |chain, decree| chain.prepare(decree, ballot))?;
+                let promise = self.vote(&mut state, voter, *decree, |chain, decree| {
+                    chain.prepare(decree, ballot)
+                })?;
                 if heard {
-                    let step = state.attempts[at].as_mut()?.proposer.take_promise(number(voter), promise);
+                    let step = state.attempts[at]
+                        .as_mut()?
+                        .proposer
+                        .take_promise(number(voter), promise);
                     Self::take(&mut state, at, step);
                 }
             }
             Action::Accept { attempt: at, voter } => {
-                let Attempt { decree, proposer, value, .. } = last.attempts[at].as_ref()?;
+                let Attempt {
+                    decree,
+                    proposer,
+                    value,
+                    ..
+                } = last.attempts[at].as_ref()?;
                 let (ballot, value) = (proposer.ballot(), value.clone()?);
                 let accept = |chain: &mut Chain, decree| chain.accept(decree, ballot, value);
                 let promised = self.vote(&mut state, voter, *decree, accept)?;
-                let step = state.attempts[at].as_mut()?.proposer.take_accepted(number(voter), promised);
+                let step = state.attempts[at]
+                    .as_mut()?
+                    .proposer
+                    .take_accepted(number(voter), promised);
                 Self::take(&mut state, at, step);
             }
         }
@@ -268,12 +349,18 @@ impl Model for World {
 
     fn properties(&self) -> Vec<Property<Self>> {
         vec![
-            Property::always("every epoch has one topology", |world: &Self, state: &State| {
-                let decided =
-                    world.topologies.iter().enumerate().filter(|(at, _)| state.decided >> at & 1 == 1);
-                let epochs: Vec<Epoch> = decided.map(|(_, topology)| topology.epoch).collect();
-                epochs.windows(2).all(|pair| pair[0] != pair[1])
-            }),
+            Property::always(
+                "every epoch has one topology",
+                |world: &Self, state: &State| {
+                    let decided = world
+                        .topologies
+                        .iter()
+                        .enumerate()
+                        .filter(|(at, _)| state.decided >> at & 1 == 1);
+                    let epochs: Vec<Epoch> = decided.map(|(_, topology)| topology.epoch).collect();
+                    epochs.windows(2).all(|pair| pair[0] != pair[1])
+                },
+            ),
             Property::sometimes(
                 "the voters of the second epoch decide the third",
                 |world: &Self, state: &State| {
@@ -294,11 +381,20 @@ fn every_epoch_has_one_topology_also_where_the_voters_change() {
 }
 
 fn is_seen(flaw: Flaw) {
-    let checker = World::new(flaw).checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
-    assert!(checker.discovery("every epoch has one topology").is_some(), "the checker did not find {flaw:?}");
+    let checker = World::new(flaw)
+        .checker()
+        .finish_when(HasDiscoveries::AnyFailures)
+        .spawn_bfs()
+        .join();
+    assert!(
+        checker.discovery("every epoch has one topology").is_some(),
+        "the checker did not find {flaw:?}"
+    );
 }
 
 #[test]
 fn planted_flaws_are_seen() {
-    [Flaw::FormerVotersCount, Flaw::VotesAhead].into_iter().for_each(is_seen);
+    [Flaw::FormerVotersCount, Flaw::VotesAhead]
+        .into_iter()
+        .for_each(is_seen);
 }

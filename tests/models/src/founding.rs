@@ -54,13 +54,18 @@ fn number(node: usize) -> NodeNumber {
 }
 
 fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
-    let attempt =
-        state.attempts[node].as_mut().filter(|attempt| attempt.open & state.running & 1 << from != 0)?;
+    let attempt = state.attempts[node]
+        .as_mut()
+        .filter(|attempt| attempt.open & state.running & 1 << from != 0)?;
     attempt.open &= !(1 << from);
     let (acceptor, ballot) = (&mut state.acceptors[from], attempt.proposer.ballot());
     let step = match attempt.accepting.clone() {
-        None => attempt.proposer.take_promise(number(from), acceptor.prepare(ballot)),
-        Some(value) => attempt.proposer.take_accepted(number(from), acceptor.accept(ballot, value)),
+        None => attempt
+            .proposer
+            .take_promise(number(from), acceptor.prepare(ballot)),
+        Some(value) => attempt
+            .proposer
+            .take_accepted(number(from), acceptor.accept(ballot, value)),
     };
     match step {
         Step::Wait => return Some(()),
@@ -71,8 +76,8 @@ fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
         Step::Outbid(_) => {}
         Step::Decided(value) => {
             let before = state.cluster.replace((value.clone(), attempt.listed));
-            state.is_split |=
-                before.is_some_and(|(other, founders)| other != value && founders & state.running != 0);
+            state.is_split |= before
+                .is_some_and(|(other, founders)| other != value && founders & state.running != 0);
         }
     }
     state.attempts[node] = None;
@@ -103,7 +108,8 @@ impl Model for Founding {
         let mut state = last.clone();
         match action {
             Action::Start(node) => {
-                (state.started, state.running) = (last.started | 1 << node, last.running | 1 << node);
+                (state.started, state.running) =
+                    (last.started | 1 << node, last.running | 1 << node);
             }
             Action::Die(node) => {
                 state.running &= !(1 << node);
@@ -111,10 +117,26 @@ impl Model for Founding {
             }
             Action::Propose(node) => {
                 let (listed, count) = (last.running, last.running.count_ones() as usize);
-                let quorum = if self.by_majority { count / 2 + 1 } else { count };
+                let quorum = if self.by_majority {
+                    count / 2 + 1
+                } else {
+                    count
+                };
                 let value = Bytes::from(node.to_string());
-                let proposer = Proposer::needing(Ballot { round: 1, node: number(node) }, quorum, value);
-                state.attempts[node] = Some(Attempt { proposer, listed, open: listed, accepting: None });
+                let proposer = Proposer::needing(
+                    Ballot {
+                        round: 1,
+                        node: number(node),
+                    },
+                    quorum,
+                    value,
+                );
+                state.attempts[node] = Some(Attempt {
+                    proposer,
+                    listed,
+                    open: listed,
+                    accepting: None,
+                });
                 state.proposed |= 1 << node;
             }
             Action::Answer(node, from) => answer(&mut state, node, from)?,
@@ -126,7 +148,10 @@ impl Model for Founding {
         vec![
             Property::always(ONE_CLUSTER, |_, state: &State| !state.is_split),
             Property::sometimes("all create a cluster", |_, state: &State| {
-                state.cluster.as_ref().is_some_and(|(_, founders)| founders.count_ones() as usize == NODES)
+                state
+                    .cluster
+                    .as_ref()
+                    .is_some_and(|(_, founders)| founders.count_ones() as usize == NODES)
             }),
         ]
     }
@@ -141,6 +166,8 @@ fn all_addresses_together_create_one_cluster() {
 
 #[test]
 fn a_majority_of_the_addresses_can_create_a_second_cluster() {
-    let checker = Founding { by_majority: true }.checker().finish_when(HasDiscoveries::AnyFailures);
+    let checker = Founding { by_majority: true }
+        .checker()
+        .finish_when(HasDiscoveries::AnyFailures);
     assert!(checker.spawn_bfs().join().discovery(ONE_CLUSTER).is_some());
 }

@@ -10,7 +10,9 @@ use ringkeep_base::{ClusterId, NodeNumber, PartitionId, Settings};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::turnover::{Turnover, TurnoverPlanner};
-use ringkeep_ring::{BucketSettings, COPIES_MIN, Member, MovePlanner, Replicas, Topology, majority};
+use ringkeep_ring::{
+    BucketSettings, COPIES_MIN, Member, MovePlanner, Replicas, Topology, majority,
+};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
 const MAJORITIES: &str = "two owners of each partition live, and so do most voters";
@@ -30,9 +32,27 @@ struct State {
 /// Leaves out the epochs, which only count the steps.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let Topology { members, placement, target, moves, departing, voters, next_node, .. } = &self.topology;
-        let members: Vec<_> = members.values().map(|member| (member.number, member.on_probation)).collect();
-        (members, &placement.lists, target.as_ref().map(|target| &target.lists), voters, next_node)
+        let Topology {
+            members,
+            placement,
+            target,
+            moves,
+            departing,
+            voters,
+            next_node,
+            ..
+        } = &self.topology;
+        let members: Vec<_> = members
+            .values()
+            .map(|member| (member.number, member.on_probation))
+            .collect();
+        (
+            members,
+            &placement.lists,
+            target.as_ref().map(|target| &target.lists),
+            voters,
+            next_node,
+        )
             .hash(hasher);
         format!("{moves:?}{departing:?}").hash(hasher);
         (&self.dead, self.closing, &self.untried, self.failures).hash(hasher);
@@ -62,18 +82,29 @@ struct Deployment {
 }
 
 fn member(number: u32) -> Member {
-    Member { ephemeral: true, ..Member::named(format!("node{number}")) }
+    Member {
+        ephemeral: true,
+        ..Member::named(format!("node{number}"))
+    }
 }
 
 impl State {
     fn live(&self) -> Vec<NodeNumber> {
-        self.topology.members.keys().copied().filter(|node| !self.dead.contains(node)).collect()
+        self.topology
+            .members
+            .keys()
+            .copied()
+            .filter(|node| !self.dead.contains(node))
+            .collect()
     }
 
     fn reports(&self) -> Reports {
         let topology = &self.topology;
         let all = || {
-            topology.partition_ids().map(|partition| (partition, topology.changed_at(partition))).collect()
+            topology
+                .partition_ids()
+                .map(|partition| (partition, topology.changed_at(partition)))
+                .collect()
         };
         let report = |node| Report {
             epoch: topology.epoch,
@@ -81,20 +112,35 @@ impl State {
             agreed: all(),
             dropped: all(),
             down: self.dead.clone(),
-            missed: self.dead.iter().map(|dead| (*dead, Duration::MAX)).collect(),
+            missed: self
+                .dead
+                .iter()
+                .map(|dead| (*dead, Duration::MAX))
+                .collect(),
             closing: self.closing == Some(node),
             ..Report::default()
         };
-        self.live().into_iter().map(|node| (node, report(node))).collect()
+        self.live()
+            .into_iter()
+            .map(|node| (node, report(node)))
+            .collect()
     }
 
     fn live_owners_min(&self) -> usize {
-        let live = |partition| self.topology.holders(partition).difference(&self.dead).count();
+        let live = |partition| {
+            self.topology
+                .holders(partition)
+                .difference(&self.dead)
+                .count()
+        };
         self.topology.partition_ids().map(live).min().unwrap()
     }
 
     fn is_restored(&self) -> bool {
-        let misses_proven = self.dead.iter().any(|dead| !self.topology.is_on_probation(*dead));
+        let misses_proven = self
+            .dead
+            .iter()
+            .any(|dead| !self.topology.is_on_probation(*dead));
         self.live_owners_min() >= COPIES_MIN && self.closing.is_none() && !misses_proven
     }
 
@@ -110,14 +156,18 @@ impl State {
     }
 
     fn turn_over(&mut self, turnover: Turnover) -> Option<()> {
-        self.untried.retain(|node| !turnover.promoted.contains(node));
+        self.untried
+            .retain(|node| !turnover.promoted.contains(node));
         self.apply(&TopologyChange::Turnover(turnover))
     }
 
     /// The steps that the members take by themselves.
     fn own_actions(&self) -> Vec<Action> {
         let mut actions = vec![Action::Leave, Action::EndSilence, Action::Advance(None)];
-        let newcomers = self.live().into_iter().filter(|node| self.topology.is_on_probation(*node));
+        let newcomers = self
+            .live()
+            .into_iter()
+            .filter(|node| self.topology.is_on_probation(*node));
         actions.extend(newcomers.map(Action::EndProbation));
         actions
     }
@@ -130,7 +180,8 @@ impl Model for Deployment {
     fn init_states(&self) -> Vec<State> {
         let bucket = BucketSettings::named("default", Replicas::Count(3));
         let members = (1..=self.founders).map(member).collect();
-        let topology = Topology::found(ClusterId([1; 16]), [2; 16], 4, bucket, members, true).unwrap();
+        let topology =
+            Topology::found(ClusterId([1; 16]), [2; 16], 4, bucket, members, true).unwrap();
         vec![State {
             topology,
             dead: BTreeSet::new(),
@@ -148,7 +199,10 @@ impl Model for Deployment {
             actions.push(Action::Join);
         }
         // The death of such a member would be a second failure at the same time.
-        let has_untried_owner = state.untried.iter().any(|node| !state.topology.is_on_probation(*node));
+        let has_untried_owner = state
+            .untried
+            .iter()
+            .any(|node| !state.topology.is_on_probation(*node));
         for node in state.live() {
             if state.untried.contains(&node) || state.closing == Some(node) && !has_untried_owner {
                 actions.push(Action::Die(node));
@@ -213,13 +267,23 @@ impl Model for Deployment {
         vec![
             Property::always(MAJORITIES, |_, state: &State| {
                 let voters = &state.topology.voters;
-                let live = voters.iter().filter(|voter| !state.dead.contains(voter)).count();
+                let live = voters
+                    .iter()
+                    .filter(|voter| !state.dead.contains(voter))
+                    .count();
                 state.live_owners_min() >= majority(COPIES_MIN) && live >= majority(voters.len())
             }),
-            Property::always("no newcomer owns or votes", |_, State { topology, .. }: &State| {
-                let owners = topology.partition_ids().flat_map(|partition| topology.holders(partition));
-                !owners.chain(topology.voters.clone()).any(|node| topology.is_on_probation(node))
-            }),
+            Property::always(
+                "no newcomer owns or votes",
+                |_, State { topology, .. }: &State| {
+                    let owners = topology
+                        .partition_ids()
+                        .flat_map(|partition| topology.holders(partition));
+                    !owners
+                        .chain(topology.voters.clone())
+                        .any(|node| topology.is_on_probation(node))
+                },
+            ),
             Property::always(
                 "three live members go on until all is restored",
                 |model: &Self, state: &State| {
@@ -233,15 +297,21 @@ impl Model for Deployment {
                     state.live().len() < COPIES_MIN || is_settled || goes_on()
                 },
             ),
-            Property::sometimes("the cluster recovers from all failures", |_, state: &State| {
-                state.failures == 0 && state.is_restored()
-            }),
+            Property::sometimes(
+                "the cluster recovers from all failures",
+                |_, state: &State| state.failures == 0 && state.is_restored(),
+            ),
         ]
     }
 }
 
 fn check(founders: u32, failures: u32) {
-    let model = Deployment { founders, failures, skips_probation: false, settings: Settings::default() };
+    let model = Deployment {
+        founders,
+        failures,
+        skips_probation: false,
+        settings: Settings::default(),
+    };
     let checker = model.checker().spawn_bfs().join();
     checker.assert_properties();
     assert!(checker.is_done(), "the model check must visit all states");
@@ -261,7 +331,14 @@ fn dying_newcomers_and_two_failures_cost_no_majority() {
 
 #[test]
 fn newcomers_without_a_probation_take_a_majority_with_them() {
-    let model = Deployment { founders: 3, failures: 0, skips_probation: true, settings: Settings::default() };
-    let checker = model.checker().finish_when(HasDiscoveries::AnyOf([MAJORITIES].into()));
+    let model = Deployment {
+        founders: 3,
+        failures: 0,
+        skips_probation: true,
+        settings: Settings::default(),
+    };
+    let checker = model
+        .checker()
+        .finish_when(HasDiscoveries::AnyOf([MAJORITIES].into()));
     assert!(checker.spawn_bfs().join().discovery(MAJORITIES).is_some());
 }

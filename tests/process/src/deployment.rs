@@ -25,7 +25,10 @@ use crate::program::{repository, text};
 /// The environment of every replica.
 const ENVIRONMENT: [(&str, &str); 4] = [
     ("RINGKEEP_SEEDS", "app.internal:7400"),
-    ("RINGKEEP_SECRET", "Zq3vN8xK1mWc7TfLr5YbHd2JsP9gUe4AoXi6MnVt0Ck"),
+    (
+        "RINGKEEP_SECRET",
+        "Zq3vN8xK1mWc7TfLr5YbHd2JsP9gUe4AoXi6MnVt0Ck",
+    ),
     ("RINGKEEP_EPHEMERAL", "true"),
     // Lets the C library return all lines of a name in the hosts file.
     ("RESOLV_MULTI", "on"),
@@ -62,7 +65,10 @@ pub fn request(socket: &Path, path: &str, body: &str, timeout: Duration) -> Answ
         Err(error) => return Answer::Refused(error.to_string()),
     };
     let mut answer = String::new();
-    let sent = format!("POST {path} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+    let sent = format!(
+        "POST {path} HTTP/1.0\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    );
     let read = stream.set_read_timeout(Some(timeout)).and_then(|()| {
         stream.write_all(sent.as_bytes())?;
         stream.read_to_string(&mut answer)
@@ -88,7 +94,9 @@ pub fn until<T>(what: &str, mut attempt: impl FnMut() -> Result<T, String>) -> R
     loop {
         match attempt() {
             Ok(done) => return Ok(done),
-            Err(why) if began.elapsed() > TIMEOUT => return Err(format!("timeout: {what}: {why}").into()),
+            Err(why) if began.elapsed() > TIMEOUT => {
+                return Err(format!("timeout: {what}: {why}").into());
+            }
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
     }
@@ -166,7 +174,9 @@ impl Deployment {
     }
 
     fn pid(&self, host: usize) -> Result<Pid, Failure> {
-        Ok(Pid::from_child(&self.replicas.get(&host).ok_or("no such replica")?.child))
+        Ok(Pid::from_child(
+            &self.replicas.get(&host).ok_or("no such replica")?.child,
+        ))
     }
 
     /// Starts replicas at once, and waits for their startup probes.
@@ -174,7 +184,9 @@ impl Deployment {
     /// # Errors
     /// A replica cannot be started, or does not get ready.
     pub fn start(&mut self, count: usize) -> Result<(), Failure> {
-        let hosts = (0..count).map(|_| self.spawn()).collect::<Result<Vec<_>, _>>()?;
+        let hosts = (0..count)
+            .map(|_| self.spawn())
+            .collect::<Result<Vec<_>, _>>()?;
         for host in hosts {
             self.ask(host, "/startup/", |_| true)?;
             self.service.lock().insert(host, self.socket(host));
@@ -185,29 +197,60 @@ impl Deployment {
     fn spawn(&mut self) -> Result<usize, Failure> {
         let host = self.network.add_host()?;
         let line = self.hosts.metadata()?.len();
-        self.hosts.write_all_at(format!(" {} app.internal\n", self.network.ip(host)).as_bytes(), line)?;
-        let (apps, socket) = (repository().join("tests/process/apps"), text(&self.socket(host)));
+        self.hosts.write_all_at(
+            format!(" {} app.internal\n", self.network.ip(host)).as_bytes(),
+            line,
+        )?;
+        let (apps, socket) = (
+            repository().join("tests/process/apps"),
+            text(&self.socket(host)),
+        );
         let mount = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
-        let mut command =
-            self.network.on_host(host, &["unshare", "--mount", "sh", "-c", mount].map(String::from));
+        let mut command = self.network.on_host(
+            host,
+            &["unshare", "--mount", "sh", "-c", mount].map(String::from),
+        );
         command.arg(self.folder.join("hosts"));
-        match self.apps.get(host % self.apps.len()).ok_or("no application")? {
+        match self
+            .apps
+            .get(host % self.apps.len())
+            .ok_or("no application")?
+        {
             App::Node => command.arg("node").arg(apps.join("app.mjs")).arg(socket),
             App::Gunicorn => command
                 .arg(repository().join("build/.venv/bin/python"))
-                .args(["-B", "-m", "gunicorn", "--workers=2", "--threads=4", "--timeout=0"])
+                .args([
+                    "-B",
+                    "-m",
+                    "gunicorn",
+                    "--workers=2",
+                    "--threads=4",
+                    "--timeout=0",
+                ])
                 .args(["--graceful-timeout=180", "--no-control-socket"])
                 .args(["--max-requests=900", "--max-requests-jitter=600"])
-                .args([format!("--bind=unix:{socket}"), format!("--pythonpath={}", text(&apps))])
+                .args([
+                    format!("--bind=unix:{socket}"),
+                    format!("--pythonpath={}", text(&apps)),
+                ])
                 .arg("app:app"),
         };
         fs::create_dir(self.directory(host))?;
         let log = File::create(self.directory(host).join("log"))?;
         // Variables of the tests, such as RINGKEEP_ROUNDS, would be refused as misspelt settings.
-        command.env_clear().envs(std::env::var("PATH").map(|path| ("PATH", path)));
-        command.envs(ENVIRONMENT).envs(self.settings.iter().copied()).current_dir(self.directory(host));
-        let child =
-            command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn()?;
+        command
+            .env_clear()
+            .envs(std::env::var("PATH").map(|path| ("PATH", path)));
+        command
+            .envs(ENVIRONMENT)
+            .envs(self.settings.iter().copied())
+            .current_dir(self.directory(host));
+        let child = command
+            .stdin(Stdio::null())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .process_group(0)
+            .spawn()?;
         self.replicas.insert(host, Replica { child, line });
         Ok(host)
     }
@@ -222,9 +265,11 @@ impl Deployment {
         path: &str,
         is_expected: impl Fn(&str) -> bool,
     ) -> Result<String, Failure> {
-        until(&format!("{path} of replica {host}"), || match request(&self.socket(host), path, "", TIMEOUT) {
-            Answer::Done(body) if is_expected(&body) => Ok(body),
-            other => Err(format!("{other:?}")),
+        until(&format!("{path} of replica {host}"), || {
+            match request(&self.socket(host), path, "", TIMEOUT) {
+                Answer::Done(body) if is_expected(&body) => Ok(body),
+                other => Err(format!("{other:?}")),
+            }
         })
     }
 
@@ -235,9 +280,10 @@ impl Deployment {
     pub fn settle(&self) -> Result<(), Failure> {
         let hosts: Vec<usize> = self.service.lock().keys().copied().collect();
         let expected = format!("healthy {} ", hosts.len());
-        hosts
-            .iter()
-            .try_for_each(|host| self.ask(*host, "/status/", |body| body.starts_with(&expected)).map(drop))
+        hosts.iter().try_for_each(|host| {
+            self.ask(*host, "/status/", |body| body.starts_with(&expected))
+                .map(drop)
+        })
     }
 
     /// Runs `ringkeep leave --path` in a replica, as a `preStop` hook does.
@@ -246,9 +292,19 @@ impl Deployment {
     /// The command fails.
     pub fn pre_stop(&self, host: usize) -> Result<(), Failure> {
         self.service.lock().remove(&host);
-        let mut leave = self.network.on_host(host, &[text(&repository().join("build/prefix/bin/ringkeep"))]);
-        let output = leave.args(["leave", "--path", "data"]).current_dir(self.directory(host)).output()?;
-        if output.status.success() { Ok(()) } else { Err(format!("ringkeep leave: {output:?}").into()) }
+        let mut leave = self.network.on_host(
+            host,
+            &[text(&repository().join("build/prefix/bin/ringkeep"))],
+        );
+        let output = leave
+            .args(["leave", "--path", "data"])
+            .current_dir(self.directory(host))
+            .output()?;
+        if output.status.success() {
+            Ok(())
+        } else {
+            Err(format!("ringkeep leave: {output:?}").into())
+        }
     }
 
     /// Sends SIGTERM to replicas at once, and waits until they have ended.
@@ -262,7 +318,12 @@ impl Deployment {
         }
         for host in hosts {
             let child = &mut self.replicas.get_mut(host).ok_or("no such replica")?.child;
-            let ended = || child.try_wait().transpose().ok_or_else(|| "it still runs".to_owned());
+            let ended = || {
+                child
+                    .try_wait()
+                    .transpose()
+                    .ok_or_else(|| "it still runs".to_owned())
+            };
             let status = until(&format!("the end of replica {host}"), ended)??;
             if !status.success() {
                 return Err(format!("replica {host} ended with {status}").into());
@@ -283,7 +344,9 @@ impl Deployment {
         self.hosts.write_all_at(b"#", line)?;
         // A worker may take a moment to die.
         let data = self.directory(host).join("data");
-        until("the removal of data", || fs::remove_dir_all(&data).map_err(|error| error.to_string()))
+        until("the removal of data", || {
+            fs::remove_dir_all(&data).map_err(|error| error.to_string())
+        })
     }
 
     /// Stops all processes of a replica with SIGSTOP. The name still lists it.
@@ -311,7 +374,10 @@ impl Deployment {
         let log = |host| {
             let log = fs::read_to_string(self.directory(host).join("log")).ok()?;
             let lines: Vec<_> = log.lines().collect();
-            Some(format!("replica {host}:\n{}\n", lines.rchunks(30).next().unwrap_or_default().join("\n")))
+            Some(format!(
+                "replica {host}:\n{}\n",
+                lines.rchunks(30).next().unwrap_or_default().join("\n")
+            ))
         };
         (0..).map_while(log).collect()
     }

@@ -36,7 +36,12 @@ impl Load {
     /// # Errors
     /// The client has ended.
     pub fn some(&mut self, count: u64) -> Result<Vec<String>, Failure> {
-        Ok(self.0.ask(&format!("some {count}"))?.split_whitespace().map(str::to_owned).collect())
+        Ok(self
+            .0
+            .ask(&format!("some {count}"))?
+            .split_whitespace()
+            .map(str::to_owned)
+            .collect())
     }
 
     /// Waits until `count` more writes are acknowledged.

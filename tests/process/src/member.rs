@@ -72,7 +72,10 @@ impl Status {
     /// permanently: neither its state nor hints for it count.
     #[must_use]
     pub fn settled(&self, gone: Option<&str>) -> bool {
-        let void = gone.and_then(|gone| self.owed.get(gone)).copied().unwrap_or(0);
+        let void = gone
+            .and_then(|gone| self.owed.get(gone))
+            .copied()
+            .unwrap_or(0);
         let is_fine = |(id, state): (&String, &String)| state == "up" || Some(id.as_str()) == gone;
         self.unsettled <= void && self.states.iter().all(is_fine)
     }
@@ -82,7 +85,13 @@ impl Member {
     /// Creates a member without starting it.
     #[must_use]
     pub fn new(program: Program, host: usize, directory: PathBuf) -> Self {
-        Self { program, host, id: String::new(), directory, talk: None }
+        Self {
+            program,
+            host,
+            id: String::new(),
+            directory,
+            talk: None,
+        }
     }
 
     /// Returns the address on which the member of a machine listens.
@@ -94,7 +103,10 @@ impl Member {
     /// Returns a connection string with the members of these machines, and a timeout for a busy machine.
     #[must_use]
     pub fn uri(network: &Network, hosts: &[usize]) -> String {
-        let addresses: Vec<_> = hosts.iter().map(|host| Self::address(network, *host)).collect();
+        let addresses: Vec<_> = hosts
+            .iter()
+            .map(|host| Self::address(network, *host))
+            .collect();
         format!("ringkeep://{}?timeout=60s", addresses.join(","))
     }
 
@@ -103,23 +115,37 @@ impl Member {
     /// # Errors
     /// The process does not start.
     pub fn start(&mut self, network: &Network, seeds: &[usize]) -> Result<(), Failure> {
-        let seeds: Vec<String> = seeds.iter().map(|seed| Self::address(network, *seed)).collect();
-        let seeds = if seeds.is_empty() { "-".to_owned() } else { seeds.join(",") };
+        let seeds: Vec<String> = seeds
+            .iter()
+            .map(|seed| Self::address(network, *seed))
+            .collect();
+        let seeds = if seeds.is_empty() {
+            "-".to_owned()
+        } else {
+            seeds.join(",")
+        };
         let mut command = self.program.command.clone();
         command.push(self.directory.display().to_string());
         command.push(Self::address(network, self.host));
         command.push(seeds);
-        let name = format!("the {} member on machine {}", self.program.language, self.host);
+        let name = format!(
+            "the {} member on machine {}",
+            self.program.language, self.host
+        );
         let mut talk = Talk::start(&name, network.on_host(self.host, &command))?;
         let line = talk.hear()?;
-        let id = line.strip_prefix("ready ").ok_or_else(|| format!("{name} says {line:?}"))?;
+        let id = line
+            .strip_prefix("ready ")
+            .ok_or_else(|| format!("{name} says {line:?}"))?;
         id.clone_into(&mut self.id);
         self.talk = Some(talk);
         Ok(())
     }
 
     fn talk(&mut self) -> Result<&mut Talk, Failure> {
-        self.talk.as_mut().ok_or_else(|| format!("the member on machine {} does not run", self.host).into())
+        self.talk
+            .as_mut()
+            .ok_or_else(|| format!("the member on machine {} does not run", self.host).into())
     }
 
     /// Kills the process with `kill -9`.
@@ -171,15 +197,37 @@ impl Member {
     /// The member does not answer with valid JSON.
     pub fn status(&mut self) -> Result<Status, Failure> {
         let line = self.talk()?.ask("status")?;
-        let report: Value = serde_json::from_str(&line).map_err(|error| format!("{line:?}: {error}"))?;
+        let report: Value =
+            serde_json::from_str(&line).map_err(|error| format!("{line:?}: {error}"))?;
         // Some languages print whole metrics as floating-point numbers.
-        let whole = |value: &Value| -> Option<u64> { format!("{:.0}", value.as_f64()?).parse().ok() };
-        let unsettled = report.pointer("/metrics/replicas_out_of_sync").and_then(whole);
+        let whole =
+            |value: &Value| -> Option<u64> { format!("{:.0}", value.as_f64()?).parse().ok() };
+        let unsettled = report
+            .pointer("/metrics/replicas_out_of_sync")
+            .and_then(whole);
         let unsettled = unsettled.ok_or("no replicas_out_of_sync")?;
-        let mut status = Status { unsettled, states: BTreeMap::new(), owed: BTreeMap::new() };
-        for member in report.pointer("/status/members").and_then(Value::as_array).into_iter().flatten() {
-            let text = |name: &str| member.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
-            let owed = member.get("hints_pending").and_then(Value::as_u64).unwrap_or(0);
+        let mut status = Status {
+            unsettled,
+            states: BTreeMap::new(),
+            owed: BTreeMap::new(),
+        };
+        for member in report
+            .pointer("/status/members")
+            .and_then(Value::as_array)
+            .into_iter()
+            .flatten()
+        {
+            let text = |name: &str| {
+                member
+                    .get(name)
+                    .and_then(Value::as_str)
+                    .unwrap_or_default()
+                    .to_owned()
+            };
+            let owed = member
+                .get("hints_pending")
+                .and_then(Value::as_u64)
+                .unwrap_or(0);
             status.states.insert(text("id"), text("state"));
             status.owed.insert(text("id"), owed);
         }
@@ -194,7 +242,11 @@ impl Member {
         let line = self.talk()?.ask(request)?;
         let (outcome, rest) = line.split_once(' ').unwrap_or((line.as_str(), ""));
         Ok(match outcome {
-            "done" => Answer::Done(rest.split_whitespace().map(str::parse).collect::<Result<Vec<u64>, _>>()?),
+            "done" => Answer::Done(
+                rest.split_whitespace()
+                    .map(str::parse)
+                    .collect::<Result<Vec<u64>, _>>()?,
+            ),
             "refused" => Answer::Refused,
             "unknown" => Answer::Unknown(rest.to_owned()),
             "failed" => Answer::Failed(rest.to_owned()),
@@ -233,7 +285,10 @@ pub fn start_ring(
 /// Returns the languages of members, separated by commas.
 #[must_use]
 pub fn languages(members: &[Member]) -> String {
-    let languages: Vec<_> = members.iter().map(|member| member.program.language).collect();
+    let languages: Vec<_> = members
+        .iter()
+        .map(|member| member.program.language)
+        .collect();
     languages.join(", ")
 }
 

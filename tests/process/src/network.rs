@@ -23,7 +23,10 @@ pub struct Network {
 fn run(command: &str) -> Result<String, Failure> {
     let mut words = command.split_whitespace();
     let program = words.next().ok_or("no command")?;
-    let output = Command::new(program).args(words).stdin(Stdio::null()).output();
+    let output = Command::new(program)
+        .args(words)
+        .stdin(Stdio::null())
+        .output();
     let output = output.map_err(|error| format!("{program}: {error}"))?;
     if !output.status.success() {
         let text = String::from_utf8_lossy(&output.stderr);
@@ -36,7 +39,10 @@ fn run(command: &str) -> Result<String, Failure> {
 fn sweep() -> Result<(), Failure> {
     for line in run("ip netns list")?.lines() {
         let name = line.split_whitespace().next().unwrap_or_default();
-        let pid = name.strip_prefix(PREFIX).and_then(|rest| rest.split_once('-')).map(|(pid, _)| pid);
+        let pid = name
+            .strip_prefix(PREFIX)
+            .and_then(|rest| rest.split_once('-'))
+            .map(|(pid, _)| pid);
         if pid.is_some_and(|pid| !std::path::Path::new("/proc").join(pid).exists()) {
             run(&format!("ip netns del {name}"))?;
         }
@@ -56,7 +62,11 @@ impl Network {
         run("nft --version")?;
         sweep()?;
         let mut network = Self {
-            tag: format!("{PREFIX}{}-{}", std::process::id(), NETWORKS.fetch_add(1, Ordering::Relaxed)),
+            tag: format!(
+                "{PREFIX}{}-{}",
+                std::process::id(),
+                NETWORKS.fetch_add(1, Ordering::Relaxed)
+            ),
             hosts: 0,
         };
         let hub = network.hub();
@@ -80,7 +90,9 @@ impl Network {
         self.hosts += 1;
         let (hub, space, ip) = (self.hub(), self.space(host), self.ip(host));
         run(&format!("ip netns add {space}"))?;
-        run(&format!("ip -n {hub} link add port{host} type veth peer name eth0 netns {space}"))?;
+        run(&format!(
+            "ip -n {hub} link add port{host} type veth peer name eth0 netns {space}"
+        ))?;
         run(&format!("ip -n {hub} link set port{host} master bridge up"))?;
         run(&format!("ip -n {space} addr add {ip}/24 dev eth0"))?;
         run(&format!("ip -n {space} link set lo up"))?;
@@ -158,7 +170,13 @@ impl Network {
     /// # Errors
     /// `nft` fails.
     pub fn lose(&self, from: usize, to: usize, percent: u32) -> Result<(), Failure> {
-        self.rule(from, &format!("ip daddr {} numgen random mod 100 < {percent} drop", self.ip(to)))
+        self.rule(
+            from,
+            &format!(
+                "ip daddr {} numgen random mod 100 < {percent} drop",
+                self.ip(to)
+            ),
+        )
     }
 
     /// Removes the faults of all outgoing links of a machine.
@@ -166,7 +184,11 @@ impl Network {
     /// # Errors
     /// `nft` fails.
     pub fn heal(&self, host: usize) -> Result<(), Failure> {
-        run(&format!("ip netns exec {} nft flush chain inet faults out", self.space(host))).map(drop)
+        run(&format!(
+            "ip netns exec {} nft flush chain inet faults out",
+            self.space(host)
+        ))
+        .map(drop)
     }
 
     /// Removes all faults.
@@ -178,13 +200,20 @@ impl Network {
     }
 
     fn rule(&self, host: usize, rule: &str) -> Result<(), Failure> {
-        run(&format!("ip netns exec {} nft add rule inet faults out {rule}", self.space(host))).map(drop)
+        run(&format!(
+            "ip netns exec {} nft add rule inet faults out {rule}",
+            self.space(host)
+        ))
+        .map(drop)
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        for space in (0..self.hosts).map(|host| self.space(host)).chain([self.hub()]) {
+        for space in (0..self.hosts)
+            .map(|host| self.space(host))
+            .chain([self.hub()])
+        {
             // The namespace may be missing if the setup failed.
             let _deleted = run(&format!("ip netns del {space}"));
         }

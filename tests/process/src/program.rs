@@ -34,12 +34,21 @@ pub fn programs(rust: &str, folder: &Path) -> Result<Vec<Program>, Failure> {
     if !python.exists() || !prefix.exists() {
         return Err("the other languages are not built: run `make build` first".into());
     }
-    let program = |language, command: &[String]| Program { language, command: command.to_vec() };
+    let program = |language, command: &[String]| Program {
+        language,
+        command: command.to_vec(),
+    };
     Ok(vec![
         program("Rust", &[rust.to_owned()]),
         program("Python", &[text(&python), text(&members.join("member.py"))]),
-        program("Node.js", &["node".to_owned(), text(&members.join("member.mjs"))]),
-        program("C", &[text(&compile(&members.join("member.c"), &prefix, folder)?)]),
+        program(
+            "Node.js",
+            &["node".to_owned(), text(&members.join("member.mjs"))],
+        ),
+        program(
+            "C",
+            &[text(&compile(&members.join("member.c"), &prefix, folder)?)],
+        ),
     ])
 }
 
@@ -47,7 +56,15 @@ fn compile(source: &Path, prefix: &Path, folder: &Path) -> Result<PathBuf, Failu
     let program = folder.join("member");
     let library = prefix.join("lib");
     let output = Command::new("cc")
-        .args(["-std=c99", "-D_POSIX_C_SOURCE=200809L", "-O1", "-Wall", "-Wextra", "-Werror", "-o"])
+        .args([
+            "-std=c99",
+            "-D_POSIX_C_SOURCE=200809L",
+            "-O1",
+            "-Wall",
+            "-Wextra",
+            "-Werror",
+            "-o",
+        ])
         .arg(&program)
         .arg(source)
         .arg(format!("-I{}", text(&prefix.join("include"))))

@@ -28,7 +28,10 @@ impl Talk {
     /// # Errors
     /// The process cannot be started.
     pub fn start(name: &str, mut command: Command) -> Result<Self, Failure> {
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        let mut child = command
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()?;
         let input = child.stdin.take();
         let output = child.stdout.take().ok_or("a process without output")?;
         let (sender, lines) = channel();
@@ -39,8 +42,15 @@ impl Talk {
                 }
             }
         };
-        std::thread::Builder::new().name(format!("lines of {name}")).spawn(read)?;
-        Ok(Self { name: name.to_owned(), child, input, lines })
+        std::thread::Builder::new()
+            .name(format!("lines of {name}"))
+            .spawn(read)?;
+        Ok(Self {
+            name: name.to_owned(),
+            child,
+            input,
+            lines,
+        })
     }
 
     /// Waits for the next line of output.
@@ -99,7 +109,11 @@ impl Talk {
     pub fn end(mut self) -> Result<(), Failure> {
         drop(self.input.take());
         let status = self.child.wait()?;
-        if status.success() { Ok(()) } else { Err(format!("{} ended with {status}", self.name).into()) }
+        if status.success() {
+            Ok(())
+        } else {
+            Err(format!("{} ended with {status}", self.name).into())
+        }
     }
 }
 

@@ -47,12 +47,18 @@ impl Recorder {
     /// Creates an empty recorder.
     #[must_use]
     pub fn new(stopwatch: Stopwatch) -> Self {
-        Self { stopwatch, book: Arc::default() }
+        Self {
+            stopwatch,
+            book: Arc::default(),
+        }
     }
 
     /// Logs an event.
     pub fn note(&self, event: &str) {
-        self.book.lock().log.push(format!("{:>7} {event}", self.stopwatch.elapsed_ms()));
+        self.book
+            .lock()
+            .log
+            .push(format!("{:>7} {event}", self.stopwatch.elapsed_ms()));
     }
 
     /// Returns a copy of the records.
@@ -63,19 +69,30 @@ impl Recorder {
 
     fn begin(&self, client: u32, node: u32, key: Key, call: Call) -> usize {
         self.note(&format!("c{client} m{node} {key} {}", describe(&call)));
-        self.book.lock().history.begin(self.stopwatch.elapsed_ms(), (client, node), key, call)
+        self.book
+            .lock()
+            .history
+            .begin(self.stopwatch.elapsed_ms(), (client, node), key, call)
     }
 
     fn end(&self, client: u32, operation: usize, outcome: Outcome) {
         self.note(&format!("c{client} {}", describe_outcome(&outcome)));
-        self.book.lock().history.end(self.stopwatch.elapsed_ms(), operation, outcome);
+        self.book
+            .lock()
+            .history
+            .end(self.stopwatch.elapsed_ms(), operation, outcome);
     }
 
     /// The union of all clocks that clients received for a key.
     fn clock_told(&self, key: Key) -> Clock {
         let book = self.book.lock();
         let mut all = Clock::new();
-        for one in book.history.operations().iter().filter(|one| one.key == key) {
+        for one in book
+            .history
+            .operations()
+            .iter()
+            .filter(|one| one.key == key)
+        {
             if let Outcome::Shown { clock, .. } | Outcome::Written { clock } = &one.outcome {
                 all.join(clock);
             }
@@ -90,7 +107,9 @@ impl Recorder {
 
 impl Listener for Recorder {
     fn collected(&self, bucket: u32, name: &Bytes, clock: &Clock) {
-        let number = std::str::from_utf8(name).ok().and_then(|name| name.strip_prefix('k')?.parse().ok());
+        let number = std::str::from_utf8(name)
+            .ok()
+            .and_then(|name| name.strip_prefix('k')?.parse().ok());
         if let (Some(space), Some(number)) = (Space::of_bucket(bucket), number) {
             let key = Key { space, number };
             self.note(&format!("collected {key} {clock:?}"));
@@ -106,10 +125,20 @@ impl Listener for Recorder {
 fn describe(call: &Call) -> String {
     match call {
         Call::Read => "read".to_owned(),
-        Call::Write { write, value: Some(value), basis, ttl_ms } => {
+        Call::Write {
+            write,
+            value: Some(value),
+            basis,
+            ttl_ms,
+        } => {
             format!("put {write} {:?} {basis:?} {ttl_ms:?}", value.elements)
         }
-        Call::Write { write, value: None, basis, .. } => format!("delete {write} {basis:?}"),
+        Call::Write {
+            write,
+            value: None,
+            basis,
+            ..
+        } => format!("delete {write} {basis:?}"),
     }
 }
 
@@ -142,7 +171,12 @@ impl Client {
     /// Creates a client that has not read anything.
     #[must_use]
     pub fn new(number: u32, cluster: Cluster, recorder: Recorder) -> Self {
-        Self { number, cluster, recorder, seen: BTreeMap::new() }
+        Self {
+            number,
+            cluster,
+            recorder,
+            seen: BTreeMap::new(),
+        }
     }
 
     /// Performs actions until the time is up. A client mostly uses the store of one node, inside its process.
@@ -198,9 +232,19 @@ impl Client {
             Action::Scan(space, keys) => self.scan(space, keys, host).await,
             Action::DeleteBlind(key) => {
                 let write = self.recorder.write_id();
-                let call = Call::Write { write, value: None, basis: Basis::Stored, ttl_ms: None };
+                let call = Call::Write {
+                    write,
+                    value: None,
+                    basis: Basis::Stored,
+                    ttl_ms: None,
+                };
                 let operation = self.recorder.begin(self.number, host.machine, key, call);
-                let response = host.store.bucket(key.space.name()).delete(name(key)).timeout(TIMEOUT).await;
+                let response = host
+                    .store
+                    .bucket(key.space.name())
+                    .delete(name(key))
+                    .timeout(TIMEOUT)
+                    .await;
                 self.end_write(operation, host, response);
             }
         }
@@ -214,40 +258,71 @@ impl Client {
 
     /// Reads a key from a quorum of owners, even in a sloppy bucket.
     pub async fn audit(&mut self, key: Key, host: &ClientHost) -> Option<BTreeSet<WriteId>> {
-        let read = host.store.bucket(key.space.name()).read(name(key)).sloppy(false);
+        let read = host
+            .store
+            .bucket(key.space.name())
+            .read(name(key))
+            .sloppy(false);
         self.read_by(key, host, read).await
     }
 
-    async fn read_by(&mut self, key: Key, host: &ClientHost, read: Read) -> Option<BTreeSet<WriteId>> {
-        let operation = self.recorder.begin(self.number, host.machine, key, Call::Read);
+    async fn read_by(
+        &mut self,
+        key: Key,
+        host: &ClientHost,
+        read: Read,
+    ) -> Option<BTreeSet<WriteId>> {
+        let operation = self
+            .recorder
+            .begin(self.number, host.machine, key, Call::Read);
         let response = read.timeout(TIMEOUT).await;
         let entry = match response {
             Ok(entry) => entry,
             Err(error) => {
-                self.recorder.end(self.number, operation, Outcome::Failed(error_text(&error)));
+                self.recorder
+                    .end(self.number, operation, Outcome::Failed(error_text(&error)));
                 return None;
             }
         };
         let siblings = siblings_of(key, &entry);
         let clock = clock_of(entry.context());
         let ids = siblings.iter().map(|value| value.write).collect();
-        let elements = siblings.iter().flat_map(|value| value.elements.iter().copied()).collect();
+        let elements = siblings
+            .iter()
+            .flat_map(|value| value.elements.iter().copied())
+            .collect();
         self.seen.insert(key, (ids, entry.context().clone()));
-        self.recorder.end(self.number, operation, Outcome::Shown { siblings, clock });
+        self.recorder
+            .end(self.number, operation, Outcome::Shown { siblings, clock });
         Some(elements)
     }
 
     async fn put_blind(&mut self, key: Key, host: &ClientHost) {
         let write = self.recorder.write_id();
-        let value = Value { write, elements: BTreeSet::from([write]) };
+        let value = Value {
+            write,
+            elements: BTreeSet::from([write]),
+        };
         let bytes = value.encode();
         let lww = matches!(key.space, Space::Registers | Space::Expiring);
         let basis = if lww { Basis::Stored } else { Basis::Nothing };
-        let ttl_ms =
-            (key.space == Space::Expiring).then_some(if write.is_multiple_of(3) { 2_000 } else { 60_000 });
-        let call = Call::Write { write, value: Some(value), basis, ttl_ms };
+        let ttl_ms = (key.space == Space::Expiring).then_some(if write.is_multiple_of(3) {
+            2_000
+        } else {
+            60_000
+        });
+        let call = Call::Write {
+            write,
+            value: Some(value),
+            basis,
+            ttl_ms,
+        };
         let operation = self.recorder.begin(self.number, host.machine, key, call);
-        let mut put = host.store.bucket(key.space.name()).put(name(key), bytes).timeout(TIMEOUT);
+        let mut put = host
+            .store
+            .bucket(key.space.name())
+            .put(name(key), bytes)
+            .timeout(TIMEOUT);
         if let Some(ttl_ms) = ttl_ms {
             put = put.ttl(Duration::from_millis(ttl_ms));
         }
@@ -257,26 +332,48 @@ impl Client {
     }
 
     async fn put_seen(&mut self, key: Key, mut elements: BTreeSet<WriteId>, host: &ClientHost) {
-        let Some((ids, context)) = self.seen.get(&key).cloned() else { return };
+        let Some((ids, context)) = self.seen.get(&key).cloned() else {
+            return;
+        };
         let write = self.recorder.write_id();
         elements.insert(write);
         let value = Value { write, elements };
         let bytes = value.encode();
-        let call = Call::Write { write, value: Some(value), basis: Basis::Seen(ids.clone()), ttl_ms: None };
+        let call = Call::Write {
+            write,
+            value: Some(value),
+            basis: Basis::Seen(ids.clone()),
+            ttl_ms: None,
+        };
         let operation = self.recorder.begin(self.number, host.machine, key, call);
         let bucket = host.store.bucket(key.space.name());
-        let response = bucket.put(name(key), bytes).context(&context).timeout(TIMEOUT).await;
+        let response = bucket
+            .put(name(key), bytes)
+            .context(&context)
+            .timeout(TIMEOUT)
+            .await;
         self.keep_receipt(key, ids, write, &response);
         self.end_write(operation, host, response);
     }
 
     async fn delete_seen(&self, key: Key, host: &ClientHost) {
-        let Some((ids, context)) = self.seen.get(&key) else { return };
+        let Some((ids, context)) = self.seen.get(&key) else {
+            return;
+        };
         let write = self.recorder.write_id();
-        let call = Call::Write { write, value: None, basis: Basis::Seen(ids.clone()), ttl_ms: None };
+        let call = Call::Write {
+            write,
+            value: None,
+            basis: Basis::Seen(ids.clone()),
+            ttl_ms: None,
+        };
         let operation = self.recorder.begin(self.number, host.machine, key, call);
         let bucket = host.store.bucket(key.space.name());
-        let response = bucket.delete(name(key)).context(context).timeout(TIMEOUT).await;
+        let response = bucket
+            .delete(name(key))
+            .context(context)
+            .timeout(TIMEOUT)
+            .await;
         self.end_write(operation, host, response);
     }
 
@@ -301,10 +398,19 @@ impl Client {
     /// Scans a bucket and records the result as one read per key. Missing keys count as empty reads.
     async fn scan(&self, space: Space, keys: u32, host: &ClientHost) {
         let keys: Vec<_> = (0..keys).map(|number| Key { space, number }).collect();
-        let begin = |key: &Key| self.recorder.begin(self.number, host.machine, *key, Call::Read);
+        let begin = |key: &Key| {
+            self.recorder
+                .begin(self.number, host.machine, *key, Call::Read)
+        };
         let operations: Vec<_> = keys.iter().map(begin).collect();
-        let read = ReadOptions { timeout: Some(TIMEOUT), ..ReadOptions::default() };
-        let options = ScanOptions { read, ..ScanOptions::default() };
+        let read = ReadOptions {
+            timeout: Some(TIMEOUT),
+            ..ReadOptions::default()
+        };
+        let options = ScanOptions {
+            read,
+            ..ScanOptions::default()
+        };
         let mut scan = host.store.bucket(space.name()).scan(options);
         let (mut found, mut failure) = (BTreeMap::new(), None);
         loop {
@@ -320,11 +426,15 @@ impl Client {
         for (key, operation) in keys.into_iter().zip(operations) {
             let outcome = match (&failure, found.get(name(key).as_bytes())) {
                 (Some(error), _) => Outcome::Failed(error.clone()),
-                (None, Some(entry)) => {
-                    Outcome::Shown { siblings: siblings_of(key, entry), clock: clock_of(entry.context()) }
-                }
+                (None, Some(entry)) => Outcome::Shown {
+                    siblings: siblings_of(key, entry),
+                    clock: clock_of(entry.context()),
+                },
                 // A missing key has no context in a scan.
-                (None, None) => Outcome::Shown { siblings: Vec::new(), clock: self.recorder.clock_told(key) },
+                (None, None) => Outcome::Shown {
+                    siblings: Vec::new(),
+                    clock: self.recorder.clock_told(key),
+                },
             };
             self.recorder.end(self.number, operation, outcome);
         }
@@ -332,7 +442,9 @@ impl Client {
 
     fn end_write(&self, operation: usize, host: &ClientHost, response: Result<Receipt>) {
         let outcome = match response {
-            Ok(receipt) => Outcome::Written { clock: clock_of(receipt.context()) },
+            Ok(receipt) => Outcome::Written {
+                clock: clock_of(receipt.context()),
+            },
             // If the process has ended, its answer does not prove that nothing was applied.
             Err(error) if error.maybe_applied() || self.cluster.has_ended(host) => {
                 Outcome::Unknown(error_text(&error))
@@ -355,10 +467,19 @@ fn error_text(error: &Error) -> String {
 fn siblings_of(key: Key, entry: &Entry) -> Vec<Value> {
     let decode = |value: &ringkeep_store::Value| {
         // Write id 0 was never issued, so the checkers report values that no client wrote.
-        Value::decode(&value.bytes).unwrap_or(Value { write: 0, elements: BTreeSet::new() })
+        Value::decode(&value.bytes).unwrap_or(Value {
+            write: 0,
+            elements: BTreeSet::new(),
+        })
     };
     if matches!(key.space, Space::Registers | Space::Expiring) {
-        return entry.value().ok().flatten().map(decode).into_iter().collect();
+        return entry
+            .value()
+            .ok()
+            .flatten()
+            .map(decode)
+            .into_iter()
+            .collect();
     }
     entry.siblings().iter().map(decode).collect()
 }
@@ -366,7 +487,8 @@ fn siblings_of(key: Key, entry: &Entry) -> Vec<Value> {
 fn clock_of(context: &Context) -> Clock {
     let token = context.to_bytes();
     let seen = token.get(TOKEN_HEAD..).map(CausalContext::decode);
-    let CausalContext { mut clock, write } = seen.and_then(Result::ok).expect("a node made this token");
+    let CausalContext { mut clock, write } =
+        seen.and_then(Result::ok).expect("a node made this token");
     write.into_iter().for_each(|write| clock.observe(write));
     clock
 }

@@ -21,7 +21,10 @@ impl Stopwatch {
     /// Starts a stopwatch on the clock of this environment.
     #[must_use]
     pub fn start(env: &Env) -> Self {
-        Self { env: env.clone(), began: env.now() }
+        Self {
+            env: env.clone(),
+            began: env.now(),
+        }
     }
 
     /// Returns the elapsed time.
@@ -65,13 +68,21 @@ impl SkewedClock {
     /// Creates a clock without an offset.
     #[must_use]
     pub fn new(stopwatch: Stopwatch) -> Self {
-        Self { stopwatch, ahead_ms: AtomicI64::new(0), drift: Mutex::default() }
+        Self {
+            stopwatch,
+            ahead_ms: AtomicI64::new(0),
+            drift: Mutex::default(),
+        }
     }
 
     /// Lets the uptime run too fast from now on, or too slow if the value is negative.
     pub fn set_drift(&self, per_million: i32) {
         let (since, mut drift) = (self.stopwatch.elapsed(), self.drift.lock());
-        *drift = Drift { since, uptime: drift.uptime_at(since), per_million };
+        *drift = Drift {
+            since,
+            uptime: drift.uptime_at(since),
+            per_million,
+        };
     }
 
     /// Sets the offset. Negative values make the clock slow.

@@ -101,7 +101,10 @@ pub(crate) fn address(machine: u32) -> String {
 
 /// Polls a future once and returns its result if it is ready.
 fn at_once<T>(future: BoxFuture<'static, T>) -> Option<T> {
-    match std::pin::pin!(future).as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+    match std::pin::pin!(future)
+        .as_mut()
+        .poll(&mut Context::from_waker(Waker::noop()))
+    {
         Poll::Ready(value) => Some(value),
         Poll::Pending => None,
     }
@@ -120,7 +123,14 @@ impl Cluster {
         };
         let machines = (0..plan.nodes).map(machine).collect();
         let (env, stopwatch) = (env.clone(), stopwatch.clone());
-        Self(Arc::new(Inner { plan, env, stopwatch, network, listener: OnceLock::new(), machines }))
+        Self(Arc::new(Inner {
+            plan,
+            env,
+            stopwatch,
+            network,
+            listener: OnceLock::new(),
+            machines,
+        }))
     }
 
     /// Sets the listener for nodes that start from now on. Only the first call has an effect.
@@ -146,7 +156,12 @@ impl Cluster {
     /// Returns the running node of a machine.
     #[must_use]
     pub fn live(&self, machine: u32) -> Option<Node> {
-        self.machine(machine).running.lock().process.as_ref().map(|process| process.node.clone())
+        self.machine(machine)
+            .running
+            .lock()
+            .process
+            .as_ref()
+            .map(|process| process.node.clone())
     }
 
     /// Returns the node of a machine.
@@ -161,7 +176,12 @@ impl Cluster {
     /// Returns the storage engine of a running node.
     #[must_use]
     pub fn engine(&self, machine: u32) -> Option<Arc<MemoryEngine>> {
-        self.machine(machine).running.lock().process.as_ref().map(|process| Arc::clone(&process.engine))
+        self.machine(machine)
+            .running
+            .lock()
+            .process
+            .as_ref()
+            .map(|process| Arc::clone(&process.engine))
     }
 
     /// Returns the host of a client inside a node's process.
@@ -192,7 +212,10 @@ impl Cluster {
     pub async fn outside_near(&self, client: u32, machine: u32) -> Result<ClientHost> {
         let addresses: Vec<_> = self.numbers().map(address).collect();
         let options = ConnectOptions::parse(&format!("ringkeep://{}", addresses.join(",")))?;
-        let options = ConnectOptions { location: self.location(machine), ..options };
+        let options = ConnectOptions {
+            location: self.location(machine),
+            ..options
+        };
         let transport = self.0.network.transport(&format!("c{client}"));
         // Closing a client stops its environment, so each client needs its own.
         let clock = Arc::new(SkewedClock::new(self.0.stopwatch.clone()));
@@ -200,18 +223,27 @@ impl Cluster {
         let env = Env::new(self.0.env.handle().clone(), clock, seed, String::new());
         let client = Client::connect_with(options, Settings::default(), env, transport).await?;
         let (machine, store) = (self.0.plan.nodes, client.store().clone());
-        Ok(ClientHost { machine, session: 0, store, pause_switch: PauseSwitch::default() })
+        Ok(ClientHost {
+            machine,
+            session: 0,
+            store,
+            pause_switch: PauseSwitch::default(),
+        })
     }
 
     /// Whether the process of this client has ended.
     #[must_use]
     pub fn has_ended(&self, host: &ClientHost) -> bool {
-        host.machine < self.0.plan.nodes && self.machine(host.machine).running.lock().session != host.session
+        host.machine < self.0.plan.nodes
+            && self.machine(host.machine).running.lock().session != host.session
     }
 
     pub(crate) fn machine(&self, machine: u32) -> &Machine {
         let index = usize::try_from(machine).unwrap_or(usize::MAX);
-        self.0.machines.get(index).expect("machines are numbered from 0")
+        self.0
+            .machines
+            .get(index)
+            .expect("machines are numbered from 0")
     }
 
     /// Starts the process of a machine. The first machine creates the cluster; the others join through it.
@@ -235,12 +267,22 @@ impl Cluster {
             .wrapping_add(u64::from(number))
             .wrapping_mul(31)
             .wrapping_add(session);
-        let versions =
-            VersionRange { most: machine.newest_version.load(Ordering::Relaxed), ..VersionRange::SUPPORTED };
+        let versions = VersionRange {
+            most: machine.newest_version.load(Ordering::Relaxed),
+            ..VersionRange::SUPPORTED
+        };
         let clock = Arc::clone(&machine.clock);
-        let env = Env::new(self.0.env.handle().clone(), clock, seed, format!("m{number} boot {boot}"))
-            .with_capabilities(Capabilities { versions, ..Capabilities::ALL })
-            .with_pause_switch(pause_switch.clone());
+        let env = Env::new(
+            self.0.env.handle().clone(),
+            clock,
+            seed,
+            format!("m{number} boot {boot}"),
+        )
+        .with_capabilities(Capabilities {
+            versions,
+            ..Capabilities::ALL
+        })
+        .with_pause_switch(pause_switch.clone());
         let engine = Arc::new(MemoryEngine::open(&disk, self.0.plan.durability)?);
         let (damage, faults) = {
             let disks = machine.disks.lock();
@@ -290,9 +332,17 @@ impl Cluster {
         // A replacement must be in the data centre of the lost member, which may have moved.
         let lost = |other| {
             let topology = self.live(other)?.topology()?;
-            Some(topology.member_with_id(replace.as_deref()?)?.location.to_string())
+            Some(
+                topology
+                    .member_with_id(replace.as_deref()?)?
+                    .location
+                    .to_string(),
+            )
         };
-        let location = self.numbers().find_map(lost).unwrap_or_else(|| self.location(number));
+        let location = self
+            .numbers()
+            .find_map(lost)
+            .unwrap_or_else(|| self.location(number));
         let mut settings = Settings {
             listen: Some(address(number)),
             seeds: others.map(address).collect(),
@@ -346,7 +396,11 @@ impl Cluster {
         let cluster = self.clone();
         self.0.env.spawn(async move {
             // A failed start shows later, because the cluster does not settle.
-            let failure = cluster.start(number).await.err().map(|error| error.to_string());
+            let failure = cluster
+                .start(number)
+                .await
+                .err()
+                .map(|error| error.to_string());
             let mut running = cluster.machine(number).running.lock();
             running.is_up &= failure.is_none();
             running.failure = failure;
@@ -378,7 +432,9 @@ impl Cluster {
 
     /// Sets the newest version that the next process of a machine supports.
     pub fn install(&self, number: u32, newest_version: u8) {
-        self.machine(number).newest_version.store(newest_version, Ordering::Relaxed);
+        self.machine(number)
+            .newest_version
+            .store(newest_version, Ordering::Relaxed);
     }
 
     /// Lets the uptime of a machine run too fast, or too slow if the value is negative.
@@ -406,8 +462,13 @@ impl Cluster {
     fn due(&self, node: &Node) -> Option<usize> {
         let status = at_once(node.status())?.ok()?;
         let gone = self.gone();
-        let void = status.members.iter().filter(|member| gone.contains(&member.id));
-        let void = void.map(|member| usize::try_from(member.hints_pending).unwrap_or(0)).sum();
+        let void = status
+            .members
+            .iter()
+            .filter(|member| gone.contains(&member.id));
+        let void = void
+            .map(|member| usize::try_from(member.hints_pending).unwrap_or(0))
+            .sum();
         // A leaving member may have handed over all its data and still be a member.
         let topology = node.topology()?;
         topology.member_with_id(&node.id())?;
@@ -419,7 +480,10 @@ impl Cluster {
     /// Whether every machine runs a member that has no repairs, hints or moves left.
     #[must_use]
     pub fn settled(&self) -> bool {
-        self.numbers().all(|number| self.live(number).is_some_and(|node| self.due(&node) == Some(0)))
+        self.numbers().all(|number| {
+            self.live(number)
+                .is_some_and(|node| self.due(&node) == Some(0))
+        })
     }
 
     /// Describes why the cluster has not settled.
@@ -436,10 +500,16 @@ impl Cluster {
                     "replicas_held",
                 ];
                 let left = left.map(|name| metrics.get(name).copied().unwrap_or_default());
-                let moves = node.topology().map(|topology| topology.moves.clone()).unwrap_or_default();
+                let moves = node
+                    .topology()
+                    .map(|topology| topology.moves.clone())
+                    .unwrap_or_default();
                 format!("m{number} owes {:?} {left:?} {moves:?}", self.due(&node))
             }
-            None => format!("m{number} is down ({:?})", self.machine(number).running.lock().failure),
+            None => format!(
+                "m{number} is down ({:?})",
+                self.machine(number).running.lock().failure
+            ),
         };
         self.numbers().map(line).collect::<Vec<_>>().join(", ")
     }
@@ -458,7 +528,9 @@ impl Cluster {
     pub async fn start_all(&self) -> Result<()> {
         for number in self.numbers() {
             self.start(number).await?;
-            let node = self.live(number).ok_or_else(|| Error::invalid(format!("m{number} did not start")))?;
+            let node = self
+                .live(number)
+                .ok_or_else(|| Error::invalid(format!("m{number} did not start")))?;
             node.ready(Some(Duration::from_secs(60))).await?;
         }
         Ok(())

@@ -52,7 +52,10 @@ impl Damage {
         let at = usize::try_from(random % (held.len() as u64).max(1)).unwrap_or(0);
         let block = held.get(at..held.len().min(at + BLOCK)).unwrap_or_default();
         if let (Some((first, _)), Some((last, _))) = (block.first(), block.last()) {
-            let block = Bounds { from: first.clone(), to: after(last) };
+            let block = Bounds {
+                from: first.clone(),
+                to: after(last),
+            };
             let mut blocks = self.blocks.lock();
             blocks.anew.retain(|key| !covers(&block, key));
             blocks.damaged.push(block);
@@ -74,28 +77,41 @@ impl Damage {
     pub(crate) fn written(&self, batch: &Batch) {
         let mut blocks = self.blocks.lock();
         for operation in batch.operations() {
-            if blocks.damaged.iter().any(|block| covers(block, &operation.key)) {
+            if blocks
+                .damaged
+                .iter()
+                .any(|block| covers(block, &operation.key))
+            {
                 blocks.anew.insert(operation.key.clone());
             }
         }
     }
 
     pub(crate) fn dropped(&self, from: &[u8], to: &[u8]) {
-        self.blocks.lock().damaged.retain(|block| &block.from[..] < from || &block.to[..] > to);
+        self.blocks
+            .lock()
+            .damaged
+            .retain(|block| &block.from[..] < from || &block.to[..] > to);
     }
 
     /// Returns an error if the key lies in a damaged block.
     pub(crate) fn check(&self, key: &[u8]) -> Result<()> {
         let blocks = self.blocks.lock();
-        let met = blocks.damaged.iter().any(|block| covers(block, key)) && !blocks.anew.contains(key);
+        let met =
+            blocks.damaged.iter().any(|block| covers(block, key)) && !blocks.anew.contains(key);
         drop(blocks);
         if met { Err(self.meet()) } else { Ok(()) }
     }
 
     /// Returns an error if the page overlaps a damaged block.
     pub(crate) fn check_page(&self, from: &[u8], to: &[u8], page: &ScanPage) -> Result<()> {
-        let end = page.items.last().filter(|_| page.more).map_or(to, |(last, _)| &last[..]);
-        let within = |block: &Bounds| &block.from[..] <= end && &block.from[..] < to && &block.to[..] > from;
+        let end = page
+            .items
+            .last()
+            .filter(|_| page.more)
+            .map_or(to, |(last, _)| &last[..]);
+        let within =
+            |block: &Bounds| &block.from[..] <= end && &block.from[..] < to && &block.to[..] > from;
         let met = self.blocks.lock().damaged.iter().any(within);
         if met { Err(self.meet()) } else { Ok(()) }
     }
@@ -113,7 +129,10 @@ impl Damage {
                 let blocks = &mut *self.blocks.lock();
                 if std::mem::take(&mut blocks.met) && !blocks.damaged.is_empty() {
                     blocks.reported.clone_from(&blocks.damaged);
-                    return vec![Lost { place: "a block".to_owned(), ranges: blocks.reported.clone() }];
+                    return vec![Lost {
+                        place: "a block".to_owned(),
+                        ranges: blocks.reported.clone(),
+                    }];
                 }
             }
             self.met.notified().await;
@@ -125,8 +144,13 @@ impl Damage {
         let mut blocks = self.blocks.lock();
         let mut gone = Batch::new();
         for block in std::mem::take(&mut blocks.reported) {
-            let held = engine.scan(&block.from, &block.to, usize::MAX, usize::MAX)?.items;
-            let lost = held.into_iter().map(|(key, _)| key).filter(|key| !blocks.anew.contains(key));
+            let held = engine
+                .scan(&block.from, &block.to, usize::MAX, usize::MAX)?
+                .items;
+            let lost = held
+                .into_iter()
+                .map(|(key, _)| key)
+                .filter(|key| !blocks.anew.contains(key));
             lost.for_each(|key| gone.delete(key));
             blocks.damaged.retain(|damaged| *damaged != block);
         }

@@ -62,31 +62,65 @@ pub struct Deployment {
 
 impl Deployment {
     /// Runs `body` in simulated time. `tune` changes the settings of all replicas.
-    pub fn run<T>(seed: u64, tune: impl FnOnce(&mut Settings), body: impl AsyncFnOnce(&Self) -> T) -> T {
+    pub fn run<T>(
+        seed: u64,
+        tune: impl FnOnce(&mut Settings),
+        body: impl AsyncFnOnce(&Self) -> T,
+    ) -> T {
         let seeds = vec![NAME.to_owned()];
-        let mut settings =
-            Settings { seeds, ephemeral: true, insecure: true, partitions: 8, ..Settings::default() };
+        let mut settings = Settings {
+            seeds,
+            ephemeral: true,
+            insecure: true,
+            partitions: 8,
+            ..Settings::default()
+        };
         tune(&mut settings);
         crate::world::block_on(async {
-            let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), seed, String::new());
+            let env = Env::new(
+                tokio::runtime::Handle::current(),
+                Arc::new(SystemClock),
+                seed,
+                String::new(),
+            );
             let network = MemoryNetwork::new(&env, seed, Limits::default());
             let delay = Duration::from_millis(1);
-            network.set_usual(LinkQuality { delay, jitter: delay, ..LinkQuality::default() });
+            network.set_usual(LinkQuality {
+                delay,
+                jitter: delay,
+                ..LinkQuality::default()
+            });
             network.set_name(NAME, BTreeSet::new());
             let stopwatch = Stopwatch::start(&env);
-            let deployment = Self { env, network, stopwatch, settings, state: Arc::default() };
+            let deployment = Self {
+                env,
+                network,
+                stopwatch,
+                settings,
+                state: Arc::default(),
+            };
             deployment.env.spawn(deployment.clone().watch_topologies());
             let result = body(&deployment).await;
-            deployment.running().into_iter().for_each(|replica| deployment.kill(replica));
+            deployment
+                .running()
+                .into_iter()
+                .for_each(|replica| deployment.kill(replica));
             deployment.env.stop();
-            assert!(deployment.state.lock().clusters.len() <= 1, "seed {seed}: a second cluster was created");
+            assert!(
+                deployment.state.lock().clusters.len() <= 1,
+                "seed {seed}: a second cluster was created"
+            );
             result
         })
     }
 
     async fn watch_topologies(self) {
         loop {
-            for topology in self.running().into_iter().filter_map(|replica| self.node(replica).topology()) {
+            for topology in self
+                .running()
+                .into_iter()
+                .filter_map(|replica| self.node(replica).topology())
+            {
                 self.state.lock().clusters.insert(topology.cluster);
             }
             self.env.sleep(Duration::from_millis(100)).await;
@@ -94,7 +128,12 @@ impl Deployment {
     }
 
     fn with<T>(&self, replica: u32, act: impl FnOnce(&mut Replica) -> T) -> T {
-        act(self.state.lock().replicas.get_mut(replica as usize).expect("the replica was added"))
+        act(self
+            .state
+            .lock()
+            .replicas
+            .get_mut(replica as usize)
+            .expect("the replica was added"))
     }
 
     /// The replicas whose process runs, the oldest first.
@@ -111,7 +150,9 @@ impl Deployment {
     /// The node of a running replica.
     #[must_use]
     pub fn node(&self, replica: u32) -> Node {
-        self.with(replica, |one| one.process.clone()).expect("the replica runs").0
+        self.with(replica, |one| one.process.clone())
+            .expect("the replica runs")
+            .0
     }
 
     /// The switch that pauses a replica's process.
@@ -123,8 +164,11 @@ impl Deployment {
     /// Adds a replica to the name, or takes it out.
     pub fn list(&self, replica: u32, is_listed: bool) {
         let listed = &mut self.state.lock().listed;
-        let _changed =
-            if is_listed { listed.insert(address(replica)) } else { listed.remove(&address(replica)) };
+        let _changed = if is_listed {
+            listed.insert(address(replica))
+        } else {
+            listed.remove(&address(replica))
+        };
         self.network.set_name(NAME, listed.clone());
     }
 
@@ -156,21 +200,34 @@ impl Deployment {
 
     /// Like `start`, without a change of the name.
     pub async fn start_process(&self, replica: u32) {
-        let (disk, pause_switch) = self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
+        let (disk, pause_switch) =
+            self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
         let env = || {
             let clock = Arc::new(SkewedClock::new(self.stopwatch.clone()));
-            Env::new(self.env.handle().clone(), clock, self.env.random(), host(replica))
-                .with_pause_switch(pause_switch.clone())
+            Env::new(
+                self.env.handle().clone(),
+                clock,
+                self.env.random(),
+                host(replica),
+            )
+            .with_pause_switch(pause_switch.clone())
         };
-        let engine = MemoryEngine::open(&disk, self.settings.durability).expect("no process has the disk");
+        let engine =
+            MemoryEngine::open(&disk, self.settings.durability).expect("no process has the disk");
         let parts = NodeParts {
-            settings: Settings { listen: Some(address(replica)), ..self.settings.clone() },
+            settings: Settings {
+                listen: Some(address(replica)),
+                ..self.settings.clone()
+            },
             env: env(),
             engine: Arc::new(engine),
             transport: self.network.transport(&host(replica)),
         };
         let (node, application) = (Node::open_with(parts).await.expect("the node opens"), env());
-        application.spawn(self.clone().write(node.store().clone(), application.clone()));
+        application.spawn(
+            self.clone()
+                .write(node.store().clone(), application.clone()),
+        );
         self.with(replica, |one| one.process = Some((node, application)));
     }
 
@@ -188,7 +245,10 @@ impl Deployment {
     /// Closes these replicas at the same time, and takes them out of the name.
     pub async fn stop(&self, replicas: &[u32]) {
         let stop = async |replica: &u32| {
-            self.node(*replica).close(Some(GRACE)).await.expect("the node closes");
+            self.node(*replica)
+                .close(Some(GRACE))
+                .await
+                .expect("the node closes");
             self.kill(*replica);
             self.list(*replica, false);
         };
@@ -205,7 +265,10 @@ impl Deployment {
             for other in self.running() {
                 views += &format!("\nm{other}: {:?}", self.node(other).status().await);
             }
-            panic!("m{replica} is not ready after {:?}: {error}{views}", self.stopwatch.elapsed());
+            panic!(
+                "m{replica} is not ready after {:?}: {error}{views}",
+                self.stopwatch.elapsed()
+            );
         }
     }
 
@@ -221,9 +284,13 @@ impl Deployment {
                 self.ready(*replica).await;
             }
             let is_settled = |replica: &u32| {
-                let topology = self.node(*replica).topology().filter(|topology| !topology.is_moving());
-                topology
-                    .is_some_and(|now| [now.members.len(), now.proven_members().len()] == [running.len(); 2])
+                let topology = self
+                    .node(*replica)
+                    .topology()
+                    .filter(|topology| !topology.is_moving());
+                topology.is_some_and(|now| {
+                    [now.members.len(), now.proven_members().len()] == [running.len(); 2]
+                })
             };
             if running.iter().all(is_settled) {
                 return;
@@ -249,13 +316,17 @@ impl Deployment {
     pub async fn create_bucket(&self) {
         let bucket = BucketSettings::eventual(EVENTUAL, Replicas::Count(3));
         let first = *self.running().first().expect("a replica runs");
-        self.node(first).create_bucket(bucket).await.expect("the bucket is created");
+        self.node(first)
+            .create_bucket(bucket)
+            .await
+            .expect("the bucket is created");
     }
 
     /// The application: writes new keys to both buckets, and increments counters.
     async fn write(self, store: Store, env: Env) {
         loop {
-            env.sleep(Duration::from_millis(100 + env.random_below(400))).await;
+            env.sleep(Duration::from_millis(100 + env.random_below(400)))
+                .await;
             let key = format!("{:x}", env.random());
             for bucket in ["default", EVENTUAL] {
                 if store.bucket(bucket).put(key.clone(), "value").await.is_ok() {
@@ -264,7 +335,12 @@ impl Deployment {
             }
             let counter = format!("counter{}", env.random_below(4));
             // The process may be killed meanwhile.
-            self.state.lock().counted.entry(counter.clone()).or_default().1 += 1;
+            self.state
+                .lock()
+                .counted
+                .entry(counter.clone())
+                .or_default()
+                .1 += 1;
             let result = store.default_bucket().incr(counter.clone(), 1).await;
             let mut state = self.state.lock();
             let (least, most) = state.counted.entry(counter).or_default();
@@ -281,22 +357,50 @@ impl Deployment {
         let (store, written, counted) = {
             let node = self.node(replica);
             let state = self.state.lock();
-            (node.store().clone(), state.written.clone(), state.counted.clone())
+            (
+                node.store().clone(),
+                state.written.clone(),
+                state.counted.clone(),
+            )
         };
-        assert!(written.iter().any(|(bucket, _)| *bucket == "default"), "nothing was written");
+        assert!(
+            written.iter().any(|(bucket, _)| *bucket == "default"),
+            "nothing was written"
+        );
         let mut found = BTreeSet::new();
-        for bucket in written.iter().map(|(bucket, _)| *bucket).collect::<BTreeSet<_>>() {
+        for bucket in written
+            .iter()
+            .map(|(bucket, _)| *bucket)
+            .collect::<BTreeSet<_>>()
+        {
             let mut scan = store.bucket(bucket).scan(Default::default());
             while let Some(item) = scan.next().await.expect("the scan succeeds") {
                 found.insert((bucket, String::from_utf8_lossy(&item.key).into_owned()));
             }
         }
         let lost: Vec<_> = written.difference(&found).collect();
-        assert!(lost.is_empty(), "{} of {} writes are lost: {lost:?}", lost.len(), written.len());
+        assert!(
+            lost.is_empty(),
+            "{} of {} writes are lost: {lost:?}",
+            lost.len(),
+            written.len()
+        );
         for (counter, (least, _)) in counted {
-            let value = store.default_bucket().incr(counter.clone(), 0).await.expect("the counter is read");
-            let most = self.state.lock().counted.get(&counter).map_or(0, |(_, most)| *most);
-            assert!((least..=most).contains(&value), "{counter} is {value}, not {least} to {most}");
+            let value = store
+                .default_bucket()
+                .incr(counter.clone(), 0)
+                .await
+                .expect("the counter is read");
+            let most = self
+                .state
+                .lock()
+                .counted
+                .get(&counter)
+                .map_or(0, |(_, most)| *most);
+            assert!(
+                (least..=most).contains(&value),
+                "{counter} is {value}, not {least} to {most}"
+            );
         }
     }
 }

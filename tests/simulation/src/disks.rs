@@ -32,7 +32,12 @@ impl Cluster {
     pub(crate) fn damage(&self, number: u32, random: u64) {
         if let Some(engine) = self.engine(number) {
             // Fails only if the engine is closed, and then there is nothing to damage.
-            let _struck = self.machine(number).disks.lock().damage.strike(&engine, random);
+            let _struck = self
+                .machine(number)
+                .disks
+                .lock()
+                .damage
+                .strike(&engine, random);
         }
     }
 
@@ -49,24 +54,42 @@ impl Cluster {
     /// Makes a disk refuse to store the end of a copy's recovery, for some attempts.
     pub fn refuse_recoveries(&self, number: u32, attempts: u64) {
         let disks = self.machine(number).disks.lock();
-        disks.faults.refused_recoveries.store(attempts, Ordering::Relaxed);
+        disks
+            .faults
+            .refused_recoveries
+            .store(attempts, Ordering::Relaxed);
     }
 
     /// Makes a disk hang, so that no fsync ends, or lets it answer again.
     pub fn hang_disk(&self, number: u32, hangs: bool) {
-        self.machine(number).disks.lock().faults.hangs.store(hangs, Ordering::Relaxed);
+        self.machine(number)
+            .disks
+            .lock()
+            .faults
+            .hangs
+            .store(hangs, Ordering::Relaxed);
     }
 
     /// Sets the duration of every fsync on all machines.
     pub fn slow_syncs(&self, ms: u64) {
         for number in self.numbers() {
-            self.machine(number).disks.lock().faults.sync_ms.store(ms, Ordering::Relaxed);
+            self.machine(number)
+                .disks
+                .lock()
+                .faults
+                .sync_ms
+                .store(ms, Ordering::Relaxed);
         }
     }
 
     /// Lets the fsyncs of a machine take this many milliseconds longer for each megabyte.
     pub fn slow_disk(&self, number: u32, ms_per_mb: u64) {
-        self.machine(number).disks.lock().faults.sync_ms_per_mb.store(ms_per_mb, Ordering::Relaxed);
+        self.machine(number)
+            .disks
+            .lock()
+            .faults
+            .sync_ms_per_mb
+            .store(ms_per_mb, Ordering::Relaxed);
     }
 
     /// Returns the number of running nodes that have found damage on their disk.
@@ -80,8 +103,12 @@ impl Cluster {
     #[must_use]
     pub fn meets_damage(&self) -> bool {
         let damaged = |number: &u32| self.machine(*number).disks.lock().damage.is_there();
-        let met = self.numbers().filter(damaged).filter_map(|number| self.live(number));
-        met.map(|node| node.check_trees().is_err()).fold(false, |one, other| one | other)
+        let met = self
+            .numbers()
+            .filter(damaged)
+            .filter_map(|number| self.live(number));
+        met.map(|node| node.check_trees().is_err())
+            .fold(false, |one, other| one | other)
     }
 
     /// Stops a machine and replaces its disk by an empty one.
@@ -90,9 +117,16 @@ impl Cluster {
         let machine = self.machine(number);
         let member = machine.running.lock().member.take();
         let mut disks = machine.disks.lock();
-        let gone = std::mem::take(&mut disks.gone).into_iter().chain(member).collect();
+        let gone = std::mem::take(&mut disks.gone)
+            .into_iter()
+            .chain(member)
+            .collect();
         let faults = Arc::clone(&disks.faults);
-        *disks = Disks { gone, faults, ..Disks::default() };
+        *disks = Disks {
+            gone,
+            faults,
+            ..Disks::default()
+        };
     }
 
     /// Starts a machine with a lost disk to replace its former member. Returns that member's id, or `None` if
@@ -141,7 +175,9 @@ impl Cluster {
 
     /// Ids of all members that left or lost their disk. They never return.
     pub(crate) fn gone(&self) -> Vec<String> {
-        self.numbers().flat_map(|number| self.gone_from(number)).collect()
+        self.numbers()
+            .flat_map(|number| self.gone_from(number))
+            .collect()
     }
 
     /// Ids of the former members of a machine.

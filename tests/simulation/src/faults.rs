@@ -261,7 +261,12 @@ impl Drawing {
             _ => 150_000,
         };
         let (delay_ms, jitter_ms) = (self.below(20), self.below(40));
-        Fault::Links { delay_ms, jitter_ms, lost_per_million, reorder: self.below(3) == 0 }
+        Fault::Links {
+            delay_ms,
+            jitter_ms,
+            lost_per_million,
+            reorder: self.below(3) == 0,
+        }
     }
 
     /// Draws another node than this one.
@@ -273,9 +278,15 @@ impl Drawing {
     fn cut(&mut self) -> Option<Fault> {
         let node = self.node();
         match self.below(8) {
-            0..3 => Some(Fault::Cut { from: node, to: self.other(node)? }),
+            0..3 => Some(Fault::Cut {
+                from: node,
+                to: self.other(node)?,
+            }),
             3 | 4 => Some(Fault::Isolate { node }),
-            5 => Some(Fault::OneWay { node, hears: self.below(2) == 0 }),
+            5 => Some(Fault::OneWay {
+                node,
+                hears: self.below(2) == 0,
+            }),
             _ => {
                 let count = 2 + self.below(2);
                 let groups = (0..self.extent.nodes).map(|_| self.below(count)).collect();
@@ -290,7 +301,12 @@ impl Drawing {
         let to = self.other(from)?;
         let slow = self.below(2) == 0;
         let delay_ms = if slow { 200 + self.below(600) } else { 1 };
-        Some(Fault::Link { from, to, delay_ms, lost_per_million: if slow { 0 } else { 400_000 } })
+        Some(Fault::Link {
+            from,
+            to,
+            delay_ms,
+            lost_per_million: if slow { 0 } else { 400_000 },
+        })
     }
 
     /// Draws a node to stop or pause. `None` if it is stopped already, or if too many nodes are.
@@ -298,7 +314,12 @@ impl Drawing {
         let node = self.node();
         let at_ms = self.at_ms;
         self.still.retain(|(_, until)| *until > at_ms);
-        let gone: Vec<u32> = self.still.iter().map(|(node, _)| *node).chain(self.down.clone()).collect();
+        let gone: Vec<u32> = self
+            .still
+            .iter()
+            .map(|(node, _)| *node)
+            .chain(self.down.clone())
+            .collect();
         (gone.len() < self.extent.down_max && !gone.contains(&node)).then_some(node)
     }
 
@@ -321,7 +342,10 @@ impl Drawing {
         }
         if self.crashes < self.extent.crashes_max && self.below(2) == 0 {
             self.crashes += 1;
-            return Some(Fault::Crash { node, random: self.random.next_u64() });
+            return Some(Fault::Crash {
+                node,
+                random: self.random.next_u64(),
+            });
         }
         Some(Fault::Kill { node })
     }
@@ -347,13 +371,22 @@ impl Drawing {
             return machines(dark).map(|node| Fault::Restart { node }).collect();
         }
         if self.blackouts == self.extent.blackouts_max || self.below(2) == 0 {
-            return vec![Fault::Split { groups: (0..nodes).map(|node| (node % regions).into()).collect() }];
+            return vec![Fault::Split {
+                groups: (0..nodes).map(|node| (node % regions).into()).collect(),
+            }];
         }
         self.blackouts += 1;
         let region = u32::try_from(self.below(regions.into())).unwrap_or(0);
-        let lit: Vec<u32> = machines(region).filter(|node| !self.down.contains(node)).collect();
+        let lit: Vec<u32> = machines(region)
+            .filter(|node| !self.down.contains(node))
+            .collect();
         self.down.extend(&lit);
-        lit.into_iter().map(|node| Fault::Crash { node, random: self.random.next_u64() }).collect()
+        lit.into_iter()
+            .map(|node| Fault::Crash {
+                node,
+                random: self.random.next_u64(),
+            })
+            .collect()
     }
 
     fn damage(&mut self) -> Option<Fault> {
@@ -361,7 +394,10 @@ impl Drawing {
         let node = *self.spoiled.get_or_insert(drawn);
         let may = !self.down.contains(&node);
         self.damages += usize::from(may);
-        may.then(|| Fault::Damage { node, random: self.random.next_u64() })
+        may.then(|| Fault::Damage {
+            node,
+            random: self.random.next_u64(),
+        })
     }
 
     fn leave(&mut self) -> Option<Fault> {
@@ -373,14 +409,20 @@ impl Drawing {
 
     fn skew(&mut self, node: u32) -> Fault {
         let most = i64::try_from(self.extent.skew_ms_max).unwrap_or(i64::MAX);
-        let ahead_ms = i64::try_from(self.below(self.extent.skew_ms_max * 2 + 1)).unwrap_or(0) - most;
+        let ahead_ms =
+            i64::try_from(self.below(self.extent.skew_ms_max * 2 + 1)).unwrap_or(0) - most;
         let jump_ms = match self.extent.jump {
             Jump::DayAhead => DAY_MS,
-            Jump::Year => i64::try_from(self.below(2 * YEAR_MS.unsigned_abs())).unwrap_or(0) - YEAR_MS,
+            Jump::Year => {
+                i64::try_from(self.below(2 * YEAR_MS.unsigned_abs())).unwrap_or(0) - YEAR_MS
+            }
             Jump::None => 0,
         };
         let jumps = node + 1 == self.extent.nodes;
-        Fault::Skew { node, ahead_ms: if jumps { ahead_ms + jump_ms } else { ahead_ms } }
+        Fault::Skew {
+            node,
+            ahead_ms: if jumps { ahead_ms + jump_ms } else { ahead_ms },
+        }
     }
 
     fn next(&mut self) -> Vec<Fault> {
@@ -432,7 +474,10 @@ pub fn schedule(seed: u64, extent: Extent) -> Vec<Timed> {
     };
     let mut faults = Vec::new();
     for node in 0..extent.nodes {
-        faults.push(Timed { at_ms: 0, fault: drawing.skew(node) });
+        faults.push(Timed {
+            at_ms: 0,
+            fault: drawing.skew(node),
+        });
     }
     loop {
         drawing.at_ms += 10 + drawing.below(extent.gap_ms_max);
@@ -442,7 +487,10 @@ pub fn schedule(seed: u64, extent: Extent) -> Vec<Timed> {
         }
         for fault in drawing.next() {
             if let (Fault::Pause { node }, Some((_, until))) = (&fault, drawing.still.last()) {
-                faults.push(Timed { at_ms: *until, fault: Fault::Resume { node: *node } });
+                faults.push(Timed {
+                    at_ms: *until,
+                    fault: Fault::Resume { node: *node },
+                });
             }
             faults.push(Timed { at_ms, fault });
         }

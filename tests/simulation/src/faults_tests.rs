@@ -47,7 +47,9 @@ fn no_schedule_asks_for_more_than_its_extent() {
                     assert!(down.contains(&node), "seed {seed}: {node} is not down");
                     down.retain(|other| *other != node);
                 }
-                Fault::Skew { ahead_ms, .. } => assert!(ahead_ms.unsigned_abs() <= EXTENT.skew_ms_max),
+                Fault::Skew { ahead_ms, .. } => {
+                    assert!(ahead_ms.unsigned_abs() <= EXTENT.skew_ms_max)
+                }
                 Fault::Cut { from, to } => assert_ne!(from, to),
                 Fault::Pause { node } => still.push(node),
                 Fault::Resume { node } => still.retain(|other| *other != node),
@@ -59,19 +61,27 @@ fn no_schedule_asks_for_more_than_its_extent() {
                     assert!(lost > 0, "seed {seed}: no member loses its disk");
                     lost -= 1;
                 }
-                Fault::Image { .. } | Fault::Clone { .. } => panic!("schedules must not clone disks"),
+                Fault::Image { .. } | Fault::Clone { .. } => {
+                    panic!("schedules must not clone disks")
+                }
                 _ => {}
             }
             assert!(down.len() + still.len() <= EXTENT.down_max, "seed {seed}");
             assert!(leaves <= EXTENT.leaves_max, "seed {seed}");
-            assert!(crashes <= EXTENT.crashes_max && wipes <= EXTENT.wipes_max, "seed {seed}");
+            assert!(
+                crashes <= EXTENT.crashes_max && wipes <= EXTENT.wipes_max,
+                "seed {seed}"
+            );
         }
     }
 }
 
 #[test]
 fn one_disk_alone_is_damaged_or_lost() {
-    let extent = Extent { damages_max: 3, ..EXTENT };
+    let extent = Extent {
+        damages_max: 3,
+        ..EXTENT
+    };
     let (mut most, mut both) = (0, false);
     for seed in 0..50 {
         let (mut damaged, mut lost) = (Vec::new(), Vec::new());
@@ -85,7 +95,10 @@ fn one_disk_alone_is_damaged_or_lost() {
         most = most.max(damaged.len());
         both |= !damaged.is_empty() && !lost.is_empty();
         damaged.append(&mut lost);
-        assert!(damaged.windows(2).all(|pair| pair[0] == pair[1]), "seed {seed}: {damaged:?}");
+        assert!(
+            damaged.windows(2).all(|pair| pair[0] == pair[1]),
+            "seed {seed}: {damaged:?}"
+        );
     }
     assert_eq!(most, extent.damages_max);
     assert!(both, "schedules with a lost disk also damage disks");
@@ -93,7 +106,14 @@ fn one_disk_alone_is_damaged_or_lost() {
 
 #[test]
 fn a_region_goes_dark_as_often_as_it_may_and_comes_back() {
-    let extent = Extent { nodes: 6, regions: 2, blackouts_max: 2, crashes_max: 0, wipes_max: 0, ..EXTENT };
+    let extent = Extent {
+        nodes: 6,
+        regions: 2,
+        blackouts_max: 2,
+        crashes_max: 0,
+        wipes_max: 0,
+        ..EXTENT
+    };
     let mut most = 0;
     for seed in 0..100 {
         let (mut down, mut blackouts) = (Vec::new(), 0);
@@ -104,7 +124,11 @@ fn a_region_goes_dark_as_often_as_it_may_and_comes_back() {
                 _ => continue,
             }
             assert!(down.len() <= extent.down_max + 3, "seed {seed}: {down:?}");
-            let dark = (0..2).any(|region| (0..6).filter(|n| n % 2 == region).all(|n| down.contains(&n)));
+            let dark = (0..2).any(|region| {
+                (0..6)
+                    .filter(|n| n % 2 == region)
+                    .all(|n| down.contains(&n))
+            });
             blackouts += usize::from(dark && matches!(timed.fault, Fault::Crash { .. }));
         }
         assert!(blackouts <= extent.blackouts_max, "seed {seed}");
@@ -115,10 +139,25 @@ fn a_region_goes_dark_as_often_as_it_may_and_comes_back() {
 
 #[test]
 fn every_kind_of_fault_happens() {
-    let replacing = |seed| schedule(seed, Extent { replaces: seed % 2 == 0, damages_max: 1, ..EXTENT });
+    let replacing = |seed| {
+        schedule(
+            seed,
+            Extent {
+                replaces: seed % 2 == 0,
+                damages_max: 1,
+                ..EXTENT
+            },
+        )
+    };
     let faults = (0..40).flat_map(replacing).map(|timed| timed.fault);
     let kinds: std::collections::BTreeSet<String> = faults
-        .map(|fault| format!("{fault:?}").split([' ', '{']).next().unwrap_or_default().to_owned())
+        .map(|fault| {
+            format!("{fault:?}")
+                .split([' ', '{'])
+                .next()
+                .unwrap_or_default()
+                .to_owned()
+        })
         .collect();
     assert_eq!(kinds.len(), 23, "{kinds:?}");
 }

@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::{join_all, join4};
 use parking_lot::Mutex;
 use ringkeep::{
-    Bucket, BucketSettings, Change, Kind, Mirror, MirrorOptions, Replicas, Result, ScanOptions, Version,
-    WatchOptions,
+    Bucket, BucketSettings, Change, Kind, Mirror, MirrorOptions, Replicas, Result, ScanOptions,
+    Version, WatchOptions,
 };
 use ringkeep_wire::LinkQuality;
 
@@ -72,54 +72,97 @@ struct State {
 #[must_use]
 pub fn run(seed: u64) -> Report {
     World::run(plan(seed), async |world| {
-        let kind = if seed % 9 < 3 { Kind::Eventual } else { Kind::Strong };
-        let clients = start(&world, kind, seed % 9 > 5).await.expect("no fault is active");
-        let run =
-            Run { world: &world, kind, began_ms: world.stopwatch.elapsed_ms(), state: Mutex::default() };
-        let outside = CLIENTS.zip(&clients).map(|(number, client)| run.follow(format!("c{number}"), client));
-        let inside = world.cluster.numbers().step_by(2).map(|machine| run.follow_inside(machine));
+        let kind = if seed % 9 < 3 {
+            Kind::Eventual
+        } else {
+            Kind::Strong
+        };
+        let clients = start(&world, kind, seed % 9 > 5)
+            .await
+            .expect("no fault is active");
+        let run = Run {
+            world: &world,
+            kind,
+            began_ms: world.stopwatch.elapsed_ms(),
+            state: Mutex::default(),
+        };
+        let outside = CLIENTS
+            .zip(&clients)
+            .map(|(number, client)| run.follow(format!("c{number}"), client));
+        let inside = world
+            .cluster
+            .numbers()
+            .step_by(2)
+            .map(|machine| run.follow_inside(machine));
         let writers = join_all((0..3).map(|number| run.write(number)));
-        let clients = join4(join_all(outside), join_all(inside), writers, run.disturb_clients());
+        let clients = join4(
+            join_all(outside),
+            join_all(inside),
+            writers,
+            run.disturb_clients(),
+        );
         tokio::select! {
             biased;
             () = run.disturb_and_check() => {}
             _ = clients => {}
         }
-        Report { log: world.recorder.book().log, ..run.state.into_inner().report }
+        Report {
+            log: world.recorder.book().log,
+            ..run.state.into_inner().report
+        }
     })
 }
 
 async fn start(world: &World, kind: Kind, local_reads: bool) -> Result<Vec<ClientHost>> {
     world.cluster.start_all().await?;
     let settings = match kind {
-        Kind::Strong => BucketSettings { local_reads, ..BucketSettings::named(BUCKET, Replicas::Count(3)) },
+        Kind::Strong => BucketSettings {
+            local_reads,
+            ..BucketSettings::named(BUCKET, Replicas::Count(3))
+        },
         Kind::Eventual => BucketSettings::eventual(BUCKET, Replicas::Count(3)),
     };
     world.cluster.node(0).create_bucket(settings).await?;
-    join_all(CLIENTS.map(|client| world.cluster.outside(client))).await.into_iter().collect()
+    join_all(CLIENTS.map(|client| world.cluster.outside(client)))
+        .await
+        .into_iter()
+        .collect()
 }
 
 async fn contents(bucket: &Bucket) -> Result<Contents> {
     let (mut scan, mut contents) = (bucket.scan(ScanOptions::default()), Contents::new());
     while let Some(item) = scan.next().await? {
-        contents.extend(item.entry.value()?.map(|value| (item.key.clone(), value.bytes.clone())));
+        contents.extend(
+            item.entry
+                .value()?
+                .map(|value| (item.key.clone(), value.bytes.clone())),
+        );
     }
     Ok(contents)
 }
 
 impl Run<'_> {
     async fn disturb_and_check(&self) {
-        let World { plan, cluster, recorder, .. } = self.world;
+        let World {
+            plan,
+            cluster,
+            recorder,
+            ..
+        } = self.world;
         for Timed { at_ms, fault } in schedule(plan.seed, extent(plan)) {
             self.sleep_ms(at_ms.saturating_sub(self.elapsed_ms())).await;
             recorder.note(&format!("fault {fault:?}"));
             cluster.apply(&fault);
         }
-        self.sleep_ms(DURATION_MS.saturating_sub(self.elapsed_ms()) + 2_000).await;
+        self.sleep_ms(DURATION_MS.saturating_sub(self.elapsed_ms()) + 2_000)
+            .await;
         recorder.note("heal");
         let unsettled = settle(self.world).await;
         self.state.lock().report.violations.extend(unsettled);
-        let (bucket, until_ms) = (cluster.node(0).bucket(BUCKET), self.elapsed_ms() + CATCH_UP_MS);
+        let (bucket, until_ms) = (
+            cluster.node(0).bucket(BUCKET),
+            self.elapsed_ms() + CATCH_UP_MS,
+        );
         loop {
             // An error leaves subscribers without the message, which is reported.
             let _published = bucket.publish("news:last", "").await;
@@ -130,11 +173,19 @@ impl Run<'_> {
                     .then(|| format!("{name} has {view:?}, the bucket {expected:?}"))
             };
             let differing = state.views.iter().find_map(differs);
-            let deaf = state.has_last.iter().find(|(_, has)| !**has).map(|(name, _)| name.clone());
+            let deaf = state
+                .has_last
+                .iter()
+                .find(|(_, has)| !**has)
+                .map(|(name, _)| name.clone());
             drop(state);
             if differing.is_none() && deaf.is_none() || self.elapsed_ms() > until_ms {
-                differing.into_iter().for_each(|found| self.broken(ENDS_EQUAL, found));
-                return deaf.into_iter().for_each(|found| self.broken(ARRIVES, found));
+                differing
+                    .into_iter()
+                    .for_each(|found| self.broken(ENDS_EQUAL, found));
+                return deaf
+                    .into_iter()
+                    .for_each(|found| self.broken(ARRIVES, found));
             }
         }
     }
@@ -143,13 +194,19 @@ impl Run<'_> {
     async fn disturb_clients(&self) {
         let cluster = &self.world.cluster;
         while self.is_on() {
-            let (client, machine) =
-                (format!("c{}", u64::from(CLIENTS.start) + self.below(2)), host(self.any_machine()));
-            let slow =
-                LinkQuality { delay: Duration::from_millis(self.below(1_500)), ..LinkQuality::default() };
+            let (client, machine) = (
+                format!("c{}", u64::from(CLIENTS.start) + self.below(2)),
+                host(self.any_machine()),
+            );
+            let slow = LinkQuality {
+                delay: Duration::from_millis(self.below(1_500)),
+                ..LinkQuality::default()
+            };
             match self.below(5) {
                 0 => cluster.network().cut_both(&machine, &client),
-                1 => cluster.numbers().for_each(|node| cluster.network().cut(&host(node), &client)),
+                1 => cluster
+                    .numbers()
+                    .for_each(|node| cluster.network().cut(&host(node), &client)),
                 2 => cluster.network().set_link(&machine, &client, slow),
                 _ => {
                     for node in cluster.numbers().map(host) {
@@ -167,13 +224,19 @@ impl Run<'_> {
         let timeout = Duration::from_secs(1);
         for number in (0..).take_while(|_| self.is_on()) {
             self.sleep_ms(self.below(200)).await;
-            let Some(host) = self.world.cluster.inside(self.any_machine()) else { continue };
+            let Some(host) = self.world.cluster.inside(self.any_machine()) else {
+                continue;
+            };
             let (bucket, value) = (host.store.bucket(BUCKET), format!("{writer}.{number}"));
             let (hot, once) = (format!("hot:{}", self.below(3)), format!("once:{value}"));
             let old = format!("once:{writer}.{}", self.below(number + 1));
             let writing = async {
                 Ok::<_, ringkeep::Error>(match self.below(7) {
-                    0 | 1 => bucket.put(hot, value).timeout(timeout).await.map(|_| None)?,
+                    0 | 1 => bucket
+                        .put(hot, value)
+                        .timeout(timeout)
+                        .await
+                        .map(|_| None)?,
                     2 => bucket.delete(hot).timeout(timeout).await.map(|_| None)?,
                     3 => bucket
                         .put(format!("ttl:{writer}"), value)
@@ -181,19 +244,28 @@ impl Run<'_> {
                         .timeout(timeout)
                         .await
                         .map(|_| None)?,
-                    4 if self.state.lock().certain.remove(&old).is_some() => {
-                        bucket.delete(old.clone()).timeout(timeout).await.map(|_| Some((old, false)))?
-                    }
-                    _ => {
-                        bucket.put(once.clone(), value).timeout(timeout).await.map(|_| Some((once, true)))?
-                    }
+                    4 if self.state.lock().certain.remove(&old).is_some() => bucket
+                        .delete(old.clone())
+                        .timeout(timeout)
+                        .await
+                        .map(|_| Some((old, false)))?,
+                    _ => bucket
+                        .put(once.clone(), value)
+                        .timeout(timeout)
+                        .await
+                        .map(|_| Some((once, true)))?,
                 })
             };
             if let Ok(Some((key, has_value))) = host.pause_switch.hold(writing).await
                 && !self.world.cluster.has_ended(&host)
             {
-                self.world.recorder.note(&format!("{key} has a value: {has_value}"));
-                self.state.lock().certain.insert(key, (has_value, self.elapsed_ms()));
+                self.world
+                    .recorder
+                    .note(&format!("{key} has a value: {has_value}"));
+                self.state
+                    .lock()
+                    .certain
+                    .insert(key, (has_value, self.elapsed_ms()));
             }
         }
     }
@@ -224,7 +296,13 @@ impl Run<'_> {
     async fn follow(&self, name: String, host: &ClientHost) {
         let bucket = host.store.bucket(BUCKET);
         let (watching, mirroring) = (self.watch(&name, &bucket), self.mirror(&name, &bucket));
-        join4(watching, mirroring, self.subscribe(&name, &bucket), self.publish(&name, &bucket)).await;
+        join4(
+            watching,
+            mirroring,
+            self.subscribe(&name, &bucket),
+            self.publish(&name, &bucket),
+        )
+        .await;
     }
 
     /// Repeats a call until it succeeds.
@@ -238,16 +316,27 @@ impl Run<'_> {
     }
 
     async fn watch(&self, name: &str, bucket: &Bucket) {
-        self.state.lock().views.insert(name.to_owned(), Contents::new());
-        let watch = self.retry(async || bucket.watch(WatchOptions::default()).await).await;
+        self.state
+            .lock()
+            .views
+            .insert(name.to_owned(), Contents::new());
+        let watch = self
+            .retry(async || bucket.watch(WatchOptions::default()).await)
+            .await;
         let (mut seen, mut versions) = (BTreeSet::new(), BTreeMap::<Bytes, Option<Version>>::new());
         loop {
-            let Change { key, value, version } = match watch.next(None).await {
+            let Change {
+                key,
+                value,
+                version,
+            } = match watch.next(None).await {
                 Ok(Some(change)) => change,
                 Err(error) if !error.retryable() => return,
                 _ => continue,
             };
-            self.world.recorder.note(&format!("{name} sees {key:?} {value:?}"));
+            self.world
+                .recorder
+                .note(&format!("{name} sees {key:?} {value:?}"));
             if let Some(value) = &value {
                 // In an eventual bucket, each coordinator's clock decides whether a value has expired.
                 let may_return = self.kind == Kind::Eventual && key.starts_with(b"ttl:");
@@ -271,14 +360,23 @@ impl Run<'_> {
     }
 
     async fn mirror(&self, name: &str, bucket: &Bucket) {
-        let options = MirrorOptions { prefix: "once:".into(), ..MirrorOptions::default() };
-        let mirror = self.retry(async || bucket.mirror(options.clone()).await).await;
+        let options = MirrorOptions {
+            prefix: "once:".into(),
+            ..MirrorOptions::default()
+        };
+        let mirror = self
+            .retry(async || bucket.mirror(options.clone()).await)
+            .await;
         while self.elapsed_ms() < 2 * DURATION_MS {
             self.sleep_ms(self.below(600)).await;
             let began_ms = self.elapsed_ms();
             if self.kind == Kind::Strong {
                 let age_ms = u64::try_from(mirror.age().as_millis()).unwrap_or(u64::MAX);
-                self.check_mirror(name, &mirror, began_ms.saturating_sub(age_ms).saturating_sub(1));
+                self.check_mirror(
+                    name,
+                    &mirror,
+                    began_ms.saturating_sub(age_ms).saturating_sub(1),
+                );
             }
             if self.below(2) == 0 && mirror.sync(Some(Duration::from_secs(1))).await.is_ok() {
                 self.check_mirror(name, &mirror, began_ms);
@@ -289,11 +387,21 @@ impl Run<'_> {
     /// Checks that a mirror has all writes that were acknowledged before a time.
     fn check_mirror(&self, name: &str, mirror: &Mirror, before_ms: u64) {
         let lacks = |(key, (has_value, at_ms)): &(&String, &(bool, u64))| {
-            *at_ms < before_ms && mirror.get(key.as_bytes()).is_ok_and(|value| value.is_some() != *has_value)
+            *at_ms < before_ms
+                && mirror
+                    .get(key.as_bytes())
+                    .is_ok_and(|value| value.is_some() != *has_value)
         };
-        let lacking =
-            self.state.lock().certain.iter().find(lacks).map(|write| format!("{name} lacks {write:?}"));
-        lacking.into_iter().for_each(|found| self.broken(IS_CURRENT, format!("{found} at {before_ms} ms")));
+        let lacking = self
+            .state
+            .lock()
+            .certain
+            .iter()
+            .find(lacks)
+            .map(|write| format!("{name} lacks {write:?}"));
+        lacking
+            .into_iter()
+            .for_each(|found| self.broken(IS_CURRENT, format!("{found} at {before_ms} ms")));
     }
 
     async fn publish(&self, name: &str, bucket: &Bucket) {
@@ -307,7 +415,9 @@ impl Run<'_> {
 
     async fn subscribe(&self, name: &str, bucket: &Bucket) {
         self.state.lock().has_last.insert(name.to_owned(), false);
-        let subscription = self.retry(async || bucket.subscribe_prefix("news:").await).await;
+        let subscription = self
+            .retry(async || bucket.subscribe_prefix("news:").await)
+            .await;
         let mut last = BTreeMap::new();
         while let Ok(Some(message)) = subscription.next(None).await {
             self.state.lock().report.arrived += 1;
@@ -342,7 +452,13 @@ impl Run<'_> {
     }
 
     fn broken(&self, promise: &'static str, found: String) {
-        self.world.recorder.note(&format!("broken: {promise}: {found}"));
-        self.state.lock().report.violations.push(Violation { promise, found });
+        self.world
+            .recorder
+            .note(&format!("broken: {promise}: {found}"));
+        self.state
+            .lock()
+            .report
+            .violations
+            .push(Violation { promise, found });
     }
 }

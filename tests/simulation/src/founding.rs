@@ -19,8 +19,12 @@ impl Cluster {
     /// The topology does not allow so many members.
     pub async fn found(&self, members: u32, partitions: u32) -> Result<()> {
         let id = |machine: u32| format!("machine{machine}");
-        let all =
-            (0..members).map(|machine| Member { durable: false, ..Member::named(id(machine)) }).collect();
+        let all = (0..members)
+            .map(|machine| Member {
+                durable: false,
+                ..Member::named(id(machine))
+            })
+            .collect();
         let bucket = BucketSettings::eventual(BUCKET_DEFAULT, Replicas::Count(3));
         let topology = Topology::found(ClusterId([1; 16]), [2; 16], partitions, bucket, all, true)?;
         let topology = encode_topology(&topology);
@@ -33,7 +37,10 @@ impl Cluster {
             for other in (0..members).filter(|other| *other != machine) {
                 // Start number 0: this node knows only the member's address.
                 let known = [&0_u64.to_be_bytes()[..], address(other).as_bytes()].concat();
-                batch.put(meta_key(&format!("peer/{:010}", NodeNumber(other + 1).0)), Bytes::from(known));
+                batch.put(
+                    meta_key(&format!("peer/{:010}", NodeNumber(other + 1).0)),
+                    Bytes::from(known),
+                );
             }
             engine.synced(engine.apply(batch)?).await?;
             engine.close()?;

@@ -44,7 +44,12 @@ impl Cluster {
         let network = self.network();
         let others = |node| self.numbers().filter(move |other| *other != node);
         match fault {
-            Fault::Links { delay_ms, jitter_ms, lost_per_million, reorder } => {
+            Fault::Links {
+                delay_ms,
+                jitter_ms,
+                lost_per_million,
+                reorder,
+            } => {
                 network.set_usual(LinkQuality {
                     delay: Duration::from_millis(*delay_ms),
                     jitter: Duration::from_millis(*jitter_ms),
@@ -53,7 +58,12 @@ impl Cluster {
                     ..LinkQuality::default()
                 });
             }
-            Fault::Link { from, to, delay_ms, lost_per_million } => {
+            Fault::Link {
+                from,
+                to,
+                delay_ms,
+                lost_per_million,
+            } => {
                 let quality = LinkQuality {
                     delay: Duration::from_millis(*delay_ms),
                     lost_per_million: *lost_per_million,
@@ -74,7 +84,11 @@ impl Cluster {
             }
             Fault::Split { groups } => {
                 for (one, group) in self.numbers().zip(groups) {
-                    for (other, _) in self.numbers().zip(groups).filter(|(_, theirs)| *theirs != group) {
+                    for (other, _) in self
+                        .numbers()
+                        .zip(groups)
+                        .filter(|(_, theirs)| *theirs != group)
+                    {
                         network.cut_both(&host(one), &host(other));
                     }
                 }

@@ -30,7 +30,13 @@ pub enum Space {
 
 impl Space {
     /// All spaces.
-    pub const ALL: [Self; 5] = [Self::Sets, Self::Siblings, Self::Registers, Self::Sloppy, Self::Expiring];
+    pub const ALL: [Self; 5] = [
+        Self::Sets,
+        Self::Siblings,
+        Self::Registers,
+        Self::Sloppy,
+        Self::Expiring,
+    ];
     /// Spaces with strict quorums and without a TTL.
     pub const STRICT: [Self; 3] = [Self::Sets, Self::Siblings, Self::Registers];
 
@@ -92,8 +98,14 @@ impl Value {
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (write, elements) = std::str::from_utf8(bytes).ok()?.split_once('|')?;
-        let elements = elements.split(',').filter(|element| !element.is_empty()).map(str::parse);
-        Some(Self { write: write.parse().ok()?, elements: elements.collect::<Result<_, _>>().ok()? })
+        let elements = elements
+            .split(',')
+            .filter(|element| !element.is_empty())
+            .map(str::parse);
+        Some(Self {
+            write: write.parse().ok()?,
+            elements: elements.collect::<Result<_, _>>().ok()?,
+        })
     }
 }
 
@@ -253,7 +265,10 @@ impl History {
     /// Records that a node garbage-collected a record or shortened its clock.
     pub fn collected(&mut self, key: Key, clock: Clock) {
         self.clock += 1;
-        self.collected.entry(key).or_default().push((Moment(self.clock), clock));
+        self.collected
+            .entry(key)
+            .or_default()
+            .push((Moment(self.clock), clock));
     }
 
     /// Returns all clock entries of a key that were garbage-collected before this moment.
@@ -261,7 +276,9 @@ impl History {
     pub fn forgotten(&self, key: Key, by: Moment) -> Clock {
         let mut forgotten = Clock::new();
         let collected = self.collected.get(&key).into_iter().flatten();
-        collected.filter(|(at, _)| *at < by).for_each(|(_, clock)| forgotten.join(clock));
+        collected
+            .filter(|(at, _)| *at < by)
+            .for_each(|(_, clock)| forgotten.join(clock));
         forgotten
     }
 
@@ -281,7 +298,11 @@ impl History {
     #[must_use]
     pub fn by_key(&self, space: Space) -> BTreeMap<Key, Vec<&Operation>> {
         let mut keys: BTreeMap<Key, Vec<&Operation>> = BTreeMap::new();
-        for operation in self.operations.iter().filter(|operation| operation.key.space == space) {
+        for operation in self
+            .operations
+            .iter()
+            .filter(|operation| operation.key.space == space)
+        {
             keys.entry(operation.key).or_default().push(operation);
         }
         keys
@@ -293,9 +314,17 @@ impl History {
 pub fn writes<'a>(operations: &[&'a Operation]) -> Vec<WriteOf<'a>> {
     let write_of = |operation: &&'a Operation| match &operation.call {
         Call::Read => None,
-        Call::Write { write, value, basis, .. } => {
-            Some(WriteOf { write: *write, value: value.as_ref(), basis, operation })
-        }
+        Call::Write {
+            write,
+            value,
+            basis,
+            ..
+        } => Some(WriteOf {
+            write: *write,
+            value: value.as_ref(),
+            basis,
+            operation,
+        }),
     };
     operations.iter().filter_map(write_of).collect()
 }
@@ -307,7 +336,10 @@ mod tests {
     #[test]
     fn values_name_their_write_and_their_elements() {
         for elements in [vec![], vec![3], vec![3, 17]] {
-            let value = Value { write: 17, elements: elements.into_iter().collect() };
+            let value = Value {
+                write: 17,
+                elements: elements.into_iter().collect(),
+            };
             assert_eq!(Value::decode(value.encode().as_bytes()), Some(value));
         }
         assert_eq!(Value::decode(b"someone else's"), None);

@@ -19,7 +19,9 @@ use ringkeep_causality::{Clock, Collect, collectable, decode};
 use ringkeep_ring::Topology;
 use ringkeep_storage::engine::{HANG_TIMEOUT, Lost, Older};
 use ringkeep_storage::key::{DATA, meta_key, split_data_key};
-use ringkeep_storage::{Batch, Cached, Engine, EngineStats, Lsn, MemoryEngine, Opening, Operation, ScanPage};
+use ringkeep_storage::{
+    Batch, Cached, Engine, EngineStats, Lsn, MemoryEngine, Opening, Operation, ScanPage,
+};
 use ringkeep_wire::control::decode_topology;
 
 use crate::damage::Damage;
@@ -67,11 +69,21 @@ impl DiskFaults {
     fn refuses(&self, batch: &Batch, stored: &MemoryEngine) -> bool {
         let copies = meta_key(COPIES);
         let flags = |value: &Option<Bytes>| value.as_ref().and_then(|value| value.get(1).copied());
-        let ends = batch.operations().iter().filter(|one| one.key.starts_with(&copies)).any(|one| {
-            flags(&one.value) == Some(0) && stored.get(&one.key).is_ok_and(|before| flags(&before) == Some(1))
-        });
+        let ends = batch
+            .operations()
+            .iter()
+            .filter(|one| one.key.starts_with(&copies))
+            .any(|one| {
+                flags(&one.value) == Some(0)
+                    && stored
+                        .get(&one.key)
+                        .is_ok_and(|before| flags(&before) == Some(1))
+            });
         let less = |left: u64| left.checked_sub(1);
-        ends && self.refused_recoveries.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        ends && self
+            .refused_recoveries
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, less)
+            .is_ok()
     }
 }
 
@@ -97,7 +109,14 @@ impl Observed {
         faults: Arc<DiskFaults>,
         listener: Option<Arc<dyn Listener>>,
     ) -> Self {
-        Self { inner, damage, faults, hangs: AtomicBool::new(false), unsynced: Mutex::default(), listener }
+        Self {
+            inner,
+            damage,
+            faults,
+            hangs: AtomicBool::new(false),
+            unsynced: Mutex::default(),
+            listener,
+        }
     }
 
     /// The bytes that a sync up to this batch has to write.
@@ -109,21 +128,40 @@ impl Observed {
 
     /// Reports the clock entries that a batch removes, and the topology that it confirms.
     fn look_at(&self, batch: &Batch) {
-        let Some(listener) = &self.listener else { return };
+        let Some(listener) = &self.listener else {
+            return;
+        };
         let confirms = |one: &&Operation| one.key == meta_key(TOPOLOGY);
-        let confirmed = batch.operations().iter().filter(confirms).filter_map(|one| one.value.as_ref());
-        confirmed.filter_map(|bytes| decode_topology(bytes).ok()).for_each(|one| listener.confirmed(one));
-        for operation in batch.operations().iter().filter(|one| one.key.first() == Some(&DATA)) {
+        let confirmed = batch
+            .operations()
+            .iter()
+            .filter(confirms)
+            .filter_map(|one| one.value.as_ref());
+        confirmed
+            .filter_map(|bytes| decode_topology(bytes).ok())
+            .for_each(|one| listener.confirmed(one));
+        for operation in batch
+            .operations()
+            .iter()
+            .filter(|one| one.key.first() == Some(&DATA))
+        {
             let clock_of = |bytes: &Bytes| decode(bytes).ok().map(|record| record.clock);
             let before = self.inner.get(&operation.key).ok().flatten();
             // A node removes live values only when it no longer owns them. The owners keep them.
             let is_shown = |record| collectable(&record, true, u64::MAX) != Some(Collect::Remove);
-            if operation.value.is_none() && before.as_ref().is_some_and(|old| decode(old).is_ok_and(is_shown))
+            if operation.value.is_none()
+                && before
+                    .as_ref()
+                    .is_some_and(|old| decode(old).is_ok_and(is_shown))
             {
                 continue;
             }
             let before = before.as_ref().and_then(clock_of);
-            let after = operation.value.as_ref().and_then(clock_of).unwrap_or_default();
+            let after = operation
+                .value
+                .as_ref()
+                .and_then(clock_of)
+                .unwrap_or_default();
             if let (Some(before), Ok(parts)) = (before, split_data_key(&operation.key))
                 && !after.dominates(&before)
             {
@@ -135,7 +173,11 @@ impl Observed {
 
 impl Engine for Observed {
     fn get_cached(&self, key: &[u8]) -> Cached {
-        if self.damage.check(key).is_err() { Cached::Unknown } else { self.inner.get_cached(key) }
+        if self.damage.check(key).is_err() {
+            Cached::Unknown
+        } else {
+            self.inner.get_cached(key)
+        }
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>> {
@@ -149,7 +191,8 @@ impl Engine for Observed {
         }
         self.look_at(&batch);
         self.damage.written(&batch);
-        let size = |one: &Operation| (one.key.len() + one.value.as_ref().map_or(0, Bytes::len)) as u64;
+        let size =
+            |one: &Operation| (one.key.len() + one.value.as_ref().map_or(0, Bytes::len)) as u64;
         let bytes = batch.operations().iter().map(size).sum();
         let lsn = self.inner.apply(batch)?;
         self.unsynced.lock().insert(lsn, bytes);
@@ -168,14 +211,21 @@ impl Engine for Observed {
         Box::pin(async move {
             let mut passed = Duration::ZERO;
             // The duration may change meanwhile: a disk that hangs can answer again.
-            while let Some(left) =
-                self.faults.sync_takes(bytes).checked_sub(passed).filter(|left| !left.is_zero())
+            while let Some(left) = self
+                .faults
+                .sync_takes(bytes)
+                .checked_sub(passed)
+                .filter(|left| !left.is_zero())
             {
                 let step = left.min(STEP);
-                #[expect(clippy::disallowed_methods, reason = "the runtime of a run has simulated time")]
+                #[expect(
+                    clippy::disallowed_methods,
+                    reason = "the runtime of a run has simulated time"
+                )]
                 tokio::time::sleep(step).await;
                 passed += step;
-                self.hangs.fetch_or(passed >= HANG_TIMEOUT, Ordering::Relaxed);
+                self.hangs
+                    .fetch_or(passed >= HANG_TIMEOUT, Ordering::Relaxed);
             }
             self.hangs.store(false, Ordering::Relaxed);
             self.inner.synced(lsn).await

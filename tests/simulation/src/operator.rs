@@ -15,11 +15,15 @@ const PAUSE: Duration = Duration::from_millis(300);
 impl Cluster {
     /// Makes a member leave, then restarts its machine as a new member with an empty disk.
     pub(crate) fn have_leave(&self, number: u32) {
-        let Some(id) = self.member(number) else { return };
+        let Some(id) = self.member(number) else {
+            return;
+        };
         let cluster = self.clone();
         self.env().spawn(async move {
             let leave = |node: &ringkeep::Node| -> BoxFuture<'static, ringkeep::Result<()>> {
-                let left = node.start_job(AdminOperation::Leave { node_id: Some(id.clone()) });
+                let left = node.start_job(AdminOperation::Leave {
+                    node_id: Some(id.clone()),
+                });
                 Box::pin(async move { left.await.map(drop) })
             };
             cluster.insist(number, &leave).await;
@@ -50,8 +54,14 @@ impl Cluster {
     /// Removes the former members of a machine, except one that is being replaced.
     pub(crate) fn remove_gone(&self, number: u32) {
         // Once the machine's process is a member, it replaces nobody any more.
-        let replaced = self.replaced_by(number).filter(|_| !self.has_joined(number));
-        for id in self.gone_from(number).into_iter().filter(|id| replaced.as_ref() != Some(id)) {
+        let replaced = self
+            .replaced_by(number)
+            .filter(|_| !self.has_joined(number));
+        for id in self
+            .gone_from(number)
+            .into_iter()
+            .filter(|id| replaced.as_ref() != Some(id))
+        {
             let cluster = self.clone();
             self.env().spawn(async move {
                 let remove = |node: &ringkeep::Node| -> BoxFuture<'static, ringkeep::Result<()>> {
@@ -68,11 +78,22 @@ impl Cluster {
         let cluster = self.clone();
         self.env().spawn(async move {
             let alter = |node: &ringkeep::Node| {
-                let names: Vec<_> = node.buckets().into_iter().flatten().map(|known| known.name).collect();
-                let name = names.get(bucket as usize % names.len().max(1)).cloned().unwrap_or_default();
+                let names: Vec<_> = node
+                    .buckets()
+                    .into_iter()
+                    .flatten()
+                    .map(|known| known.name)
+                    .collect();
+                let name = names
+                    .get(bucket as usize % names.len().max(1))
+                    .cloned()
+                    .unwrap_or_default();
                 node.alter_bucket(
                     &name,
-                    BucketChanges { n: Some(Replicas::Count(n)), ..BucketChanges::default() },
+                    BucketChanges {
+                        n: Some(Replicas::Count(n)),
+                        ..BucketChanges::default()
+                    },
                 )
             };
             cluster.insist(bucket, &alter).await;
@@ -81,11 +102,15 @@ impl Cluster {
 
     /// Moves a member to another data centre.
     pub(crate) fn relocate(&self, number: u32, region: u32) {
-        let Some(id) = self.member(number) else { return };
-        let location = Location::parse(&format!("{}/a", data_centre(region))).expect("the name is valid");
+        let Some(id) = self.member(number) else {
+            return;
+        };
+        let location =
+            Location::parse(&format!("{}/a", data_centre(region))).expect("the name is valid");
         let cluster = self.clone();
         self.env().spawn(async move {
-            let alter = |node: &ringkeep::Node| node.alter_member(&id, None, Some(location.clone()));
+            let alter =
+                |node: &ringkeep::Node| node.alter_member(&id, None, Some(location.clone()));
             cluster.insist(number, &alter).await;
         });
     }
@@ -110,12 +135,19 @@ impl Cluster {
     }
 
     fn has_joined(&self, number: u32) -> bool {
-        let Some(node) = self.live(number) else { return false };
-        node.topology().is_some_and(|topology| topology.member_with_id(&node.id()).is_some())
+        let Some(node) = self.live(number) else {
+            return false;
+        };
+        node.topology()
+            .is_some_and(|topology| topology.member_with_id(&node.id()).is_some())
     }
 
     fn has_departed(&self, id: &str) -> bool {
-        let topologies = self.numbers().filter_map(|number| self.live(number)?.topology());
-        topologies.into_iter().any(|topology| topology.has_departed(id))
+        let topologies = self
+            .numbers()
+            .filter_map(|number| self.live(number)?.topology());
+        topologies
+            .into_iter()
+            .any(|topology| topology.has_departed(id))
     }
 }

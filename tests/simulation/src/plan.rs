@@ -24,7 +24,14 @@ impl Plan {
     /// Creates a plan for `nodes` machines in one region.
     #[must_use]
     pub fn new(seed: u64, nodes: u32, durability: Durability) -> Self {
-        Self { seed, nodes, durability, record_age_max_ms: 30_000, regions: 1, tune: |_| {} }
+        Self {
+            seed,
+            nodes,
+            durability,
+            record_age_max_ms: 30_000,
+            regions: 1,
+            tune: |_| {},
+        }
     }
 }
 

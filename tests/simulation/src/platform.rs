@@ -48,7 +48,10 @@ impl<'a> Platform<'a> {
 
     async fn sleep_up_to(&self, time: Duration) {
         let ms = u64::try_from(time.as_millis()).expect("the time is short");
-        self.app.env.sleep(Duration::from_millis(self.app.env.random_below(ms + 1))).await;
+        self.app
+            .env
+            .sleep(Duration::from_millis(self.app.env.random_below(ms + 1)))
+            .await;
     }
 
     async fn list_late(&self, replica: u32, is_listed: bool) {
@@ -62,8 +65,17 @@ impl<'a> Platform<'a> {
         self.app.start_process(replica).await;
         self.list_late(replica, true).await;
         let node = self.app.node(replica);
-        let ready = self.app.env.deadline(START_TIMEOUT).limit(node.ready_once()).await;
-        assert!(matches!(ready, Ok(Ok(()))), "m{replica}: {ready:?}, {:?}", node.status().await);
+        let ready = self
+            .app
+            .env
+            .deadline(START_TIMEOUT)
+            .limit(node.ready_once())
+            .await;
+        assert!(
+            matches!(ready, Ok(Ok(()))),
+            "m{replica}: {ready:?}, {:?}",
+            node.status().await
+        );
         self.sleep_up_to(self.probe_period).await;
         self.serving.lock().push(replica);
     }
@@ -72,7 +84,12 @@ impl<'a> Platform<'a> {
     async fn stop(&self, replica: u32) {
         if self.app.running().contains(&replica) {
             let closing = self.app.node(replica).close(Some(GRACE));
-            let _closed = self.app.env.deadline(self.grace_period).limit(closing).await;
+            let _closed = self
+                .app
+                .env
+                .deadline(self.grace_period)
+                .limit(closing)
+                .await;
         }
         self.app.kill(replica);
         self.list_late(replica, false).await;
@@ -103,7 +120,10 @@ impl<'a> Platform<'a> {
 
     /// Ships a release that crashes before it passes a probe, and rolls it back.
     pub async fn ship_bad_release(&self) {
-        let rollback = self.app.env.deadline(Duration::from_secs(20 + self.app.env.random_below(100)));
+        let rollback = self
+            .app
+            .env
+            .deadline(Duration::from_secs(20 + self.app.env.random_below(100)));
         let run = async |_| {
             let replica = self.app.create();
             let crash_loop = async {
@@ -127,7 +147,11 @@ impl<'a> Platform<'a> {
     /// Returns during the start, or at most five seconds after `from_env`.
     async fn run_until_crash(&self, replica: u32) {
         if self.app.env.random_below(3) > 0 {
-            self.app.node(replica).ready_once().await.expect("the name lists the replica");
+            self.app
+                .node(replica)
+                .ready_once()
+                .await
+                .expect("the name lists the replica");
         }
         self.sleep_up_to(SECOND * 5).await;
     }

@@ -42,8 +42,19 @@ pub struct Scale {
 
 impl Default for Scale {
     fn default() -> Self {
-        let shape = Shape { keys: 4, pause_ms_max: 250 };
-        Self { nodes: 5, regions: 1, clients: 7, outsiders: 2, duration_ms: 20_000, gap_ms_max: 600, shape }
+        let shape = Shape {
+            keys: 4,
+            pause_ms_max: 250,
+        };
+        Self {
+            nodes: 5,
+            regions: 1,
+            clients: 7,
+            outsiders: 2,
+            duration_ms: 20_000,
+            gap_ms_max: 600,
+            shape,
+        }
     }
 }
 
@@ -51,16 +62,37 @@ impl Scale {
     /// A short run with many clients, few keys and frequent faults.
     #[must_use]
     pub fn storm() -> Self {
-        let shape = Shape { keys: 2, pause_ms_max: 40 };
-        Self { clients: 10, duration_ms: 5_000, gap_ms_max: 120, shape, ..Self::default() }
+        let shape = Shape {
+            keys: 2,
+            pause_ms_max: 40,
+        };
+        Self {
+            clients: 10,
+            duration_ms: 5_000,
+            gap_ms_max: 120,
+            shape,
+            ..Self::default()
+        }
     }
 
     /// Returns the size of a seed's run. Every second seed is a storm; every seventh has two regions of three
     /// machines.
     #[must_use]
     pub fn of(seed: u64) -> Self {
-        let scale = if seed % 2 == 1 { Self::storm() } else { Self::default() };
-        if seed % 7 == 2 { Self { nodes: 6, regions: 2, ..scale } } else { scale }
+        let scale = if seed % 2 == 1 {
+            Self::storm()
+        } else {
+            Self::default()
+        };
+        if seed % 7 == 2 {
+            Self {
+                nodes: 6,
+                regions: 2,
+                ..scale
+            }
+        } else {
+            scale
+        }
     }
 }
 
@@ -91,7 +123,11 @@ impl Report {
     /// Returns the number of successful operations.
     #[must_use]
     pub fn succeeded(&self) -> usize {
-        self.history.operations().iter().filter(|one| one.acked() || one.shown().is_some()).count()
+        self.history
+            .operations()
+            .iter()
+            .filter(|one| one.acked() || one.shown().is_some())
+            .count()
     }
 
     /// Summarises the violations by promise and says how to reproduce them. `None` if there are none.
@@ -102,7 +138,10 @@ impl Report {
         }
         let mut promises: BTreeMap<&str, (usize, &str)> = BTreeMap::new();
         for violation in &self.violations {
-            promises.entry(violation.promise).or_insert((0, &violation.found)).0 += 1;
+            promises
+                .entry(violation.promise)
+                .or_insert((0, &violation.found))
+                .0 += 1;
         }
         let line = |(promise, (count, found)): (&str, (usize, &str))| {
             let found: String = found.chars().take(FOUND_CHARS_MAX).collect();
@@ -110,7 +149,9 @@ impl Report {
         };
         let found: String = promises.into_iter().map(line).collect();
         let seed = self.seed;
-        Some(format!("seed {seed} (RINGKEEP_SEED={seed} shows its log){found}"))
+        Some(format!(
+            "seed {seed} (RINGKEEP_SEED={seed} shows its log){found}"
+        ))
     }
 }
 
@@ -119,22 +160,35 @@ impl Report {
 pub fn run(seed: u64, scale: Scale) -> Report {
     // Two of three seeds sync before each acknowledgement and may lose power often. The others may lose it
     // once.
-    let durability = if seed % 3 == 2 { Durability::Interval } else { Durability::Sync };
+    let durability = if seed % 3 == 2 {
+        Durability::Interval
+    } else {
+        Durability::Sync
+    };
     // Determines how soon settled records are garbage-collected: within seconds, or not before the end.
     let record_age_max_ms = match seed % 5 {
         0 | 1 => 1_000,
         2 | 3 => 3_000,
         _ => 30_000,
     };
-    let plan = Plan { record_age_max_ms, regions: scale.regions, ..Plan::new(seed, scale.nodes, durability) };
+    let plan = Plan {
+        record_age_max_ms,
+        regions: scale.regions,
+        ..Plan::new(seed, scale.nodes, durability)
+    };
     World::run(plan, async |world| simulate(&world, scale).await)
 }
 
 async fn simulate(world: &World, scale: Scale) -> Report {
-    let World { cluster, recorder, .. } = world;
+    let World {
+        cluster, recorder, ..
+    } = world;
     let mut violations = Vec::new();
     if let Err(error) = world.start().await {
-        violations.push(Violation { promise: "a cluster comes up", found: error.to_string() });
+        violations.push(Violation {
+            promise: "a cluster comes up",
+            found: error.to_string(),
+        });
     } else {
         cluster.network().record();
         disturb(world, scale).await;
@@ -151,31 +205,58 @@ async fn simulate(world: &World, scale: Scale) -> Report {
     violations.extend(check(&book.history));
     violations.extend(faults_cause_no_other_errors(&book.history));
     violations.extend(book.epochs.check());
-    violations.iter().for_each(|violation| recorder.note(&violation.to_string()));
-    let (seed, epochs, damaged) = (world.plan.seed, book.epochs.count(), cluster.found_damaged());
-    Report { seed, log: recorder.book().log, history: book.history, epochs, damaged, violations }
+    violations
+        .iter()
+        .for_each(|violation| recorder.note(&violation.to_string()));
+    let (seed, epochs, damaged) = (
+        world.plan.seed,
+        book.epochs.count(),
+        cluster.found_damaged(),
+    );
+    Report {
+        seed,
+        log: recorder.book().log,
+        history: book.history,
+        epochs,
+        damaged,
+        violations,
+    }
 }
 
 /// Damage can destroy a fallback copy that only some owners have received. No hint covers the others, so sloppy writes
 /// may then differ until the next round of anti-entropy.
 async fn await_lost_fallbacks(world: &World) {
     let topology = world.cluster.live(0).and_then(|node| node.topology());
-    let Some(sloppy) = topology.as_ref().and_then(|topology| topology.bucket_named(Space::Sloppy.name()))
+    let Some(sloppy) = topology
+        .as_ref()
+        .and_then(|topology| topology.bucket_named(Space::Sloppy.name()))
     else {
         return;
     };
     let prefix = format!("bucket {} ", sloppy.id);
     let differences = converged(&world.cluster);
-    let are_sloppy = differences.iter().all(|violation| violation.found.starts_with(&prefix));
+    let are_sloppy = differences
+        .iter()
+        .all(|violation| violation.found.starts_with(&prefix));
     if world.cluster.found_damaged() > 0 && !differences.is_empty() && are_sloppy {
-        let round_ms = ringkeep::Settings::default().repair.anti_entropy_interval_ms;
+        let round_ms = ringkeep::Settings::default()
+            .repair
+            .anti_entropy_interval_ms;
         world.env.sleep(Duration::from_millis(round_ms)).await;
     }
 }
 
 /// Lets clients work while faults happen.
 async fn disturb(world: &World, scale: Scale) {
-    let World { plan: Plan { seed, durability, .. }, env, cluster, recorder, .. } = world;
+    let World {
+        plan: Plan {
+            seed, durability, ..
+        },
+        env,
+        cluster,
+        recorder,
+        ..
+    } = world;
     let seed = *seed;
     let stopwatch = Stopwatch::start(env);
     // A normal disk, a very slow one, a slow one, and one without any delay.
@@ -189,7 +270,13 @@ async fn disturb(world: &World, scale: Scale) {
         let client = Client::new(number, cluster.clone(), recorder.clone());
         let workload = Workload::new(seed, number, scale.shape);
         let outsider = number + scale.outsiders >= scale.clients;
-        env.spawn(client.work(env.clone(), workload, stopwatch.clone(), scale.duration_ms, outsider));
+        env.spawn(client.work(
+            env.clone(),
+            workload,
+            stopwatch.clone(),
+            scale.duration_ms,
+            outsider,
+        ));
     }
     for timed in schedule(seed, extent(seed, scale, *durability)) {
         let wait = timed.at_ms.saturating_sub(stopwatch.elapsed_ms());
@@ -209,13 +296,21 @@ fn extent(seed: u64, scale: Scale, durability: Durability) -> Extent {
     // Only one machine may lose acknowledged writes, be it by a lost disk, by damage or by a power failure.
     let damaged = matches!(seed % 7, 0 | 4 | 5) || seed % 21 == 2;
     let mixed = wipes_max == 0 || matches!(seed % 5, 1 | 2 | 4);
-    let damages_max = if damaged && mixed && scale.nodes > 2 { 3 } else { 0 };
+    let damages_max = if damaged && mixed && scale.nodes > 2 {
+        3
+    } else {
+        0
+    };
     let forgets = (wipes_max > 0 || damages_max > 0) && durability == Durability::Interval;
     Extent {
         nodes: scale.nodes,
         duration_ms: scale.duration_ms,
         down_max: 2,
-        crashes_max: if forgets { 0 } else { crashes_max(scale, durability) },
+        crashes_max: if forgets {
+            0
+        } else {
+            crashes_max(scale, durability)
+        },
         wipes_max,
         damages_max,
         replaces: seed % 8 == 7,
@@ -253,22 +348,41 @@ fn crashes_max(scale: Scale, durability: Durability) -> usize {
 
 /// Ends all faults and waits until the cluster has settled.
 pub(crate) async fn settle(world: &World) -> Option<Violation> {
-    let World { env, cluster, recorder, .. } = world;
+    let World {
+        env,
+        cluster,
+        recorder,
+        ..
+    } = world;
     cluster.apply(&Fault::Heal);
-    cluster.apply(&Fault::Links { delay_ms: 1, jitter_ms: 0, lost_per_million: 0, reorder: false });
-    cluster.numbers().for_each(|node| cluster.apply(&Fault::Resume { node }));
+    cluster.apply(&Fault::Links {
+        delay_ms: 1,
+        jitter_ms: 0,
+        lost_per_million: 0,
+        reorder: false,
+    });
+    cluster
+        .numbers()
+        .for_each(|node| cluster.apply(&Fault::Resume { node }));
     for node in cluster.numbers() {
         cluster.fill(node, false);
         cluster.break_disk(node, false);
     }
-    for node in cluster.numbers().filter(|node| cluster.live(*node).is_none()) {
+    for node in cluster
+        .numbers()
+        .filter(|node| cluster.live(*node).is_none())
+    {
         cluster.apply(&Fault::Restart { node });
     }
     // The data of a removed member moves to the others.
-    cluster.numbers().for_each(|node| cluster.apply(&Fault::Remove { node }));
+    cluster
+        .numbers()
+        .for_each(|node| cluster.apply(&Fault::Remove { node }));
     // Connection attempts that began before the links healed would fail the first reads.
     env.sleep(Duration::from_secs(5)).await;
-    cluster.numbers().for_each(|node| cluster.apply(&Fault::Remove { node }));
+    cluster
+        .numbers()
+        .for_each(|node| cluster.apply(&Fault::Remove { node }));
     let stopwatch = Stopwatch::start(env);
     while stopwatch.elapsed_ms() < SETTLE_MS_MAX {
         env.sleep(Duration::from_millis(500)).await;
@@ -279,7 +393,10 @@ pub(crate) async fn settle(world: &World) -> Option<Violation> {
     }
     let found = cluster.unsettled();
     recorder.note(&format!("not settled: {found}"));
-    Some(Violation { promise: "a healed cluster settles", found })
+    Some(Violation {
+        promise: "a healed cluster settles",
+        found,
+    })
 }
 
 /// Checks the stored records of all owners, before a read could repair them. Lost members are left out.
@@ -288,33 +405,55 @@ pub fn converged(cluster: &Cluster) -> Vec<Violation> {
     let mut holdings = BTreeMap::new();
     let mut numbers = BTreeMap::new();
     for machine in cluster.numbers() {
-        let (Some(node), Some(engine)) = (cluster.live(machine), cluster.engine(machine)) else { continue };
+        let (Some(node), Some(engine)) = (cluster.live(machine), cluster.engine(machine)) else {
+            continue;
+        };
         numbers.insert(node.id(), NodeNumber(machine));
         match holding(engine.as_ref()) {
             Ok(held) => drop(holdings.insert(NodeNumber(machine), held)),
             Err(error) => {
-                return vec![Violation { promise: "stored records can be read", found: error.to_string() }];
+                return vec![Violation {
+                    promise: "stored records can be read",
+                    found: error.to_string(),
+                }];
             }
         }
     }
     let Some(topology) = cluster.live(0).and_then(|node| node.topology()) else {
-        return vec![Violation { promise: "a healed cluster settles", found: "m0 is down".to_owned() }];
+        return vec![Violation {
+            promise: "a healed cluster settles",
+            found: "m0 is down".to_owned(),
+        }];
     };
     let owners = |bucket, key: &[u8]| {
         let settings = topology.buckets.get(&BucketId(bucket));
-        let owners =
-            settings.map(|settings| topology.owners(topology.partition_of(settings.id, key), settings));
-        let ids = owners.into_iter().flatten().filter_map(|owner| topology.members.get(&owner));
-        ids.filter_map(|member| numbers.get(&member.id).copied()).collect()
+        let owners = settings
+            .map(|settings| topology.owners(topology.partition_of(settings.id, key), settings));
+        let ids = owners
+            .into_iter()
+            .flatten()
+            .filter_map(|owner| topology.members.get(&owner));
+        ids.filter_map(|member| numbers.get(&member.id).copied())
+            .collect()
     };
     owners_agree(&holdings, owners)
 }
 
 /// Recomputes all Merkle trees. With a wrong tree, copies that differ could look equal.
 fn trees_right(cluster: &Cluster) -> Vec<Violation> {
-    let nodes = cluster.numbers().filter_map(|machine| cluster.live(machine));
-    let wrong = nodes.flat_map(|node| node.check_trees().unwrap_or_else(|error| vec![error.to_string()]));
-    wrong.map(|found| Violation { promise: "a Merkle tree is what its copy holds", found }).collect()
+    let nodes = cluster
+        .numbers()
+        .filter_map(|machine| cluster.live(machine));
+    let wrong = nodes.flat_map(|node| {
+        node.check_trees()
+            .unwrap_or_else(|error| vec![error.to_string()])
+    });
+    wrong
+        .map(|found| Violation {
+            promise: "a Merkle tree is what its copy holds",
+            found,
+        })
+        .collect()
 }
 
 fn holding(engine: &dyn Engine) -> Result<Holding> {
@@ -341,11 +480,16 @@ async fn audit(cluster: &Cluster, recorder: &Recorder, scale: Scale) -> Vec<Viol
     for space in Space::ALL {
         for number in 0..scale.shape.keys {
             let node = number % scale.nodes;
-            let Some(host) = cluster.inside(node) else { continue };
+            let Some(host) = cluster.inside(node) else {
+                continue;
+            };
             let key = Key { space, number };
             if auditor.audit(key, &host).await.is_none() {
                 let found = format!("{key} cannot be read at m{node}");
-                violations.push(Violation { promise: "a settled cluster answers", found });
+                violations.push(Violation {
+                    promise: "a settled cluster answers",
+                    found,
+                });
             }
         }
     }

@@ -27,7 +27,10 @@ pub async fn act(world: &World, machine: u32, action: Action) -> Outcome {
     let host = world.cluster.inside(machine).expect("the machine runs");
     client.act(action, &host).await;
     let history = world.recorder.book().history;
-    let own = history.operations().iter().rfind(|one| one.client == machine);
+    let own = history
+        .operations()
+        .iter()
+        .rfind(|one| one.client == machine);
     own.expect("the client has sent a request").outcome.clone()
 }
 
@@ -38,7 +41,9 @@ pub async fn act(world: &World, machine: u32, action: Action) -> Outcome {
 pub fn begin(world: &World, client: u32, machine: u32, action: Action) {
     let mut client = Client::new(client, world.cluster.clone(), world.recorder.clone());
     let host = world.cluster.inside(machine).expect("the machine runs");
-    world.env.spawn(async move { client.act(action, &host).await });
+    world
+        .env
+        .spawn(async move { client.act(action, &host).await });
 }
 
 /// Performs a write that must be acknowledged.
@@ -47,7 +52,10 @@ pub fn begin(world: &World, client: u32, machine: u32, action: Action) {
 /// If it fails.
 pub async fn write(world: &World, machine: u32, action: Action) {
     let result = act(world, machine, action).await;
-    assert!(matches!(result, Outcome::Written { .. }), "m{machine} {action:?}: {result:?}");
+    assert!(
+        matches!(result, Outcome::Written { .. }),
+        "m{machine} {action:?}: {result:?}"
+    );
 }
 
 /// Reads a key that must have this number of values.
@@ -57,7 +65,10 @@ pub async fn write(world: &World, machine: u32, action: Action) {
 pub async fn shows(world: &World, machine: u32, key: Key, values: usize) {
     let read = act(world, machine, Action::Read(key)).await;
     let shown = matches!(&read, Outcome::Shown { siblings, .. } if siblings.len() == values);
-    assert!(shown, "m{machine} {key}: {read:?} instead of {values} values");
+    assert!(
+        shown,
+        "m{machine} {key}: {read:?} instead of {values} values"
+    );
 }
 
 /// Returns all events so far.
@@ -72,7 +83,15 @@ pub fn log(world: &World) -> String {
 /// If a node cannot start.
 pub async fn start_cluster(world: &World) {
     world.start().await.expect("no fault is active");
-    act(world, 0, Action::PutBlind(Key { space: Space::Sets, number: 99 })).await;
+    act(
+        world,
+        0,
+        Action::PutBlind(Key {
+            space: Space::Sets,
+            number: 99,
+        }),
+    )
+    .await;
     world.env.sleep(Duration::from_secs(2)).await;
 }
 
@@ -97,9 +116,13 @@ pub fn play(plan: Plan, scene: impl AsyncFnOnce(&World)) {
 pub fn held(world: &World, key: Key) -> Vec<(u32, Record)> {
     let mut held = Vec::new();
     for machine in world.cluster.numbers() {
-        let Some(engine) = world.cluster.engine(machine) else { continue };
-        for (stored, record) in
-            engine.scan(&[DATA], &[DATA + 1], 10_000, usize::MAX).expect("memory can be read").items
+        let Some(engine) = world.cluster.engine(machine) else {
+            continue;
+        };
+        for (stored, record) in engine
+            .scan(&[DATA], &[DATA + 1], 10_000, usize::MAX)
+            .expect("memory can be read")
+            .items
         {
             let parts = split_data_key(&stored).expect("a node wrote it");
             let same = parts.key == format!("k{}", key.number);
@@ -118,12 +141,16 @@ pub fn held(world: &World, key: Key) -> Vec<(u32, Record)> {
 #[must_use]
 pub fn key_where(world: &World, space: Space, wanted: impl Fn(&[u32]) -> bool) -> Key {
     let mut keys = (0..1_000).map(|number| Key { space, number });
-    keys.find(|key| wanted(&world.replicas(*key).0)).expect("one of many keys has these owners")
+    keys.find(|key| wanted(&world.replicas(*key).0))
+        .expect("one of many keys has these owners")
 }
 
 /// Reads a key while it is being written, then cuts the power of all machines. Fsyncs are slow.
 pub async fn power_failure_after_a_read(world: &World) {
-    let key = Key { space: Space::Siblings, number: 0 };
+    let key = Key {
+        space: Space::Siblings,
+        number: 0,
+    };
     let pause = async |ms| world.env.sleep(Duration::from_millis(ms)).await;
     world.cluster.slow_syncs(30);
     begin(world, 10, 0, Action::PutBlind(key));
@@ -147,17 +174,33 @@ pub async fn power_failure_after_a_read(world: &World) {
 /// If a write fails.
 pub async fn deletes_by_an_old_context(world: &World) -> Key {
     let carts = || world.cluster.node(0).bucket(Space::Siblings.name());
-    let old = carts().put("k0", "first").await.expect("no fault is active");
-    carts().put("k0", "second").await.expect("no fault is active");
+    let old = carts()
+        .put("k0", "first")
+        .await
+        .expect("no fault is active");
+    carts()
+        .put("k0", "second")
+        .await
+        .expect("no fault is active");
     for _ in 0..250 {
-        carts().delete("k0").context(old.context()).await.expect("no fault is active");
+        carts()
+            .delete("k0")
+            .context(old.context())
+            .await
+            .expect("no fault is active");
     }
-    Key { space: Space::Siblings, number: 0 }
+    Key {
+        space: Space::Siblings,
+        number: 0,
+    }
 }
 
 /// Deletes a key without a context, at an owner that has missed its value. Returns the key.
 pub async fn delete_at_an_owner_without_the_value(world: &World) -> Key {
-    let key = Key { space: Space::Siblings, number: 0 };
+    let key = Key {
+        space: Space::Siblings,
+        number: 0,
+    };
     world.cluster.apply(&Fault::Cut { from: 1, to: 0 });
     write(world, 1, Action::PutBlind(key)).await;
     world.cluster.apply(&Fault::Heal);
@@ -170,7 +213,12 @@ pub async fn delete_at_an_owner_without_the_value(world: &World) -> Key {
 pub async fn late_record(world: &World) -> Key {
     let key = key_where(world, Space::Siblings, |owners| owners.first() == Some(&1));
     let delay_ms = world.plan.record_age_max_ms.saturating_sub(500);
-    world.cluster.apply(&Fault::Link { from: 0, to: 2, delay_ms, lost_per_million: 0 });
+    world.cluster.apply(&Fault::Link {
+        from: 0,
+        to: 2,
+        delay_ms,
+        lost_per_million: 0,
+    });
     act(world, 0, Action::PutBlind(key)).await;
     act(world, 1, Action::DeleteSeen(key)).await;
     world.env.sleep(LONG).await;
@@ -185,15 +233,22 @@ pub async fn late_record(world: &World) -> Key {
 /// # Panics
 /// If no fallback took the write.
 pub async fn stranded_fallback(world: &World) -> (Key, usize) {
-    let key = Key { space: Space::Sloppy, number: 0 };
+    let key = Key {
+        space: Space::Sloppy,
+        number: 0,
+    };
     let (owners, _) = world.replicas(key);
-    let [first, second, third] = owners[..] else { return (key, 0) };
+    let [first, second, third] = owners[..] else {
+        return (key, 0);
+    };
     act(world, first, Action::PutBlind(key)).await;
     world.cluster.apply(&Fault::Kill { node: third });
     world.env.sleep(Duration::from_secs(5)).await;
     act(world, first, Action::PutBlind(key)).await;
     let mut holders = held(world, key).into_iter().map(|(machine, _)| machine);
-    let fallback = holders.find(|machine| !owners.contains(machine)).expect("a fallback accepted the write");
+    let fallback = holders
+        .find(|machine| !owners.contains(machine))
+        .expect("a fallback accepted the write");
     world.cluster.apply(&Fault::Isolate { node: fallback });
     world.cluster.apply(&Fault::Restart { node: third });
     world.env.sleep(Duration::from_secs(20)).await;

@@ -73,21 +73,34 @@ impl Book {
         let (began, seen) = (self.now(), Seen::Unknown);
         let mut groups = self.groups.lock();
         let operations = groups.get_mut(group).expect("groups are numbered from 0");
-        operations.push(Operation { steps, began, returned: None, seen });
+        operations.push(Operation {
+            steps,
+            began,
+            returned: None,
+            seen,
+        });
         operations.len() - 1
     }
 
     fn end(&self, group: usize, operation: usize, seen: Seen) {
         let returned = Some(self.now());
         let mut groups = self.groups.lock();
-        if let Some(one) = groups.get_mut(group).and_then(|operations| operations.get_mut(operation)) {
+        if let Some(one) = groups
+            .get_mut(group)
+            .and_then(|operations| operations.get_mut(operation))
+        {
             (one.seen, one.returned) = (seen, returned);
         }
     }
 
     /// Removes an operation that was certainly not executed.
     fn withdraw(&self, group: usize, operation: usize) {
-        if let Some(one) = self.groups.lock().get_mut(group).and_then(|group| group.get_mut(operation)) {
+        if let Some(one) = self
+            .groups
+            .lock()
+            .get_mut(group)
+            .and_then(|group| group.get_mut(operation))
+        {
             one.steps.clear();
         }
     }
@@ -107,9 +120,15 @@ pub fn run_with_ballast(seed: u64) -> Report {
     let tune = |settings: &mut Settings| {
         (settings.limits.frame_bytes, settings.limits.value_bytes) = (1 << 20, 1 << 18);
     };
-    let plan = Plan { seed: 2 * seed, tune, ..plan(seed) };
+    let plan = Plan {
+        seed: 2 * seed,
+        tune,
+        ..plan(seed)
+    };
     let faults = schedule(seed, extent(&Plan { seed, ..plan }));
-    World::run(plan, async |world| simulate(&world, &faults, Load::Ballast).await)
+    World::run(plan, async |world| {
+        simulate(&world, &faults, Load::Ballast).await
+    })
 }
 
 /// Like `run`, but the bucket has `local_reads`. Clocks drift by up to 5%, and a read follows each transaction.
@@ -117,7 +136,9 @@ pub fn run_with_ballast(seed: u64) -> Report {
 pub fn run_with_local_reads(seed: u64) -> Report {
     let plan = plan(seed);
     let faults = schedule(seed, extent(&plan));
-    World::run(plan, async |world| simulate(&world, &faults, Load::LocalReads).await)
+    World::run(plan, async |world| {
+        simulate(&world, &faults, Load::LocalReads).await
+    })
 }
 
 /// The work that a run adds to the transactions of its clients.
@@ -129,7 +150,11 @@ enum Load {
 }
 
 pub(crate) fn plan(seed: u64) -> Plan {
-    let durability = if seed % 3 == 2 { Durability::Interval } else { Durability::Sync };
+    let durability = if seed % 3 == 2 {
+        Durability::Interval
+    } else {
+        Durability::Sync
+    };
     let (nodes, regions) = if seed % 7 == 2 {
         (6, 3)
     } else if seed % 4 < 2 || seed % 8 == 2 {
@@ -138,27 +163,55 @@ pub(crate) fn plan(seed: u64) -> Plan {
     } else {
         (3, 1)
     };
-    Plan { regions, ..Plan::new(seed, nodes, durability) }
+    Plan {
+        regions,
+        ..Plan::new(seed, nodes, durability)
+    }
 }
 
 /// Like `run`, but with these machines and faults.
 #[must_use]
 pub fn run_with(plan: Plan, faults: &[Timed]) -> Report {
-    World::run(plan, async |world| simulate(&world, faults, Load::Plain).await)
+    World::run(plan, async |world| {
+        simulate(&world, faults, Load::Plain).await
+    })
 }
 
 async fn simulate(world: &World, faults: &[Timed], load: Load) -> Report {
-    let World { plan, env, cluster, recorder, .. } = world;
-    let count = if plan.seed.is_multiple_of(2) { GROUPS.0 } else { GROUPS.1 };
+    let World {
+        plan,
+        env,
+        cluster,
+        recorder,
+        ..
+    } = world;
+    let count = if plan.seed.is_multiple_of(2) {
+        GROUPS.0
+    } else {
+        GROUPS.1
+    };
     let groups = vec![Vec::new(); usize::try_from(count).unwrap_or(1)];
     let groups = Arc::new(Mutex::new(groups));
-    let book = Book { recorder: recorder.clone(), time: Arc::default(), groups, load };
+    let book = Book {
+        recorder: recorder.clone(),
+        time: Arc::default(),
+        groups,
+        load,
+    };
     let mut violations = Vec::new();
     if let Err(error) = start(cluster, env, load).await {
-        violations.push(Violation { promise: "a cluster comes up", found: error.to_string() });
+        violations.push(Violation {
+            promise: "a cluster comes up",
+            found: error.to_string(),
+        });
     } else {
         for number in (0..4 * count).filter(|_| load == Load::Ballast) {
-            env.spawn(write_ballast(number, number % count, cluster.clone(), env.clone()));
+            env.spawn(write_ballast(
+                number,
+                number % count,
+                cluster.clone(),
+                env.clone(),
+            ));
         }
         disturb(plan, env, cluster, &book, faults).await;
         book.recorder.note("heal");
@@ -175,32 +228,65 @@ async fn simulate(world: &World, faults: &[Timed], load: Load) -> Report {
             };
             if !answered {
                 let found = format!("group {group} cannot be read");
-                violations.push(Violation { promise: "a healed cluster answers", found });
+                violations.push(Violation {
+                    promise: "a healed cluster answers",
+                    found,
+                });
             }
         }
     }
     let groups = book.groups.lock().clone();
     let operations = || groups.iter().flatten().filter(|one| !one.steps.is_empty());
-    let (sent, answered) = (operations().count(), operations().filter(|one| one.returned.is_some()).count());
+    let (sent, answered) = (
+        operations().count(),
+        operations().filter(|one| one.returned.is_some()).count(),
+    );
     for (number, group) in groups.iter().enumerate() {
-        let group: Vec<_> = group.iter().filter(|one| !one.steps.is_empty()).cloned().collect();
+        let group: Vec<_> = group
+            .iter()
+            .filter(|one| !one.steps.is_empty())
+            .cloned()
+            .collect();
         if let Err(found) = check(&group) {
             let found = format!("group {number}: {found}");
-            violations.push(Violation { promise: "strong buckets are linearizable", found });
+            violations.push(Violation {
+                promise: "strong buckets are linearizable",
+                found,
+            });
         }
     }
-    let nodes = cluster.numbers().filter_map(|machine| cluster.live(machine));
-    let local_reads = nodes.filter_map(|node| node.metrics().get("local_reads").copied()).sum();
-    Report { sent, answered, local_reads, log: recorder.book().log, violations }
+    let nodes = cluster
+        .numbers()
+        .filter_map(|machine| cluster.live(machine));
+    let local_reads = nodes
+        .filter_map(|node| node.metrics().get("local_reads").copied())
+        .sum();
+    Report {
+        sent,
+        answered,
+        local_reads,
+        log: recorder.book().log,
+        violations,
+    }
 }
 
 async fn start(cluster: &Cluster, env: &Env, load: Load) -> Result<()> {
     cluster.start_all().await?;
     let local_reads = load == Load::LocalReads;
     for machine in cluster.numbers().filter(|_| local_reads) {
-        cluster.set_drift(machine, if env.random_below(2) == 0 { -50_000 } else { 50_000 });
+        cluster.set_drift(
+            machine,
+            if env.random_below(2) == 0 {
+                -50_000
+            } else {
+                50_000
+            },
+        );
     }
-    let settings = BucketSettings { local_reads, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
+    let settings = BucketSettings {
+        local_reads,
+        ..BucketSettings::named(BUCKET, Replicas::Count(3))
+    };
     match cluster.live(0) {
         Some(first) => first.create_bucket(settings).await,
         None => Ok(()),
@@ -212,9 +298,11 @@ async fn disturb(plan: &Plan, env: &Env, cluster: &Cluster, book: &Book, faults:
     cluster.slow_syncs(if plan.seed.is_multiple_of(2) { 5 } else { 0 });
     let began = Stopwatch::start(env);
     for number in 0..CLIENTS {
-        let (cluster, book, env, began) = (cluster.clone(), book.clone(), env.clone(), began.clone());
+        let (cluster, book, env, began) =
+            (cluster.clone(), book.clone(), env.clone(), began.clone());
         let seed = plan.seed;
-        env.clone().spawn(async move { work(seed, number, &cluster, &book, &env, &began).await });
+        env.clone()
+            .spawn(async move { work(seed, number, &cluster, &book, &env, &began).await });
     }
     for timed in faults {
         let wait = timed.at_ms.saturating_sub(began.elapsed_ms());
@@ -234,20 +322,25 @@ async fn write_ballast(number: u64, group: u64, cluster: Cluster, env: Env) {
     let (began, machines) = (Stopwatch::start(&env), cluster.numbers().count() as u64);
     while began.elapsed_ms() < DURATION_MS {
         env.sleep(Duration::from_millis(10)).await;
-        let Some(host) =
-            cluster.inside(u32::try_from((number + began.elapsed_ms() / 1_000) % machines).unwrap_or(0))
+        let Some(host) = cluster
+            .inside(u32::try_from((number + began.elapsed_ms() / 1_000) % machines).unwrap_or(0))
         else {
             continue;
         };
         let random = env.random_below(200);
-        let name = BALLAST.get(usize::try_from(random).unwrap_or(0) % BALLAST.len()).unwrap_or(&"");
+        let name = BALLAST
+            .get(usize::try_from(random).unwrap_or(0) % BALLAST.len())
+            .unwrap_or(&"");
         let (key, expires) = (Bytes::from(format!("{{g{group}}}{name}")), Expiry::Never);
         let step = match random {
             0..6 => Call::put(key, vec![0; 140_000], expires),
             6..8 => Call::delete(key),
             _ => Command::Incr.call([format!("{{g{group}}}count").into()]),
         };
-        let _ended = host.pause_switch.hold(transact(&host, &[[step].into()])).await;
+        let _ended = host
+            .pause_switch
+            .hold(transact(&host, &[[step].into()]))
+            .await;
     }
 }
 
@@ -259,8 +352,9 @@ async fn differences(cluster: &Cluster, groups: u64) -> Option<Violation> {
             let key = format!("{{g{group}}}{name}");
             let replicas = bucket.explain(key.clone()).await.ok()?.replicas;
             let counted = replicas.iter().filter(|replica| replica.counts);
-            let hashes: BTreeSet<_> =
-                counted.map(|one| one.record.as_ref().map(|record| &record.hash)).collect();
+            let hashes: BTreeSet<_> = counted
+                .map(|one| one.record.as_ref().map(|record| &record.hash))
+                .collect();
             if hashes.len() > 1 {
                 return Some(Violation {
                     promise: "replicas converge",
@@ -280,36 +374,72 @@ pub(crate) fn extent(plan: &Plan) -> Extent {
         nodes: plan.nodes,
         duration_ms: DURATION_MS,
         down_max: if plan.nodes > 3 { 2 } else { 1 },
-        crashes_max: if plan.durability == Durability::Sync { 4 } else { 1 },
+        crashes_max: if plan.durability == Durability::Sync {
+            4
+        } else {
+            1
+        },
         // Two of three owners store each batch, so one machine may lose its disk.
-        wipes_max: usize::from(changes && plan.durability == Durability::Sync && plan.seed.is_multiple_of(5)),
-        damages_max: if plan.durability == Durability::Sync && plan.seed % 5 == 1 { 3 } else { 0 },
+        wipes_max: usize::from(
+            changes && plan.durability == Durability::Sync && plan.seed.is_multiple_of(5),
+        ),
+        damages_max: if plan.durability == Durability::Sync && plan.seed % 5 == 1 {
+            3
+        } else {
+            0
+        },
         replaces: plan.seed.is_multiple_of(10),
         leaves_max: if changes { 2 } else { 0 },
         regions: plan.regions,
-        blackouts_max: if plan.durability == Durability::Sync { 2 } else { 0 },
+        blackouts_max: if plan.durability == Durability::Sync {
+            2
+        } else {
+            0
+        },
         pause_ms_max: 4_000,
         skew_ms_max: 2_000,
-        jump: if plan.seed % 10 == 4 { Jump::DayAhead } else { Jump::None },
+        jump: if plan.seed % 10 == 4 {
+            Jump::DayAhead
+        } else {
+            Jump::None
+        },
         gap_ms_max: if changes { 400 } else { 100 },
     }
 }
 
-async fn work(seed: u64, number: u64, cluster: &Cluster, book: &Book, env: &Env, began: &Stopwatch) {
-    let mut random = SmallRng::seed_from_u64(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+async fn work(
+    seed: u64,
+    number: u64,
+    cluster: &Cluster,
+    book: &Book,
+    env: &Env,
+    began: &Stopwatch,
+) {
+    let mut random =
+        SmallRng::seed_from_u64(seed ^ (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let machines = u64::try_from(cluster.numbers().count()).unwrap_or(1);
     let mut connected = None;
     while began.elapsed_ms() < DURATION_MS {
-        env.sleep(Duration::from_millis(random.next_u64() % 80)).await;
+        env.sleep(Duration::from_millis(random.next_u64() % 80))
+            .await;
         let groups = u64::try_from(book.groups.lock().len()).unwrap_or(1);
         // One request in eight is a batch.
-        let count = if random.next_u64().is_multiple_of(8) { 3 } else { 1 };
-        let all: Vec<_> = (0..count).map(|_| (random.next_u64() % groups, draw(&mut random))).collect();
+        let count = if random.next_u64().is_multiple_of(8) {
+            3
+        } else {
+            1
+        };
+        let all: Vec<_> = (0..count)
+            .map(|_| (random.next_u64() % groups, draw(&mut random)))
+            .collect();
         let read = |(group, _): &(u64, _)| (*group, vec![Step::Get(0), Step::Get(1), Step::Get(2)]);
         let reads = all.iter().map(read).collect();
         let host = if number + OUTSIDERS >= CLIENTS {
             if connected.is_none() {
-                connected = cluster.outside(u32::try_from(number).unwrap_or(0)).await.ok();
+                connected = cluster
+                    .outside(u32::try_from(number).unwrap_or(0))
+                    .await
+                    .ok();
             }
             connected.clone()
         } else {
@@ -317,12 +447,17 @@ async fn work(seed: u64, number: u64, cluster: &Cluster, book: &Book, env: &Env,
         };
         if let Some(host) = host {
             // A paused process also pauses the clients inside it.
-            host.pause_switch.hold(act(cluster, book, &host, number, all)).await;
+            host.pause_switch
+                .hold(act(cluster, book, &host, number, all))
+                .await;
         }
         if book.load == Load::LocalReads
-            && let Some(host) = cluster.inside(u32::try_from(random.next_u64() % machines).unwrap_or(0))
+            && let Some(host) =
+                cluster.inside(u32::try_from(random.next_u64() % machines).unwrap_or(0))
         {
-            host.pause_switch.hold(act(cluster, book, &host, number, reads)).await;
+            host.pause_switch
+                .hold(act(cluster, book, &host, number, reads))
+                .await;
         }
     }
 }
@@ -335,8 +470,17 @@ fn draw(random: &mut SmallRng) -> Vec<Step> {
         0 | 1 => vec![Step::Get(0)],
         2 => vec![Step::Get(0), Step::Get(1)],
         3 | 4 => vec![Step::Put(0, value)],
-        5 => vec![Step::Get(0), Step::Get(1), Step::Put(0, value), Step::Put(1, value)],
-        6 => vec![Step::Check(0, None), Step::Put(0, value), Step::Put(1, value)],
+        5 => vec![
+            Step::Get(0),
+            Step::Get(1),
+            Step::Put(0, value),
+            Step::Put(1, value),
+        ],
+        6 => vec![
+            Step::Check(0, None),
+            Step::Put(0, value),
+            Step::Put(1, value),
+        ],
         7 => vec![Step::Delete(0), Step::Delete(1)],
         8 => vec![Step::Get(2)],
         _ => vec![Step::Add(2)],
@@ -351,15 +495,20 @@ async fn act(
     client: u64,
     all: Vec<(u64, Vec<Step>)>,
 ) -> bool {
-    let sent: Vec<Calls> =
-        all.iter().map(|(group, steps)| steps.iter().map(|step| call(*group, step)).collect()).collect();
+    let sent: Vec<Calls> = all
+        .iter()
+        .map(|(group, steps)| steps.iter().map(|step| call(*group, step)).collect())
+        .collect();
     let begin = |(group, steps): (u64, Vec<Step>)| {
         let index = usize::try_from(group).unwrap_or(0);
-        book.recorder.note(&format!("c{client} m{} g{group} {steps:?}", host.machine));
+        book.recorder
+            .note(&format!("c{client} m{} g{group} {steps:?}", host.machine));
         (index, book.begin(index, steps))
     };
     let operations: Vec<_> = all.into_iter().map(begin).collect();
-    let results = transact(host, &sent).await.unwrap_or_else(|error| vec![Err(error); sent.len()]);
+    let results = transact(host, &sent)
+        .await
+        .unwrap_or_else(|error| vec![Err(error); sent.len()]);
     // If the process has ended, its answers may have been lost with it.
     let (has_ended, mut answered) = (cluster.has_ended(host), 0);
     for (((index, operation), result), calls) in operations.into_iter().zip(results).zip(&sent) {
@@ -372,7 +521,8 @@ async fn act(
                 }
             }
             Err(error) => {
-                book.recorder.note(&format!("c{client} {} {error}", error.kind().code()));
+                book.recorder
+                    .note(&format!("c{client} {} {error}", error.kind().code()));
                 if !error.maybe_applied() && !has_ended {
                     book.withdraw(index, operation);
                 }
@@ -385,16 +535,30 @@ async fn act(
 async fn transact(host: &ClientHost, all: &[Calls]) -> Result<Vec<Result<Outcome>>> {
     let driver = Arc::clone(host.store.driver());
     let topology = driver.topology().ok_or_else(ringkeep_peers::no_cluster)?;
-    let bucket = topology.bucket_named(BUCKET).ok_or_else(ringkeep_peers::no_cluster)?.id;
+    let bucket = topology
+        .bucket_named(BUCKET)
+        .ok_or_else(ringkeep_peers::no_cluster)?
+        .id;
     let place = |calls: &Calls| {
-        let partition = calls.first().map(|call| topology.partition_of(bucket, call.key()));
+        let partition = calls
+            .first()
+            .map(|call| topology.partition_of(bucket, call.key()));
         Transaction::new(partition.unwrap_or_default(), Arc::clone(calls))
     };
     let (deadline, trace) = (driver.env().deadline(TIMEOUT), driver.env().trace());
     let results = driver
-        .transact(TransactRequest::of(bucket, all.iter().map(place).collect(), deadline, trace))
+        .transact(TransactRequest::of(
+            bucket,
+            all.iter().map(place).collect(),
+            deadline,
+            trace,
+        ))
         .await?;
-    Ok(results.0.into_iter().map(|done| Ok(done?.outcome)).collect())
+    Ok(results
+        .0
+        .into_iter()
+        .map(|done| Ok(done?.outcome))
+        .collect())
 }
 
 fn call(group: u64, step: &Step) -> Call {
@@ -421,7 +585,9 @@ fn seen(outcome: Outcome, calls: &[Call]) -> Seen {
         Some(number.map_or(u64::MAX, i64::unsigned_abs))
     };
     match outcome {
-        Outcome::Done { replies, .. } => Seen::Done(replies.into_iter().zip(calls).map(result).collect()),
+        Outcome::Done { replies, .. } => {
+            Seen::Done(replies.into_iter().zip(calls).map(result).collect())
+        }
         Outcome::Refused { .. } => Seen::Refused,
         Outcome::Forgotten { .. } => Seen::Applied,
         Outcome::Unknown => Seen::Unknown,

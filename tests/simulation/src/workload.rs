@@ -46,8 +46,9 @@ impl Workload {
     #[must_use]
     pub fn new(seed: u64, client: u32, shape: Shape) -> Self {
         // The odd constant makes neighbouring seeds draw different actions.
-        let random =
-            SmallRng::seed_from_u64(seed ^ u64::from(client + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15));
+        let random = SmallRng::seed_from_u64(
+            seed ^ u64::from(client + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15),
+        );
         Self { random, shape }
     }
 
@@ -105,7 +106,10 @@ mod tests {
 
     use super::*;
 
-    const SHAPE: Shape = Shape { keys: 2, pause_ms_max: 10 };
+    const SHAPE: Shape = Shape {
+        keys: 2,
+        pause_ms_max: 10,
+    };
 
     fn actions(seed: u64, client: u32) -> Vec<Action> {
         let mut workload = Workload::new(seed, client, SHAPE);
@@ -121,7 +125,10 @@ mod tests {
 
     #[test]
     fn every_action_happens_in_every_space_that_allows_it() {
-        let kinds: BTreeSet<String> = actions(1, 1).iter().map(|action| format!("{action:?}")).collect();
+        let kinds: BTreeSet<String> = actions(1, 1)
+            .iter()
+            .map(|action| format!("{action:?}"))
+            .collect();
         // Sets have 3 kinds, siblings 6, sloppy 6, registers 3 and expiring 3, each on two keys. Scans cover
         // three buckets.
         assert_eq!(kinds.len(), 45);

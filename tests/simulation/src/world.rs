@@ -47,14 +47,25 @@ impl World {
         let handle = tokio::runtime::Handle::current();
         // The stopwatch reads the time from an environment, and the environment's wall clock reads the
         // stopwatch.
-        let first = Env::new(handle.clone(), Arc::new(SystemClock), plan.seed, String::new());
+        let first = Env::new(
+            handle.clone(),
+            Arc::new(SystemClock),
+            plan.seed,
+            String::new(),
+        );
         let stopwatch = Stopwatch::start(&first);
         let clock = Arc::new(SkewedClock::new(stopwatch.clone()));
         let env = Env::new(handle, clock, plan.seed, String::new());
         let cluster = Cluster::new(plan, &env, &stopwatch);
         let recorder = Recorder::new(stopwatch.clone());
         cluster.tell(Arc::new(recorder.clone()));
-        Self { plan, env, stopwatch, cluster, recorder }
+        Self {
+            plan,
+            env,
+            stopwatch,
+            cluster,
+            recorder,
+        }
     }
 
     /// Waits until the cluster has settled.
@@ -65,26 +76,48 @@ impl World {
         let began = self.stopwatch.elapsed_ms();
         while !self.cluster.settled() {
             self.env.sleep(Duration::from_millis(100)).await;
-            assert!(self.stopwatch.elapsed_ms() < began + 300_000, "{}", self.cluster.unsettled());
+            assert!(
+                self.stopwatch.elapsed_ms() < began + 300_000,
+                "{}",
+                self.cluster.unsettled()
+            );
         }
     }
 
     /// Returns the machines of a key's owners, and those of its fallbacks. All machines must be running.
     #[must_use]
     pub fn replicas(&self, key: Key) -> (Vec<u32>, Vec<u32>) {
-        let running =
-            || self.cluster.numbers().filter_map(|machine| Some((machine, self.cluster.live(machine)?)));
-        let topology = running().find_map(|(_, node)| node.topology()).expect("a member runs");
-        let bucket = topology.bucket_named(key.space.name()).expect("every space has a bucket");
+        let running = || {
+            self.cluster
+                .numbers()
+                .filter_map(|machine| Some((machine, self.cluster.live(machine)?)))
+        };
+        let topology = running()
+            .find_map(|(_, node)| node.topology())
+            .expect("a member runs");
+        let bucket = topology
+            .bucket_named(key.space.name())
+            .expect("every space has a bucket");
         let partition = topology.partition_of(bucket.id, name(key).as_bytes());
         let machine = |number| {
             let id = &topology.members.get(&number)?.id;
-            running().find(|(_, node)| node.id() == *id).map(|(machine, _)| machine)
+            running()
+                .find(|(_, node)| node.id() == *id)
+                .map(|(machine, _)| machine)
         };
-        let owners = topology.owners(partition, bucket).into_iter().filter_map(machine).collect();
+        let owners = topology
+            .owners(partition, bucket)
+            .into_iter()
+            .filter_map(machine)
+            .collect();
         (
             owners,
-            topology.replica_set(partition, bucket).fallbacks().into_iter().filter_map(machine).collect(),
+            topology
+                .replica_set(partition, bucket)
+                .fallbacks()
+                .into_iter()
+                .filter_map(machine)
+                .collect(),
         )
     }
 
@@ -96,8 +129,15 @@ impl World {
         self.cluster.start_all().await?;
         for space in Space::ALL {
             let lww = matches!(space, Space::Registers | Space::Expiring);
-            let resolver = if lww { Resolver::Lww } else { Resolver::Siblings };
-            let settings = BucketSettings { resolver, ..self.rules(space) };
+            let resolver = if lww {
+                Resolver::Lww
+            } else {
+                Resolver::Siblings
+            };
+            let settings = BucketSettings {
+                resolver,
+                ..self.rules(space)
+            };
             if let Some(first) = self.cluster.live(0) {
                 first.create_bucket(settings).await?;
             }
@@ -115,10 +155,20 @@ impl World {
                 ..BucketSettings::eventual(space.name(), Replicas::Count(3))
             };
         }
-        let each = (0..self.plan.regions).map(|region| (data_centre(region), 3)).collect();
-        let level = if relaxed { Consistency::LocalQuorum } else { Consistency::EachQuorum };
+        let each = (0..self.plan.regions)
+            .map(|region| (data_centre(region), 3))
+            .collect();
+        let level = if relaxed {
+            Consistency::LocalQuorum
+        } else {
+            Consistency::EachQuorum
+        };
         let (r, w) = (Level::Consistency(level), Level::Consistency(level));
-        BucketSettings { r, w, ..BucketSettings::eventual(space.name(), Replicas::PerDc(each)) }
+        BucketSettings {
+            r,
+            w,
+            ..BucketSettings::eventual(space.name(), Replicas::PerDc(each))
+        }
     }
 }
 
@@ -131,6 +181,11 @@ pub(crate) fn block_on<T>(future: impl Future<Output = T>) -> T {
 }
 
 fn block_on_boxed(future: LocalBoxFuture<'_, ()>) {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
-    runtime.expect("a runtime without a network driver needs nothing from the system").block_on(future);
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build();
+    runtime
+        .expect("a runtime without a network driver needs nothing from the system")
+        .block_on(future);
 }

@@ -59,13 +59,22 @@ impl Source {
             Language::Rust | Language::JavaScript | Language::C => mask(text, language),
             Language::Python | Language::Shell | Language::Other => text.to_owned(),
         };
-        Self { path: path.to_owned(), text: text.to_owned(), masked, language }
+        Self {
+            path: path.to_owned(),
+            text: text.to_owned(),
+            masked,
+            language,
+        }
     }
 
     /// Creates a finding in this file.
     #[must_use]
     pub fn finding(&self, line: usize, what: impl Into<String>) -> Finding {
-        Finding { path: self.path.clone(), line, what: what.into() }
+        Finding {
+            path: self.path.clone(),
+            line,
+            what: what.into(),
+        }
     }
 
     /// Whether the file is code, as opposed to a document or data.
@@ -82,7 +91,12 @@ fn language(path: &str, text: &str) -> Language {
         Some("js" | "mjs" | "cjs" | "ts") => Language::JavaScript,
         Some("c" | "h" | "hpp" | "cpp") => Language::C,
         Some("sh") => Language::Shell,
-        _ if text.starts_with("#!") && text.lines().next().is_some_and(|line| line.contains("python")) => {
+        _ if text.starts_with("#!")
+            && text
+                .lines()
+                .next()
+                .is_some_and(|line| line.contains("python")) =>
+        {
             Language::Python
         }
         _ if text.starts_with("#!") => Language::Shell,
@@ -93,7 +107,11 @@ fn language(path: &str, text: &str) -> Language {
 /// Returns the line of a byte offset, starting at 1.
 #[must_use]
 pub fn line_at(text: &str, offset: usize) -> usize {
-    1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
+    1 + text
+        .bytes()
+        .take(offset)
+        .filter(|byte| *byte == b'\n')
+        .count()
 }
 
 /// Returns the byte offsets of all whole-word matches.
@@ -123,7 +141,13 @@ pub fn mask(text: &str, language: Language) -> String {
             at += 1;
             continue;
         }
-        masked.extend(chars.iter().take(end).skip(at).map(|c| if *c == '\n' { '\n' } else { ' ' }));
+        masked.extend(
+            chars
+                .iter()
+                .take(end)
+                .skip(at)
+                .map(|c| if *c == '\n' { '\n' } else { ' ' }),
+        );
         at = end;
     }
     masked
@@ -133,11 +157,15 @@ pub fn mask(text: &str, language: Language) -> String {
 fn literal_end(chars: &[char], at: usize, language: Language) -> usize {
     let peek = |ahead: usize| chars.get(at + ahead).copied();
     match (peek(0), peek(1)) {
-        (Some('/'), Some('/')) => {
-            chars.iter().skip(at).position(|c| *c == '\n').map_or(chars.len(), |length| at + length)
-        }
+        (Some('/'), Some('/')) => chars
+            .iter()
+            .skip(at)
+            .position(|c| *c == '\n')
+            .map_or(chars.len(), |length| at + length),
         (Some('/'), Some('*')) => block_end(chars, at, language == Language::Rust),
-        (Some('r'), Some('"' | '#')) if language == Language::Rust => raw_end(chars, at).unwrap_or(at),
+        (Some('r'), Some('"' | '#')) if language == Language::Rust => {
+            raw_end(chars, at).unwrap_or(at)
+        }
         (Some('"'), _) => quoted_end(chars, at, '"'),
         (Some('`'), _) if language == Language::JavaScript => quoted_end(chars, at, '`'),
         (Some('\''), _) if language != Language::Rust => quoted_end(chars, at, '\''),
@@ -185,14 +213,24 @@ fn raw_end(chars: &[char], from: usize) -> Option<usize> {
     if before.is_some_and(|c| c.is_alphanumeric() && *c != 'b' || *c == '_') {
         return None;
     }
-    let hashes = chars.iter().skip(from + 1).take_while(|c| **c == '#').count();
+    let hashes = chars
+        .iter()
+        .skip(from + 1)
+        .take_while(|c| **c == '#')
+        .count();
     if chars.get(from + 1 + hashes) != Some(&'"') {
         return None;
     }
     let mut at = from + 2 + hashes;
     while at < chars.len() {
         let closes = chars.get(at) == Some(&'"')
-            && chars.iter().skip(at + 1).take(hashes).filter(|c| **c == '#').count() == hashes;
+            && chars
+                .iter()
+                .skip(at + 1)
+                .take(hashes)
+                .filter(|c| **c == '#')
+                .count()
+                == hashes;
         at += 1;
         if closes {
             return Some(at + hashes);
@@ -206,7 +244,10 @@ mod tests {
     use super::*;
 
     fn masked(text: &str) -> String {
-        mask(text, Language::Rust).split_whitespace().collect::<Vec<_>>().join(" ")
+        mask(text, Language::Rust)
+            .split_whitespace()
+            .collect::<Vec<_>>()
+            .join(" ")
     }
 
     #[test]
@@ -214,26 +255,41 @@ mod tests {
         assert_eq!(masked("a // b \" c\nd /* e /* f */ g */ h"), "a d h");
         assert_eq!(masked(r#"let s = "un\"safe"; x"#), "let s = ; x");
         assert_eq!(masked("let s = r#\"a \" b\"#; x"), "let s = ; x");
-        assert_eq!(masked("fn f<'a>(c: &'a str) { '\\'' == '{' }"), "fn f<'a>(c: &'a str) { == }");
+        assert_eq!(
+            masked("fn f<'a>(c: &'a str) { '\\'' == '{' }"),
+            "fn f<'a>(c: &'a str) { == }"
+        );
         assert_eq!(masked("r#type + for\"x\""), "r#type + for");
     }
 
     #[test]
     fn lines_stay_where_they_are() {
         let text = "a\n/* b\nc */ d\n\"e\nf\" g";
-        assert_eq!(mask(text, Language::Rust).lines().count(), text.lines().count());
+        assert_eq!(
+            mask(text, Language::Rust).lines().count(),
+            text.lines().count()
+        );
         assert_eq!(line_at(text, text.find('g').unwrap()), 5);
     }
 
     #[test]
     fn only_whole_words_match() {
-        assert_eq!(words("unsafe unsafe_code my_unsafe (unsafe)", "unsafe"), [0, 30]);
+        assert_eq!(
+            words("unsafe unsafe_code my_unsafe (unsafe)", "unsafe"),
+            [0, 30]
+        );
     }
 
     #[test]
     fn scripts_are_known_by_their_first_line() {
-        assert_eq!(Source::new("scripts/lane", "#!/usr/bin/env bash\n").language, Language::Shell);
-        assert_eq!(Source::new("scripts/samples", "#!/usr/bin/env python3\n").language, Language::Python);
+        assert_eq!(
+            Source::new("scripts/lane", "#!/usr/bin/env bash\n").language,
+            Language::Shell
+        );
+        assert_eq!(
+            Source::new("scripts/samples", "#!/usr/bin/env python3\n").language,
+            Language::Python
+        );
         assert_eq!(Source::new("Makefile", "test:\n").language, Language::Other);
     }
 }

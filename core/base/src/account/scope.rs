@@ -46,13 +46,20 @@ impl Scope {
     /// The scope of a request whose operations wait for room until their deadline.
     #[must_use]
     pub fn new(account: Arc<Account>) -> Self {
-        Self { account, wait_max: Duration::MAX, attempt: Weak::new() }
+        Self {
+            account,
+            wait_max: Duration::MAX,
+            attempt: Weak::new(),
+        }
     }
 
     /// The scope of a request whose sender repeats it, so that a long wait for room has no use.
     #[must_use]
     pub fn waiting(account: Arc<Account>, wait_max: Duration) -> Self {
-        Self { wait_max, ..Self::new(account) }
+        Self {
+            wait_max,
+            ..Self::new(account)
+        }
     }
 
     /// The scope of the running request, if there is one.
@@ -87,10 +94,14 @@ impl Scope {
     /// `Overloaded` if the account has no room.
     pub fn hold(&self, bytes: usize) -> Result<()> {
         self.account.work(bytes);
-        let Some(attempt) = self.attempt.upgrade() else { return Ok(()) };
+        let Some(attempt) = self.attempt.upgrade() else {
+            return Ok(());
+        };
         let mut results = attempt.results.lock();
         let all = results.bytes() + bytes;
-        results.set(all).inspect_err(|_| attempt.lacked.store(all, Relaxed))
+        results
+            .set(all)
+            .inspect_err(|_| attempt.lacked.store(all, Relaxed))
     }
 
     /// Charges a result before it arrives from another member.
@@ -98,7 +109,10 @@ impl Scope {
     /// # Errors
     /// `Overloaded` if the account has no room.
     pub fn reserve(&self, bytes: usize) -> Result<Charge> {
-        let own = self.attempt.upgrade().map_or(0, |attempt| attempt.results.lock().bytes());
+        let own = self
+            .attempt
+            .upgrade()
+            .map_or(0, |attempt| attempt.results.lock().bytes());
         if !self.account.has_room(Purpose::Results, own, bytes) {
             self.note_lack(own + bytes);
             return Err(self.account.refusal());
@@ -117,7 +131,9 @@ impl Scope {
     }
 
     fn is_repeated(&self) -> bool {
-        self.attempt.upgrade().is_some_and(|attempt| attempt.is_repeated)
+        self.attempt
+            .upgrade()
+            .is_some_and(|attempt| attempt.is_repeated)
     }
 
     async fn attempt<T, F>(self, deadline: Deadline, operation: impl Fn() -> F) -> Result<T>
@@ -149,7 +165,9 @@ impl Scope {
             let lacked = attempt.lacked.load(Relaxed);
             drop(attempt);
             let error = match ended {
-                Err(error) if lacked > 0 && !self.wait_max.is_zero() && !error.maybe_applied() => error,
+                Err(error) if lacked > 0 && !self.wait_max.is_zero() && !error.maybe_applied() => {
+                    error
+                }
                 ended => {
                     if ended.is_err() {
                         self.note_lack(lacked);
@@ -167,8 +185,8 @@ impl Scope {
                     account.shared.env.sleep(POLL_INTERVAL).await;
                 }
             };
-            let until =
-                *until.get_or_insert_with(|| deadline.min(account.shared.env.deadline(self.wait_max)));
+            let until = *until
+                .get_or_insert_with(|| deadline.min(account.shared.env.deadline(self.wait_max)));
             if until.limit(room).await.is_err() || until.passed() {
                 return Err(error);
             }
@@ -184,7 +202,10 @@ impl Scope {
 ///
 /// # Errors
 /// The operation's error. That is `Overloaded` if there was no room before the deadline.
-pub fn attempt<T, F>(deadline: Deadline, operation: impl Fn() -> F) -> impl Future<Output = Result<T>>
+pub fn attempt<T, F>(
+    deadline: Deadline,
+    operation: impl Fn() -> F,
+) -> impl Future<Output = Result<T>>
 where
     F: Future<Output = Result<T>>,
 {
@@ -198,7 +219,9 @@ where
 /// Whether the running request is that of a client that may only read.
 #[must_use]
 pub fn is_reader() -> bool {
-    SCOPE.try_with(|scope| !scope.account.principal().writes).unwrap_or(false)
+    SCOPE
+        .try_with(|scope| !scope.account.principal().writes)
+        .unwrap_or(false)
 }
 
 /// Charges a result until the running `attempt` ends. Call it right after the read, before any wait or write.
@@ -213,7 +236,9 @@ pub fn hold(bytes: usize) -> Result<()> {
 /// further one at the same time needs room for the largest record, or blocks until the first has ended. So more
 /// threads give a client no more memory.
 pub fn read_disk<T>(read: impl FnOnce() -> T) -> T {
-    let Ok(account) = SCOPE.try_with(|scope| Arc::clone(&scope.account)) else { return read() };
+    let Ok(account) = SCOPE.try_with(|scope| Arc::clone(&scope.account)) else {
+        return read();
+    };
     if let Some(_first) = account.reading.try_lock() {
         return read();
     }
@@ -233,7 +258,9 @@ pub fn read_disk<T>(read: impl FnOnce() -> T) -> T {
 /// # Errors
 /// `Overloaded` if one has not.
 pub fn check_room() -> Result<()> {
-    let Some(scope) = Scope::current() else { return Ok(()) };
+    let Some(scope) = Scope::current() else {
+        return Ok(());
+    };
     match scope.attempt.upgrade() {
         Some(attempt) if attempt.lacked.load(Relaxed) > 0 => Err(scope.account.refusal()),
         _ => Ok(()),
@@ -261,9 +288,12 @@ pub fn keep(size: usize, bytes: &mut Bytes) {
 #[must_use]
 pub fn page_bytes(settings: &crate::Settings, lists: usize) -> u32 {
     const LIST_BYTES_MAX: u32 = 4 << 20;
-    let of_account = SCOPE.try_with(|scope| scope.account.bytes_max() as u64 / 8).unwrap_or(u64::MAX);
+    let of_account = SCOPE
+        .try_with(|scope| scope.account.bytes_max() as u64 / 8)
+        .unwrap_or(u64::MAX);
     let share = settings.memory().page.min(of_account) / lists.max(1) as u64;
-    u32::try_from(share.max(SMALL_BYTES as u64)).map_or(LIST_BYTES_MAX, |share| share.min(LIST_BYTES_MAX))
+    u32::try_from(share.max(SMALL_BYTES as u64))
+        .map_or(LIST_BYTES_MAX, |share| share.min(LIST_BYTES_MAX))
 }
 
 /// Whether a member's list for a page leaves out a value, and ends with its key. The coordinator then reads
@@ -283,7 +313,9 @@ pub fn work(bytes: usize) {
 #[must_use]
 #[inline]
 pub fn is_turn_over() -> bool {
-    SCOPE.try_with(|scope| scope.account.is_turn_over()).unwrap_or(false)
+    SCOPE
+        .try_with(|scope| scope.account.is_turn_over())
+        .unwrap_or(false)
 }
 
 /// Lets other clients run if this one has had its turn. Call it in every loop whose length a client chooses.

@@ -6,10 +6,18 @@ use super::*;
 use crate::env::SystemClock;
 
 const MIB: usize = 1 << 20;
-const READER: Principal = Principal { id: 1, writes: false };
+const READER: Principal = Principal {
+    id: 1,
+    writes: false,
+};
 
 fn accounts() -> (Env, Arc<Accounts>) {
-    let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+    let env = Env::new(
+        tokio::runtime::Handle::current(),
+        Arc::new(SystemClock),
+        1,
+        String::new(),
+    );
     let mut settings = Settings::default();
     settings.limits.client_requests = 2;
     (env.clone(), Accounts::new(&env, &settings))
@@ -23,10 +31,17 @@ async fn a_client_uses_up_its_own_account_and_no_other() {
     let mut input = one.input();
     let mut results = accounts.of(READER).results();
     input.set(18 * MIB).unwrap();
-    assert_eq!(input.set(20 * MIB).unwrap_err().kind(), ErrorKind::Overloaded, "input gets half");
+    assert_eq!(
+        input.set(20 * MIB).unwrap_err().kind(),
+        ErrorKind::Overloaded,
+        "input gets half"
+    );
     results.set(19 * MIB).unwrap();
     assert!(!one.results().try_set(MIB));
-    assert!(one.results().try_set(100) && one.input().try_set(100), "small requests still pass");
+    assert!(
+        one.results().try_set(100) && one.input().try_set(100),
+        "small requests still pass"
+    );
     let requests = [one.request(), one.request()];
     assert!(requests.iter().all(Option::is_some) && one.request().is_none());
     assert!(other.input().try_set(18 * MIB) && other.request().is_some());
@@ -38,7 +53,10 @@ async fn a_client_uses_up_its_own_account_and_no_other() {
 #[tokio::test]
 async fn an_account_shrinks_with_the_role_of_its_holder() {
     let (_, accounts) = accounts();
-    let account = accounts.of(Principal { writes: true, ..READER });
+    let account = accounts.of(Principal {
+        writes: true,
+        ..READER
+    });
     let mut input = account.input();
     input.set(50 * MIB).unwrap();
     assert!(Arc::ptr_eq(&accounts.of(READER), &account) && account.is_overdrawn());
@@ -47,7 +65,9 @@ async fn an_account_shrinks_with_the_role_of_its_holder() {
 #[tokio::test]
 async fn all_accounts_together_have_a_limit_which_lets_small_clients_pass() {
     let (_, accounts) = accounts();
-    let mut unread: Vec<_> = (0..100).map(|id| accounts.of(Principal { id, ..READER }).results()).collect();
+    let mut unread: Vec<_> = (0..100)
+        .map(|id| accounts.of(Principal { id, ..READER }).results())
+        .collect();
     unread.retain_mut(|charge| charge.try_set(30 * MIB));
     assert_eq!(unread.len(), 6);
     unread[0].force(100 * MIB);
@@ -71,7 +91,11 @@ async fn unused_accounts_are_removed() {
 #[tokio::test]
 async fn a_slice_keeps_the_charge_of_its_value() {
     let (_, accounts) = accounts();
-    let slice = accounts.of(READER).results().attach(MIB, vec![0; MIB].into()).slice(..1);
+    let slice = accounts
+        .of(READER)
+        .results()
+        .attach(MIB, vec![0; MIB].into())
+        .slice(..1);
     assert_eq!(accounts.held(), MIB);
     drop(slice);
     assert_eq!(accounts.held(), 0);
@@ -85,12 +109,24 @@ async fn an_operation_waits_for_room_until_its_deadline() {
     unread.force(35 * MIB);
     let read = |scope: Scope| {
         let deadline = env.deadline(Duration::from_secs(1));
-        scope.run(async move { attempt(deadline, || attempt(deadline, async || hold(8 * MIB))).await })
+        scope.run(
+            async move { attempt(deadline, || attempt(deadline, async || hold(8 * MIB))).await },
+        )
     };
     let began = env.now();
-    assert!(read(Scope::waiting(Arc::clone(&account), Duration::ZERO)).await.is_err());
+    assert!(
+        read(Scope::waiting(Arc::clone(&account), Duration::ZERO))
+            .await
+            .is_err()
+    );
     assert_eq!(env.now(), began, "a request of another member never waits");
-    assert_eq!(read(Scope::new(Arc::clone(&account))).await.unwrap_err().kind(), ErrorKind::Overloaded);
+    assert_eq!(
+        read(Scope::new(Arc::clone(&account)))
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Overloaded
+    );
     let (waited, ()) = tokio::join!(read(Scope::new(Arc::clone(&account))), async {
         env.sleep(Duration::from_millis(500)).await;
         drop(unread);
@@ -103,7 +139,9 @@ async fn an_operation_waits_for_room_until_its_deadline() {
 async fn further_reads_of_the_disk_are_charged() {
     let (_, accounts) = accounts();
     let scope = Scope::new(accounts.of(READER));
-    let held = Scope::enter(Some(scope), || read_disk(|| (accounts.held(), read_disk(|| accounts.held()))));
+    let held = Scope::enter(Some(scope), || {
+        read_disk(|| (accounts.held(), read_disk(|| accounts.held())))
+    });
     assert_eq!((held, accounts.held()), ((0, READ_BYTES), 0));
 }
 
@@ -120,7 +158,9 @@ async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
         reading.fetch_sub(1, Relaxed);
     };
     let reads = || {
-        Scope::enter(Some(Scope::new(Arc::clone(&account))), || (0..200).for_each(|_| read_disk(read)));
+        Scope::enter(Some(Scope::new(Arc::clone(&account))), || {
+            (0..200).for_each(|_| read_disk(read))
+        });
     };
     std::thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(reads))));
 }
@@ -149,7 +189,10 @@ async fn many_tasks_of_a_client_get_one_turn_together() {
 async fn a_client_has_no_more_connections_than_one_address() {
     let mut settings = Settings::default();
     settings.limits.connections_per_address = 2;
-    let accounts = Accounts::new(&Env::system(tokio::runtime::Handle::current()).unwrap(), &settings);
+    let accounts = Accounts::new(
+        &Env::system(tokio::runtime::Handle::current()).unwrap(),
+        &settings,
+    );
     let connect = |id| accounts.of(Principal { id, writes: true }).connection();
     let open = [connect(1).unwrap(), connect(1).unwrap()];
     assert_eq!(connect(1).unwrap_err().kind(), ErrorKind::Overloaded);

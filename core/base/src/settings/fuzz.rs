@@ -20,7 +20,13 @@ fn check(read: Result<Settings>) -> Result<(), TestCaseError> {
             let text = serde_json::to_string(&settings).unwrap();
             let again = Settings::from_json(&text).unwrap();
             // The last digit of a fraction may differ.
-            prop_assert_eq!(Settings { capacity: settings.capacity, ..again }, settings);
+            prop_assert_eq!(
+                Settings {
+                    capacity: settings.capacity,
+                    ..again
+                },
+                settings
+            );
         }
         Ok(_) => {}
         Err(error) => {
@@ -43,7 +49,11 @@ proptest! {
 
 #[test]
 fn undamaged_settings_are_valid() {
-    for settings in [Settings::from_pairs(PAIRS), Settings::from_toml(TOML), Settings::from_json(JSON)] {
+    for settings in [
+        Settings::from_pairs(PAIRS),
+        Settings::from_toml(TOML),
+        Settings::from_json(JSON),
+    ] {
         settings.unwrap().validate().unwrap();
     }
 }

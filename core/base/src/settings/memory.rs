@@ -57,8 +57,16 @@ impl Settings {
     /// Divides `memory_bytes`. If it is 0, the result is the same on every machine.
     #[must_use]
     pub fn memory(&self) -> MemoryShares {
-        let all = if self.memory_bytes == 0 { USUAL_BYTES } else { self.memory_bytes };
-        let work = if self.path.is_some() { all } else { all.min(USUAL_BYTES) };
+        let all = if self.memory_bytes == 0 {
+            USUAL_BYTES
+        } else {
+            self.memory_bytes
+        };
+        let work = if self.path.is_some() {
+            all
+        } else {
+            all.min(USUAL_BYTES)
+        };
         // Three sixteenths are left for the outcomes, the state of shards, messages and compactions.
         let sixteenth = work / 16;
         let storage = &self.storage;
@@ -88,7 +96,9 @@ impl Settings {
             moves: 3 * sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
             trim_step: (2 * sixteenth).max(8 * MIB),
-            reading_threads: usize::try_from(work / (32 * MIB)).unwrap_or(usize::MAX).clamp(2, 512),
+            reading_threads: usize::try_from(work / (32 * MIB))
+                .unwrap_or(usize::MAX)
+                .clamp(2, 512),
         }
     }
 
@@ -101,8 +111,14 @@ impl Settings {
     fn sized_for(self, machine_bytes: Option<u64>) -> Self {
         let quarter = machine_bytes.map_or(USUAL_BYTES, |bytes| (bytes / 4).max(MIB));
         match (self.memory_bytes, &self.path) {
-            (0, Some(_)) => Self { memory_bytes: quarter.min(USUAL_BYTES), ..self },
-            (0, None) => Self { memory_bytes: quarter, ..self },
+            (0, Some(_)) => Self {
+                memory_bytes: quarter.min(USUAL_BYTES),
+                ..self
+            },
+            (0, None) => Self {
+                memory_bytes: quarter,
+                ..self
+            },
             _ => self,
         }
     }
@@ -112,9 +128,13 @@ impl Settings {
 fn machine_bytes(root: &Path) -> Option<u64> {
     let read = |path: &Path| fs::read_to_string(root.join(path)).unwrap_or_default();
     let total = read(Path::new("proc/meminfo"));
-    let total = total.lines().find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
-    let mut limits: Vec<u64> =
-        total.and_then(|kib| kib.parse::<u64>().ok()?.checked_mul(1 << 10)).into_iter().collect();
+    let total = total
+        .lines()
+        .find_map(|line| line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB"));
+    let mut limits: Vec<u64> = total
+        .and_then(|kib| kib.parse::<u64>().ok()?.checked_mul(1 << 10))
+        .into_iter()
+        .collect();
     for line in read(Path::new("proc/self/cgroup")).lines() {
         let (folder, file, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
             [_, "", group] => ("sys/fs/cgroup", "memory.max", group),
@@ -125,7 +145,12 @@ fn machine_bytes(root: &Path) -> Option<u64> {
         };
         // A container sees its own group at the top, whatever its name is.
         for group in Path::new(group.trim_start_matches('/')).ancestors() {
-            limits.extend(read(&Path::new(folder).join(group).join(file)).trim().parse::<u64>().ok());
+            limits.extend(
+                read(&Path::new(folder).join(group).join(file))
+                    .trim()
+                    .parse::<u64>()
+                    .ok(),
+            );
         }
     }
     limits.into_iter().min()
@@ -147,7 +172,10 @@ mod tests {
 
     #[test]
     fn the_default_is_a_quarter_of_the_lowest_limit() {
-        let total = ("proc/meminfo", "MemTotal:        8388608 kB\nMemFree: 1 kB\n");
+        let total = (
+            "proc/meminfo",
+            "MemTotal:        8388608 kB\nMemFree: 1 kB\n",
+        );
         let nested = [
             total,
             ("proc/self/cgroup", "0::/pods/one\n"),
@@ -159,21 +187,43 @@ mod tests {
             ("proc/self/cgroup", "5:cpu:/other\n4:memory:/docker/one\n"),
             ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n"),
         ];
-        for (files, on_disk, in_memory) in
-            [(&[][..], 512, 512), (&[total], 512, 2_048), (&nested, 256, 256), (&older, 128, 128)]
-        {
-            let sized =
-                |path| Settings { path, ..Settings::default() }.sized_for(machine(files)).memory_bytes;
-            assert_eq!([sized(Some("data".into())), sized(None)], [on_disk * MIB, in_memory * MIB]);
+        for (files, on_disk, in_memory) in [
+            (&[][..], 512, 512),
+            (&[total], 512, 2_048),
+            (&nested, 256, 256),
+            (&older, 128, 128),
+        ] {
+            let sized = |path| {
+                Settings {
+                    path,
+                    ..Settings::default()
+                }
+                .sized_for(machine(files))
+                .memory_bytes
+            };
+            assert_eq!(
+                [sized(Some("data".into())), sized(None)],
+                [on_disk * MIB, in_memory * MIB]
+            );
         }
-        let given = Settings { memory_bytes: 4 << 30, ..Settings::default() };
+        let given = Settings {
+            memory_bytes: 4 << 30,
+            ..Settings::default()
+        };
         assert_eq!(given.sized_for(machine(&older)).memory_bytes, 4 << 30);
     }
 
     #[test]
     fn the_shares_fit_into_the_setting() {
         for memory_bytes in [256 * MIB, 512 * MIB, 100 << 30] {
-            let shares = |path| Settings { path, memory_bytes, ..Settings::default() }.memory();
+            let shares = |path| {
+                Settings {
+                    path,
+                    memory_bytes,
+                    ..Settings::default()
+                }
+                .memory()
+            };
             let work = |one: MemoryShares| one.accounts + one.hints + one.outcomes + one.peer;
             let disk = shares(Some("data".into()));
             let none = shares(None);

@@ -15,11 +15,16 @@ pub fn check_path(name: &str, path: &Path) -> Result<()> {
     let is_scheme = |scheme: &str| {
         scheme.len() > 1
             && scheme.starts_with(|letter: char| letter.is_ascii_alphabetic())
-            && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+.-".contains(&byte))
+            && scheme
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b"+.-".contains(&byte))
     };
     let fault = if text.contains('\n') || text.contains("-----BEGIN") {
         "is the content of a file: give the path of the file"
-    } else if text.split_once(":/").is_some_and(|(scheme, _)| is_scheme(scheme)) || text.starts_with("file:")
+    } else if text
+        .split_once(":/")
+        .is_some_and(|(scheme, _)| is_scheme(scheme))
+        || text.starts_with("file:")
     {
         "is a URL: give a path on this machine"
     } else if path.starts_with("~") {

@@ -34,7 +34,11 @@ impl Secret {
     /// # Errors
     /// `InvalidArgument`. The message contains no part of a secret.
     pub fn check(&self, tls: &TlsSettings) -> Result<()> {
-        let shortest = self.reveal().map(|secret| secret.chars().count()).min().unwrap_or(0);
+        let shortest = self
+            .reveal()
+            .map(|secret| secret.chars().count())
+            .min()
+            .unwrap_or(0);
         let fault = if shortest < CHARACTERS_MIN {
             format!(
                 "has {shortest} characters, but needs {CHARACTERS_MIN}: run `ringkeep secret` for a new one"
@@ -42,7 +46,8 @@ impl Secret {
         } else if self.reveal().count() > SECRETS_MAX {
             format!("lists more than {SECRETS_MAX} secrets: remove the old ones")
         } else if tls.cert.is_some() || tls.key.is_some() || tls.ca.is_some() {
-            "replaces tls.cert, tls.key and tls.ca: set either the secret or the certificates".to_owned()
+            "replaces tls.cert, tls.key and tls.ca: set either the secret or the certificates"
+                .to_owned()
         } else {
             return tls.check_paths();
         };
@@ -71,7 +76,8 @@ mod tests {
 
     #[test]
     fn a_secret_allows_other_machines_and_is_never_shown() {
-        let pairs = format!("listen=10.0.0.1:7400&tls.tokens=tokens.toml&secret={SECRET}%0A,%20{SECRET}2");
+        let pairs =
+            format!("listen=10.0.0.1:7400&tls.tokens=tokens.toml&secret={SECRET}%0A,%20{SECRET}2");
         let settings = Settings::from_pairs(&pairs).unwrap();
         settings.validate().unwrap();
         let secrets: Vec<_> = settings.secret.as_ref().unwrap().reveal().collect();
@@ -90,11 +96,19 @@ mod tests {
             (format!("secret={SECRET},horse"), "has 5 characters"),
             (format!("secret={SECRET},"), "has 0 characters"),
             (format!("secret={}", [SECRET; 9].join(",")), "more than 8"),
-            (format!("secret={SECRET}&tls.ca=ca.pem"), "either the secret or the certificates"),
+            (
+                format!("secret={SECRET}&tls.ca=ca.pem"),
+                "either the secret or the certificates",
+            ),
             (format!("secret={SECRET}&horse"), "has no '='"),
         ] {
-            let error = Settings::from_pairs(&pairs).and_then(|settings| settings.validate()).unwrap_err();
-            assert!(error.message().contains(reason) && !error.message().contains("horse"), "{error}");
+            let error = Settings::from_pairs(&pairs)
+                .and_then(|settings| settings.validate())
+                .unwrap_err();
+            assert!(
+                error.message().contains(reason) && !error.message().contains("horse"),
+                "{error}"
+            );
         }
     }
 }

@@ -41,15 +41,27 @@ impl Setting {
         about: &'static [&'static str],
         value: &impl Serialize,
     ) -> Self {
-        let name = if group.is_empty() { name.to_owned() } else { format!("{group}.{name}") };
+        let name = if group.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{group}.{name}")
+        };
         // Only a path that is not UTF-8 has no JSON form.
         let value = serde_json::to_value(value).unwrap_or_default();
-        Self { name, about, value, range: None }
+        Self {
+            name,
+            about,
+            value,
+            range: None,
+        }
     }
 
     /// Limits a number to a range.
     pub(super) fn within(self, range: RangeInclusive<u64>) -> Self {
-        Self { range: Some(range), ..self }
+        Self {
+            range: Some(range),
+            ..self
+        }
     }
 
     /// The description in one line.
@@ -62,20 +74,32 @@ impl Setting {
     #[must_use]
     pub fn accepts(&self) -> Option<String> {
         let range = self.range.as_ref()?;
-        Some(format!("{} to {}", self.readable(*range.start()), self.readable(*range.end())))
+        Some(format!(
+            "{} to {}",
+            self.readable(*range.start()),
+            self.readable(*range.end())
+        ))
     }
 
     /// Formats a number for people: sizes and times have a unit, such as `64 MiB`.
     #[must_use]
     pub fn readable(&self, number: u64) -> String {
         let units: &[(u64, &str)] = if self.name.contains("bytes") {
-            &[(1 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB"), (1 << 10, "KiB")]
+            &[
+                (1 << 40, "TiB"),
+                (1 << 30, "GiB"),
+                (1 << 20, "MiB"),
+                (1 << 10, "KiB"),
+            ]
         } else if self.name.ends_with("_ms") {
             &[(3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms")]
         } else {
             &[]
         };
-        match units.iter().find(|(size, _)| number >= *size && number.is_multiple_of(*size)) {
+        match units
+            .iter()
+            .find(|(size, _)| number >= *size && number.is_multiple_of(*size))
+        {
             Some((size, unit)) => format!("{} {unit}", number / size),
             None => number.to_string(),
         }
@@ -87,7 +111,8 @@ impl Setting {
         let range = self.range.as_ref()?;
         let least = range.start();
         let most = range.end();
-        (!range.contains(&value)).then(|| format!("{}={value} is not between {least} and {most}", self.name))
+        (!range.contains(&value))
+            .then(|| format!("{}={value} is not between {least} and {most}", self.name))
     }
 }
 

@@ -53,16 +53,29 @@ impl TlsSettings {
     /// `InvalidArgument` if a file is missing.
     pub fn check(&self) -> Result<()> {
         self.check_paths()?;
-        let whole = [&self.cert, &self.key, &self.ca].into_iter().all(Option::is_some);
-        if whole { Ok(()) } else { Err(Error::invalid(Self::INCOMPLETE)) }
+        let whole = [&self.cert, &self.key, &self.ca]
+            .into_iter()
+            .all(Option::is_some);
+        if whole {
+            Ok(())
+        } else {
+            Err(Error::invalid(Self::INCOMPLETE))
+        }
     }
 
     pub(super) fn check_paths(&self) -> Result<()> {
-        [("tls.cert", &self.cert), ("tls.key", &self.key), ("tls.ca", &self.ca)]
-            .into_iter()
-            .filter(|(_, value)| value.as_deref().and_then(pem_text).is_none())
-            .chain([("tls.tokens", &self.tokens)])
-            .try_for_each(|(name, path)| path.as_deref().map_or(Ok(()), |path| check_path(name, path)))
+        [
+            ("tls.cert", &self.cert),
+            ("tls.key", &self.key),
+            ("tls.ca", &self.ca),
+        ]
+        .into_iter()
+        .filter(|(_, value)| value.as_deref().and_then(pem_text).is_none())
+        .chain([("tls.tokens", &self.tokens)])
+        .try_for_each(|(name, path)| {
+            path.as_deref()
+                .map_or(Ok(()), |path| check_path(name, path))
+        })
     }
 
     /// Whether any file is set.

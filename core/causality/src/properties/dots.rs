@@ -17,7 +17,12 @@ const KEYS: usize = 2;
 #[derive(Clone, Debug)]
 enum Step {
     /// A write without a context. If `blind` (`lww`), it supersedes the stored record, otherwise nothing.
-    Write { at: usize, key: usize, wall_ms: u64, blind: bool },
+    Write {
+        at: usize,
+        key: usize,
+        wall_ms: u64,
+        blind: bool,
+    },
     /// Merges one node's record of a key into another's.
     Merge { from: usize, to: usize, key: usize },
     /// Everything written so far reaches the disk.
@@ -67,7 +72,12 @@ impl Node {
     fn new(number: u32, wall_ms: u64) -> Self {
         let number = NodeNumber(number);
         let hlc = Hlc::above(Time(0));
-        let mut node = Self { number, hlc, copies: vec![Copy::default(); KEYS], synced: Vec::new() };
+        let mut node = Self {
+            number,
+            hlc,
+            copies: vec![Copy::default(); KEYS],
+            synced: Vec::new(),
+        };
         node.renew(wall_ms);
         node.synced.clone_from(&node.copies);
         node
@@ -75,7 +85,10 @@ impl Node {
 
     /// Mints a time as a node does: a lease is synced to disk before any time below it is issued.
     fn mint(&self, wall_ms: u64, floor: Time) -> Time {
-        let now = Reading { wall: Time::from_unix_ms(wall_ms), uptime: std::time::Duration::ZERO };
+        let now = Reading {
+            wall: Time::from_unix_ms(wall_ms),
+            uptime: std::time::Duration::ZERO,
+        };
         loop {
             match self.hlc.mint(now, floor) {
                 Ok(time) => return time,
@@ -107,19 +120,51 @@ struct World {
 
 impl World {
     fn new(renews: bool) -> Self {
-        let nodes = (0..NODES).map(|at| Node::new(u32::try_from(at).unwrap(), 0)).collect();
+        let nodes = (0..NODES)
+            .map(|at| Node::new(u32::try_from(at).unwrap(), 0))
+            .collect();
         let members = u32::try_from(NODES).unwrap();
-        Self { nodes, members, issued: BTreeMap::new(), ever: vec![Clock::new(); KEYS], renews }
+        Self {
+            nodes,
+            members,
+            issued: BTreeMap::new(),
+            ever: vec![Clock::new(); KEYS],
+            renews,
+        }
     }
 
-    fn write(&mut self, at: usize, key: usize, wall_ms: u64, blind: bool) -> Result<(), TestCaseError> {
+    fn write(
+        &mut self,
+        at: usize,
+        key: usize,
+        wall_ms: u64,
+        blind: bool,
+    ) -> Result<(), TestCaseError> {
         let node = &mut self.nodes[at];
         let time = node.mint(wall_ms, node.copies[key].record.clock.greatest());
         let copy = &mut node.copies[key];
-        let dot = Dot { time, actor: Actor { node: node.number, copy: copy.number } };
-        prop_assert!(self.issued.entry(key).or_default().insert(dot), "{:?} was issued twice", dot);
-        prop_assert!(!self.ever[key].covers(dot), "{:?} is covered before it exists", dot);
-        let context = if blind { copy.record.clock.clone() } else { Clock::new() };
+        let dot = Dot {
+            time,
+            actor: Actor {
+                node: node.number,
+                copy: copy.number,
+            },
+        };
+        prop_assert!(
+            self.issued.entry(key).or_default().insert(dot),
+            "{:?} was issued twice",
+            dot
+        );
+        prop_assert!(
+            !self.ever[key].covers(dot),
+            "{:?} is covered before it exists",
+            dot
+        );
+        let context = if blind {
+            copy.record.clock.clone()
+        } else {
+            Clock::new()
+        };
         copy.record = copy.record.put(&context, sibling_of(dot));
         copy.seen.insert(dot);
         self.ever[key].join(&copy.record.clock);
@@ -128,7 +173,12 @@ impl World {
 
     fn step(&mut self, step: &Step) -> Result<(), TestCaseError> {
         match *step {
-            Step::Write { at, key, wall_ms, blind } => self.write(at, key, wall_ms, blind)?,
+            Step::Write {
+                at,
+                key,
+                wall_ms,
+                blind,
+            } => self.write(at, key, wall_ms, blind)?,
             Step::Merge { from, to, key } => {
                 let sent = self.nodes[from].copies[key].clone();
                 let copy = &mut self.nodes[to].copies[key];
@@ -156,7 +206,10 @@ impl World {
             Step::Retake { at, key, wall_ms } => {
                 let number = CopyNumber(self.nodes[at].mint(wall_ms, Time(0)).0);
                 // Replacing a copy is one synced metadata write, so the old copy is gone at once.
-                let copy = Copy { number, ..Copy::default() };
+                let copy = Copy {
+                    number,
+                    ..Copy::default()
+                };
                 self.nodes[at].synced[key] = copy.clone();
                 self.nodes[at].copies[key] = copy;
             }
@@ -191,10 +244,24 @@ proptest! {
 #[test]
 fn the_model_sees_a_copy_that_keeps_its_number_after_forgetting() {
     let steps = [
-        Step::Write { at: 0, key: 0, wall_ms: 1, blind: true },
-        Step::Merge { from: 0, to: 1, key: 0 },
+        Step::Write {
+            at: 0,
+            key: 0,
+            wall_ms: 1,
+            blind: true,
+        },
+        Step::Merge {
+            from: 0,
+            to: 1,
+            key: 0,
+        },
         Step::Crash { at: 0, wall_ms: 1 },
-        Step::Write { at: 0, key: 0, wall_ms: 1, blind: true },
+        Step::Write {
+            at: 0,
+            key: 0,
+            wall_ms: 1,
+            blind: true,
+        },
     ];
     let run = |renews| {
         steps.iter().try_for_each({

@@ -57,7 +57,10 @@ proptest! {
 #[derive(Clone, Debug)]
 enum Step {
     /// A put with the context of an earlier read. Without a context it covers nothing.
-    Put { at: usize, read: Option<prop::sample::Index> },
+    Put {
+        at: usize,
+        read: Option<prop::sample::Index>,
+    },
     /// A put without a context in `lww`. It covers everything that the replica has stored.
     Blind { at: usize },
     /// Merges one replica's record into another's.
@@ -71,7 +74,8 @@ const REPLICAS: usize = 4;
 fn any_step() -> impl Strategy<Value = Step> {
     let at = 0..REPLICAS;
     prop_oneof![
-        (at.clone(), any::<Option<prop::sample::Index>>()).prop_map(|(at, read)| Step::Put { at, read }),
+        (at.clone(), any::<Option<prop::sample::Index>>())
+            .prop_map(|(at, read)| Step::Put { at, read }),
         at.clone().prop_map(|at| Step::Blind { at }),
         (at.clone(), at.clone()).prop_map(|(from, to)| Step::Merge { from, to }),
         at.prop_map(|at| Step::Read { at }),

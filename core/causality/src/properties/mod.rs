@@ -22,7 +22,11 @@ fn sibling_of(dot: Dot) -> Sibling {
         _ => Payload::Value(Bytes::from(format!("{}@{}", dot.actor, dot.time))),
     };
     let expires = (dot.time.0 % 4 == 1).then_some(dot.time.0 * 10);
-    Sibling { dot, payload, expires }
+    Sibling {
+        dot,
+        payload,
+        expires,
+    }
 }
 
 fn any_dot() -> impl Strategy<Value = Dot> {
@@ -43,7 +47,11 @@ fn any_record() -> impl Strategy<Value = Record> {
                 .collect();
             held.sort_unstable();
             let count = held.len();
-            (Just(clock), Just(held), prop::collection::vec(any::<bool>(), count))
+            (
+                Just(clock),
+                Just(held),
+                prop::collection::vec(any::<bool>(), count),
+            )
         })
         .prop_map(|(clock, held, chosen)| {
             let siblings = held

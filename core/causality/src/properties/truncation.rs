@@ -21,7 +21,10 @@ struct Twin {
 
 impl Twin {
     fn merge(&self, other: &Self) -> Self {
-        Self { real: self.real.merge(&other.real), full: self.full.merge(&other.full) }
+        Self {
+            real: self.real.merge(&other.real),
+            full: self.full.merge(&other.full),
+        }
     }
 }
 
@@ -107,11 +110,17 @@ impl World {
     }
 
     fn clocks(&self, at: usize) -> (Clock, Clock) {
-        (self.replicas[at].real.clock.clone(), self.replicas[at].full.clock.clone())
+        (
+            self.replicas[at].real.clock.clone(),
+            self.replicas[at].full.clock.clone(),
+        )
     }
 
     fn exchange_all(&mut self) {
-        let all = self.replicas.iter().fold(Twin::default(), |all, twin| all.merge(twin));
+        let all = self
+            .replicas
+            .iter()
+            .fold(Twin::default(), |all, twin| all.merge(twin));
         self.replicas.fill(all);
     }
 
@@ -132,7 +141,8 @@ impl World {
     fn step(&mut self, step: &Step) {
         match step {
             Step::Put { at, read } => {
-                let contexts = read.map_or_else(Default::default, |read| read.get(&self.reads).clone());
+                let contexts =
+                    read.map_or_else(Default::default, |read| read.get(&self.reads).clone());
                 self.write(*at, &contexts);
             }
             Step::Blind { at } => self.write(*at, &self.clocks(*at)),
@@ -161,7 +171,12 @@ impl World {
                 self.replicas[at] = both.clone();
                 self.replicas[next] = both;
             }
-            if self.replicas.iter().zip(&before).all(|(twin, before)| twin.real == *before) {
+            if self
+                .replicas
+                .iter()
+                .zip(&before)
+                .all(|(twin, before)| twin.real == *before)
+            {
                 return round;
             }
         }

@@ -66,23 +66,44 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn unhex(text: &str) -> Bytes {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn dot(node: u32, copy: u64, time: u64) -> Dot {
-    Dot { time: Time(time), actor: Actor { node: NodeNumber(node), copy: CopyNumber(copy) } }
+    Dot {
+        time: Time(time),
+        actor: Actor {
+            node: NodeNumber(node),
+            copy: CopyNumber(copy),
+        },
+    }
 }
 
 fn value(dot: Dot, bytes: &'static [u8], expires: Option<u64>) -> Sibling {
-    Sibling { dot, payload: Payload::Value(Bytes::from_static(bytes)), expires }
+    Sibling {
+        dot,
+        payload: Payload::Value(Bytes::from_static(bytes)),
+        expires,
+    }
 }
 
 fn samples() -> Vec<(&'static str, Record)> {
     let copy = 0x018b_cfe5_6800_0000;
     let time = 0x018b_cfe5_6800_0001;
     let one = Record::first(value(dot(1, copy, time), b"Ada", None));
-    let other = Record::first(value(dot(2, copy + 9, time + 1), b"", Some(1_700_000_060_000)));
-    let tombstone = Sibling { dot: dot(3, copy, time + 5), payload: Payload::Tombstone, expires: None };
+    let other = Record::first(value(
+        dot(2, copy + 9, time + 1),
+        b"",
+        Some(1_700_000_060_000),
+    ));
+    let tombstone = Sibling {
+        dot: dot(3, copy, time + 5),
+        payload: Payload::Tombstone,
+        expires: None,
+    };
     let deleted = one.merge(&other).replace(tombstone);
     let mut long = one.clone();
     for node in 2..=130 {
@@ -100,7 +121,10 @@ fn samples() -> Vec<(&'static str, Record)> {
             deleted.put(&Clock::new(), value(dot(1, copy, time + 9), b"Grace", None)),
         ),
         ("130 clock entries", long),
-        ("greatest numbers, value of 200 bytes", Record::first(value(limits, &LARGE, Some(u64::MAX)))),
+        (
+            "greatest numbers, value of 200 bytes",
+            Record::first(value(limits, &LARGE, Some(u64::MAX))),
+        ),
     ]
 }
 
@@ -111,7 +135,10 @@ fn refused() -> Vec<Refused> {
         bytes[at] = byte;
         hex(&bytes)
     };
-    let case = |why: &str, bytes: String| Refused { why: why.to_owned(), bytes };
+    let case = |why: &str, bytes: String| Refused {
+        why: why.to_owned(),
+        bytes,
+    };
     // Version, two counts, two entries of 20 bytes, siblings of 10 and 18, two lengths, three value bytes.
     assert_eq!(sound.len(), 3 + 40 + 10 + 18 + 2 + 3);
     vec![
@@ -130,7 +157,10 @@ fn refused() -> Vec<Refused> {
         ),
         case("a value past the end", changed(71, 4)),
         case("bytes after the end", hex(&[&sound[..], &[0]].concat())),
-        case("a count that is not in its shortest form", "01800000".to_owned()),
+        case(
+            "a count that is not in its shortest form",
+            "01800000".to_owned(),
+        ),
     ]
 }
 
@@ -159,7 +189,11 @@ fn vectors() -> Vectors {
     });
     let secret = std::array::from_fn(|at| u8::try_from(at).unwrap());
     let cluster = std::array::from_fn(|at| u8::try_from(0xf0 + at).unwrap());
-    let tokens = samples().into_iter().take(3).zip([&b"user:1"[..], b"k", b"\x00\xff"]).zip(0..);
+    let tokens = samples()
+        .into_iter()
+        .take(3)
+        .zip([&b"user:1"[..], b"k", b"\x00\xff"])
+        .zip(0..);
     let tokens = tokens.map(|(((_, record), key), bucket)| TokenVector {
         secret: hex(&secret),
         cluster: hex(&cluster),
@@ -174,7 +208,11 @@ fn vectors() -> Vectors {
             &record.clock.clone().into(),
         )),
     });
-    Vectors { records: records.collect(), tokens: tokens.collect(), refused_records: refused() }
+    Vectors {
+        records: records.collect(),
+        tokens: tokens.collect(),
+        refused_records: refused(),
+    }
 }
 
 fn path() -> PathBuf {
@@ -186,7 +224,11 @@ fn bytes_are_those_of_the_vectors() {
     let current = vectors();
     if std::env::var_os("RINGKEEP_WRITE_VECTORS").is_some() {
         std::fs::create_dir_all(path().parent().unwrap()).unwrap();
-        std::fs::write(path(), serde_json::to_string_pretty(&current).unwrap() + "\n").unwrap();
+        std::fs::write(
+            path(),
+            serde_json::to_string_pretty(&current).unwrap() + "\n",
+        )
+        .unwrap();
     }
     let golden: Vectors = serde_json::from_str(&std::fs::read_to_string(path()).unwrap()).unwrap();
     assert_eq!(current, golden);
@@ -198,14 +240,26 @@ fn vectors_read_back_as_what_they_say() {
     for (vector, (name, record)) in golden.records.iter().zip(samples()) {
         let bytes = unhex(&vector.bytes);
         assert_eq!(decode(&bytes).unwrap(), record, "{name}");
-        assert_eq!(format!("{:032x}", hash_of(&bytes).unwrap().0), vector.hash, "{name}");
+        assert_eq!(
+            format!("{:032x}", hash_of(&bytes).unwrap().0),
+            vector.hash,
+            "{name}"
+        );
     }
     for vector in &golden.tokens {
         let secret = ContextKey(unhex(&vector.secret)[..].try_into().unwrap());
         let cluster = ClusterId(unhex(&vector.cluster)[..].try_into().unwrap());
-        let clock =
-            open(&secret, cluster, BucketId(vector.bucket), &unhex(&vector.key), &unhex(&vector.token));
-        assert_eq!(clock.unwrap(), Clock::decode(&unhex(&vector.clock)).unwrap().into());
+        let clock = open(
+            &secret,
+            cluster,
+            BucketId(vector.bucket),
+            &unhex(&vector.key),
+            &unhex(&vector.token),
+        );
+        assert_eq!(
+            clock.unwrap(),
+            Clock::decode(&unhex(&vector.clock)).unwrap().into()
+        );
     }
     for vector in &golden.refused_records {
         assert!(decode(&unhex(&vector.bytes)).is_err(), "{}", vector.why);

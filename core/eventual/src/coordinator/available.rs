@@ -15,11 +15,16 @@ pub fn partitions_available(
     is_sure: &dyn Fn(NodeNumber, PartitionId) -> bool,
     refusing: &[NodeNumber],
 ) -> u32 {
-    let writable: Vec<_> = up.iter().copied().filter(|node| !refusing.contains(node)).collect();
+    let writable: Vec<_> = up
+        .iter()
+        .copied()
+        .filter(|node| !refusing.contains(node))
+        .collect();
     let mut distinct_buckets: Vec<&BucketSettings> = Vec::new();
     for bucket in topology.buckets.values() {
         let alike = |seen: &&BucketSettings| {
-            (&seen.n, &seen.earlier, seen.r, seen.w) == (&bucket.n, &bucket.earlier, bucket.r, bucket.w)
+            (&seen.n, &seen.earlier, seen.r, seen.w)
+                == (&bucket.n, &bucket.earlier, bucket.r, bucket.w)
         };
         if !distinct_buckets.iter().any(alike) {
             distinct_buckets.push(bucket);
@@ -29,7 +34,8 @@ pub fn partitions_available(
         distinct_buckets.iter().all(|bucket| {
             // A new owner's answer always counts.
             let sure = |node: &NodeNumber| {
-                is_sure(*node, *partition) || topology.replica_set(*partition, bucket).is_newcomer(*node)
+                is_sure(*node, *partition)
+                    || topology.replica_set(*partition, bucket).is_newcomer(*node)
             };
             let sure: Vec<_> = up.iter().copied().filter(sure).collect();
             let is_met = |name: &str, level, nodes: &[NodeNumber]| {
@@ -55,7 +61,15 @@ mod tests {
         let member = |id: u32| Member::named(format!("node{id}"));
         let default = BucketSettings::eventual("default", Replicas::Count(3));
         let members = (1..=3).map(member).collect();
-        Topology::found(ClusterId::default(), [0; 16], PARTITIONS, default, members, true).unwrap()
+        Topology::found(
+            ClusterId::default(),
+            [0; 16],
+            PARTITIONS,
+            default,
+            members,
+            true,
+        )
+        .unwrap()
     }
 
     fn with(level: Level) -> Topology {
@@ -74,8 +88,9 @@ mod tests {
         let topology = three_nodes();
         let all = [1, 2, 3].map(NodeNumber);
         let forgot = |nodes: &[u32]| {
-            let is_sure =
-                |node: NodeNumber, partition| !nodes.contains(&node.0) || partition == PartitionId(0);
+            let is_sure = |node: NodeNumber, partition| {
+                !nodes.contains(&node.0) || partition == PartitionId(0)
+            };
             partitions_available(&topology, NodeNumber(1), &all, &is_sure, &[])
         };
         assert_eq!((forgot(&[3]), forgot(&[2, 3])), (PARTITIONS, 1));
@@ -100,8 +115,10 @@ mod tests {
 
     #[test]
     fn a_bucket_of_one_replica_lacks_the_partitions_of_the_node_that_is_down() {
-        let single =
-            three_nodes().next().with_bucket(BucketSettings::eventual("single", Replicas::Count(1))).unwrap();
+        let single = three_nodes()
+            .next()
+            .with_bucket(BucketSettings::eventual("single", Replicas::Count(1)))
+            .unwrap();
         let found = available(&single, &[1, 2]);
         assert!(found > 0 && found < PARTITIONS, "{found}");
     }
@@ -110,6 +127,12 @@ mod tests {
     fn a_count_that_the_members_cannot_meet_is_never_available() {
         let mut bucket = BucketSettings::eventual("wide", Replicas::Count(5));
         bucket.w = Level::Count(5);
-        assert_eq!(available(&three_nodes().next().with_bucket(bucket).unwrap(), &[1, 2, 3]), 0);
+        assert_eq!(
+            available(
+                &three_nodes().next().with_bucket(bucket).unwrap(),
+                &[1, 2, 3]
+            ),
+            0
+        );
     }
 }

@@ -94,7 +94,13 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
         let (sender, result) = oneshot::channel();
         let replies = Replies::new();
         let newest_epoch = Epoch::default();
-        let state = CallState { tally, replies, newest_epoch, finish: Some(sender), permit: None };
+        let state = CallState {
+            tally,
+            replies,
+            newest_epoch,
+            finish: Some(sender),
+            permit: None,
+        };
         let call = Self {
             env: coordinator.context.env.clone(),
             peers: Arc::clone(&coordinator.context.peers),
@@ -116,7 +122,8 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             let call = Arc::clone(self);
             let deadline = self.deadline.min(self.env.deadline(self.peer_timeout));
             let done = Box::new(move |reply| call.take(node, reply));
-            self.peers.submit(node, self.request.clone(), deadline, done);
+            self.peers
+                .submit(node, self.request.clone(), deadline, done);
         }
     }
 
@@ -133,7 +140,8 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
 
     /// Adds a hint for an owner that may lack a write.
     pub(super) fn add_hint(&self, node: NodeNumber) {
-        if let (Some((hints, owners)), Request::Apply { route, key, .. }) = (&self.hints, &self.request)
+        if let (Some((hints, owners)), Request::Apply { route, key, .. }) =
+            (&self.hints, &self.request)
             && owners.contains(&node)
         {
             hints.note(node, route.partition, route.bucket, key);
@@ -155,7 +163,11 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
         let progress = state.tally.failed(node, error);
         state.advance(progress);
         self.failure.notify_one();
-        if state.finish.is_some() { state.tally.next_fallbacks() } else { Nodes::new() }
+        if state.finish.is_some() {
+            state.tally.next_fallbacks()
+        } else {
+            Nodes::new()
+        }
     }
 
     /// Waits for the result, at most until the deadline.
@@ -219,7 +231,11 @@ impl Coordinator {
         accept: fn(Response) -> Result<T, Response>,
     ) -> Answers<T> {
         if coverage.is_met() {
-            return Answers { replies: BTreeMap::new(), failures: BTreeMap::new(), error: None };
+            return Answers {
+                replies: BTreeMap::new(),
+                failures: BTreeMap::new(),
+                error: None,
+            };
         }
         let (first, later) = coverage.open.split_at(coverage.enough());
         let first = first.to_vec();
@@ -241,9 +257,16 @@ impl Coordinator {
         let mut state = call.state.lock();
         let (replies, error) = match result {
             Ok(replies) => (replies, None),
-            Err(error) => (std::mem::take(&mut state.replies), Some((error, state.newest_epoch))),
+            Err(error) => (
+                std::mem::take(&mut state.replies),
+                Some((error, state.newest_epoch)),
+            ),
         };
         let failures = std::mem::take(&mut state.tally.failed);
-        Answers { replies: replies.into_iter().collect_map(), failures, error }
+        Answers {
+            replies: replies.into_iter().collect_map(),
+            failures,
+            error,
+        }
     }
 }

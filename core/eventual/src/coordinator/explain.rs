@@ -74,13 +74,23 @@ impl Coordinator {
     pub fn inspect(&self, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
         let replicas = self.key_replicas(bucket, key, true, TraceId::default())?;
         let record = self.context.replica.read(replicas.copy, bucket, key)?;
-        let record = record.map(|bytes| encoding::decode(&bytes).map(without_values)).transpose()?;
-        let mut missing_owners: BTreeSet<NodeNumber> =
-            self.context.hints.owners_with_hint(replicas.partition, bucket, key).into_iter().collect();
+        let record = record
+            .map(|bytes| encoding::decode(&bytes).map(without_values))
+            .transpose()?;
+        let mut missing_owners: BTreeSet<NodeNumber> = self
+            .context
+            .hints
+            .owners_with_hint(replicas.partition, bucket, key)
+            .into_iter()
+            .collect();
         if replicas.copy.role == CopyRole::Fallback && record.is_some() {
             missing_owners.extend(self.context.replica.fallbacks().lacking(replicas.partition));
         }
-        Ok(KeyState { record, recovering: !self.context.replica.counts(replicas.copy), missing_owners })
+        Ok(KeyState {
+            record,
+            recovering: !self.context.replica.counts(replicas.copy),
+            missing_owners,
+        })
     }
 
     /// Asks every owner and fallback of a key what it holds; `own` is this node's answer. Replicas that do not
@@ -97,15 +107,24 @@ impl Coordinator {
         // This may read the disk, so it always leaves an event loop's thread first. It is rare enough for
         // that.
         tokio::task::yield_now().await;
-        let replicas = self.key_replicas(request.bucket, &request.key, false, TraceId::default())?;
+        let replicas =
+            self.key_replicas(request.bucket, &request.key, false, TraceId::default())?;
         let settings = replicas.settings();
         let fallbacks = match settings.kind {
             BucketKind::Strong => Nodes::new(),
-            BucketKind::Eventual => replicas.topology.replica_set(replicas.partition, settings).fallbacks(),
+            BucketKind::Eventual => replicas
+                .topology
+                .replica_set(replicas.partition, settings)
+                .fallbacks(),
         };
         let roles = replicas.owners.iter().map(|node| (*node, true));
-        let roles: Vec<_> = roles.chain(fallbacks.iter().map(|node| (*node, false))).collect();
-        let others = roles.iter().map(|(node, _)| *node).filter(|node| *node != self.me());
+        let roles: Vec<_> = roles
+            .chain(fallbacks.iter().map(|node| (*node, false)))
+            .collect();
+        let others = roles
+            .iter()
+            .map(|(node, _)| *node)
+            .filter(|node| *node != self.me());
         let inspect = Request::Control(control::encode(Kind::Inspect(proto::Inspect {
             bucket: request.bucket.0,
             key: request.key.clone(),
@@ -116,7 +135,9 @@ impl Coordinator {
             other => Err(other),
         };
         let deadline = self.peer_deadline(request.deadline);
-        let mut received = self.ask_all(inspect, deadline, Coverage::all(others), accept).await;
+        let mut received = self
+            .ask_all(inspect, deadline, Coverage::all(others), accept)
+            .await;
         // Many requests may have waited, and each reads a record now.
         ringkeep_base::account::turn().await;
         let mut held = |node: NodeNumber| {
@@ -135,8 +156,14 @@ impl Coordinator {
             ReplicaReply { node, owner, held }
         };
         let replies: Vec<_> = roles.into_iter().map(reply).collect();
-        let sets = replicas.topology.replica_set(replicas.partition, settings).sets();
-        let counts = replicas.topology.replica_set(replicas.partition, settings).counts();
+        let sets = replicas
+            .topology
+            .replica_set(replicas.partition, settings)
+            .sets();
+        let counts = replicas
+            .topology
+            .replica_set(replicas.partition, settings)
+            .counts();
         let answers = |r| {
             let needed = counts.iter().map(|n| scaled(r, &settings.n, n));
             let sets: Vec<_> = sets.iter().zip(needed).collect();
@@ -144,24 +171,48 @@ impl Coordinator {
         };
         let reads: Vec<ReadOutcome> = (1..=settings.n.total()).map(answers).collect();
         let topology = Arc::clone(&replicas.topology);
-        Ok(Explained { partition: replicas.partition, topology, replies, reads })
+        Ok(Explained {
+            partition: replicas.partition,
+            topology,
+            replies,
+            reads,
+        })
     }
 }
 
 /// Encodes a replica's state of a key for the reply.
 #[must_use]
 pub fn inspect_reply(key_state: KeyState) -> proto::InspectReply {
-    let record = key_state.record.map(|record| encoding::encode(&record)).unwrap_or_default();
-    let missing_owners = key_state.missing_owners.into_iter().map(|owner| owner.0).collect();
-    proto::InspectReply { record, recovering: key_state.recovering, owed: missing_owners }
+    let record = key_state
+        .record
+        .map(|record| encoding::encode(&record))
+        .unwrap_or_default();
+    let missing_owners = key_state
+        .missing_owners
+        .into_iter()
+        .map(|owner| owner.0)
+        .collect();
+    proto::InspectReply {
+        record,
+        recovering: key_state.recovering,
+        owed: missing_owners,
+    }
 }
 
 fn key_state_of(reply: &Bytes) -> Result<KeyState> {
     match control::accept_reply(control::decode(reply)?)? {
         Kind::InspectReply(reply) => {
-            let record = if reply.record.is_empty() { None } else { Some(encoding::decode(&reply.record)?) };
+            let record = if reply.record.is_empty() {
+                None
+            } else {
+                Some(encoding::decode(&reply.record)?)
+            };
             let missing_owners = reply.owed.into_iter().map(NodeNumber).collect();
-            Ok(KeyState { record, recovering: reply.recovering, missing_owners })
+            Ok(KeyState {
+                record,
+                recovering: reply.recovering,
+                missing_owners,
+            })
         }
         _ => Err(control::unexpected_reply("an inspection")),
     }
@@ -187,13 +238,21 @@ fn answer_of_sets(
     now_ms: u64,
 ) -> ReadOutcome {
     let of_set = |(set, r): &(&Nodes, usize)| {
-        let replies: Vec<ReplicaReply> =
-            replies.iter().filter(|reply| set.contains(&reply.node)).cloned().collect();
+        let replies: Vec<ReplicaReply> = replies
+            .iter()
+            .filter(|reply| set.contains(&reply.node))
+            .cloned()
+            .collect();
         answer(*r, me, &replies, resolver, now_ms)
     };
     let answers: Vec<ReadOutcome> = sets.iter().map(of_set).collect();
-    let unavailable = answers.iter().find(|answer| matches!(answer, ReadOutcome::Unavailable(_)));
-    unavailable.or(answers.first()).cloned().unwrap_or(ReadOutcome::Absent)
+    let unavailable = answers
+        .iter()
+        .find(|answer| matches!(answer, ReadOutcome::Unavailable(_)));
+    unavailable
+        .or(answers.first())
+        .cloned()
+        .unwrap_or(ReadOutcome::Absent)
 }
 
 /// Predicts a read of `r` owners, if the coordinator asks them in preference order and gets the same replies.
@@ -265,21 +324,46 @@ mod tests {
     use ringkeep_causality::Sibling;
 
     fn sibling(node: u32, time: u64, payload: Payload) -> Sibling {
-        let actor = Actor { node: NodeNumber(node), copy: CopyNumber(1) };
-        Sibling { dot: Dot { time: Time(time), actor }, payload, expires: None }
+        let actor = Actor {
+            node: NodeNumber(node),
+            copy: CopyNumber(1),
+        };
+        Sibling {
+            dot: Dot {
+                time: Time(time),
+                actor,
+            },
+            payload,
+            expires: None,
+        }
     }
 
     fn written(node: u32, time: u64) -> Option<Record> {
-        Some(Record::first(sibling(node, time, Payload::Value(Bytes::new()))))
+        Some(Record::first(sibling(
+            node,
+            time,
+            Payload::Value(Bytes::new()),
+        )))
     }
 
     fn replica(node: u32, held: Result<Option<Record>, &str>) -> ReplicaReply {
-        let held = held.map(|record| KeyState { record, ..KeyState::default() }).map_err(str::to_owned);
-        ReplicaReply { node: NodeNumber(node), owner: true, held }
+        let held = held
+            .map(|record| KeyState {
+                record,
+                ..KeyState::default()
+            })
+            .map_err(str::to_owned);
+        ReplicaReply {
+            node: NodeNumber(node),
+            owner: true,
+            held,
+        }
     }
 
     fn answers(me: u32, replies: &[ReplicaReply], resolver: Resolver) -> Vec<ReadOutcome> {
-        (1..=3).map(|r| answer(r, NodeNumber(me), replies, resolver, 0)).collect()
+        (1..=3)
+            .map(|r| answer(r, NodeNumber(me), replies, resolver, 0))
+            .collect()
     }
 
     fn reason(answer: &ReadOutcome) -> &str {
@@ -291,7 +375,11 @@ mod tests {
 
     #[test]
     fn r_of_one_answers_what_the_coordinator_holds() {
-        let replies = [replica(1, Ok(written(1, 5))), replica(2, Ok(None)), replica(3, Ok(None))];
+        let replies = [
+            replica(1, Ok(written(1, 5))),
+            replica(2, Ok(None)),
+            replica(3, Ok(None)),
+        ];
         assert_eq!(
             answers(1, &replies, Resolver::Lww),
             [ReadOutcome::Value, ReadOutcome::Value, ReadOutcome::Value]
@@ -309,9 +397,16 @@ mod tests {
 
     #[test]
     fn versions_of_different_owners_meet_as_siblings() {
-        let replies =
-            [replica(1, Ok(written(1, 5))), replica(2, Ok(written(2, 6))), replica(3, Ok(written(3, 7)))];
-        let expected = [ReadOutcome::Value, ReadOutcome::Siblings(2), ReadOutcome::Siblings(3)];
+        let replies = [
+            replica(1, Ok(written(1, 5))),
+            replica(2, Ok(written(2, 6))),
+            replica(3, Ok(written(3, 7))),
+        ];
+        let expected = [
+            ReadOutcome::Value,
+            ReadOutcome::Siblings(2),
+            ReadOutcome::Siblings(3),
+        ];
         assert_eq!(answers(1, &replies, Resolver::Siblings), expected);
         assert_eq!(
             answers(1, &replies, Resolver::Lww),
@@ -322,7 +417,11 @@ mod tests {
     #[test]
     fn a_delete_that_wins_is_absent() {
         let deleted = Some(Record::first(sibling(2, 9, Payload::Tombstone)));
-        let replies = [replica(1, Ok(written(1, 5))), replica(2, Ok(deleted)), replica(3, Ok(None))];
+        let replies = [
+            replica(1, Ok(written(1, 5))),
+            replica(2, Ok(deleted)),
+            replica(3, Ok(None)),
+        ];
         assert_eq!(
             answers(1, &replies, Resolver::Lww),
             [ReadOutcome::Value, ReadOutcome::Absent, ReadOutcome::Absent]
@@ -331,8 +430,11 @@ mod tests {
 
     #[test]
     fn an_impossible_quorum_gives_its_reason() {
-        let mut replies =
-            vec![replica(1, Ok(written(1, 5))), replica(2, Err("refused")), replica(3, Ok(None))];
+        let mut replies = vec![
+            replica(1, Ok(written(1, 5))),
+            replica(2, Err("refused")),
+            replica(3, Ok(None)),
+        ];
         if let Ok(key_state) = &mut replies[2].held {
             key_state.recovering = true;
         }
@@ -343,7 +445,10 @@ mod tests {
             "r=2 needs 2 of 3 owners, 1 can answer; n2: refused; n3: its copy is recovering"
         );
         let alone = answers(1, &replies[..1], Resolver::Lww);
-        assert_eq!(reason(&alone[2]), "r=3 needs 3 owners and the cluster has 1 for this key");
+        assert_eq!(
+            reason(&alone[2]),
+            "r=3 needs 3 owners and the cluster has 1 for this key"
+        );
     }
 
     #[test]
@@ -352,7 +457,10 @@ mod tests {
         if let Ok(key_state) = &mut replies[0].held {
             key_state.recovering = true;
         }
-        assert_eq!(answer(1, NodeNumber(1), &replies, Resolver::Siblings, 0), ReadOutcome::Siblings(2));
+        assert_eq!(
+            answer(1, NodeNumber(1), &replies, Resolver::Siblings, 0),
+            ReadOutcome::Siblings(2)
+        );
         assert!(reason(&answer(2, NodeNumber(1), &replies, Resolver::Siblings, 0)).contains("n1"));
     }
 
@@ -360,13 +468,23 @@ mod tests {
     fn a_fallback_never_counts() {
         let mut replies = vec![replica(1, Ok(None)), replica(2, Ok(written(2, 6)))];
         replies[1].owner = false;
-        assert_eq!(answer(1, NodeNumber(1), &replies, Resolver::Lww, 0), ReadOutcome::Absent);
-        assert!(matches!(answer(2, NodeNumber(1), &replies, Resolver::Lww, 0), ReadOutcome::Unavailable(_)));
+        assert_eq!(
+            answer(1, NodeNumber(1), &replies, Resolver::Lww, 0),
+            ReadOutcome::Absent
+        );
+        assert!(matches!(
+            answer(2, NodeNumber(1), &replies, Resolver::Lww, 0),
+            ReadOutcome::Unavailable(_)
+        ));
     }
 
     #[test]
     fn a_record_keeps_its_hash_without_its_values() {
-        let full = Record::first(sibling(1, 5, Payload::Value(Bytes::from_static(b"a long value"))));
+        let full = Record::first(sibling(
+            1,
+            5,
+            Payload::Value(Bytes::from_static(b"a long value")),
+        ));
         let bare = without_values(full.clone());
         assert_eq!(bare.hash(), full.hash());
         assert!(bare.byte_len() < full.byte_len());

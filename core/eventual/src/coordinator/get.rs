@@ -49,7 +49,10 @@ struct ReadPlan {
 
 /// Whether this node's disk is damaged or fails, so that other owners must be asked.
 pub(super) fn is_disk_failure(error: &Error) -> bool {
-    matches!(error.kind(), ErrorKind::Corruption | ErrorKind::Io | ErrorKind::StorageFull)
+    matches!(
+        error.kind(),
+        ErrorKind::Corruption | ErrorKind::Io | ErrorKind::StorageFull
+    )
 }
 
 impl Coordinator {
@@ -60,7 +63,8 @@ impl Coordinator {
     /// `QuorumUnavailable`, `Timeout`, `Corruption`, …
     pub async fn get(&self, request: &ReadRequest) -> Result<(Option<Bytes>, Time)> {
         loop {
-            let replicas = self.key_replicas(request.bucket, &request.key, request.sloppy, request.trace)?;
+            let replicas =
+                self.key_replicas(request.bucket, &request.key, request.sloppy, request.trace)?;
             let requirement = self.requirement("r", request.level, &replicas)?;
             let read = match self.read_own(&replicas, request).await {
                 Ok(own) if own.counts && requirement.met_by(&[self.me()]) => {
@@ -103,17 +107,38 @@ impl Coordinator {
                 permit
             }
         };
-        let LocalRead { record, captured, counts, failed } = own;
-        let own_hash = record.as_ref().map(|bytes| encoding::hash_of(bytes)).transpose()?;
-        let ReadPlan { tally, first, later } = self
+        let LocalRead {
+            record,
+            captured,
+            counts,
+            failed,
+        } = own;
+        let own_hash = record
+            .as_ref()
+            .map(|bytes| encoding::hash_of(bytes))
+            .transpose()?;
+        let ReadPlan {
+            tally,
+            first,
+            later,
+        } = self
             .owners_to_ask(replicas, requirement, counts)
             .map_err(|error| failed.clone().unwrap_or(error))?;
-        let fetch = Request::Fetch { route: replicas.route(), key: request.key.clone(), full: false };
-        let (call, mut result) =
-            QuorumCall::new(self, fetch, request.deadline, tally, |response| match response {
+        let fetch = Request::Fetch {
+            route: replicas.route(),
+            key: request.key.clone(),
+            full: false,
+        };
+        let (call, mut result) = QuorumCall::new(
+            self,
+            fetch,
+            request.deadline,
+            tally,
+            |response| match response {
                 Response::Digest { hash, .. } => Ok(hash.map(RecordHash)),
                 other => Err(other),
-            });
+            },
+        );
         let call = Arc::new(call);
         if counts {
             call.answered(self.me(), own_hash);
@@ -138,7 +163,9 @@ impl Coordinator {
             return Ok((record, self.context.env.time()));
         }
         let own = record.zip(own_hash);
-        let merged = Box::pin(self.reconcile(replicas, requirement, request, own, captured, digests)).await?;
+        let merged =
+            Box::pin(self.reconcile(replicas, requirement, request, own, captured, digests))
+                .await?;
         Ok((merged, self.context.env.time()))
     }
 
@@ -156,20 +183,44 @@ impl Coordinator {
         // Checked again after the read: a copy that was damaged and started again meanwhile has lost its
         // data.
         let counts = counts && failed.is_none() && self.counts(replicas);
-        Ok(LocalRead { record, captured, counts, failed })
+        Ok(LocalRead {
+            record,
+            captured,
+            counts,
+            failed,
+        })
     }
 
-    async fn read_here(&self, replicas: &KeyReplicas, request: &ReadRequest) -> Result<Option<Bytes>> {
-        let found = match self.context.replica.read_cached(replicas.copy, request.bucket, &request.key) {
-            Some(found) => found,
-            None => {
-                Self::leave_event_loop(request.caller).await;
-                self.context.replica.prefetch(replicas.copy, request.bucket, &request.key).await;
-                self.context.replica.read(replicas.copy, request.bucket, &request.key)?
-            }
-        };
+    async fn read_here(
+        &self,
+        replicas: &KeyReplicas,
+        request: &ReadRequest,
+    ) -> Result<Option<Bytes>> {
+        let found =
+            match self
+                .context
+                .replica
+                .read_cached(replicas.copy, request.bucket, &request.key)
+            {
+                Some(found) => found,
+                None => {
+                    Self::leave_event_loop(request.caller).await;
+                    self.context
+                        .replica
+                        .prefetch(replicas.copy, request.bucket, &request.key)
+                        .await;
+                    self.context
+                        .replica
+                        .read(replicas.copy, request.bucket, &request.key)?
+                }
+            };
         account::hold(found.as_ref().map_or(0, Bytes::len))?;
-        if let Some(lsn) = self.context.replica.unsynced.of_key(request.bucket, &request.key) {
+        if let Some(lsn) = self
+            .context
+            .replica
+            .unsynced
+            .of_key(request.bucket, &request.key)
+        {
             Box::pin(self.until_synced(lsn, self.is_alone(replicas), request.deadline)).await?;
         }
         Ok(found)
@@ -180,13 +231,30 @@ impl Coordinator {
     ///
     /// # Errors
     /// `Io` if the disk fails or hangs, `Timeout`.
-    pub(super) async fn until_synced(&self, lsn: Lsn, alone: bool, deadline: Deadline) -> Result<()> {
-        let hangs = || Error::new(ErrorKind::Io, "this node's disk does not answer: check the disk");
+    pub(super) async fn until_synced(
+        &self,
+        lsn: Lsn,
+        alone: bool,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let hangs = || {
+            Error::new(
+                ErrorKind::Io,
+                "this node's disk does not answer: check the disk",
+            )
+        };
         if !alone && self.context.replica.engine().is_hanging() {
             return Err(hangs());
         }
-        let limit = if alone { deadline } else { self.peer_deadline(deadline) };
-        match limit.limit(self.context.replica.unsynced.wait(Some(lsn))).await {
+        let limit = if alone {
+            deadline
+        } else {
+            self.peer_deadline(deadline)
+        };
+        match limit
+            .limit(self.context.replica.unsynced.wait(Some(lsn)))
+            .await
+        {
             Err(_) if !deadline.passed() => Err(hangs()),
             synced => synced?,
         }
@@ -210,12 +278,20 @@ impl Coordinator {
             return Err(tally.error());
         }
         let fallbacks = tally.next_fallbacks();
-        let mut first: Vec<NodeNumber> =
-            requirement.owners().into_iter().chain(fallbacks).filter(|node| *node != me).collect();
+        let mut first: Vec<NodeNumber> = requirement
+            .owners()
+            .into_iter()
+            .chain(fallbacks)
+            .filter(|node| *node != me)
+            .collect();
         first.sort_by_key(|node| !self.context.peers.is_healthy(*node));
         let answered: &[NodeNumber] = if counts { &[me] } else { &[] };
         let later = first.split_off(requirement.enough_of(&first, answered));
-        Ok(ReadPlan { tally, first, later })
+        Ok(ReadPlan {
+            tally,
+            first,
+            later,
+        })
     }
 
     /// Merges differing records, and makes sure that enough owners hold the result.
@@ -228,7 +304,11 @@ impl Coordinator {
         since: Time,
         mut digests: Digests,
     ) -> Result<Option<Bytes>> {
-        let pending = self.context.replica.locks.begin_fetch(request.bucket, &request.key, since);
+        let pending = self
+            .context
+            .replica
+            .locks
+            .begin_fetch(request.bucket, &request.key, since);
         // A merged record counts as old as its oldest part.
         let mut captured = since;
         let own_hash = own.as_ref().map(|(_, hash)| *hash);
@@ -257,16 +337,24 @@ impl Coordinator {
         }
         let hash = merged.hash();
         account::hold(encoding::encoded_len(&merged))?;
-        let merged = Merged { record: encoding::encode(&merged), captured, pending };
-        let up_to_date: Vec<NodeNumber> =
-            held.into_iter().filter(|(_, theirs)| *theirs == Some(hash)).map(|(node, _)| node).collect();
+        let merged = Merged {
+            record: encoding::encode(&merged),
+            captured,
+            pending,
+        };
+        let up_to_date: Vec<NodeNumber> = held
+            .into_iter()
+            .filter(|(_, theirs)| *theirs == Some(hash))
+            .map(|(node, _)| node)
+            .collect();
         let enough = requirement.held_enough();
         planted!(NoWriteBack => return Ok(Some(merged.record)));
         if !requirement.is_majority() || enough.met_by(&up_to_date) {
             self.repair_in_background(replicas, request, &merged, &up_to_date);
             return Ok(Some(merged.record));
         }
-        self.write_back(replicas, request, &enough, &merged, &up_to_date).await?;
+        self.write_back(replicas, request, &enough, &merged, &up_to_date)
+            .await?;
         Ok(Some(merged.record))
     }
 
@@ -277,9 +365,19 @@ impl Coordinator {
         request: &ReadRequest,
         node: NodeNumber,
     ) -> Result<(Option<Bytes>, Time)> {
-        let fetch = Request::Fetch { route: replicas.route(), key: request.key.clone(), full: true };
+        let fetch = Request::Fetch {
+            route: replicas.route(),
+            key: request.key.clone(),
+            full: true,
+        };
         let deadline = self.peer_deadline(request.deadline);
-        match self.context.peers.call(node, fetch, deadline).await.and_then(Response::into_result)? {
+        match self
+            .context
+            .peers
+            .call(node, fetch, deadline)
+            .await
+            .and_then(Response::into_result)?
+        {
             Response::Record { record, now } => Ok((record, now)),
             other => {
                 replicas.note_epoch(reported_epoch(&other));
@@ -290,12 +388,20 @@ impl Coordinator {
 }
 
 /// The error of a read whose replicas differ, if one of their records cannot be fetched.
-fn not_readable(requirement: &Requirement, digests: &Digests, node: NodeNumber, reason: &Error) -> Error {
+fn not_readable(
+    requirement: &Requirement,
+    digests: &Digests,
+    node: NodeNumber,
+    reason: &Error,
+) -> Error {
     let mut tally = Tally::new("r", requirement.clone());
     for (other, _) in digests.iter().filter(|(other, _)| *other != node) {
         tally.answered(*other);
     }
-    let text = format!("it holds another version, which cannot be read: {}", reason.message());
+    let text = format!(
+        "it holds another version, which cannot be read: {}",
+        reason.message()
+    );
     tally.failed(node, &Error::new(ErrorKind::QuorumUnavailable, text));
     tally.error()
 }

@@ -30,20 +30,32 @@ impl InFlightLimit {
     pub fn new(settings: &Settings) -> Self {
         let bytes = u32::try_from(settings.memory().peer / PERMIT_BYTES).unwrap_or(u32::MAX);
         let permits_max = (settings.limits.requests_in_flight.min(bytes) / 2).max(1);
-        Self { free: Arc::new(Semaphore::new(permits_max as usize)), permits_max }
+        Self {
+            free: Arc::new(Semaphore::new(permits_max as usize)),
+            permits_max,
+        }
     }
 
     /// Takes the permits for a request of this size. Returns `None` if it must wait.
     pub(super) fn take_now(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.free).try_acquire_many_owned(self.of(bytes)).ok()
+        Arc::clone(&self.free)
+            .try_acquire_many_owned(self.of(bytes))
+            .ok()
     }
 
     /// Like `take_now`, but waits in turn.
     ///
     /// # Errors
     /// `Overloaded` if the deadline passes first.
-    pub(super) async fn take(&self, bytes: usize, deadline: Deadline) -> Result<OwnedSemaphorePermit> {
-        match deadline.limit(Arc::clone(&self.free).acquire_many_owned(self.of(bytes))).await {
+    pub(super) async fn take(
+        &self,
+        bytes: usize,
+        deadline: Deadline,
+    ) -> Result<OwnedSemaphorePermit> {
+        match deadline
+            .limit(Arc::clone(&self.free).acquire_many_owned(self.of(bytes)))
+            .await
+        {
             Ok(Ok(taken)) => Ok(taken),
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::Overloaded,
@@ -61,7 +73,9 @@ impl InFlightLimit {
     /// The number of permits for this many bytes. A request larger than the limit takes all permits.
     fn of(&self, bytes: usize) -> u32 {
         let permits = 1 + bytes as u64 / PERMIT_BYTES;
-        u32::try_from(permits).unwrap_or(u32::MAX).min(self.permits_max)
+        u32::try_from(permits)
+            .unwrap_or(u32::MAX)
+            .min(self.permits_max)
     }
 }
 
@@ -99,7 +113,10 @@ impl Coordinator {
         if self.is_alone(replicas) {
             return Ok(None);
         }
-        self.in_flight.take(sent_bytes(request), request.deadline).await.map(Some)
+        self.in_flight
+            .take(sent_bytes(request), request.deadline)
+            .await
+            .map(Some)
     }
 }
 
@@ -122,17 +139,33 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_request_waits_for_a_permit_and_is_overloaded_at_its_deadline() {
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let env = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         let mut settings = Settings::default();
         settings.limits.requests_in_flight = 8;
         let limit = InFlightLimit::new(&settings);
-        let large = limit.take_now(1 << 30).expect("a request above the limit can run alone");
+        let large = limit
+            .take_now(1 << 30)
+            .expect("a request above the limit can run alone");
         assert!(limit.take_now(0).is_none());
-        let refused = limit.take(0, env.deadline(Duration::from_secs(1))).await.unwrap_err();
-        assert_eq!((refused.kind(), refused.maybe_applied()), (ErrorKind::Overloaded, false));
-        let (waited, ()) = tokio::join!(limit.take(3 << 10, env.deadline(Duration::from_secs(1))), async {
-            drop(large);
-        });
+        let refused = limit
+            .take(0, env.deadline(Duration::from_secs(1)))
+            .await
+            .unwrap_err();
+        assert_eq!(
+            (refused.kind(), refused.maybe_applied()),
+            (ErrorKind::Overloaded, false)
+        );
+        let (waited, ()) = tokio::join!(
+            limit.take(3 << 10, env.deadline(Duration::from_secs(1))),
+            async {
+                drop(large);
+            }
+        );
         let waited = waited.unwrap();
         assert!(limit.take_now(0).is_none(), "all four permits are in use");
         drop(waited);

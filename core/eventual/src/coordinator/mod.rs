@@ -64,7 +64,10 @@ struct KeyReplicas {
 
 impl KeyReplicas {
     fn settings(&self) -> &BucketSettings {
-        self.topology.buckets.get(&self.bucket).expect("the bucket was found in this topology")
+        self.topology
+            .buckets
+            .get(&self.bucket)
+            .expect("the bucket was found in this topology")
     }
 
     fn note_epoch(&self, epoch: Epoch) {
@@ -74,13 +77,26 @@ impl KeyReplicas {
 
     /// The route for replicas. Sloppy requests need the current epoch, as fallbacks depend on all members.
     fn route(&self) -> Route {
-        let Self { bucket, partition, sloppy, trace, .. } = *self;
+        let Self {
+            bucket,
+            partition,
+            sloppy,
+            trace,
+            ..
+        } = *self;
         let epoch = if sloppy {
             self.topology.epoch
         } else {
-            self.topology.required_epoch(self.topology.changed_for(partition, self.settings()))
+            self.topology
+                .required_epoch(self.topology.changed_for(partition, self.settings()))
         };
-        Route { bucket, partition, epoch, sloppy, trace }
+        Route {
+            bucket,
+            partition,
+            epoch,
+            sloppy,
+            trace,
+        }
     }
 }
 
@@ -110,8 +126,17 @@ impl Coordinator {
     /// `NoSuchBucket`, or `QuorumUnavailable` before there is a topology.
     pub fn holds(&self, bucket: BucketId, key: &[u8], sloppy: bool) -> Result<Option<CopyRole>> {
         let topology = ringkeep_peers::current(self.context.source.as_ref())?;
-        let settings = topology.buckets.get(&bucket).ok_or_else(|| no_such_bucket(bucket))?;
-        Ok(CopyRole::of(self.me(), &topology, topology.partition_of(bucket, key), settings, sloppy))
+        let settings = topology
+            .buckets
+            .get(&bucket)
+            .ok_or_else(|| no_such_bucket(bucket))?;
+        Ok(CopyRole::of(
+            self.me(),
+            &topology,
+            topology.partition_of(bucket, key),
+            settings,
+            sloppy,
+        ))
     }
 
     /// Whether this node's copy counts for a key: it is not recovering, or this node is a new owner
@@ -121,7 +146,10 @@ impl Coordinator {
             return true;
         }
         replicas.copy.role == CopyRole::Owner
-            && replicas.topology.replica_set(replicas.partition, replicas.settings()).is_newcomer(self.me())
+            && replicas
+                .topology
+                .replica_set(replicas.partition, replicas.settings())
+                .is_newcomer(self.me())
     }
 
     /// Whether no copy here may have lost writes since this write was minted.
@@ -140,8 +168,14 @@ impl Coordinator {
                 &request.key,
                 self.context.replica.clock.now(),
             );
-            self.merge_here(copy, request, &minted.record, &pending).await?;
-            let barrier = self.context.replica.engine().apply(Batch::new()).map_err(unsure)?;
+            self.merge_here(copy, request, &minted.record, &pending)
+                .await?;
+            let barrier = self
+                .context
+                .replica
+                .engine()
+                .apply(Batch::new())
+                .map_err(unsure)?;
             self.acknowledged(barrier, request.deadline).await?;
             if self.context.replica.copies().losses() == losses {
                 return Ok(());
@@ -179,8 +213,12 @@ impl Coordinator {
     async fn catch_up(&self, replicas: &KeyReplicas, reported: Epoch, deadline: Deadline) -> bool {
         if reported > replicas.topology.epoch {
             // If this fails, the request keeps its result.
-            let _fetched =
-                Box::pin(self.context.source.refresh(reported, self.peer_deadline(deadline))).await;
+            let _fetched = Box::pin(
+                self.context
+                    .source
+                    .refresh(reported, self.peer_deadline(deadline)),
+            )
+            .await;
         }
         self.owners_changed(replicas) && !deadline.passed()
     }
@@ -197,7 +235,10 @@ impl Coordinator {
         trace: TraceId,
     ) -> Result<KeyReplicas> {
         let topology = ringkeep_peers::current(self.context.source.as_ref())?;
-        let settings = topology.buckets.get(&bucket).ok_or_else(|| no_such_bucket(bucket))?;
+        let settings = topology
+            .buckets
+            .get(&bucket)
+            .ok_or_else(|| no_such_bucket(bucket))?;
         let partition = topology.partition_of(bucket, key);
         let owners = topology.owners(partition, settings);
         let copy = match CopyRole::of(self.me(), &topology, partition, settings, sloppy) {
@@ -205,7 +246,16 @@ impl Coordinator {
             None => partition.into(),
         };
         let newest_epoch = ringkeep_base::sync::Mutex::default();
-        Ok(KeyReplicas { topology, bucket, partition, owners, sloppy, copy, trace, newest_epoch })
+        Ok(KeyReplicas {
+            topology,
+            bucket,
+            partition,
+            owners,
+            sloppy,
+            copy,
+            trace,
+            newest_epoch,
+        })
     }
 
     /// The replies that a level needs. For a sloppy request, fallbacks may stand in for owners.
@@ -220,7 +270,13 @@ impl Coordinator {
         level.check_sloppy()?;
         let healthy = |node| node == me || self.context.peers.is_healthy(node);
         let down = |node| node != me && self.context.peers.is_down(node);
-        Ok(strict.or_fallbacks(level, topology, settings, replicas.partition, (healthy, down)))
+        Ok(strict.or_fallbacks(
+            level,
+            topology,
+            settings,
+            replicas.partition,
+            (healthy, down),
+        ))
     }
 
     fn peer_deadline(&self, deadline: Deadline) -> Deadline {
@@ -236,8 +292,12 @@ impl Coordinator {
 
     /// Waits until a batch may be acknowledged, as the durability setting demands.
     async fn acknowledged(&self, lsn: Lsn, deadline: Deadline) -> Result<()> {
-        let Some(waiting) = self.context.replica.engine().acknowledged(lsn) else { return Ok(()) };
-        Box::pin(deadline.limit(waiting)).await.map_err(|error| error.maybe_applied_if(true))?
+        let Some(waiting) = self.context.replica.engine().acknowledged(lsn) else {
+            return Ok(());
+        };
+        Box::pin(deadline.limit(waiting))
+            .await
+            .map_err(|error| error.maybe_applied_if(true))?
     }
 }
 

@@ -52,7 +52,9 @@ pub(super) struct Queued {
 
 impl std::fmt::Debug for Queued {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Queued").field("mint", &self.write.mint).finish_non_exhaustive()
+        f.debug_struct("Queued")
+            .field("mint", &self.write.mint)
+            .finish_non_exhaustive()
     }
 }
 
@@ -86,7 +88,9 @@ impl Coordinator {
                 return Box::pin(self.put_with_wait(request)).await;
             };
             let ended = self.finish(begun.sent.take(), &begun.minted, request).await;
-            let Begun { replicas, minted, .. } = begun;
+            let Begun {
+                replicas, minted, ..
+            } = begun;
             match ended {
                 Ok(stored) if !self.owners_changed(&replicas) && self.is_kept(&minted) => {
                     return Ok(self.written(minted, &replicas, &stored));
@@ -101,7 +105,9 @@ impl Coordinator {
     /// a write to the log. Returns `None` if it would have to wait for anything else.
     async fn begin(&self, request: &WriteRequest) -> Result<Option<Begun>> {
         let begun = {
-            let Some(write) = self.admit(request)? else { return Ok(None) };
+            let Some(write) = self.admit(request)? else {
+                return Ok(None);
+            };
             if write.permit.is_none() || self.in_flight.taken() < QUEUED_FROM {
                 let minted = self.context.replica.mint(&write.mint);
                 return self.send_minted(write, minted);
@@ -114,7 +120,8 @@ impl Coordinator {
         let queue = DrainOnDrop(self);
         tokio::task::yield_now().await;
         drop(queue);
-        let panicked = || Error::new(ErrorKind::Internal, "a write caused a panic").maybe_applied_if(true);
+        let panicked =
+            || Error::new(ErrorKind::Internal, "a write caused a panic").maybe_applied_if(true);
         begun.await.unwrap_or_else(|_| Err(panicked()))
     }
 
@@ -125,9 +132,17 @@ impl Coordinator {
         if self.needs_read_first(&replicas, request) {
             return Ok(None);
         }
-        let Some(permit) = self.permit_now(&replicas, request) else { return Ok(None) };
+        let Some(permit) = self.permit_now(&replicas, request) else {
+            return Ok(None);
+        };
         let mint = self.mint_of(request, &replicas);
-        let write = Admitted { mint, replicas, requirement, permit, deadline: request.deadline };
+        let write = Admitted {
+            mint,
+            replicas,
+            requirement,
+            permit,
+            deadline: request.deadline,
+        };
         if self.may_block(&write.mint, request) {
             return Ok(None);
         }
@@ -137,21 +152,38 @@ impl Coordinator {
     /// Mints, stores and sends all queued writes.
     fn begin_queued(&self) {
         let queued = std::mem::take(&mut *self.queued.lock());
-        let results = self.context.replica.mint_all(queued.iter().map(|queued| &queued.write.mint));
+        let results = self
+            .context
+            .replica
+            .mint_all(queued.iter().map(|queued| &queued.write.mint));
         for (Queued { write, done }, minted) in queued.into_iter().zip(results) {
             let _caller_has_gone = done.send(self.send_minted(write, minted));
         }
     }
 
     /// Sends a write to the other owners. Returns `None` if the clock's lease must be extended first.
-    fn send_minted(&self, write: Admitted, minted: Result<Minted, Refusal>) -> Result<Option<Begun>> {
-        let Admitted { mint, replicas, requirement, permit, deadline } = write;
+    fn send_minted(
+        &self,
+        write: Admitted,
+        minted: Result<Minted, Refusal>,
+    ) -> Result<Option<Begun>> {
+        let Admitted {
+            mint,
+            replicas,
+            requirement,
+            permit,
+            deadline,
+        } = write;
         let minted = match minted {
             Ok(minted) => minted,
             Err(refusal) => return refusal.lease().map(|_| None),
         };
         let sent = self.send(&replicas, &requirement, &minted, mint.key, deadline, permit);
-        Ok(Some(Begun { replicas, minted, sent }))
+        Ok(Some(Begun {
+            replicas,
+            minted,
+            sent,
+        }))
     }
 
     /// Like `put`, but leaves an event loop's thread, and waits for permits and for the clock's lease.
@@ -163,15 +195,26 @@ impl Coordinator {
         }
         let permit = self.permit(&replicas, request).await?;
         let (replicas, requirement) = self.replicas_of(request)?;
-        let minted = self.mint(&self.mint_of(request, &replicas), request.deadline).await?;
-        let sent = self.send(&replicas, &requirement, &minted, request.key.clone(), request.deadline, permit);
+        let minted = self
+            .mint(&self.mint_of(request, &replicas), request.deadline)
+            .await?;
+        let sent = self.send(
+            &replicas,
+            &requirement,
+            &minted,
+            request.key.clone(),
+            request.deadline,
+            permit,
+        );
         let ended = self.finish(sent, &minted, request).await;
-        self.retry_replication(replicas, ended, minted, request).await
+        self.retry_replication(replicas, ended, minted, request)
+            .await
     }
 
     /// The key's owners in the current topology, and the replies that the write needs.
     fn replicas_of(&self, request: &WriteRequest) -> Result<(KeyReplicas, Requirement)> {
-        let replicas = self.key_replicas(request.bucket, &request.key, request.sloppy, request.trace)?;
+        let replicas =
+            self.key_replicas(request.bucket, &request.key, request.sloppy, request.trace)?;
         let requirement = self.requirement("w", request.level, &replicas)?;
         Ok((replicas, requirement))
     }
@@ -205,16 +248,26 @@ impl Coordinator {
                 return Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true));
             }
             let requirement;
-            (replicas, requirement) =
-                self.replicas_of(request).map_err(|error| error.maybe_applied_if(true))?;
-            let sent =
-                self.send(&replicas, &requirement, &minted, request.key.clone(), request.deadline, None);
+            (replicas, requirement) = self
+                .replicas_of(request)
+                .map_err(|error| error.maybe_applied_if(true))?;
+            let sent = self.send(
+                &replicas,
+                &requirement,
+                &minted,
+                request.key.clone(),
+                request.deadline,
+                None,
+            );
             ended = self.finish(sent, &minted, request).await;
         }
     }
 
     fn written(&self, minted: Minted, replicas: &KeyReplicas, stored: &Replies<()>) -> Written {
-        let owners = stored.iter().filter(|(node, ())| replicas.owners.contains(node)).count();
+        let owners = stored
+            .iter()
+            .filter(|(node, ())| replicas.owners.contains(node))
+            .count();
         Written {
             dot: minted.dot,
             seen: minted.seen,
@@ -235,7 +288,10 @@ impl Coordinator {
                     Expiry::AfterMs(after) | Expiry::ElapsedMs(after) => Some(after),
                     Expiry::AtMs(at) => Some(at.saturating_sub(now)),
                 };
-                (Payload::Value(value.clone()), after.map(|after| now.saturating_add(after)))
+                (
+                    Payload::Value(value.clone()),
+                    after.map(|after| now.saturating_add(after)),
+                )
             }
         };
         let basis = match (&request.context, replicas.settings().resolver, &payload) {
@@ -257,7 +313,12 @@ impl Coordinator {
     /// Whether minting could block a thread that must not wait. An event loop's thread never waits for the disk,
     /// and other threads not while it is slow.
     fn may_block(&self, mint: &Mint, request: &WriteRequest) -> bool {
-        let reads = || self.context.replica.read_cached(mint.copy, mint.bucket, &mint.key).is_none();
+        let reads = || {
+            self.context
+                .replica
+                .read_cached(mint.copy, mint.bucket, &mint.key)
+                .is_none()
+        };
         let engine = self.context.replica.engine();
         let event_loop = request.caller == Caller::EventLoop;
         let may_wait = !event_loop && !engine.is_slow();
@@ -265,7 +326,10 @@ impl Coordinator {
     }
 
     async fn mint(&self, mint: &Mint, deadline: Deadline) -> Result<Minted> {
-        self.context.replica.prefetch(mint.copy, mint.bucket, &mint.key).await;
+        self.context
+            .replica
+            .prefetch(mint.copy, mint.bucket, &mint.key)
+            .await;
         loop {
             if deadline.passed() {
                 return Err(Error::new(
@@ -286,7 +350,9 @@ impl Coordinator {
     async fn finish(&self, sent: Option<Sent>, minted: &Minted, request: &WriteRequest) -> Ended {
         let plain = |error: Error| (error.maybe_applied_if(true), Epoch::default());
         let Some((call, result)) = sent else {
-            self.acknowledged(minted.lsn, request.deadline).await.map_err(plain)?;
+            self.acknowledged(minted.lsn, request.deadline)
+                .await
+                .map_err(plain)?;
             return Ok(Replies::from_iter([(self.me(), ())]));
         };
         let result = request.deadline.limit(result);
@@ -360,7 +426,13 @@ impl Coordinator {
         if self.counts_at_once() {
             self.count_own(&call);
         }
-        for node in replicas.owners.iter().chain(&fallbacks).copied().filter(|node| *node != me) {
+        for node in replicas
+            .owners
+            .iter()
+            .chain(&fallbacks)
+            .copied()
+            .filter(|node| *node != me)
+        {
             // Owners that do not count for the level are in another data centre. Hints bring them the write,
             // so that it crosses the link only once.
             if requirement.counts(node) || fallbacks.contains(&node) {
@@ -380,10 +452,18 @@ impl Coordinator {
         pending: &PendingFetch<'_>,
     ) -> Result<()> {
         loop {
-            match self.context.replica.merge_fetched(copy, request.bucket, &request.key, record, pending) {
+            match self.context.replica.merge_fetched(
+                copy,
+                request.bucket,
+                &request.key,
+                record,
+                pending,
+            ) {
                 Ok(_) => return Ok(()),
                 Err(refusal) => {
-                    let needed = refusal.lease().map_err(|error| error.maybe_applied_if(true))?;
+                    let needed = refusal
+                        .lease()
+                        .map_err(|error| error.maybe_applied_if(true))?;
                     let extended = Box::pin(self.context.lease.extend(needed)).await;
                     extended.map_err(|error| error.maybe_applied_if(true))?;
                 }
@@ -397,7 +477,9 @@ mod tests {
     use super::*;
 
     /// The size in bytes of the future of a coordinator's operation.
-    fn bytes_of<F>(_operation: impl FnOnce(&'static Coordinator, &'static WriteRequest) -> F) -> usize {
+    fn bytes_of<F>(
+        _operation: impl FnOnce(&'static Coordinator, &'static WriteRequest) -> F,
+    ) -> usize {
         size_of::<F>()
     }
 

@@ -26,7 +26,13 @@ pub(super) struct Group {
 
 impl Group {
     pub(super) fn strict(owners: Nodes, needed: usize) -> Self {
-        Self { owners, needed, set: 0, away: Nodes::new(), fallbacks: Nodes::new() }
+        Self {
+            owners,
+            needed,
+            set: 0,
+            away: Nodes::new(),
+            fallbacks: Nodes::new(),
+        }
     }
 
     /// The fallbacks to use now: one for each owner that failed, or that looked unavailable and has not
@@ -36,10 +42,15 @@ impl Group {
         answered: &'a dyn Fn(NodeNumber) -> bool,
         failed: &'a dyn Fn(NodeNumber) -> bool,
     ) -> impl Iterator<Item = NodeNumber> + 'a {
-        let absent =
-            |owner: &&NodeNumber| failed(**owner) || (self.away.contains(owner) && !answered(**owner));
+        let absent = |owner: &&NodeNumber| {
+            failed(**owner) || (self.away.contains(owner) && !answered(**owner))
+        };
         let absent = self.owners.iter().filter(absent).count();
-        self.fallbacks.iter().copied().filter(|fallback| !failed(*fallback)).take(absent)
+        self.fallbacks
+            .iter()
+            .copied()
+            .filter(|fallback| !failed(*fallback))
+            .take(absent)
     }
 }
 
@@ -76,8 +87,18 @@ impl Requirement {
         if groups.is_empty() {
             return Err(unavailable(name, "owners", 1, 0, 0, BTreeMap::new()));
         }
-        if let Some(short) = groups.iter().find(|group| group.owners.len() < group.needed) {
-            return Err(unavailable(name, "owners", short.needed, 0, short.owners.len(), BTreeMap::new()));
+        if let Some(short) = groups
+            .iter()
+            .find(|group| group.owners.len() < group.needed)
+        {
+            return Err(unavailable(
+                name,
+                "owners",
+                short.needed,
+                0,
+                short.owners.len(),
+                BTreeMap::new(),
+            ));
         }
         Ok(Self::strict(groups))
     }
@@ -88,7 +109,10 @@ impl Requirement {
     }
 
     pub(super) fn strict(groups: SmallVec<[Group; 1]>) -> Self {
-        Self { groups, sloppy: false }
+        Self {
+            groups,
+            sloppy: false,
+        }
     }
 
     /// Lets fallbacks stand in for owners: healthy ones first, and none that is down. For a local level they
@@ -104,16 +128,25 @@ impl Requirement {
     ) -> Self {
         let fallbacks = topology.replica_set(partition, bucket).fallback_sets();
         for group in &mut self.groups {
-            let place = group.owners.first().map(|owner| data_centre(topology, *owner));
+            let place = group
+                .owners
+                .first()
+                .map(|owner| data_centre(topology, *owner));
             let near = |node: NodeNumber| {
                 !level.is_local() || place.is_none_or(|dc| dc == data_centre(topology, node))
             };
-            let taken = |node: &NodeNumber| !down(*node) && near(*node) && !group.owners.contains(node);
+            let taken =
+                |node: &NodeNumber| !down(*node) && near(*node) && !group.owners.contains(node);
             let fallbacks = fallbacks.get(group.set).into_iter().flatten();
             group.fallbacks = fallbacks.copied().filter(taken).collect();
             // A fallback that failed recently may reply again, and there may be no other.
             group.fallbacks.sort_by_key(|node| !healthy(*node));
-            group.away = group.owners.iter().copied().filter(|owner| !healthy(*owner)).collect();
+            group.away = group
+                .owners
+                .iter()
+                .copied()
+                .filter(|owner| !healthy(*owner))
+                .collect();
         }
         self.sloppy = true;
         self
@@ -128,8 +161,15 @@ impl Requirement {
         failed: &dyn Fn(NodeNumber) -> bool,
     ) -> bool {
         self.groups.iter().all(|group| {
-            let owners = group.owners.iter().filter(|owner| answered(**owner)).count();
-            let fallbacks = group.stand_ins(answered, failed).filter(|fallback| answered(*fallback)).count();
+            let owners = group
+                .owners
+                .iter()
+                .filter(|owner| answered(**owner))
+                .count();
+            let fallbacks = group
+                .stand_ins(answered, failed)
+                .filter(|fallback| answered(*fallback))
+                .count();
             owners + fallbacks >= group.needed
         })
     }
@@ -138,13 +178,22 @@ impl Requirement {
     #[must_use]
     pub fn owners(&self) -> Nodes {
         let mut owners = Nodes::new();
-        for owner in self.groups.iter().flat_map(|group| group.owners.iter().copied()) {
+        for owner in self
+            .groups
+            .iter()
+            .flat_map(|group| group.owners.iter().copied())
+        {
             if !owners.contains(&owner) {
                 owners.push(owner);
             }
         }
         if self.groups.len() > 1 {
-            let groups = |owner: &NodeNumber| self.groups.iter().filter(|g| g.owners.contains(owner)).count();
+            let groups = |owner: &NodeNumber| {
+                self.groups
+                    .iter()
+                    .filter(|g| g.owners.contains(owner))
+                    .count()
+            };
             owners.sort_by_key(|owner| std::cmp::Reverse(groups(owner)));
         }
         owners
@@ -181,7 +230,11 @@ impl Requirement {
     /// requests.
     #[must_use]
     pub fn is_majority(&self) -> bool {
-        !self.sloppy && self.groups.iter().all(|group| group.needed >= majority(group.owners.len()))
+        !self.sloppy
+            && self
+                .groups
+                .iter()
+                .all(|group| group.needed >= majority(group.owners.len()))
     }
 
     /// The owners that must hold a merged record before a majority read returns it: so many that every later
@@ -192,15 +245,27 @@ impl Requirement {
         for group in &mut groups {
             group.needed = group.owners.len() + 1 - majority(group.owners.len());
         }
-        Self { groups, sloppy: self.sloppy }
+        Self {
+            groups,
+            sloppy: self.sloppy,
+        }
     }
 }
 
 /// The groups that a level needs from one set of owners.
-fn groups_of(level: Level, topology: &Topology, owners: Nodes, from: NodeNumber) -> SmallVec<[Group; 1]> {
+fn groups_of(
+    level: Level,
+    topology: &Topology,
+    owners: Nodes,
+    from: NodeNumber,
+) -> SmallVec<[Group; 1]> {
     let local_dc = data_centre(topology, from);
     let local = || -> Nodes {
-        owners.iter().copied().filter(|node| data_centre(topology, *node) == local_dc).collect()
+        owners
+            .iter()
+            .copied()
+            .filter(|node| data_centre(topology, *node) == local_dc)
+            .collect()
     };
     let single_group = |owners: Nodes, needed| smallvec::smallvec![Group::strict(owners, needed)];
     let count = owners.len();
@@ -220,24 +285,41 @@ fn groups_of(level: Level, topology: &Topology, owners: Nodes, from: NodeNumber)
 }
 
 fn data_centre(topology: &Topology, node: NodeNumber) -> Option<&str> {
-    topology.members.get(&node).map(|member| member.location.data_centre())
+    topology
+        .members
+        .get(&node)
+        .map(|member| member.location.data_centre())
 }
 
 fn each_data_centre(topology: &Topology, owners: &Nodes) -> SmallVec<[Group; 1]> {
     let mut groups: BTreeMap<Option<&str>, Nodes> = BTreeMap::new();
     for node in owners {
-        groups.entry(data_centre(topology, *node)).or_default().push(*node);
+        groups
+            .entry(data_centre(topology, *node))
+            .or_default()
+            .push(*node);
     }
-    groups.into_values().map(|owners| Group::strict(owners.clone(), majority(owners.len()))).collect()
+    groups
+        .into_values()
+        .map(|owners| Group::strict(owners.clone(), majority(owners.len())))
+        .collect()
 }
 
 fn count(owners: &[NodeNumber], nodes: &[NodeNumber]) -> usize {
     owners.iter().filter(|owner| nodes.contains(owner)).count()
 }
 
-pub(super) fn quorum_detail(needed: usize, received: usize, replicas: BTreeMap<String, String>) -> Detail {
+pub(super) fn quorum_detail(
+    needed: usize,
+    received: usize,
+    replicas: BTreeMap<String, String>,
+) -> Detail {
     let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
-    Detail::Quorum { needed: narrow(needed), received: narrow(received), replicas }
+    Detail::Quorum {
+        needed: narrow(needed),
+        received: narrow(received),
+        replicas,
+    }
 }
 
 pub(super) fn unavailable(
@@ -260,7 +342,8 @@ pub(super) fn unavailable(
             reasons(&replicas)
         )
     };
-    Error::new(ErrorKind::QuorumUnavailable, message).with_detail(quorum_detail(needed, received, replicas))
+    Error::new(ErrorKind::QuorumUnavailable, message)
+        .with_detail(quorum_detail(needed, received, replicas))
 }
 
 #[cfg(test)]
@@ -285,7 +368,10 @@ pub(super) mod tests {
             fallbacks: nodes(&[4, 5, 6]),
             ..Group::strict(nodes(&[1, 2, 3]), needed)
         };
-        Requirement { groups: smallvec::smallvec![group], sloppy: true }
+        Requirement {
+            groups: smallvec::smallvec![group],
+            sloppy: true,
+        }
     }
 
     #[test]
@@ -301,12 +387,30 @@ pub(super) mod tests {
     #[test]
     fn a_fallback_that_failed_lately_is_asked_last_and_one_that_is_down_never() {
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
-        let members = (1..=6).map(|at| Member::named(format!("node{at}"))).collect();
-        let topology =
-            Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket.clone(), members, true).unwrap();
+        let members = (1..=6)
+            .map(|at| Member::named(format!("node{at}")))
+            .collect();
+        let topology = Topology::found(
+            ClusterId([1; 16]),
+            [2; 16],
+            1,
+            bucket.clone(),
+            members,
+            true,
+        )
+        .unwrap();
         let level = Level::Consistency(Consistency::Quorum);
-        let strict = Requirement::of("w", level, &topology, &bucket, PartitionId(0), NodeNumber(1)).unwrap();
-        let [doubted, down, well] = topology.replica_set(PartitionId(0), &bucket).fallbacks()[..] else {
+        let strict = Requirement::of(
+            "w",
+            level,
+            &topology,
+            &bucket,
+            PartitionId(0),
+            NodeNumber(1),
+        )
+        .unwrap();
+        let [doubted, down, well] = topology.replica_set(PartitionId(0), &bucket).fallbacks()[..]
+        else {
             panic!("three of six")
         };
         let standing = (|node| node == well, |node| node == down);

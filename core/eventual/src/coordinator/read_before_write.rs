@@ -20,11 +20,15 @@ impl Coordinator {
         match &request.context {
             // With last-write-wins, the clock alone decides.
             None => {
-                request.change == Payload::Tombstone && replicas.settings().resolver == Resolver::Siblings
+                request.change == Payload::Tombstone
+                    && replicas.settings().resolver == Resolver::Siblings
             }
             Some(context) => context.write.is_some_and(|write| {
-                let stored =
-                    self.context.replica.read_cached(replicas.copy, request.bucket, &request.key).flatten();
+                let stored = self
+                    .context
+                    .replica
+                    .read_cached(replicas.copy, request.bucket, &request.key)
+                    .flatten();
                 let record = stored.and_then(|bytes| encoding::decode(&bytes).ok());
                 !record.is_some_and(|record| record.clock.covers(write))
             }),
@@ -58,7 +62,9 @@ impl Coordinator {
         );
         let (record, _) = self.get(&read).await?;
         let Some(record) = record else { return Ok(()) };
-        let merged = self.merge_here(replicas.copy, request, &record, &pending).await;
+        let merged = self
+            .merge_here(replicas.copy, request, &record, &pending)
+            .await;
         // The write itself has not been applied yet.
         merged.map_err(|error| error.maybe_applied_if(false))
     }

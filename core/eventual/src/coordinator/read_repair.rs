@@ -87,7 +87,10 @@ impl Coordinator {
             record: merged.record.clone(),
         };
         let may_lack = |owner: &NodeNumber| *owner != self.me() && !up_to_date.contains(owner);
-        (apply, replicas.owners.iter().copied().filter(may_lack).collect())
+        (
+            apply,
+            replicas.owners.iter().copied().filter(may_lack).collect(),
+        )
     }
 
     async fn merge_locally(
@@ -97,7 +100,9 @@ impl Coordinator {
         merged: &Merged<'_>,
     ) -> Result<Lsn> {
         loop {
-            let Merged { record, pending, .. } = merged;
+            let Merged {
+                record, pending, ..
+            } = merged;
             match self.context.replica.merge_fetched(
                 replicas.copy,
                 request.bucket,
@@ -123,7 +128,9 @@ impl Coordinator {
         let is_owner = replicas.copy.role == CopyRole::Owner;
         if is_owner && !up_to_date.contains(&me) {
             // On failure, the next read or anti-entropy repairs this copy.
-            let Merged { record, pending, .. } = merged;
+            let Merged {
+                record, pending, ..
+            } = merged;
             let _repaired = self.context.replica.merge_fetched(
                 replicas.copy,
                 request.bucket,
@@ -144,14 +151,23 @@ impl Coordinator {
                     hints.note(owner, route.partition, route.bucket, &key);
                 }
             });
-            self.context.peers.submit(owner, apply.clone(), deadline, done);
+            self.context
+                .peers
+                .submit(owner, apply.clone(), deadline, done);
         }
     }
 }
 
 /// The error of a read whose merged record too few owners have stored.
 fn not_stored(error: Error) -> Error {
-    let Detail::Quorum { needed, received, replicas } = error.detail() else { return error };
+    let Detail::Quorum {
+        needed,
+        received,
+        replicas,
+    } = error.detail()
+    else {
+        return error;
+    };
     let text = format!(
         "the owners' versions differ, and the merged one is stored on {received} of the {needed} owners \
             that must have it{}. Check the members with `ringkeep status`",

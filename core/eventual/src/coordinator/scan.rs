@@ -53,11 +53,15 @@ impl Coordinator {
             };
             if reported > topology.epoch {
                 // If this fails, the page keeps its result.
-                let _fetched =
-                    self.context.source.refresh(reported, self.peer_deadline(request.deadline)).await;
+                let _fetched = self
+                    .context
+                    .source
+                    .refresh(reported, self.peer_deadline(request.deadline))
+                    .await;
             }
             let now = current(self.context.source.as_ref())?;
-            let overtaken = now.changed != topology.changed || now.epoch > topology.epoch && ended.is_err();
+            let overtaken =
+                now.changed != topology.changed || now.epoch > topology.epoch && ended.is_err();
             if !overtaken {
                 return ended;
             }
@@ -82,7 +86,10 @@ impl Coordinator {
         // Each member holds copies of a part of all keys.
         let copies = self.owners_of(topology, request.bucket, b"").len().max(1);
         let items_max = share(request.items_max, topology.members.len() / copies);
-        let listing = &ScanRequest { items_max, ..request.clone() };
+        let listing = &ScanRequest {
+            items_max,
+            ..request.clone()
+        };
         let mut lists = Lists::new();
         if !self.context.may_lack_writes(request.bucket) {
             let alone = topology.members.len() == 1;
@@ -102,7 +109,9 @@ impl Coordinator {
             self.owners_of(topology, request.bucket, key)
         })
         .map_err(plain)?;
-        self.repair(request, &mut page, differing).await.map_err(plain)?;
+        self.repair(request, &mut page, differing)
+            .await
+            .map_err(plain)?;
         page.now = self.context.env.time();
         Ok(page)
     }
@@ -141,7 +150,10 @@ impl Coordinator {
             });
             for read in join_all(reads).await {
                 let (key, record) = read?;
-                if let Ok(at) = page.items.binary_search_by(|(listed_key, _)| listed_key.cmp(key)) {
+                if let Ok(at) = page
+                    .items
+                    .binary_search_by(|(listed_key, _)| listed_key.cmp(key))
+                {
                     let (_, listed_record) = &mut page.items[at];
                     *listed_record = record;
                 }
@@ -162,15 +174,26 @@ impl Coordinator {
             page = page.without_large_records(self.list_bytes(topology));
         }
         if let Some(lsn) = self.context.replica.unsynced.of_all() {
-            self.until_synced(lsn, topology.members.len() == 1, request.deadline).await?;
+            self.until_synced(lsn, topology.members.len() == 1, request.deadline)
+                .await?;
         }
-        let items = page.items.into_iter().map(|item| (item.key, item.record)).collect();
-        Ok(Listed { items, more: page.more })
+        let items = page
+            .items
+            .into_iter()
+            .map(|item| (item.key, item.record))
+            .collect();
+        Ok(Listed {
+            items,
+            more: page.more,
+        })
     }
 
     /// The lists that a scan needs: enough owners of every partition that can have its keys.
     fn coverage(&self, topology: &Arc<Topology>, request: &ScanRequest) -> Result<Coverage> {
-        let settings = topology.buckets.get(&request.bucket).ok_or_else(|| no_such_bucket(request.bucket))?;
+        let settings = topology
+            .buckets
+            .get(&request.bucket)
+            .ok_or_else(|| no_such_bucket(request.bucket))?;
         let mut distinct: Vec<Requirement> = Vec::new();
         for partition in topology.partitions_with(request.bucket, &request.prefix) {
             let replicas = KeyReplicas {
@@ -189,13 +212,22 @@ impl Coordinator {
             }
         }
         // Healthy members first. Each coordinator starts with another member, to spread the load.
-        let mut others: Vec<NodeNumber> =
-            topology.members.keys().copied().filter(|node| *node != self.me()).collect();
+        let mut others: Vec<NodeNumber> = topology
+            .members
+            .keys()
+            .copied()
+            .filter(|node| *node != self.me())
+            .collect();
         let tagged = topology.partition_of_prefix(request.bucket, &request.prefix);
         let owners = tagged.map(|partition| topology.owners(partition, settings));
-        let is_stranger = |node: &NodeNumber| owners.as_ref().is_some_and(|owners| !owners.contains(node));
+        let is_stranger =
+            |node: &NodeNumber| owners.as_ref().is_some_and(|owners| !owners.contains(node));
         others.sort_by_key(|node| {
-            (!self.context.peers.is_healthy(*node), is_stranger(node), *node < self.me())
+            (
+                !self.context.peers.is_healthy(*node),
+                is_stranger(node),
+                *node < self.me(),
+            )
         });
         Ok(Coverage::new(distinct, others.into_iter()))
     }
@@ -230,15 +262,26 @@ impl Coordinator {
             return Err(error);
         }
         let lists = answers.replies.into_iter().map(|(node, (items, more))| {
-            let items = items.into_iter().filter(|item| item.bucket == request.bucket);
-            (node, Listed { items: items.map(|item| (item.key, item.content)).collect(), more })
+            let items = items
+                .into_iter()
+                .filter(|item| item.bucket == request.bucket);
+            (
+                node,
+                Listed {
+                    items: items.map(|item| (item.key, item.content)).collect(),
+                    more,
+                },
+            )
         });
         Ok(lists.collect_map())
     }
 }
 
 fn changing() -> Error {
-    Error::new(ErrorKind::Timeout, "the deadline passed while the owners were changing: try again")
+    Error::new(
+        ErrorKind::Timeout,
+        "the deadline passed while the owners were changing: try again",
+    )
 }
 
 /// The range to list in this node's copies.
@@ -284,10 +327,18 @@ fn merge_lists(
     let bound: Option<Bytes> = lists
         .values()
         .filter(|list| list.more)
-        .map(|list| list.items.last().map(|(key, _)| key.clone()).unwrap_or_default())
+        .map(|list| {
+            list.items
+                .last()
+                .map(|(key, _)| key.clone())
+                .unwrap_or_default()
+        })
         .min();
-    let source =
-        |(node, list): (_, Listed)| Source { node, items: list.items.into_iter(), record: Bytes::new() };
+    let source = |(node, list): (_, Listed)| Source {
+        node,
+        items: list.items.into_iter(),
+        record: Bytes::new(),
+    };
     let mut sources: Vec<Source> = lists.into_iter().map(source).collect();
     let mut keys = NextKeys::default();
     for (index, source) in sources.iter_mut().enumerate() {
@@ -344,7 +395,15 @@ fn merge_lists(
         Some(bound) if !cut => bound,
         _ => items.last().map(|(key, _)| key.clone()).unwrap_or_default(),
     };
-    Ok((ScannedPage { items, more, last, ..ScannedPage::default() }, differing))
+    Ok((
+        ScannedPage {
+            items,
+            more,
+            last,
+            ..ScannedPage::default()
+        },
+        differing,
+    ))
 }
 
 #[cfg(test)]
@@ -354,7 +413,10 @@ mod tests {
     fn listed(keys: &[&'static str], more: bool) -> Listed {
         let record = encoding::encode(&Record::default());
         Listed {
-            items: keys.iter().map(|key| (Bytes::from_static(key.as_bytes()), record.clone())).collect(),
+            items: keys
+                .iter()
+                .map(|key| (Bytes::from_static(key.as_bytes()), record.clone()))
+                .collect(),
             more,
         }
     }
@@ -369,7 +431,8 @@ mod tests {
             (NodeNumber(1), listed(&["a", "c"], true)),
             (NodeNumber(2), listed(&["b", "d", "e"], false)),
         ]);
-        let (page, differing) = merge_lists(lists, 10, |_| Nodes::from_iter([NodeNumber(1)])).unwrap();
+        let (page, differing) =
+            merge_lists(lists, 10, |_| Nodes::from_iter([NodeNumber(1)])).unwrap();
         assert_eq!(differing, [b"b".as_ref()], "only the first is an owner");
         assert_eq!(keys(&page), [b"a", b"b", b"c"]);
         assert!(page.more);

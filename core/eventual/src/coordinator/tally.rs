@@ -64,7 +64,15 @@ impl Tally {
         let answered = Nodes::new();
         let failed = BTreeMap::new();
         let asked = Nodes::new();
-        Self { name, requirement, answered, failed, asked, full: false, has_other_failure: false }
+        Self {
+            name,
+            requirement,
+            answered,
+            failed,
+            asked,
+            full: false,
+            has_other_failure: false,
+        }
     }
 
     /// Adds a replica that the caller asks itself.
@@ -79,25 +87,47 @@ impl Tally {
             return Progress::Done;
         }
         let possible = self.requirement.groups.iter().all(|group| {
-            let may = |nodes: &Nodes| nodes.iter().filter(|node| !self.failed.contains_key(node)).count();
+            let may = |nodes: &Nodes| {
+                nodes
+                    .iter()
+                    .filter(|node| !self.failed.contains_key(node))
+                    .count()
+            };
             may(&group.owners) + may(&group.fallbacks) >= group.needed
         });
-        if possible { Progress::Wait } else { Progress::Impossible }
+        if possible {
+            Progress::Wait
+        } else {
+            Progress::Impossible
+        }
     }
 
     /// The replicas that have not replied, and why.
     fn reasons(&self) -> BTreeMap<String, String> {
-        let mut replicas: BTreeMap<_, _> =
-            self.failed.iter().map(|(node, reason)| (format!("n{node}"), reason.clone())).collect_map();
-        let asked = self.requirement.owners().into_iter().chain(self.asked.iter().copied());
+        let mut replicas: BTreeMap<_, _> = self
+            .failed
+            .iter()
+            .map(|(node, reason)| (format!("n{node}"), reason.clone()))
+            .collect_map();
+        let asked = self
+            .requirement
+            .owners()
+            .into_iter()
+            .chain(self.asked.iter().copied());
         for node in asked.filter(|node| !self.answered.contains(node)) {
-            replicas.entry(format!("n{node}")).or_insert_with(|| "no answer".to_owned());
+            replicas
+                .entry(format!("n{node}"))
+                .or_insert_with(|| "no answer".to_owned());
         }
         replicas
     }
 
     fn whom(&self) -> &'static str {
-        if self.requirement.sloppy { "owners or fallbacks" } else { "owners" }
+        if self.requirement.sloppy {
+            "owners or fallbacks"
+        } else {
+            "owners"
+        }
     }
 }
 
@@ -113,7 +143,8 @@ impl Count for Tally {
     fn failed(&mut self, node: NodeNumber, error: &Error) -> Progress {
         // A full disk of an owner is an ordinary failure, because a fallback replaces it.
         let no_space = self.name == "w" && error.kind() == ErrorKind::StorageFull;
-        self.full |= no_space && self.requirement.sloppy && !self.requirement.owners().contains(&node);
+        self.full |=
+            no_space && self.requirement.sloppy && !self.requirement.owners().contains(&node);
         self.has_other_failure |= !no_space;
         if !self.answered.contains(&node) {
             self.failed.insert(node, error.message().to_owned());
@@ -129,7 +160,12 @@ impl Count for Tally {
         let failed = |node: NodeNumber| self.failed.contains_key(&node);
         let owners = self.requirement.owners();
         let mut next = Nodes::new();
-        for node in self.requirement.groups.iter().flat_map(|group| group.stand_ins(&answered, &failed)) {
+        for node in self
+            .requirement
+            .groups
+            .iter()
+            .flat_map(|group| group.stand_ins(&answered, &failed))
+        {
             // A node that is an owner in another set is asked anyway.
             if !self.asked.contains(&node) && !owners.contains(&node) && !next.contains(&node) {
                 next.push(node);
@@ -165,7 +201,8 @@ impl Count for Tally {
             self.whom(),
             reasons(&replicas)
         );
-        Error::new(ErrorKind::Timeout, message).with_detail(quorum_detail(needed, received, replicas))
+        Error::new(ErrorKind::Timeout, message)
+            .with_detail(quorum_detail(needed, received, replicas))
     }
 }
 
@@ -182,11 +219,19 @@ pub struct Coverage {
 }
 
 impl Coverage {
-    pub(super) fn new(requirements: Vec<Requirement>, members: impl Iterator<Item = NodeNumber>) -> Self {
+    pub(super) fn new(
+        requirements: Vec<Requirement>,
+        members: impl Iterator<Item = NodeNumber>,
+    ) -> Self {
         let open = members.collect();
         let answered = BTreeSet::new();
         let failed = BTreeMap::new();
-        Self { requirements, open, answered, failed }
+        Self {
+            requirements,
+            open,
+            answered,
+            failed,
+        }
     }
 
     /// Needs a reply of every member.
@@ -194,7 +239,10 @@ impl Coverage {
     pub fn all(members: impl Iterator<Item = NodeNumber>) -> Self {
         let members: Nodes = members.collect();
         let group = Group::strict(members.clone(), members.len());
-        Self::new(vec![Requirement::strict([group].into())], members.into_iter())
+        Self::new(
+            vec![Requirement::strict([group].into())],
+            members.into_iter(),
+        )
     }
 
     /// Whether enough members have replied.
@@ -202,7 +250,9 @@ impl Coverage {
     pub fn is_met(&self) -> bool {
         let answered = |node: NodeNumber| self.answered.contains(&node);
         let failed = |node: NodeNumber| self.failed.contains_key(&node);
-        self.requirements.iter().all(|requirement| requirement.covered_by(&answered, &failed))
+        self.requirements
+            .iter()
+            .all(|requirement| requirement.covered_by(&answered, &failed))
     }
 
     /// How many of the open members, asked in this order, are enough if all reply.
@@ -229,11 +279,22 @@ impl Coverage {
     }
 
     fn error_of(&self, kind: ErrorKind, text: &str) -> Error {
-        let needed = self.requirements.iter().map(Requirement::needed).max().unwrap_or(1);
-        let reasons: String =
-            self.failed.iter().map(|(node, reason)| format!("; n{node}: {reason}")).collect();
-        let replicas =
-            self.failed.iter().map(|(node, reason)| (format!("n{node}"), reason.clone())).collect_map();
+        let needed = self
+            .requirements
+            .iter()
+            .map(Requirement::needed)
+            .max()
+            .unwrap_or(1);
+        let reasons: String = self
+            .failed
+            .iter()
+            .map(|(node, reason)| format!("; n{node}: {reason}"))
+            .collect();
+        let replicas = self
+            .failed
+            .iter()
+            .map(|(node, reason)| (format!("n{node}"), reason.clone()))
+            .collect_map();
         let detail = quorum_detail(needed, self.answered.len(), replicas);
         Error::new(kind, format!("{text}{reasons}")).with_detail(detail)
     }
@@ -251,7 +312,10 @@ impl Count for Coverage {
     }
 
     fn error(&self) -> Error {
-        self.error_of(ErrorKind::QuorumUnavailable, "some partitions lack enough owners")
+        self.error_of(
+            ErrorKind::QuorumUnavailable,
+            "some partitions lack enough owners",
+        )
     }
 
     fn timeout(&self) -> Error {
@@ -286,19 +350,37 @@ mod tests {
         let mut tally = Tally::new("w", sloppy(3, &[3]));
         assert_eq!(tally.next_fallbacks(), nodes(&[4]));
         // The unavailable owner fails, but its fallback was asked already.
-        assert_eq!(tally.failed(NodeNumber(3), &failure("refused")), Progress::Wait);
+        assert_eq!(
+            tally.failed(NodeNumber(3), &failure("refused")),
+            Progress::Wait
+        );
         assert!(tally.next_fallbacks().is_empty());
-        assert_eq!(tally.failed(NodeNumber(4), &failure("full")), Progress::Wait);
+        assert_eq!(
+            tally.failed(NodeNumber(4), &failure("full")),
+            Progress::Wait
+        );
         assert_eq!(tally.next_fallbacks(), nodes(&[5]));
-        assert_eq!(tally.failed(NodeNumber(1), &failure("slow")), Progress::Wait);
+        assert_eq!(
+            tally.failed(NodeNumber(1), &failure("slow")),
+            Progress::Wait
+        );
         assert_eq!(tally.next_fallbacks(), nodes(&[6]));
         assert_eq!(tally.answered(NodeNumber(2)), Progress::Wait);
         assert_eq!(tally.answered(NodeNumber(5)), Progress::Wait);
         assert_eq!(tally.clone().answered(NodeNumber(6)), Progress::Done);
-        assert_eq!(tally.failed(NodeNumber(6), &failure("refused")), Progress::Impossible);
+        assert_eq!(
+            tally.failed(NodeNumber(6), &failure("refused")),
+            Progress::Impossible
+        );
         let error = tally.error();
         assert_eq!(error.kind(), ErrorKind::QuorumUnavailable);
-        for part in ["owners or fallbacks", "2 answered", "n1: slow", "n4: full", "n6: refused"] {
+        for part in [
+            "owners or fallbacks",
+            "2 answered",
+            "n1: slow",
+            "n4: full",
+            "n6: refused",
+        ] {
             assert!(error.message().contains(part), "{error}");
         }
     }
@@ -358,11 +440,20 @@ mod tests {
         let mut tally = Tally::new("w", requirement(&[(&[1, 2, 3], 2)]));
         assert_eq!(tally.answered(NodeNumber(1)), Progress::Wait);
         assert_eq!(tally.answered(NodeNumber(1)), Progress::Wait);
-        assert_eq!(tally.failed(NodeNumber(2), &failure("refused")), Progress::Wait);
+        assert_eq!(
+            tally.failed(NodeNumber(2), &failure("refused")),
+            Progress::Wait
+        );
         assert_eq!(tally.clone().answered(NodeNumber(3)), Progress::Done);
-        assert_eq!(tally.failed(NodeNumber(3), &failure("slow")), Progress::Impossible);
+        assert_eq!(
+            tally.failed(NodeNumber(3), &failure("slow")),
+            Progress::Impossible
+        );
         let error = tally.error();
-        assert!(error.message().contains("n2: refused") && error.message().contains("n3: slow"), "{error}");
+        assert!(
+            error.message().contains("n2: refused") && error.message().contains("n3: slow"),
+            "{error}"
+        );
     }
 
     #[test]
@@ -373,14 +464,33 @@ mod tests {
 
     #[test]
     fn a_request_to_all_members_fails_only_after_the_last_reply() {
-        let partitions = vec![requirement(&[(&[1, 2, 3], 2)]), requirement(&[(&[2, 3, 4], 2)])];
+        let partitions = vec![
+            requirement(&[(&[1, 2, 3], 2)]),
+            requirement(&[(&[2, 3, 4], 2)]),
+        ];
         let mut coverage = Coverage::new(partitions, (1..=4).map(NodeNumber));
-        assert_eq!(coverage.failed(NodeNumber(2), &failure("refused")), Progress::Wait);
+        assert_eq!(
+            coverage.failed(NodeNumber(2), &failure("refused")),
+            Progress::Wait
+        );
         assert_eq!(coverage.answered(NodeNumber(3)), Progress::Wait);
-        assert_eq!(coverage.failed(NodeNumber(4), &failure("slow")), Progress::Wait);
-        assert_eq!(coverage.clone().failed(NodeNumber(1), &failure("slow")), Progress::Impossible);
+        assert_eq!(
+            coverage.failed(NodeNumber(4), &failure("slow")),
+            Progress::Wait
+        );
+        assert_eq!(
+            coverage.clone().failed(NodeNumber(1), &failure("slow")),
+            Progress::Impossible
+        );
         assert_eq!(coverage.answered(NodeNumber(1)), Progress::Impossible);
-        assert!(coverage.error().message().ends_with("; n2: refused; n4: slow"), "{}", coverage.error());
+        assert!(
+            coverage
+                .error()
+                .message()
+                .ends_with("; n2: refused; n4: slow"),
+            "{}",
+            coverage.error()
+        );
         assert!(Coverage::all(std::iter::empty()).is_met());
     }
 
@@ -393,7 +503,10 @@ mod tests {
         };
         assert_eq!(enough(vec![requirement(&[(&[1, 2, 3], 1)])], 3), 0);
         assert_eq!(enough(vec![requirement(&[(&[1, 2, 3], 2)])], 3), 1);
-        let partitions = vec![requirement(&[(&[1, 2, 3], 2)]), requirement(&[(&[2, 3, 4], 2)])];
+        let partitions = vec![
+            requirement(&[(&[1, 2, 3], 2)]),
+            requirement(&[(&[2, 3, 4], 2)]),
+        ];
         assert_eq!(enough(partitions, 5), 2);
         assert_eq!(enough(vec![requirement(&[(&[1, 2, 3], 3)])], 3), 2);
     }

@@ -47,10 +47,21 @@ struct Turns {
 
 impl AntiEntropy {
     /// Creates the comparer of this node's copies. With an interval of zero it compares only on request.
-    pub(crate) fn new(context: Context, exchange: Exchange, scheduler: Arc<HandoffScheduler>) -> Self {
+    pub(crate) fn new(
+        context: Context,
+        exchange: Exchange,
+        scheduler: Arc<HandoffScheduler>,
+    ) -> Self {
         let interval = Duration::from_millis(context.settings.repair.anti_entropy_interval_ms);
         let began = context.env.now();
-        Self { context, exchange, scheduler, interval, began, turns: Mutex::default() }
+        Self {
+            context,
+            exchange,
+            scheduler,
+            interval,
+            began,
+            turns: Mutex::default(),
+        }
     }
 
     /// Runs until the environment stops.
@@ -65,13 +76,23 @@ impl AntiEntropy {
                 self.context.env.sleep(PAUSE.min(self.interval)).await;
                 continue;
             };
-            let share = self.interval.mul_f64(partitions.len() as f64 / pairs.len().max(1) as f64);
+            let share = self
+                .interval
+                .mul_f64(partitions.len() as f64 / pairs.len().max(1) as f64);
             self.context.env.sleep(share).await;
             let compared = self.compare(peer, &partitions).await;
             let now = self.context.env.now();
             let mut turns = self.turns.lock();
-            turns.tried.extend(partitions.into_iter().map(|partition| ((peer, partition), now)));
-            turns.compared.extend(compared.into_iter().map(|partition| ((peer, partition), now)));
+            turns.tried.extend(
+                partitions
+                    .into_iter()
+                    .map(|partition| ((peer, partition), now)),
+            );
+            turns.compared.extend(
+                compared
+                    .into_iter()
+                    .map(|partition| ((peer, partition), now)),
+            );
         }
     }
 
@@ -80,8 +101,13 @@ impl AntiEntropy {
     pub fn oldest(&self) -> Duration {
         let pairs = self.pairs().unwrap_or_default();
         let turns = self.turns.lock();
-        let times = pairs.iter().map(|pair| turns.compared.get(pair).copied().unwrap_or(self.began));
-        times.min().map(|oldest| self.context.env.now().saturating_duration_since(oldest)).unwrap_or_default()
+        let times = pairs
+            .iter()
+            .map(|pair| turns.compared.get(pair).copied().unwrap_or(self.began));
+        times
+            .min()
+            .map(|oldest| self.context.env.now().saturating_duration_since(oldest))
+            .unwrap_or_default()
     }
 
     /// Every partition of this node, paired with each other owner.
@@ -101,14 +127,28 @@ impl AntiEntropy {
         let mut turns = self.turns.lock();
         turns.tried.retain(|pair, _| pairs.contains(pair));
         turns.compared.retain(|pair, _| pairs.contains(pair));
-        let last =
-            |pair: &Pair| turns.tried.get(pair).max(turns.compared.get(pair)).copied().unwrap_or(self.began);
-        let healthy = pairs.iter().filter(|(peer, _)| self.context.peers.is_healthy(*peer));
+        let last = |pair: &Pair| {
+            turns
+                .tried
+                .get(pair)
+                .max(turns.compared.get(pair))
+                .copied()
+                .unwrap_or(self.began)
+        };
+        let healthy = pairs
+            .iter()
+            .filter(|(peer, _)| self.context.peers.is_healthy(*peer));
         let mut ages: Vec<(Instant, Pair)> = healthy.map(|pair| (last(pair), *pair)).collect();
         ages.sort();
         let (_, (peer, _)) = *ages.first()?;
         let of_peer = ages.into_iter().filter(|(_, (other, _))| *other == peer);
-        Some((peer, of_peer.take(ROOTS).map(|(_, (_, partition))| partition).collect()))
+        Some((
+            peer,
+            of_peer
+                .take(ROOTS)
+                .map(|(_, (_, partition))| partition)
+                .collect(),
+        ))
     }
 
     /// Compares copies with a peer's. Returns the partitions that were compared.
@@ -121,7 +161,11 @@ impl AntiEntropy {
         let roots = self.exchange.roots(peer, partitions, &mut exchanged).await;
         self.scheduler.count(exchanged);
         // A peer that is still building its trees gets its next turn later.
-        for (partition, state) in roots.unwrap_or_default().into_iter().filter(|(_, state)| state.known) {
+        for (partition, state) in roots
+            .unwrap_or_default()
+            .into_iter()
+            .filter(|(_, state)| state.known)
+        {
             if !state.equal {
                 match self.exchange.run(partition, peer).await {
                     Ok(exchanged) => self.scheduler.count(exchanged),
@@ -147,7 +191,10 @@ impl AntiEntropy {
                 Ok(exchanged) => {
                     self.scheduler.count(exchanged);
                     total.add(exchanged);
-                    self.turns.lock().compared.insert((peer, partition), self.context.env.now());
+                    self.turns
+                        .lock()
+                        .compared
+                        .insert((peer, partition), self.context.env.now());
                 }
                 Err(error) => failed = failed.or(Some(error)),
             }

@@ -95,7 +95,10 @@ impl Collector {
         Self {
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             clock_skew_max_ms: settings.limits.clock_skew_ms,
-            retry_ms: settings.limits.record_age_ms.clamp(RETRY_MIN_MS, RETRY_MAX_MS),
+            retry_ms: settings
+                .limits
+                .record_age_ms
+                .clamp(RETRY_MIN_MS, RETRY_MAX_MS),
             state: Mutex::default(),
             gc_participant,
             context,
@@ -106,8 +109,15 @@ impl Collector {
     #[must_use]
     pub fn collected(&self) -> Collected {
         let state = self.state.lock();
-        let pending = state.pending.iter().map(|confirmed| confirmed.request.items.len() as u64).sum();
-        Collected { pending, ..state.counts }
+        let pending = state
+            .pending
+            .iter()
+            .map(|confirmed| confirmed.request.items.len() as u64)
+            .sum();
+        Collected {
+            pending,
+            ..state.counts
+        }
     }
 
     /// Unavailable members, with the number of partitions where they block collection.
@@ -141,17 +151,25 @@ impl Collector {
             }
             // Read again, as a round through much data outlasts epochs and other nodes answer only for the
             // current one.
-            let Ok(topology) = current(self.context.source.as_ref()) else { continue };
+            let Ok(topology) = current(self.context.source.as_ref()) else {
+                continue;
+            };
             if !topology.is_at_rest(partition) {
                 continue;
             }
-            let Some(nodes) = self.driven(&topology, partition) else { continue };
-            let away: Vec<_> = nodes.into_iter().filter(|node| !self.is_reachable(*node)).collect();
+            let Some(nodes) = self.driven(&topology, partition) else {
+                continue;
+            };
+            let away: Vec<_> = nodes
+                .into_iter()
+                .filter(|node| !self.is_reachable(*node))
+                .collect();
             for node in &away {
                 *waits_for.entry(*node).or_insert(0) += 1;
             }
             if away.is_empty() && !self.is_full() {
-                self.look_through(&topology, partition, &mut waits_for).await;
+                self.look_through(&topology, partition, &mut waits_for)
+                    .await;
             }
         }
         self.order_due().await;
@@ -160,7 +178,13 @@ impl Collector {
 
     /// Whether the keys that wait for collection have used up their memory.
     fn is_full(&self) -> bool {
-        let bytes: usize = self.state.lock().pending.iter().map(|confirmed| confirmed.bytes).sum();
+        let bytes: usize = self
+            .state
+            .lock()
+            .pending
+            .iter()
+            .map(|confirmed| confirmed.bytes)
+            .sum();
         bytes as u64 >= self.context.settings.memory().collection
     }
 
@@ -182,7 +206,12 @@ impl Collector {
         (!nodes.is_empty()).then_some(nodes)
     }
 
-    fn drives(&self, topology: &Topology, partition: PartitionId, bucket_settings: &BucketSettings) -> bool {
+    fn drives(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+        bucket_settings: &BucketSettings,
+    ) -> bool {
         topology.owners(partition, bucket_settings).first() == Some(&self.context.replica.number())
     }
 
@@ -194,14 +223,21 @@ impl Collector {
         waits_for: &mut BTreeMap<NodeNumber, u32>,
     ) {
         self.context.replica.gc_schedule.take_due(partition);
-        let (mut after, mut due_ms) =
-            self.state.lock().stopped.remove(&partition).unwrap_or((None, u64::MAX));
+        let (mut after, mut due_ms) = self
+            .state
+            .lock()
+            .stopped
+            .remove(&partition)
+            .unwrap_or((None, u64::MAX));
         let mut stopped = false;
         loop {
             let began = self.context.env.now();
-            let Ok(page) =
-                self.context.replica.page(&PageQuery::of(partition, after.clone(), PAGE_ITEMS, PAGE_BYTES))
-            else {
+            let Ok(page) = self.context.replica.page(&PageQuery::of(
+                partition,
+                after.clone(),
+                PAGE_ITEMS,
+                PAGE_BYTES,
+            )) else {
                 // The copy is damaged or the engine closed; try again much later.
                 due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MAX_MS);
                 break;
@@ -209,7 +245,10 @@ impl Collector {
             let found = self.candidates(topology, partition, &page.items, &mut due_ms);
             self.context.throttle.rest(began).await;
             for (bucket, items) in found {
-                if let Err(node) = self.confirm(topology, partition, bucket, items, &mut due_ms).await {
+                if let Err(node) = self
+                    .confirm(topology, partition, bucket, items, &mut due_ms)
+                    .await
+                {
                     // A member that does not answer now would not answer for the next batch either.
                     stopped = true;
                     *waits_for.entry(node).or_insert(0) += 1;
@@ -221,7 +260,10 @@ impl Collector {
                 self.state.lock().stopped.insert(partition, (after, due_ms));
                 break;
             }
-            after = page.items.last().map(|item| (item.bucket, Bytes::copy_from_slice(&item.key)));
+            after = page
+                .items
+                .last()
+                .map(|item| (item.bucket, Bytes::copy_from_slice(&item.key)));
             if !page.more || after.is_none() {
                 break;
             }
@@ -232,7 +274,10 @@ impl Collector {
             }
         }
         if due_ms < u64::MAX {
-            self.context.replica.gc_schedule.expect_due(partition, due_ms);
+            self.context
+                .replica
+                .gc_schedule
+                .expect_due(partition, due_ms);
         }
     }
 
@@ -249,13 +294,18 @@ impl Collector {
         let now = self.context.replica.clock.now();
         let now_ms = self.context.env.unix_ms();
         for item in items {
-            let Some(bucket_settings) = topology.buckets.get(&item.bucket) else { continue };
+            let Some(bucket_settings) = topology.buckets.get(&item.bucket) else {
+                continue;
+            };
             // Reads report damaged records; skip them here.
-            let Ok(record) = decode(&item.record) else { continue };
+            let Ok(record) = decode(&item.record) else {
+                continue;
+            };
             if !self.drives(topology, partition, bucket_settings) {
                 continue;
             }
-            let Some(collect) = collectable(&record, bucket_settings.resolver == Resolver::Lww, now_ms)
+            let Some(collect) =
+                collectable(&record, bucket_settings.resolver == Resolver::Lww, now_ms)
             else {
                 let expiries = record.siblings.iter().filter_map(|sibling| sibling.expires);
                 if let Some(next_expiry) = expiries.filter(|expires| *expires > now_ms).min() {
@@ -270,7 +320,11 @@ impl Collector {
             }
             // A slice would keep its whole page in memory.
             let key = Bytes::copy_from_slice(&item.key);
-            let settled = SettledItem { key, hash: record.hash().0, truncate: collect == Collect::Truncate };
+            let settled = SettledItem {
+                key,
+                hash: record.hash().0,
+                truncate: collect == Collect::Truncate,
+            };
             if let Some((bucket, batch)) = found.last_mut()
                 && *bucket == item.bucket
                 && batch.len() < BATCH
@@ -295,15 +349,25 @@ impl Collector {
         items: Vec<SettledItem>,
         due_ms: &mut u64,
     ) -> Result<(), NodeNumber> {
-        let Some(bucket_settings) = topology.buckets.get(&bucket) else { return Ok(()) };
-        let mut request =
-            GcRequest { epoch: topology.epoch, partition, bucket, confirmed: None, order: None, items };
+        let Some(bucket_settings) = topology.buckets.get(&bucket) else {
+            return Ok(());
+        };
+        let mut request = GcRequest {
+            epoch: topology.epoch,
+            partition,
+            bucket,
+            confirmed: None,
+            order: None,
+            items,
+        };
         let mut latest = Time::default();
         let mut behind_ms = 0;
         for node in self.confirmers(topology, partition, bucket_settings) {
             let asked_ms = self.context.replica.clock.now().unix_ms();
             let GcReplies { answers, now } = self.ask(node, &request).await.map_err(|_| node)?;
-            let ahead_ms = now.unix_ms().saturating_sub(self.context.replica.clock.now().unix_ms());
+            let ahead_ms = now
+                .unix_ms()
+                .saturating_sub(self.context.replica.clock.now().unix_ms());
             behind_ms = asked_ms.saturating_sub(now.unix_ms()).max(behind_ms);
             if ahead_ms.max(behind_ms) > self.clock_skew_max_ms {
                 return Err(node);
@@ -327,9 +391,20 @@ impl Collector {
         let past = self.context.replica.clock.past(latest);
         let past = Time::from_unix_ms(past.unix_ms().saturating_add(behind_ms));
         planted!(CollectWithoutWaiting => let past = Time::default());
-        let holder_set = topology.replica_set(partition, bucket_settings).holder_set();
-        let bytes = request.items.iter().map(|item| 2 * size_of::<SettledItem>() + item.key.len()).sum();
-        self.state.lock().pending.push_back(Confirmed { past, holder_set, request, bytes });
+        let holder_set = topology
+            .replica_set(partition, bucket_settings)
+            .holder_set();
+        let bytes = request
+            .items
+            .iter()
+            .map(|item| 2 * size_of::<SettledItem>() + item.key.len())
+            .sum();
+        self.state.lock().pending.push_back(Confirmed {
+            past,
+            holder_set,
+            request,
+            bytes,
+        });
         Ok(())
     }
 
@@ -348,16 +423,23 @@ impl Collector {
             self.gc_participant.answer(request).await?
         } else {
             let deadline = self.context.env.deadline(self.peer_timeout);
-            self.context.peers.call(node, Request::Collect(request.clone()), deadline).await?.into_result()?
+            self.context
+                .peers
+                .call(node, Request::Collect(request.clone()), deadline)
+                .await?
+                .into_result()?
         };
         match response {
             Response::Collected { answers, now } if answers.len() == request.items.len() => {
                 Ok(GcReplies { answers, now })
             }
-            Response::StaleEpoch { .. } | Response::NotOwner { .. } => {
-                Err(Error::new(ErrorKind::QuorumUnavailable, format!("n{node} is at another epoch")))
-            }
-            _ => Err(Error::corrupt("unexpected answer to a request to collect deleted keys")),
+            Response::StaleEpoch { .. } | Response::NotOwner { .. } => Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                format!("n{node} is at another epoch"),
+            )),
+            _ => Err(Error::corrupt(
+                "unexpected answer to a request to collect deleted keys",
+            )),
         }
     }
 
@@ -367,8 +449,13 @@ impl Collector {
             let confirmed = {
                 let mut state = self.state.lock();
                 let now = self.context.replica.clock.now();
-                let due = state.pending.iter().position(|confirmed| confirmed.past <= now);
-                let Some(confirmed) = due.and_then(|at| state.pending.remove(at)) else { return };
+                let due = state
+                    .pending
+                    .iter()
+                    .position(|confirmed| confirmed.past <= now);
+                let Some(confirmed) = due.and_then(|at| state.pending.remove(at)) else {
+                    return;
+                };
                 state.ordered += confirmed.request.items.len();
                 confirmed
             };
@@ -376,7 +463,10 @@ impl Collector {
             let keys = confirmed.request.items.len();
             if !self.order(confirmed).await {
                 let retry_at_ms = self.context.env.unix_ms() + self.retry_ms;
-                self.context.replica.gc_schedule.expect_due(partition, retry_at_ms);
+                self.context
+                    .replica
+                    .gc_schedule
+                    .expect_due(partition, retry_at_ms);
             }
             self.state.lock().ordered -= keys;
         }
@@ -385,10 +475,21 @@ impl Collector {
     /// Tells the owners to collect keys, this node last. While it still has a record, it can restore it to
     /// the others if one owner refuses. Returns whether all keys were collected.
     async fn order(&self, confirmed: Confirmed) -> bool {
-        let Confirmed { mut request, holder_set, .. } = confirmed;
-        let Ok(topology) = current(self.context.source.as_ref()) else { return false };
-        let Some(bucket_settings) = topology.buckets.get(&request.bucket) else { return true };
-        if topology.replica_set(request.partition, bucket_settings).holder_set() != holder_set
+        let Confirmed {
+            mut request,
+            holder_set,
+            ..
+        } = confirmed;
+        let Ok(topology) = current(self.context.source.as_ref()) else {
+            return false;
+        };
+        let Some(bucket_settings) = topology.buckets.get(&request.bucket) else {
+            return true;
+        };
+        if topology
+            .replica_set(request.partition, bucket_settings)
+            .holder_set()
+            != holder_set
             || !self.drives(&topology, request.partition, bucket_settings)
         {
             return false;
@@ -399,7 +500,10 @@ impl Collector {
         let asked = request.items.len();
         let owners = topology.owners(request.partition, bucket_settings);
         // A down owner would keep its record, and the others would need theirs back.
-        if owners.iter().any(|owner| self.context.peers.is_down(*owner)) {
+        if owners
+            .iter()
+            .any(|owner| self.context.peers.is_down(*owner))
+        {
             return false;
         }
         // Fallback nodes confirm once more. Only when their own clocks have passed the wait can no older
@@ -408,13 +512,26 @@ impl Collector {
             if owners.contains(&node) {
                 continue;
             }
-            let Ok(GcReplies { answers, .. }) = self.ask(node, &request).await else { return false };
+            let Ok(GcReplies { answers, .. }) = self.ask(node, &request).await else {
+                return false;
+            };
             keep_confirmed(&mut request, &answers);
         }
         let mut collected = Nodes::new();
-        let until = self.context.replica.clock.now().unix_ms().saturating_add(self.peer_timeout_ms());
+        let until = self
+            .context
+            .replica
+            .clock
+            .now()
+            .unix_ms()
+            .saturating_add(self.peer_timeout_ms());
         request.order = Some(Time::from_unix_ms(until));
-        for owner in owners.iter().copied().filter(|owner| *owner != me).chain([me]) {
+        for owner in owners
+            .iter()
+            .copied()
+            .filter(|owner| *owner != me)
+            .chain([me])
+        {
             if request.items.is_empty() {
                 return false;
             }
@@ -438,11 +555,26 @@ impl Collector {
     }
 
     /// Adds hints for the keys that got this answer, so that the given nodes receive this node's record.
-    fn add_hints(&self, request: &GcRequest, answers: &[Confirmation], of: Confirmation, to: &[NodeNumber]) {
-        let keys = request.items.iter().zip(answers).filter(|(_, answer)| **answer == of);
+    fn add_hints(
+        &self,
+        request: &GcRequest,
+        answers: &[Confirmation],
+        of: Confirmation,
+        to: &[NodeNumber],
+    ) {
+        let keys = request
+            .items
+            .iter()
+            .zip(answers)
+            .filter(|(_, answer)| **answer == of);
         for (item, _) in keys {
-            for node in to.iter().filter(|node| **node != self.context.replica.number()) {
-                self.context.hints.note(*node, request.partition, request.bucket, &item.key);
+            for node in to
+                .iter()
+                .filter(|node| **node != self.context.replica.number())
+            {
+                self.context
+                    .hints
+                    .note(*node, request.partition, request.bucket, &item.key);
             }
         }
     }

@@ -121,7 +121,10 @@ impl CrossDcReplicator {
     pub fn remote_dc_of(&self, node: NodeNumber) -> Option<String> {
         let topology = current(self.context.source.as_ref()).ok()?;
         let own = topology.data_centre_of(self.context.replica.number());
-        topology.data_centre_of(node).filter(|theirs| Some(*theirs) != own).map(str::to_owned)
+        topology
+            .data_centre_of(node)
+            .filter(|theirs| Some(*theirs) != own)
+            .map(str::to_owned)
     }
 
     /// Totals since the start.
@@ -148,7 +151,8 @@ impl CrossDcReplicator {
     /// same records twice, and exceed the rate limit.
     #[must_use]
     pub fn is_behind(&self, owner: NodeNumber) -> bool {
-        self.context.hints.pending_hint_count(owner) >= BACKLOG_HINTS && self.remote_dc_of(owner).is_some()
+        self.context.hints.pending_hint_count(owner) >= BACKLOG_HINTS
+            && self.remote_dc_of(owner).is_some()
     }
 
     /// Ships the pending hints of a data centre's healthy owners, unless another task is doing so.
@@ -182,29 +186,48 @@ impl CrossDcReplicator {
     /// The healthy owners of a data centre with pending hints, without those that are being skipped.
     fn owners(&self, dc: &str) -> BTreeSet<NodeNumber> {
         let refusing = self.with(dc, |dc| dc.refusing.clone()).unwrap_or_default();
-        let owners = self.context.hints.owners().into_iter().filter(|owner| !refusing.contains_key(owner));
+        let owners = self
+            .context
+            .hints
+            .owners()
+            .into_iter()
+            .filter(|owner| !refusing.contains_key(owner));
         let is_in_dc = |owner: &NodeNumber| self.remote_dc_of(*owner).as_deref() == Some(dc);
-        owners.filter(|owner| self.context.peers.is_healthy(*owner) && is_in_dc(owner)).collect()
+        owners
+            .filter(|owner| self.context.peers.is_healthy(*owner) && is_in_dc(owner))
+            .collect()
     }
 
     /// Chooses the node that forwards to the others: the one with the most hints, as it needs most of the
     /// records itself.
     fn relay(&self, dc: &str, owners: &BTreeSet<NodeNumber>) -> Option<NodeNumber> {
         let failed = self.with(dc, |dc| dc.failed).flatten();
-        let fitness =
-            |owner: &NodeNumber| (Some(*owner) != failed, self.context.hints.pending_hint_count(*owner));
+        let fitness = |owner: &NodeNumber| {
+            (
+                Some(*owner) != failed,
+                self.context.hints.pending_hint_count(*owner),
+            )
+        };
         owners.iter().copied().max_by_key(fitness)
     }
 
     async fn ship(&self, dc: &str) -> Round {
-        let refused = self.with(dc, |dc| !dc.refusing.is_empty()).unwrap_or_default();
-        let mut round = if refused { Round::Refused } else { Round::Delivered };
+        let refused = self
+            .with(dc, |dc| !dc.refusing.is_empty())
+            .unwrap_or_default();
+        let mut round = if refused {
+            Round::Refused
+        } else {
+            Round::Delivered
+        };
         let mut in_flight: VecDeque<InFlightShipment> = VecDeque::new();
         let mut after: Option<RecordKey> = None;
         loop {
             // Chosen again for each page, so that an owner that has recovered takes part.
             let owners = self.owners(dc);
-            let Some(relay) = self.relay(dc, &owners) else { break };
+            let Some(relay) = self.relay(dc, &owners) else {
+                break;
+            };
             let (pending, last) = self.pending_keys(&owners, after.as_ref());
             for cargo in self.pack(dc, pending, &mut round) {
                 if in_flight.len() == WINDOW
@@ -241,18 +264,30 @@ impl CrossDcReplicator {
         owners: &BTreeSet<NodeNumber>,
         after: Option<&RecordKey>,
     ) -> (BTreeMap<RecordKey, KeyHints>, Option<RecordKey>) {
-        let key_of =
-            |hint: &Hint| RecordKey { partition: hint.partition, bucket: hint.bucket, key: hint.key.clone() };
+        let key_of = |hint: &Hint| RecordKey {
+            partition: hint.partition,
+            bucket: hint.bucket,
+            key: hint.key.clone(),
+        };
         let mut bound: Option<RecordKey> = None;
         let mut pages = Vec::new();
         for owner in owners {
-            let from = after.map(|RecordKey { partition, bucket, key }| Hint {
-                owner: *owner,
-                partition: *partition,
-                bucket: *bucket,
-                key: key.clone(),
-            });
-            let page = self.context.hints.pending_hints(*owner, from.as_ref(), PAGE);
+            let from = after.map(
+                |RecordKey {
+                     partition,
+                     bucket,
+                     key,
+                 }| Hint {
+                    owner: *owner,
+                    partition: *partition,
+                    bucket: *bucket,
+                    key: key.clone(),
+                },
+            );
+            let page = self
+                .context
+                .hints
+                .pending_hints(*owner, from.as_ref(), PAGE);
             if page.len() == PAGE
                 && let Some((last, _)) = page.last()
             {
@@ -274,7 +309,12 @@ impl CrossDcReplicator {
     }
 
     /// Reads the records and splits them into shipments.
-    fn pack(&self, dc: &str, pending: BTreeMap<RecordKey, KeyHints>, round: &mut Round) -> Vec<Cargo> {
+    fn pack(
+        &self,
+        dc: &str,
+        pending: BTreeMap<RecordKey, KeyHints>,
+        round: &mut Round,
+    ) -> Vec<Cargo> {
         let heard = self.with(dc, |dc| dc.heard).unwrap_or_default();
         let mut shipments: Vec<Cargo> = Vec::new();
         for (RecordKey { key, .. }, hints) in pending {
@@ -282,7 +322,11 @@ impl CrossDcReplicator {
             let mut found = None;
             for (hint, noted) in hints.into_iter().take(SHIPMENT_OWNERS_MAX) {
                 match self.context.resolve(&hint, noted, heard) {
-                    Ok(HintState::Record { route, captured, record }) => {
+                    Ok(HintState::Record {
+                        route,
+                        captured,
+                        record,
+                    }) => {
                         found = Some((route, captured, record));
                         due.push((hint, noted));
                     }
@@ -290,10 +334,15 @@ impl CrossDcReplicator {
                     Ok(HintState::Forgotten) | Err(_) => *round = Round::Refused,
                 }
             }
-            let Some((route, captured, record)) = found else { continue };
+            let Some((route, captured, record)) = found else {
+                continue;
+            };
             let bytes = key.len() + record.len();
             let owners: Vec<_> = due.iter().map(|(hint, _)| hint.owner).collect();
-            if shipments.last().is_none_or(|last| last.raw_bytes + bytes > SHIPMENT_BYTES) {
+            if shipments
+                .last()
+                .is_none_or(|last| last.raw_bytes + bytes > SHIPMENT_BYTES)
+            {
                 shipments.push(Cargo::default());
             }
             let cargo = shipments.last_mut().expect("there is a shipment with room");
@@ -304,7 +353,11 @@ impl CrossDcReplicator {
             {
                 last.batch.records.push((key, record));
             } else {
-                let batch = Ingest { route, captured, records: vec![(key, record)] };
+                let batch = Ingest {
+                    route,
+                    captured,
+                    records: vec![(key, record)],
+                };
                 cargo.batches.push(ShippedBatch { owners, batch });
             }
             cargo.raw_bytes += bytes;
@@ -316,30 +369,62 @@ impl CrossDcReplicator {
     fn send(&self, relay: NodeNumber, cargo: Cargo) -> Result<(usize, InFlightShipment)> {
         let shipment = Shipment::pack(&cargo.batches)?;
         let bytes = shipment.packed_bytes();
-        self.records.fetch_add(cargo.hints.len() as u64, Ordering::Relaxed);
+        self.records
+            .fetch_add(cargo.hints.len() as u64, Ordering::Relaxed);
         self.bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.raw_bytes.fetch_add(cargo.raw_bytes as u64, Ordering::Relaxed);
+        self.raw_bytes
+            .fetch_add(cargo.raw_bytes as u64, Ordering::Relaxed);
         let (sender, reply) = oneshot::channel();
         // Twice the timeout, as the relay waits one timeout for the other owners.
         let deadline = self.context.env.deadline(self.peer_timeout * 2);
         let done = Box::new(move |reply| drop(sender.send(reply)));
-        self.context.peers.submit(relay, Request::Ship(shipment), deadline, done);
-        Ok((bytes, InFlightShipment { relay, hints: cargo.hints, reply }))
+        self.context
+            .peers
+            .submit(relay, Request::Ship(shipment), deadline, done);
+        Ok((
+            bytes,
+            InFlightShipment {
+                relay,
+                hints: cargo.hints,
+                reply,
+            },
+        ))
     }
 
     /// Waits for the answer to a shipment and removes the confirmed hints.
     async fn finish(&self, dc: &str, sent: InFlightShipment, round: Round) -> Round {
         let closed = || Error::new(ErrorKind::Closed, "the request was dropped");
-        let reply = sent.reply.await.unwrap_or_else(|_| Err(closed())).and_then(Response::into_result);
+        let reply = sent
+            .reply
+            .await
+            .unwrap_or_else(|_| Err(closed()))
+            .and_then(Response::into_result);
         let (confirmed, epoch, now) = match reply {
-            Ok(Response::Shipped { confirmed, epoch, now }) => (confirmed, epoch, now),
+            Ok(Response::Shipped {
+                confirmed,
+                epoch,
+                now,
+            }) => (confirmed, epoch, now),
             Ok(Response::StaleEpoch { epoch }) => {
                 self.catch_up(epoch).await;
-                return if round == Round::Halted { round } else { Round::Refused };
+                return if round == Round::Halted {
+                    round
+                } else {
+                    Round::Refused
+                };
             }
             // Only this shipment is refused: go on with the others.
-            Err(error) if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Corruption) => {
-                return if round == Round::Halted { round } else { Round::Refused };
+            Err(error)
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidArgument | ErrorKind::Corruption
+                ) =>
+            {
+                return if round == Round::Halted {
+                    round
+                } else {
+                    Round::Refused
+                };
             }
             _ => {
                 self.with(dc, |dc| dc.failed = Some(sent.relay));
@@ -366,23 +451,33 @@ impl CrossDcReplicator {
         let until = self.context.env.now() + REFUSAL_PAUSE;
         self.with(dc, |dc| {
             dc.heard = dc.heard.max(now);
-            dc.refusing.extend(lack.difference(&took).map(|owner| (*owner, until)));
+            dc.refusing
+                .extend(lack.difference(&took).map(|owner| (*owner, until)));
         });
         self.catch_up(epoch).await;
-        if round == Round::Halted { round } else { Round::Refused }
+        if round == Round::Halted {
+            round
+        } else {
+            Round::Refused
+        }
     }
 
     async fn catch_up(&self, epoch: Epoch) {
         if current(self.context.source.as_ref()).is_ok_and(|topology| topology.epoch < epoch) {
             // Perhaps no reachable member has that epoch yet; the next round tries again.
-            let _fetched =
-                self.context.source.refresh(epoch, self.context.env.deadline(self.peer_timeout)).await;
+            let _fetched = self
+                .context
+                .source
+                .refresh(epoch, self.context.env.deadline(self.peer_timeout))
+                .await;
         }
     }
 
     async fn keep_pace(&self, dc: &str, bytes: usize) {
         let now = self.context.env.now();
-        let wait = self.with(dc, |dc| dc.pace.spend(bytes, now)).unwrap_or_default();
+        let wait = self
+            .with(dc, |dc| dc.pace.spend(bytes, now))
+            .unwrap_or_default();
         if !wait.is_zero() {
             self.context.env.sleep(wait).await;
         }

@@ -55,7 +55,9 @@ impl Drain {
 
     fn copies(&self) -> BTreeSet<(PartitionId, CopyNumber)> {
         let copies = self.context.replica.fallbacks().all().into_iter();
-        copies.map(|(partition, copy)| (partition, copy.generation)).collect()
+        copies
+            .map(|(partition, copy)| (partition, copy.generation))
+            .collect()
     }
 
     fn tell(
@@ -64,7 +66,8 @@ impl Drain {
         reported: &mut BTreeSet<(PartitionId, CopyNumber)>,
     ) {
         for (partition, _) in copies.difference(reported) {
-            let detail = format!("partition {partition}: storing writes here for unavailable owners");
+            let detail =
+                format!("partition {partition}: storing writes here for unavailable owners");
             self.publish(EventKind::FallbackStarted, detail);
         }
         reported.clone_from(copies);
@@ -88,14 +91,25 @@ impl Drain {
         let mut lacking: BTreeMap<NodeNumber, Vec<PartitionId>> = BTreeMap::new();
         for (partition, _) in copies {
             // Taken before the first record is read, so that any later write changes the mark.
-            let Some(mark) = self.context.replica.fallbacks().mark(*partition) else { continue };
-            let Ok(owners) = self.owners(*partition) else { continue };
-            let fresh = || Handed { mark, owners: BTreeMap::new(), sent: 0 };
+            let Some(mark) = self.context.replica.fallbacks().mark(*partition) else {
+                continue;
+            };
+            let Ok(owners) = self.owners(*partition) else {
+                continue;
+            };
+            let fresh = || Handed {
+                mark,
+                owners: BTreeMap::new(),
+                sent: 0,
+            };
             let so_far = handed.entry(*partition).or_insert_with(fresh);
             if so_far.mark != mark {
                 *so_far = fresh();
             }
-            for owner in owners.iter().filter(|owner| !so_far.owners.contains_key(owner)) {
+            for owner in owners
+                .iter()
+                .filter(|owner| !so_far.owners.contains_key(owner))
+            {
                 lacking.entry(*owner).or_default().push(*partition);
             }
         }
@@ -134,7 +148,11 @@ impl Drain {
         let before = self.exchange.persist(owner).await?;
         let mut taken = Vec::with_capacity(partitions.len());
         for partition in partitions {
-            match self.exchange.hand_over(CopyId::fallback(*partition), None, owner).await {
+            match self
+                .exchange
+                .hand_over(CopyId::fallback(*partition), None, owner)
+                .await
+            {
                 Ok(sent) => taken.push((*partition, sent)),
                 Err(error) if !self.context.peers.is_healthy(owner) => return Err(error),
                 // Other copies may still succeed.
@@ -154,18 +172,27 @@ impl Drain {
     }
 
     fn own_memory(&self) -> Memory {
-        Memory { losses: self.context.replica.copies().losses(), ..Memory::default() }
+        Memory {
+            losses: self.context.replica.copies().losses(),
+            ..Memory::default()
+        }
     }
 
     /// The current `Memory` of the owners of fully handed-over copies, asked once each. Unreachable owners
     /// are missing.
-    async fn memories(&self, handed: &BTreeMap<PartitionId, Handed>) -> BTreeMap<NodeNumber, Memory> {
+    async fn memories(
+        &self,
+        handed: &BTreeMap<PartitionId, Handed>,
+    ) -> BTreeMap<NodeNumber, Memory> {
         let whole = |(partition, so_far): &(&PartitionId, &Handed)| {
             self.owners(**partition)
                 .is_ok_and(|owners| owners.iter().all(|owner| so_far.owners.contains_key(owner)))
         };
-        let asked: BTreeSet<NodeNumber> =
-            handed.iter().filter(whole).flat_map(|(_, so_far)| so_far.owners.keys().copied()).collect();
+        let asked: BTreeSet<NodeNumber> = handed
+            .iter()
+            .filter(whole)
+            .flat_map(|(_, so_far)| so_far.owners.keys().copied())
+            .collect();
         let mut memories = BTreeMap::new();
         for owner in asked {
             if owner == self.context.replica.number() {
@@ -187,15 +214,25 @@ impl Drain {
         handed: &mut BTreeMap<PartitionId, Handed>,
         memories: &BTreeMap<NodeNumber, Memory>,
     ) -> Result<()> {
-        let Some(so_far) = handed.get_mut(&partition) else { return Ok(()) };
+        let Some(so_far) = handed.get_mut(&partition) else {
+            return Ok(());
+        };
         let owners = self.owners(partition)?;
-        so_far.owners.retain(|owner, before| memories.get(owner).is_none_or(|now| now == before));
-        let lacking: BTreeSet<_> =
-            owners.iter().copied().filter(|owner| !so_far.owners.contains_key(owner)).collect();
+        so_far
+            .owners
+            .retain(|owner, before| memories.get(owner).is_none_or(|now| now == before));
+        let lacking: BTreeSet<_> = owners
+            .iter()
+            .copied()
+            .filter(|owner| !so_far.owners.contains_key(owner))
+            .collect();
         let mark = so_far.mark;
         let sent = so_far.sent;
         if !lacking.is_empty() {
-            self.context.replica.fallbacks().note_lacking(partition, mark, lacking);
+            self.context
+                .replica
+                .fallbacks()
+                .note_lacking(partition, mark, lacking);
             return Ok(());
         }
         if !owners.iter().all(|owner| memories.contains_key(owner)) {
@@ -207,8 +244,10 @@ impl Drain {
             self.context.replica.engine().as_ref(),
         )? {
             handed.remove(&partition);
-            let detail =
-                format!("partition {partition}: {sent} records sent, {} owners are up to date", owners.len());
+            let detail = format!(
+                "partition {partition}: {sent} records sent, {} owners are up to date",
+                owners.len()
+            );
             self.publish(EventKind::FallbackDrained, detail);
         }
         Ok(())
@@ -219,11 +258,21 @@ impl Drain {
         let topology = current(self.context.source.as_ref())?;
         let mut owners = BTreeSet::new();
         // A fallback copy exists for the owners that are down, so only a departing node gives them up.
-        let departs = topology.departing.contains_key(&self.context.replica.number());
+        let departs = topology
+            .departing
+            .contains_key(&self.context.replica.number());
         let is_given_up = |node| departs && self.context.peers.is_down(node);
-        for bucket in self.context.replica.buckets_in(CopyId::fallback(partition))? {
+        for bucket in self
+            .context
+            .replica
+            .buckets_in(CopyId::fallback(partition))?
+        {
             if let Some(bucket) = topology.buckets.get(&bucket) {
-                owners.extend(topology.replica_set(partition, bucket).recipients(&is_given_up));
+                owners.extend(
+                    topology
+                        .replica_set(partition, bucket)
+                        .recipients(&is_given_up),
+                );
             }
         }
         Ok(owners)

@@ -88,8 +88,14 @@ struct LastSync {
 
 impl Default for Syncs {
     fn default() -> Self {
-        let last = LastSync { number: 0, result: Ok(Memory::default()) };
-        Self { begun: AtomicU64::new(0), last: last.into() }
+        let last = LastSync {
+            number: 0,
+            result: Ok(Memory::default()),
+        };
+        Self {
+            begun: AtomicU64::new(0),
+            last: last.into(),
+        }
     }
 }
 
@@ -100,7 +106,10 @@ impl Syncs {
         let mut last = self.last.lock().await;
         if last.number <= begun {
             let number = self.begun.fetch_add(1, Ordering::AcqRel) + 1;
-            *last = LastSync { number, result: ask.await };
+            *last = LastSync {
+                number,
+                result: ask.await,
+            };
         }
         last.result.clone()
     }
@@ -120,7 +129,10 @@ impl Exchange {
     /// Creates an exchange for this node's copies.
     pub(crate) fn new(context: Context) -> Self {
         let settings = Arc::clone(&context.settings);
-        let remote_pace = Pace::new(settings.repair.cross_dc_bytes_per_second_max, context.env.now());
+        let remote_pace = Pace::new(
+            settings.repair.cross_dc_bytes_per_second_max,
+            context.env.now(),
+        );
         Self {
             syncs: Arc::default(),
             context,
@@ -148,7 +160,9 @@ impl Exchange {
         partition: PartitionId,
         peer: NodeNumber,
     ) -> BTreeSet<BucketId> {
-        self.context.replica.shared_buckets(topology, partition, peer)
+        self.context
+            .replica
+            .shared_buckets(topology, partition, peer)
     }
 
     /// Sends a request and counts the bytes both ways.
@@ -170,12 +184,24 @@ impl Exchange {
 
     pub(super) async fn call(&self, peer: NodeNumber, request: Request) -> Result<Response> {
         let deadline = self.context.env.deadline(self.peer_timeout);
-        match self.context.peers.call(peer, request, deadline).await.and_then(Response::into_result)? {
+        match self
+            .context
+            .peers
+            .call(peer, request, deadline)
+            .await
+            .and_then(Response::into_result)?
+        {
             Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
                 // Perhaps no reachable member has that epoch yet; the next try asks again.
-                let _fetched =
-                    self.context.source.refresh(epoch, self.context.env.deadline(self.peer_timeout)).await;
-                Err(Error::new(ErrorKind::QuorumUnavailable, format!("{peer} is at epoch {epoch:?}")))
+                let _fetched = self
+                    .context
+                    .source
+                    .refresh(epoch, self.context.env.deadline(self.peer_timeout))
+                    .await;
+                Err(Error::new(
+                    ErrorKind::QuorumUnavailable,
+                    format!("{peer} is at epoch {epoch:?}"),
+                ))
             }
             response => Ok(response),
         }
@@ -196,7 +222,10 @@ impl Exchange {
             return Err(control::unexpected_reply("a request to sync its disk"));
         };
         match control::accept_reply(control::decode(&bytes)?)? {
-            Kind::PersistReply(reply) => Ok(Memory { start: reply.start, losses: reply.losses }),
+            Kind::PersistReply(reply) => Ok(Memory {
+                start: reply.start,
+                losses: reply.losses,
+            }),
             _ => Err(control::unexpected_reply("a request to sync its disk")),
         }
     }
@@ -218,7 +247,8 @@ impl Exchange {
     /// Whether a member is in another data centre.
     pub(super) fn is_remote(&self, peer: NodeNumber) -> bool {
         let me = self.context.replica.number();
-        self.topology().is_ok_and(|topology| topology.data_centre_of(peer) != topology.data_centre_of(me))
+        self.topology()
+            .is_ok_and(|topology| topology.data_centre_of(peer) != topology.data_centre_of(me))
     }
 
     /// Counts bytes exchanged with a member, and waits until the rate limit allows the next request to it.
@@ -252,6 +282,9 @@ mod tests {
         };
         // The second and third call begin during the first request, which may not cover their writes.
         let (first, second, third) = tokio::join!(biased; next(), next(), next());
-        assert_eq!([first, second, third].map(|memory| memory.unwrap().start), [1, 2, 2]);
+        assert_eq!(
+            [first, second, third].map(|memory| memory.unwrap().start),
+            [1, 2, 2]
+        );
     }
 }

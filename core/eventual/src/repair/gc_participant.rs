@@ -23,7 +23,9 @@ pub(super) struct GcReplies {
 pub(super) fn keep_confirmed(request: &mut GcRequest, answers: &[Confirmation]) -> usize {
     let before = request.items.len();
     let mut answers = answers.iter();
-    request.items.retain(|_| answers.next() == Some(&Confirmation::Yes));
+    request
+        .items
+        .retain(|_| answers.next() == Some(&Confirmation::Yes));
     before - request.items.len()
 }
 
@@ -33,7 +35,11 @@ fn settled(request: &GcRequest, item: &SettledItem, lww: bool) -> Settled {
         bucket: request.bucket,
         key: item.key.clone(),
         hash: RecordHash(item.hash),
-        collect: if item.truncate { Collect::Truncate } else { Collect::Remove },
+        collect: if item.truncate {
+            Collect::Truncate
+        } else {
+            Collect::Remove
+        },
         lww,
     }
 }
@@ -68,21 +74,35 @@ impl GcParticipant {
         let Some(settings) = topology.buckets.get(&request.bucket) else {
             return Ok(Response::NotOwner { epoch });
         };
-        let astray =
-            |item: &&SettledItem| topology.partition_of(request.bucket, &item.key) != request.partition;
-        if request.items.iter().any(|item| item.key.is_empty() || astray(&item)) {
+        let astray = |item: &&SettledItem| {
+            topology.partition_of(request.bucket, &item.key) != request.partition
+        };
+        if request
+            .items
+            .iter()
+            .any(|item| item.key.is_empty() || astray(&item))
+        {
             let text = format!("a key is not in partition {}", request.partition);
             return Err(Error::invalid(text));
         }
         let me = self.context.replica.number();
-        let stands_in = || topology.replica_set(request.partition, settings).may_hold().contains(&me);
+        let stands_in = || {
+            topology
+                .replica_set(request.partition, settings)
+                .may_hold()
+                .contains(&me)
+        };
         let role = CopyRole::of(me, &topology, request.partition, settings, true)
             .or_else(|| stands_in().then_some(CopyRole::Fallback));
-        let Some(role) = role.filter(|role| request.order.is_none() || *role == CopyRole::Owner) else {
+        let Some(role) = role.filter(|role| request.order.is_none() || *role == CopyRole::Owner)
+        else {
             return Ok(Response::NotOwner { epoch });
         };
         if role == CopyRole::Fallback && self.has_stray_copy(&topology, request) {
-            let text = format!("this node has not handed over partition {} yet", request.partition);
+            let text = format!(
+                "this node has not handed over partition {} yet",
+                request.partition
+            );
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         let mut answers = Vec::with_capacity(request.items.len());
@@ -128,7 +148,13 @@ impl GcParticipant {
                 }
                 (Some(confirmed), Some(_), _) => {
                     let collected = self.context.replica.collect(settled, confirmed);
-                    collected.map(|done| if done { Confirmation::Yes } else { Confirmation::No })
+                    collected.map(|done| {
+                        if done {
+                            Confirmation::Yes
+                        } else {
+                            Confirmation::No
+                        }
+                    })
                 }
                 (Some(confirmed), None, CopyRole::Fallback) => {
                     self.context.replica.confirms_past(settled, confirmed)

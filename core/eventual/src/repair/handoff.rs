@@ -65,7 +65,11 @@ impl Handoff {
     pub(crate) fn new(context: Context) -> Self {
         let settings = Arc::clone(&context.settings);
         let peer_timeout = Duration::from_millis(settings.timeouts.peer_ms);
-        Self { context, window: settings.repair.handoff_in_flight_max, peer_timeout }
+        Self {
+            context,
+            window: settings.repair.handoff_in_flight_max,
+            peer_timeout,
+        }
     }
 
     /// Delivers all hints of an owner. Batches that the owner refused are sent a second time.
@@ -91,8 +95,11 @@ impl Handoff {
         let newer = flight.epoch.lock().take();
         if let Some(epoch) = newer {
             // Perhaps no reachable member has that epoch yet; the next round tries again.
-            let _fetched =
-                self.context.source.refresh(epoch, self.context.env.deadline(self.peer_timeout)).await;
+            let _fetched = self
+                .context
+                .source
+                .refresh(epoch, self.context.env.deadline(self.peer_timeout))
+                .await;
         }
         let halted = flight.halted.load(Ordering::Acquire);
         let refused = flight.refused.load(Ordering::Acquire);
@@ -108,7 +115,10 @@ impl Handoff {
     async fn pass(&self, owner: NodeNumber, flight: &Arc<Flight>) {
         let mut after: Option<Hint> = None;
         while !flight.halted.load(Ordering::Acquire) {
-            let page = self.context.hints.pending_hints(owner, after.as_ref(), PAGE);
+            let page = self
+                .context
+                .hints
+                .pending_hints(owner, after.as_ref(), PAGE);
             let Some((last, _)) = page.last() else { break };
             after = Some(last.clone());
             self.send_page(owner, page, flight).await;
@@ -125,9 +135,19 @@ impl Handoff {
         let mut is_unreadable = false;
         for (number, (hint, noted)) in (1..).zip(page) {
             let full = match self.context.resolve(&hint, noted, flight.heard()) {
-                Ok(HintState::Record { route, captured, record }) => {
-                    let single = if flight.splits.load(Ordering::Acquire) { batcher.finish() } else { None };
-                    let full = batcher.add(route, captured, hint.key.clone(), record).or(single);
+                Ok(HintState::Record {
+                    route,
+                    captured,
+                    record,
+                }) => {
+                    let single = if flight.splits.load(Ordering::Acquire) {
+                        batcher.finish()
+                    } else {
+                        None
+                    };
+                    let full = batcher
+                        .add(route, captured, hint.key.clone(), record)
+                        .or(single);
                     let full = full.map(|batch| (batch, std::mem::take(&mut hints)));
                     hints.push((hint, noted));
                     full
@@ -149,14 +169,19 @@ impl Handoff {
                 began = self.context.env.now();
             }
         }
-        self.send(owner, batcher.finish().map(|batch| (batch, hints)), flight).await;
+        self.send(owner, batcher.finish().map(|batch| (batch, hints)), flight)
+            .await;
         flight.halted.fetch_or(is_unreadable, Ordering::AcqRel);
     }
 
     /// Sends a batch once the in-flight limit has room for it. A batch above the limit travels alone.
     async fn send(&self, owner: NodeNumber, batch: Option<(Ingest, Hinted)>, flight: &Arc<Flight>) {
         let Some((batch, hints)) = batch else { return };
-        let records: usize = batch.records.iter().map(|(_, record)| 1 + record.len() / RECORD_BYTES).sum();
+        let records: usize = batch
+            .records
+            .iter()
+            .map(|(_, record)| 1 + record.len() / RECORD_BYTES)
+            .sum();
         let records = u32::try_from(records).unwrap_or(u32::MAX).min(self.window);
         let permits = Arc::clone(&flight.window).acquire_many_owned(records).await;
         if flight.halted.load(Ordering::Acquire) {
@@ -168,7 +193,9 @@ impl Handoff {
             flight.take(&hints, reply);
             drop(permits);
         });
-        self.context.peers.submit(owner, Request::Ingest(batch), deadline, done);
+        self.context
+            .peers
+            .submit(owner, Request::Ingest(batch), deadline, done);
     }
 }
 
@@ -198,7 +225,10 @@ impl Flight {
             }
             // Only this batch is refused, or is too large to send: go on with the others.
             Ok(Response::Failed(error)) | Err(error)
-                if matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Corruption) =>
+                if matches!(
+                    error.kind(),
+                    ErrorKind::InvalidArgument | ErrorKind::Corruption
+                ) =>
             {
                 self.splits.fetch_or(hints.len() > 1, Ordering::AcqRel);
                 self.refused.store(true, Ordering::Release);

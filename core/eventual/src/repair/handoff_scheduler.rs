@@ -76,7 +76,13 @@ impl HandoffScheduler {
         handoff: Handoff,
         cross_dc: CrossDcReplicator,
     ) -> Self {
-        Self { context, exchange, handoff, cross_dc, progress: Mutex::default() }
+        Self {
+            context,
+            exchange,
+            handoff,
+            cross_dc,
+            progress: Mutex::default(),
+        }
     }
 
     /// Replicates to other data centres.
@@ -124,7 +130,9 @@ impl HandoffScheduler {
             let owners: BTreeSet<NodeNumber> = match bucket {
                 None => self.others(&topology, partition),
                 Some(bucket) => {
-                    let Some(settings) = topology.buckets.get(&bucket) else { continue };
+                    let Some(settings) = topology.buckets.get(&bucket) else {
+                        continue;
+                    };
                     let owners = topology.owners(partition, settings);
                     if !owners.contains(&me) {
                         continue;
@@ -145,12 +153,18 @@ impl HandoffScheduler {
     pub fn left_of(&self, noted: &[Comparison]) -> Vec<Comparison> {
         let mut pending: BTreeMap<NodeNumber, BTreeSet<PartitionId>> = BTreeMap::new();
         for owner in noted.iter().map(|comparison| comparison.owner) {
-            pending
-                .entry(owner)
-                .or_insert_with(|| self.context.hints.pending_comparisons(owner).into_iter().collect());
+            pending.entry(owner).or_insert_with(|| {
+                self.context
+                    .hints
+                    .pending_comparisons(owner)
+                    .into_iter()
+                    .collect()
+            });
         }
         let is_pending = |comparison: &Comparison| {
-            pending.get(&comparison.owner).is_some_and(|pending| pending.contains(&comparison.partition))
+            pending
+                .get(&comparison.owner)
+                .is_some_and(|pending| pending.contains(&comparison.partition))
         };
         noted.iter().copied().filter(is_pending).collect()
     }
@@ -165,7 +179,10 @@ impl HandoffScheduler {
         if away.is_empty() {
             return format!("{count} comparisons are left");
         }
-        format!("{count} comparisons are left; {} cannot be reached", away.join(", "))
+        format!(
+            "{count} comparisons are left; {} cannot be reached",
+            away.join(", ")
+        )
     }
 
     /// Runs until the environment stops.
@@ -173,13 +190,17 @@ impl HandoffScheduler {
         let mut judged = None;
         let mut review = self.context.env.deadline(RECOVERY_INTERVAL);
         loop {
-            let epoch = current(self.context.source.as_ref()).ok().map(|topology| topology.epoch);
+            let epoch = current(self.context.source.as_ref())
+                .ok()
+                .map(|topology| topology.epoch);
             if judged != epoch || review.passed() {
                 judged = epoch;
                 self.recover_copies();
                 review = self.context.env.deadline(RECOVERY_INTERVAL);
             }
-            if self.context.hints.is_empty() && review.limit(self.context.hints.noted()).await.is_err() {
+            if self.context.hints.is_empty()
+                && review.limit(self.context.hints.noted()).await.is_err()
+            {
                 continue;
             }
             for owner in self.context.hints.owners() {
@@ -226,14 +247,20 @@ impl HandoffScheduler {
             }
             if turns_to_roots == 0 {
                 self.compare_roots(owner).await;
-                let pending: BTreeSet<_> =
-                    self.context.hints.pending_comparisons(owner).into_iter().collect();
+                let pending: BTreeSet<_> = self
+                    .context
+                    .hints
+                    .pending_comparisons(owner)
+                    .into_iter()
+                    .collect();
                 let remaining = partitions.get_or_insert_with(|| pending.iter().copied().collect());
                 remaining.retain(|partition| pending.contains(partition));
                 turns_to_roots = TURNS_MIN.max(remaining.len() / TURNS_MIN);
             }
             turns_to_roots -= 1;
-            let Some(partition) = partitions.as_mut().and_then(VecDeque::pop_front) else { return complete };
+            let Some(partition) = partitions.as_mut().and_then(VecDeque::pop_front) else {
+                return complete;
+            };
             if !self.compare(partition, owner).await {
                 if !self.can_serve(owner) {
                     return false;
@@ -245,7 +272,9 @@ impl HandoffScheduler {
     }
 
     async fn compare(&self, partition: PartitionId, owner: NodeNumber) -> bool {
-        let Ok(topology) = current(self.context.source.as_ref()) else { return false };
+        let Ok(topology) = current(self.context.source.as_ref()) else {
+            return false;
+        };
         let mark = self.context.hints.mark();
         let copy = self.actor(partition);
         if !self.others(&topology, partition).contains(&owner) {
@@ -254,29 +283,45 @@ impl HandoffScheduler {
             for other in self.others(&topology, partition) {
                 self.context.hints.note_comparison(other, partition);
             }
-            self.context.hints.exchanged(owner, partition, mark, |_| false);
+            self.context
+                .hints
+                .exchanged(owner, partition, mark, |_| false);
             return true;
         }
-        let Ok(exchanged) = self.exchange.run(partition, owner).await else { return false };
+        let Ok(exchanged) = self.exchange.run(partition, owner).await else {
+            return false;
+        };
         self.count(exchanged);
         if exchanged.left_out > 0 {
             return false;
         }
-        self.met(&topology, partition, copy, owner, mark, exchanged.unsound == 0);
+        self.met(
+            &topology,
+            partition,
+            copy,
+            owner,
+            mark,
+            exchanged.unsound == 0,
+        );
         true
     }
 
     /// Compares the roots of all pending partitions of an owner with a few requests, and completes those that
     /// are equal. The others are compared one by one.
     async fn compare_roots(&self, owner: NodeNumber) {
-        let Ok(topology) = current(self.context.source.as_ref()) else { return };
+        let Ok(topology) = current(self.context.source.as_ref()) else {
+            return;
+        };
         let pending = self.context.hints.pending_comparisons(owner).into_iter();
-        let pending: Vec<_> =
-            pending.filter(|partition| self.others(&topology, *partition).contains(&owner)).collect();
+        let pending: Vec<_> = pending
+            .filter(|partition| self.others(&topology, *partition).contains(&owner))
+            .collect();
         for partitions in pending.chunks(ROOTS) {
             let mark = self.context.hints.mark();
-            let copies: BTreeMap<_, _> =
-                partitions.iter().map(|partition| (*partition, self.actor(*partition))).collect_map();
+            let copies: BTreeMap<_, _> = partitions
+                .iter()
+                .map(|partition| (*partition, self.actor(*partition)))
+                .collect_map();
             let mut exchanged = Exchanged::default();
             let states = self.exchange.roots(owner, partitions, &mut exchanged).await;
             self.count(exchanged);
@@ -304,12 +349,14 @@ impl HandoffScheduler {
             return;
         }
         let me = self.context.replica.number();
-        self.context.hints.exchanged(owner, partition, mark, |bucket| {
-            topology.buckets.get(&bucket).is_some_and(|bucket| {
-                let owners = topology.owners(partition, bucket);
-                owners.contains(&me) && owners.contains(&owner)
-            })
-        });
+        self.context
+            .hints
+            .exchanged(owner, partition, mark, |bucket| {
+                topology.buckets.get(&bucket).is_some_and(|bucket| {
+                    let owners = topology.owners(partition, bucket);
+                    owners.contains(&me) && owners.contains(&owner)
+                })
+            });
         // A new owner may not have copied anything yet, even if its copy counts.
         let sound = sound && topology.holders(partition).contains(&owner);
         let actor = self.actor(partition);
@@ -318,7 +365,10 @@ impl HandoffScheduler {
             let has_recovered = progress.recovered.contains(&partition);
             let met = progress.met.entry(partition).or_default();
             if met.actor != actor {
-                *met = ComparedOwners { actor, owners: BTreeMap::new() };
+                *met = ComparedOwners {
+                    actor,
+                    owners: BTreeMap::new(),
+                };
             }
             let is_late = has_recovered && !met.owners.contains_key(&owner);
             *met.owners.entry(owner).or_default() |= sound;
@@ -337,12 +387,19 @@ impl HandoffScheduler {
     fn met_now(&self, partition: PartitionId) -> BTreeMap<NodeNumber, bool> {
         let actor = self.actor(partition);
         let progress = self.progress.lock();
-        let met = progress.met.get(&partition).filter(|met| met.actor == actor);
+        let met = progress
+            .met
+            .get(&partition)
+            .filter(|met| met.actor == actor);
         met.map(|met| met.owners.clone()).unwrap_or_default()
     }
 
     fn actor(&self, partition: PartitionId) -> Option<CopyNumber> {
-        self.context.replica.copies().get(partition).map(|copy| copy.actor)
+        self.context
+            .replica
+            .copies()
+            .get(partition)
+            .map(|copy| copy.actor)
     }
 
     /// Forgets all comparisons of a copy that may have lost writes.
@@ -352,7 +409,9 @@ impl HandoffScheduler {
 
     /// Schedules comparisons of a copy with all other owners. Without other owners its recovery ends at once.
     pub(super) fn begin_again(&self, partition: PartitionId) {
-        let Ok(topology) = current(self.context.source.as_ref()) else { return };
+        let Ok(topology) = current(self.context.source.as_ref()) else {
+            return;
+        };
         let others = self.others(&topology, partition);
         for owner in &others {
             self.context.hints.note_comparison(*owner, partition);
@@ -363,7 +422,11 @@ impl HandoffScheduler {
     }
 
     /// The other owners of a partition, over all eventual buckets that this node owns there.
-    pub(super) fn others(&self, topology: &Topology, partition: PartitionId) -> BTreeSet<NodeNumber> {
+    pub(super) fn others(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+    ) -> BTreeSet<NodeNumber> {
         let me = self.context.replica.number();
         let mut others = BTreeSet::new();
         let mut replicas = Vec::new();
@@ -385,7 +448,12 @@ impl HandoffScheduler {
     /// Called when another owner whose copy counts in quorums compares a partition. Schedules a comparison in
     /// return if this node's copy is recovering and has not yet met that copy in a sound state.
     pub fn heard_of_sound_copy(&self, partition: PartitionId, owner: NodeNumber) {
-        let recovering = self.context.replica.copies().get(partition).is_some_and(|copy| copy.recovering);
+        let recovering = self
+            .context
+            .replica
+            .copies()
+            .get(partition)
+            .is_some_and(|copy| copy.recovering);
         let met_sound = || self.met_now(partition).get(&owner) == Some(&true);
         if recovering && !met_sound() {
             self.context.hints.note_comparison(owner, partition);
@@ -395,8 +463,15 @@ impl HandoffScheduler {
     /// Ends the recovery of a copy after comparisons with N - W + 1 other owners whose copies count, or with
     /// all others. At most N - W owners lack an acknowledged write, so one of these has it. Removed members
     /// are not waited for.
-    fn recover(&self, partition: PartitionId, actor: Option<CopyNumber>, met: &BTreeMap<NodeNumber, bool>) {
-        let Ok(topology) = current(self.context.source.as_ref()) else { return };
+    fn recover(
+        &self,
+        partition: PartitionId,
+        actor: Option<CopyNumber>,
+        met: &BTreeMap<NodeNumber, bool>,
+    ) {
+        let Ok(topology) = current(self.context.source.as_ref()) else {
+            return;
+        };
         let me = self.context.replica.number();
         if topology.copiers(partition).contains(&me) && !topology.holders(partition).contains(&me) {
             // `Rebalance` decides this for a partition that is still being copied.
@@ -404,20 +479,37 @@ impl HandoffScheduler {
         }
         let has_met_enough = |bucket: &BucketSettings, owners: &[NodeNumber]| {
             let others = || owners.iter().filter(|owner| **owner != me);
-            let sound = others().filter(|owner| met.get(owner) == Some(&true)).count();
-            let met_or_lost = |owner: &NodeNumber| met.contains_key(owner) || topology.is_removed(*owner);
+            let sound = others()
+                .filter(|owner| met.get(owner) == Some(&true))
+                .count();
+            let met_or_lost =
+                |owner: &NodeNumber| met.contains_key(owner) || topology.is_removed(*owner);
             // Earlier writes were acknowledged under another replica count: assume no more than a
             // majority.
-            let most = if bucket.earlier.is_empty() { owners.len() } else { majority(owners.len()) };
-            let data_centres: Vec<_> = owners.iter().map(|owner| topology.data_centre_of(*owner)).collect();
+            let most = if bucket.earlier.is_empty() {
+                owners.len()
+            } else {
+                majority(owners.len())
+            };
+            let data_centres: Vec<_> = owners
+                .iter()
+                .map(|owner| topology.data_centre_of(*owner))
+                .collect();
             let acked_by = write_quorum(bucket.w, &data_centres).min(most);
             sound > owners.len() - acked_by || others().all(met_or_lost)
         };
         let enough = eventual(&topology).all(|bucket| {
             let sets = topology.replica_set(partition, bucket).sets();
-            sets.iter().filter(|owners| owners.contains(&me)).all(|owners| has_met_enough(bucket, owners))
+            sets.iter()
+                .filter(|owners| owners.contains(&me))
+                .all(|owners| has_met_enough(bucket, owners))
         });
-        let recovering = self.context.replica.copies().get(partition).is_some_and(|copy| copy.recovering);
+        let recovering = self
+            .context
+            .replica
+            .copies()
+            .get(partition)
+            .is_some_and(|copy| copy.recovering);
         if enough && recovering {
             if self.context.replica.recovered(partition, actor).is_err() {
                 // The copy stays recovering, which is safe. `run` tries again soon.
@@ -445,15 +537,27 @@ impl HandoffScheduler {
 
 /// The buckets whose replicas are compared. Those of strong buckets follow their leader instead.
 fn eventual(topology: &Topology) -> impl Iterator<Item = &BucketSettings> {
-    topology.buckets.values().filter(|bucket| bucket.kind == Kind::Eventual)
+    topology
+        .buckets
+        .values()
+        .filter(|bucket| bucket.kind == Kind::Eventual)
 }
 
 /// The least number of owners that stored an acknowledged write. A call with a lower level of its own is not
 /// covered.
 fn write_quorum(level: Level, data_centres_of_owners: &[Option<&str>]) -> usize {
     let owners = data_centres_of_owners.len();
-    let owners_in = |name| data_centres_of_owners.iter().filter(|other| *other == name).count();
-    let smallest_data_centre = data_centres_of_owners.iter().map(owners_in).min().unwrap_or(0);
+    let owners_in = |name| {
+        data_centres_of_owners
+            .iter()
+            .filter(|other| *other == name)
+            .count()
+    };
+    let smallest_data_centre = data_centres_of_owners
+        .iter()
+        .map(owners_in)
+        .min()
+        .unwrap_or(0);
     match level {
         Level::Count(count) => usize::from(count).clamp(1, owners.max(1)),
         Level::Consistency(Consistency::One | Consistency::LocalOne) => 1,
@@ -470,7 +574,13 @@ mod tests {
     #[test]
     fn a_local_quorum_may_have_reached_no_other_data_centre() {
         let owners = ["east", "east", "east", "west", "west", "west"].map(Some);
-        assert_eq!(write_quorum(Level::Consistency(Consistency::LocalQuorum), &owners), 2);
-        assert_eq!(write_quorum(Level::Consistency(Consistency::Quorum), &owners), 4);
+        assert_eq!(
+            write_quorum(Level::Consistency(Consistency::LocalQuorum), &owners),
+            2
+        );
+        assert_eq!(
+            write_quorum(Level::Consistency(Consistency::Quorum), &owners),
+            4
+        );
     }
 }

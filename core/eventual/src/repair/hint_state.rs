@@ -13,7 +13,11 @@ use ringkeep_wire::Route;
 #[derive(Debug)]
 pub(super) enum HintState {
     /// The current record, read at `captured`.
-    Record { route: Route, captured: Time, record: Bytes },
+    Record {
+        route: Route,
+        captured: Time,
+        record: Bytes,
+    },
     /// Nothing: the hint is obsolete, or was replaced by hints for the new owners.
     Void,
     /// Nothing yet: the record is missing here, but this copy is recovering and may have lost it.
@@ -34,8 +38,12 @@ impl Context {
         };
         let owners = topology.owners(hint.partition, bucket);
         if !owners.contains(&hint.owner) {
-            for owner in owners.iter().filter(|owner| **owner != self.replica.number()) {
-                self.hints.note(*owner, hint.partition, hint.bucket, &hint.key);
+            for owner in owners
+                .iter()
+                .filter(|owner| **owner != self.replica.number())
+            {
+                self.hints
+                    .note(*owner, hint.partition, hint.bucket, &hint.key);
             }
             self.hints.void(hint, noted);
             return Ok(HintState::Void);
@@ -56,6 +64,10 @@ impl Context {
             sloppy: false,
             trace: TraceId::default(),
         };
-        Ok(HintState::Record { route, captured, record })
+        Ok(HintState::Record {
+            route,
+            captured,
+            record,
+        })
     }
 }

@@ -27,13 +27,28 @@ pub struct Batcher {
 
 impl Batcher {
     /// Adds a record that was read at `captured`. Returns the previous batch if the record begins a new one.
-    pub fn add(&mut self, route: Route, captured: Time, key: Bytes, record: Bytes) -> Option<Ingest> {
+    pub fn add(
+        &mut self,
+        route: Route,
+        captured: Time,
+        key: Bytes,
+        record: Bytes,
+    ) -> Option<Ingest> {
         let size = key.len() + record.len();
         let is_full = self.bytes + size > BATCH_BYTES;
-        let full =
-            self.open.take_if(|open| is_full || open.records.len() >= BATCH_RECORDS || open.route != route);
-        self.bytes = if self.open.is_some() { self.bytes + size } else { size };
-        let open = self.open.get_or_insert_with(|| Ingest { route, captured, records: Vec::new() });
+        let full = self
+            .open
+            .take_if(|open| is_full || open.records.len() >= BATCH_RECORDS || open.route != route);
+        self.bytes = if self.open.is_some() {
+            self.bytes + size
+        } else {
+            size
+        };
+        let open = self.open.get_or_insert_with(|| Ingest {
+            route,
+            captured,
+            records: Vec::new(),
+        });
         open.records.push((key, record));
         full
     }
@@ -70,7 +85,13 @@ impl Exchange {
     }
 
     async fn store(&self, batch: &Ingest) -> Result<Vec<bool>, Refusal> {
-        let Ingest { route: Route { partition, bucket, .. }, captured, ref records } = *batch;
+        let Ingest {
+            route: Route {
+                partition, bucket, ..
+            },
+            captured,
+            ref records,
+        } = *batch;
         let replica = &self.context.replica;
         let mut began = self.context.env.now();
         let others = replica.ingest(partition, bucket, records, captured)?;
@@ -83,7 +104,10 @@ impl Exchange {
             }
             let chunk = || indexes.iter().map(|index| (*index, &records[*index]));
             if replica.engine().is_slow() {
-                join_all(chunk().map(|(_, (key, _))| replica.prefetch(partition.into(), bucket, key))).await;
+                join_all(
+                    chunk().map(|(_, (key, _))| replica.prefetch(partition.into(), bucket, key)),
+                )
+                .await;
             }
             for (index, (key, record)) in chunk() {
                 let merged = replica.merge(partition, bucket, key, record, captured)?;
@@ -106,9 +130,9 @@ impl Exchange {
         }
         let count = batch.records.len();
         match self.call(owner, Request::Ingest(batch)).await? {
-            Response::Shipped { confirmed, .. } if confirmed.len() == count => {
-                Ok(Delivery::Stored(confirmed.into_iter().map(|mask| mask != 0).collect()))
-            }
+            Response::Shipped { confirmed, .. } if confirmed.len() == count => Ok(
+                Delivery::Stored(confirmed.into_iter().map(|mask| mask != 0).collect()),
+            ),
             Response::StaleRecord { now } => {
                 self.context.replica.clock.absorb(now);
                 Ok(Delivery::Stale(now))

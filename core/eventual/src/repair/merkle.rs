@@ -51,29 +51,53 @@ impl Exchange {
             // Skip a copy that cannot be read; compare the others.
             if let Ok(Some(sum)) = self.root_here(*partition, &shared).await {
                 let counts = self.context.replica.counts(*partition);
-                roots.push(Root { partition: *partition, counts, sum });
+                roots.push(Root {
+                    partition: *partition,
+                    counts,
+                    sum,
+                });
             }
         }
         if roots.is_empty() {
             return Ok(Vec::new());
         }
         let asked: Vec<PartitionId> = roots.iter().map(|root| root.partition).collect();
-        let request =
-            MerkleRequest::Roots { epoch: topology.epoch, from: self.context.replica.number(), roots };
-        let MerkleResponse::Roots { states, .. } = self.ask_merkle(peer, request, exchanged).await? else {
+        let request = MerkleRequest::Roots {
+            epoch: topology.epoch,
+            from: self.context.replica.number(),
+            roots,
+        };
+        let MerkleResponse::Roots { states, .. } =
+            self.ask_merkle(peer, request, exchanged).await?
+        else {
             return Err(wrong());
         };
         if states.len() != asked.len() {
-            return Err(Error::corrupt(format!("{} answers to {} roots", states.len(), asked.len())));
+            return Err(Error::corrupt(format!(
+                "{} answers to {} roots",
+                states.len(),
+                asked.len()
+            )));
         }
-        exchanged.equal += states.iter().filter(|state| state.known && state.equal).count() as u64;
+        exchanged.equal += states
+            .iter()
+            .filter(|state| state.known && state.equal)
+            .count() as u64;
         Ok(asked.into_iter().zip(states).collect())
     }
 
     /// The local root. Missing trees are built by a scan, which costs less than listing all keys.
-    async fn root_here(&self, partition: PartitionId, shared: &BTreeSet<BucketId>) -> Result<Option<u128>> {
+    async fn root_here(
+        &self,
+        partition: PartitionId,
+        shared: &BTreeSet<BucketId>,
+    ) -> Result<Option<u128>> {
         loop {
-            let root = self.context.replica.trees.root(partition, |bucket| shared.contains(&bucket));
+            let root = self
+                .context
+                .replica
+                .trees
+                .root(partition, |bucket| shared.contains(&bucket));
             if root.is_some() {
                 return Ok(root);
             }
@@ -94,12 +118,21 @@ impl Exchange {
         // After a restart the trees may have to be built first.
         self.root_here(partition, &BTreeSet::new()).await?;
         let topology = self.topology()?;
-        let trees = self.trees(&topology, Pair { partition, peer }, exchanged).await?;
-        let Some((ours, theirs)) = trees else { return Ok(false) };
+        let trees = self
+            .trees(&topology, Pair { partition, peer }, exchanged)
+            .await?;
+        let Some((ours, theirs)) = trees else {
+            return Ok(false);
+        };
         let our_keys: u64 = ours.values().map(|tree| tree.keys).sum();
-        let their_keys = theirs.values().map(|tree| tree.keys).fold(0, u64::saturating_add);
+        let their_keys = theirs
+            .values()
+            .map(|tree| tree.keys)
+            .fold(0, u64::saturating_add);
         for tree in theirs.values() {
-            self.context.replica.presize_tree(partition, tree.bucket, tree.keys);
+            self.context
+                .replica
+                .presize_tree(partition, tree.bucket, tree.keys);
         }
         Ok(our_keys >= their_keys.div_ceil(2))
     }
@@ -113,17 +146,31 @@ impl Exchange {
         bucket: Option<BucketId>,
     ) -> Result<bool> {
         let topology = self.topology()?;
-        let request = MerkleRequest::Trees { epoch: topology.epoch, partition };
-        let reply = self.ask_merkle(owner, request, &mut Exchanged::default()).await?;
-        let MerkleResponse::Trees { trees, .. } = reply else { return Err(wrong()) };
+        let request = MerkleRequest::Trees {
+            epoch: topology.epoch,
+            partition,
+        };
+        let reply = self
+            .ask_merkle(owner, request, &mut Exchanged::default())
+            .await?;
+        let MerkleResponse::Trees { trees, .. } = reply else {
+            return Err(wrong());
+        };
         let is_owned = |id: BucketId| {
             let owns = |settings| topology.owners(partition, settings).contains(&owner);
             bucket.is_none_or(|bucket| bucket == id) && topology.buckets.get(&id).is_some_and(owns)
         };
         let ours = self.context.replica.trees.summaries(partition, is_owned);
-        let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(false) };
-        let theirs: BTreeMap<_, _> = theirs.into_iter().map(|tree| (tree.bucket, tree.sum)).collect_map();
-        Ok(ours.iter().all(|tree| theirs.get(&tree.bucket) == Some(&tree.total)))
+        let (Some(ours), Some(theirs)) = (ours, trees) else {
+            return Ok(false);
+        };
+        let theirs: BTreeMap<_, _> = theirs
+            .into_iter()
+            .map(|tree| (tree.bucket, tree.sum))
+            .collect_map();
+        Ok(ours
+            .iter()
+            .all(|tree| theirs.get(&tree.bucket) == Some(&tree.total)))
     }
 
     /// Compares and repairs by trees. Returns false if either side has none.
@@ -134,7 +181,9 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<bool> {
         let states = self.roots(peer, &[partition], exchanged).await?;
-        let Some((_, state)) = states.first() else { return Ok(false) };
+        let Some((_, state)) = states.first() else {
+            return Ok(false);
+        };
         if !state.counts {
             exchanged.unsound += 1;
         }
@@ -146,16 +195,21 @@ impl Exchange {
         }
         let pair = Pair { partition, peer };
         let topology = self.topology()?;
-        let Some((ours, theirs)) = self.trees(&topology, pair, exchanged).await? else { return Ok(false) };
+        let Some((ours, theirs)) = self.trees(&topology, pair, exchanged).await? else {
+            return Ok(false);
+        };
         let buckets: BTreeSet<BucketId> = ours.keys().chain(theirs.keys()).copied().collect();
         for bucket in buckets {
             let our = ours.get(&bucket);
             let their = theirs.get(&bucket);
             let known = match (our, their) {
                 (Some(our), Some(their)) if our.total == their.sum => true,
-                (Some(our), Some(their)) => self.bucket_by_trees(pair, our, their, exchanged).await?,
+                (Some(our), Some(their)) => {
+                    self.bucket_by_trees(pair, our, their, exchanged).await?
+                }
                 (None, _) => {
-                    self.pull_pages(partition, peer, Some(bucket), exchanged).await?;
+                    self.pull_pages(partition, peer, Some(bucket), exchanged)
+                        .await?;
                     true
                 }
                 (Some(_), None) => {
@@ -178,10 +232,24 @@ impl Exchange {
         exchanged: &mut Exchanged,
     ) -> Result<()> {
         let topology = self.topology()?;
-        let is_eventual =
-            |id: &BucketId| topology.buckets.get(id).is_some_and(|bucket| bucket.kind == Kind::Eventual);
-        for bucket in self.shared(&topology, partition, peer).into_iter().filter(is_eventual) {
-            self.list(Pair { partition, peer }, bucket, &[Region::WHOLE], exchanged).await?;
+        let is_eventual = |id: &BucketId| {
+            topology
+                .buckets
+                .get(id)
+                .is_some_and(|bucket| bucket.kind == Kind::Eventual)
+        };
+        for bucket in self
+            .shared(&topology, partition, peer)
+            .into_iter()
+            .filter(is_eventual)
+        {
+            self.list(
+                Pair { partition, peer },
+                bucket,
+                &[Region::WHOLE],
+                exchanged,
+            )
+            .await?;
         }
         Ok(())
     }
@@ -192,20 +260,44 @@ impl Exchange {
         topology: &Topology,
         Pair { partition, peer }: Pair,
         exchanged: &mut Exchanged,
-    ) -> Result<Option<(BTreeMap<BucketId, TreeSummary>, BTreeMap<BucketId, TreeRoot>)>> {
+    ) -> Result<
+        Option<(
+            BTreeMap<BucketId, TreeSummary>,
+            BTreeMap<BucketId, TreeRoot>,
+        )>,
+    > {
         let shared = self.shared(topology, partition, peer);
-        let request = MerkleRequest::Trees { epoch: topology.epoch, partition };
-        let MerkleResponse::Trees { counts, trees } = self.ask_merkle(peer, request, exchanged).await? else {
+        let request = MerkleRequest::Trees {
+            epoch: topology.epoch,
+            partition,
+        };
+        let MerkleResponse::Trees { counts, trees } =
+            self.ask_merkle(peer, request, exchanged).await?
+        else {
             return Err(wrong());
         };
         if !counts {
             exchanged.unsound += 1;
         }
-        let ours = self.context.replica.trees.summaries(partition, |bucket| shared.contains(&bucket));
-        let (Some(ours), Some(theirs)) = (ours, trees) else { return Ok(None) };
-        let ours = ours.into_iter().map(|tree| (tree.bucket, tree)).collect_map();
-        let theirs = theirs.into_iter().filter(|tree| shared.contains(&tree.bucket));
-        Ok(Some((ours, theirs.map(|tree| (tree.bucket, tree)).collect_map())))
+        let ours = self
+            .context
+            .replica
+            .trees
+            .summaries(partition, |bucket| shared.contains(&bucket));
+        let (Some(ours), Some(theirs)) = (ours, trees) else {
+            return Ok(None);
+        };
+        let ours = ours
+            .into_iter()
+            .map(|tree| (tree.bucket, tree))
+            .collect_map();
+        let theirs = theirs
+            .into_iter()
+            .filter(|tree| shared.contains(&tree.bucket));
+        Ok(Some((
+            ours,
+            theirs.map(|tree| (tree.bucket, tree)).collect_map(),
+        )))
     }
 
     /// Repairs one bucket. Returns false if a tree is no longer available.
@@ -218,14 +310,17 @@ impl Exchange {
     ) -> Result<bool> {
         let least = ours.bits.min(theirs.bits).min(BITS_MAX);
         let bucket = ours.bucket;
-        let Some(leaves) = self.descend(pair, bucket, least, exchanged).await? else { return Ok(false) };
+        let Some(leaves) = self.descend(pair, bucket, least, exchanged).await? else {
+            return Ok(false);
+        };
         let before = exchanged.pulled + exchanged.pushed;
         let mut differed = 0;
         for leaves in leaves.chunks(LEAVES) {
             differed += self.list(pair, bucket, leaves, exchanged).await?;
         }
         if differed == 0 && before == exchanged.pulled + exchanged.pushed && !leaves.is_empty() {
-            self.doubt_unless_changed(pair, ours, theirs, exchanged).await?;
+            self.doubt_unless_changed(pair, ours, theirs, exchanged)
+                .await?;
         }
         Ok(true)
     }
@@ -244,8 +339,12 @@ impl Exchange {
         let Some((our_trees, their_trees)) = self.trees(&topology, pair, exchanged).await? else {
             return Ok(());
         };
-        let same_here = our_trees.get(&ours.bucket).is_some_and(|tree| tree.total == ours.total);
-        let same_there = their_trees.get(&ours.bucket).is_some_and(|tree| tree.sum == theirs.sum);
+        let same_here = our_trees
+            .get(&ours.bucket)
+            .is_some_and(|tree| tree.total == ours.total);
+        let same_there = their_trees
+            .get(&ours.bucket)
+            .is_some_and(|tree| tree.sum == theirs.sum);
         if same_here && same_there {
             self.context.replica.trees.doubt(pair.partition);
         }
@@ -273,16 +372,24 @@ impl Exchange {
                     parts_bits: bits,
                 };
                 let reply = self.ask_merkle(pair.peer, request, exchanged).await?;
-                let MerkleResponse::Sums { counts, sums } = reply else { return Err(wrong()) };
+                let MerkleResponse::Sums { counts, sums } = reply else {
+                    return Err(wrong());
+                };
                 if !counts {
                     exchanged.unsound += 1;
                 }
                 let Some(sums) = sums else { return Ok(None) };
                 let began = self.context.env.now();
-                let found = self.context.replica.trees.with_tree(pair.partition, bucket, |tree| {
-                    (tree.bits() >= bits).then(|| differing(tree, regions, bits, &sums))
-                });
-                let Some(Some(found)) = found else { return Ok(None) };
+                let found = self
+                    .context
+                    .replica
+                    .trees
+                    .with_tree(pair.partition, bucket, |tree| {
+                        (tree.bits() >= bits).then(|| differing(tree, regions, bits, &sums))
+                    });
+                let Some(Some(found)) = found else {
+                    return Ok(None);
+                };
                 differ.extend(found);
                 self.rest(began).await;
             }
@@ -310,7 +417,14 @@ impl Exchange {
                 after: after.clone(),
             };
             let reply = self.ask_merkle(pair.peer, request, exchanged).await?;
-            let MerkleResponse::Leaves { counts, until, keys } = reply else { return Err(wrong()) };
+            let MerkleResponse::Leaves {
+                counts,
+                until,
+                keys,
+            } = reply
+            else {
+                return Err(wrong());
+            };
             if !counts {
                 exchanged.unsound += 1;
             }
@@ -319,7 +433,9 @@ impl Exchange {
             if (!until.is_empty() && until <= after) || !theirs.keys().all(belongs) {
                 return Err(Error::corrupt("a page with keys of another range"));
             }
-            let (ours, until) = self.list_regions(pair.partition, bucket, regions, &after, &until).await?;
+            let (ours, until) = self
+                .list_regions(pair.partition, bucket, regions, &after, &until)
+                .await?;
             theirs.retain(|key, _| until.is_empty() || *key <= until);
             let mut keys: Vec<&Bytes> = ours.keys().chain(theirs.keys()).collect();
             keys.sort();
@@ -329,9 +445,14 @@ impl Exchange {
             differed += keys.len() as u64;
             let differing: Vec<_> = keys
                 .into_iter()
-                .map(|key| DifferingKey { bucket, key: key.clone(), is_at_peer: theirs.contains_key(key) })
+                .map(|key| DifferingKey {
+                    bucket,
+                    key: key.clone(),
+                    is_at_peer: theirs.contains_key(key),
+                })
                 .collect();
-            self.mend(pair.partition, pair.peer, &differing, exchanged).await?;
+            self.mend(pair.partition, pair.peer, &differing, exchanged)
+                .await?;
             if until.is_empty() {
                 return Ok(differed);
             }
@@ -354,8 +475,14 @@ impl Exchange {
         let mut after = after.clone();
         loop {
             let began = self.context.env.now();
-            let page = self.context.replica.region_page(partition, bucket, &regions, &after)?;
-            let within = page.keys.into_iter().filter(|(key, _)| until.is_empty() || key <= until);
+            let page = self
+                .context
+                .replica
+                .region_page(partition, bucket, &regions, &after)?;
+            let within = page
+                .keys
+                .into_iter()
+                .filter(|(key, _)| until.is_empty() || key <= until);
             found.extend(within.map(|(key, hash)| (key, hash.0)));
             match page.until {
                 Some(last) if until.is_empty() || last < *until => after = last,
@@ -388,5 +515,10 @@ fn wrong() -> Error {
 /// Encodes regions of one depth for a message.
 fn named(partition: PartitionId, bucket: BucketId, regions: &[Region]) -> Regions {
     let bits = regions.first().map_or(0, |region| region.bits);
-    Regions { partition, bucket, bits, indexes: regions.iter().map(|region| region.index).collect() }
+    Regions {
+        partition,
+        bucket,
+        bits,
+        indexes: regions.iter().map(|region| region.index).collect(),
+    }
 }

@@ -17,7 +17,10 @@ pub(super) struct Pace {
 
 impl Pace {
     pub(super) fn new(bytes_per_second: u64, now: Instant) -> Self {
-        Self { bytes_per_second: bytes_per_second.max(1), free_at: now }
+        Self {
+            bytes_per_second: bytes_per_second.max(1),
+            free_at: now,
+        }
     }
 
     /// Records sent bytes and returns how long to wait before sending more. Unused capacity is not saved up.
@@ -25,7 +28,11 @@ impl Pace {
         let nanos = (bytes as u64).saturating_mul(1_000_000_000) / self.bytes_per_second;
         self.free_at = self.free_at.max(now) + Duration::from_nanos(nanos);
         let wait = self.free_at.saturating_duration_since(now);
-        if wait < WAIT_MIN { Duration::ZERO } else { wait }
+        if wait < WAIT_MIN {
+            Duration::ZERO
+        } else {
+            wait
+        }
     }
 }
 
@@ -44,9 +51,17 @@ mod tests {
             let wait = pace.spend(4 << 10, Instant::now());
             tokio::time::sleep(wait).await;
             let most = began.elapsed().as_secs_f64() * f64::from(1 << 20) + f64::from(8 << 10);
-            assert!(f64::from(sent) <= most, "{sent} bytes after {:?}", began.elapsed());
+            assert!(
+                f64::from(sent) <= most,
+                "{sent} bytes after {:?}",
+                began.elapsed()
+            );
         }
-        assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
+        assert!(
+            began.elapsed() < Duration::from_secs(5),
+            "{:?}",
+            began.elapsed()
+        );
         tokio::time::sleep(Duration::from_secs(60)).await;
         assert_eq!(pace.spend(1_024, Instant::now()), Duration::ZERO);
         assert!(pace.spend(1 << 20, Instant::now()) > Duration::from_secs(1));

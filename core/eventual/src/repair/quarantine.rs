@@ -58,7 +58,11 @@ impl Quarantine {
         scheduler: Arc<HandoffScheduler>,
         strong_damage: StrongDamageHandler,
     ) -> Self {
-        Self { context, scheduler, strong_damage }
+        Self {
+            context,
+            scheduler,
+            strong_damage,
+        }
     }
 
     /// Runs until the environment stops.
@@ -67,7 +71,12 @@ impl Quarantine {
         let engine = self.context.replica.engine();
         let lost = engine.lost_at_opening();
         self.tell(&lost);
-        while !lost.is_empty() && self.loss_batch().and_then(|batch| engine.apply(batch)).is_err() {
+        while !lost.is_empty()
+            && self
+                .loss_batch()
+                .and_then(|batch| engine.apply(batch))
+                .is_err()
+        {
             self.context.env.sleep(PAUSE).await;
         }
         loop {
@@ -76,7 +85,10 @@ impl Quarantine {
                 if error.kind() == ErrorKind::Closed {
                     return;
                 }
-                tracing::error!(reason = error.message(), "damaged data cannot be repaired yet");
+                tracing::error!(
+                    reason = error.message(),
+                    "damaged data cannot be repaired yet"
+                );
                 self.context.env.sleep(PAUSE).await;
             }
             self.tell(&lost);
@@ -100,7 +112,10 @@ impl Quarantine {
         let alone = handle_strong_damage(&ranges)?;
         let barrier = replica.engine().apply(self.loss_batch()?)?;
         replica.engine().synced(barrier).await?;
-        replica.engine().accept_damage(self.older(&doubted, alone)?).await?;
+        replica
+            .engine()
+            .accept_damage(self.older(&doubted, alone)?)
+            .await?;
         handle_strong_damage(&[])?;
         // Writes confirmed until now may rest on data that is lost.
         replica.copies().note_loss();
@@ -117,8 +132,12 @@ impl Quarantine {
     fn loss_batch(&self) -> Result<Batch> {
         let topology = current(self.context.source.as_ref())?;
         let me = self.context.replica.number();
-        let is_alone =
-            |partition| topology.buckets.values().any(|bucket| *topology.owners(partition, bucket) == [me]);
+        let is_alone = |partition| {
+            topology
+                .buckets
+                .values()
+                .any(|bucket| *topology.owners(partition, bucket) == [me])
+        };
         let mut batch = Batch::new();
         if topology.partition_ids().any(is_alone) {
             batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
@@ -136,7 +155,9 @@ impl Quarantine {
         let mut alone = strong_damage;
         alone.extend(fallbacks.map(|(partition, copy)| copy_bounds(partition, copy.generation)));
         for partition in copies.iter().copied() {
-            let Some(copy) = replica.copies().get(partition) else { continue };
+            let Some(copy) = replica.copies().get(partition) else {
+                continue;
+            };
             for bucket in topology.buckets.values() {
                 if is_elsewhere(&topology, partition, bucket, replica.number()) {
                     elsewhere = true;
@@ -145,7 +166,11 @@ impl Quarantine {
                 }
             }
         }
-        Ok(if elsewhere { Older::Removed(alone) } else { Older::Shown })
+        Ok(if elsewhere {
+            Older::Removed(alone)
+        } else {
+            Older::Shown
+        })
     }
 
     fn tell(&self, lost: &[Lost]) {
@@ -161,11 +186,22 @@ impl Quarantine {
             let mut detail = place.clone();
             if let Some(named) = named(ranges).next() {
                 let more = ranges.len().saturating_sub(NAMED_MAX);
-                let more = if more > 0 { format!(" and {more} more ranges") } else { String::new() };
-                detail += &format!("; data {named}{more} is restored from other owners, if there are any");
+                let more = if more > 0 {
+                    format!(" and {more} more ranges")
+                } else {
+                    String::new()
+                };
+                detail += &format!(
+                    "; data {named}{more} is restored from other owners, if there are any"
+                );
             }
             let me = Some(self.context.replica.number());
-            self.context.events.publish(self.context.env.unix_ms(), EventKind::ReplicaDamaged, me, detail);
+            self.context.events.publish(
+                self.context.env.unix_ms(),
+                EventKind::ReplicaDamaged,
+                me,
+                detail,
+            );
         }
     }
 }
@@ -178,7 +214,11 @@ fn is_elsewhere(
     bucket: &BucketSettings,
     me: NodeNumber,
 ) -> bool {
-    topology.replica_set(partition, bucket).present().into_iter().any(|owner| owner != me)
+    topology
+        .replica_set(partition, bucket)
+        .present()
+        .into_iter()
+        .any(|owner| owner != me)
 }
 
 /// Describes lost ranges, several per line.
@@ -191,9 +231,15 @@ fn named(ranges: &[Bounds]) -> impl Iterator<Item = String> {
 fn range(bounds: &Bounds) -> String {
     let end = |key: &bytes::Bytes| match split_data_key(key) {
         Ok(parts) if key.len() > DATA_PREFIX_BYTES => {
-            let shown = parts.key.get(..parts.key.len().min(SHOWN_BYTES_MAX)).unwrap_or_default();
+            let shown = parts
+                .key
+                .get(..parts.key.len().min(SHOWN_BYTES_MAX))
+                .unwrap_or_default();
             let shown = shown.strip_suffix(&[0]).unwrap_or(shown).escape_ascii();
-            format!("partition {} bucket {} key \"{shown}\"", parts.partition, parts.bucket)
+            format!(
+                "partition {} bucket {} key \"{shown}\"",
+                parts.partition, parts.bucket
+            )
         }
         _ if key.first().is_none_or(|space| *space < DATA) => "the first key".to_owned(),
         _ => "the last key".to_owned(),
@@ -213,17 +259,30 @@ mod tests {
 
     #[test]
     fn every_lost_range_is_named_however_many_there_are() {
-        let key = |name: &String| data_key(PartitionId(3), CopyNumber(1), BucketId(0), name.as_bytes());
+        let key =
+            |name: &String| data_key(PartitionId(3), CopyNumber(1), BucketId(0), name.as_bytes());
         let names: Vec<String> = (0..40).map(|number| format!("k{number:02}")).collect();
-        let ranges: Vec<Bounds> =
-            names.iter().map(|name| Bounds { from: key(name), to: after(&key(name)) }).collect();
+        let ranges: Vec<Bounds> = names
+            .iter()
+            .map(|name| Bounds {
+                from: key(name),
+                to: after(&key(name)),
+            })
+            .collect();
         let lines: Vec<String> = named(&ranges).collect();
         assert_eq!(lines.len(), 3);
         for name in &names {
             let end = format!("from partition 3 bucket 0 key \"{name}\"");
-            assert_eq!(lines.iter().filter(|line| line.contains(&end)).count(), 1, "{name}");
+            assert_eq!(
+                lines.iter().filter(|line| line.contains(&end)).count(),
+                1,
+                "{name}"
+            );
         }
-        let all = Bounds { from: Bytes::new(), to: Bytes::from_static(&[0xff]) };
+        let all = Bounds {
+            from: Bytes::new(),
+            to: Bytes::from_static(&[0xff]),
+        };
         assert_eq!(range(&all), "from the first key to the last key");
     }
 
@@ -238,17 +297,24 @@ mod tests {
             .with_advance(
                 &ringkeep_ring::MovePlanner::new(
                     &joined,
-                    &joined.members.keys().map(|node| (*node, Report::default())).collect(),
+                    &joined
+                        .members
+                        .keys()
+                        .map(|node| (*node, Report::default()))
+                        .collect(),
                 )
                 .advance(),
             )
             .unwrap();
         let bucket = joint.buckets.values().next().unwrap();
-        let is_joint = |partition: &PartitionId| joint.replica_set(*partition, bucket).sets().len() == 2;
+        let is_joint =
+            |partition: &PartitionId| joint.replica_set(*partition, bucket).sets().len() == 2;
         let moving = joint.moves.keys().copied().find(is_joint).unwrap();
         assert_eq!(joint.owners(moving, bucket).len(), 2);
         let old = NodeNumber(1);
         let new = NodeNumber(2);
-        assert!(!is_elsewhere(&joint, moving, bucket, old) && is_elsewhere(&joint, moving, bucket, new));
+        assert!(
+            !is_elsewhere(&joint, moving, bucket, old) && is_elsewhere(&joint, moving, bucket, new)
+        );
     }
 }

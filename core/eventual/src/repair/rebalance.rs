@@ -83,10 +83,18 @@ impl Rebalance {
     /// Creates the task; `run` starts it.
     pub(crate) fn new(context: Context, exchange: Exchange) -> Self {
         // Each may hold a value of the largest size.
-        let fitting = context.settings.memory().moves / u64::from(context.settings.limits.value_bytes).max(1);
-        let copying = Semaphore::new(usize::try_from(fitting.clamp(1, CONCURRENCY_MAX)).unwrap_or(1));
+        let fitting =
+            context.settings.memory().moves / u64::from(context.settings.limits.value_bytes).max(1);
+        let copying =
+            Semaphore::new(usize::try_from(fitting.clamp(1, CONCURRENCY_MAX)).unwrap_or(1));
         let turn = Semaphore::new(1);
-        Self { context, exchange, progress: Mutex::default(), copying, turn }
+        Self {
+            context,
+            exchange,
+            progress: Mutex::default(),
+            copying,
+            turn,
+        }
     }
 
     /// Runs until the environment stops.
@@ -101,14 +109,26 @@ impl Rebalance {
                 seen = topology.epoch;
                 let failed = std::mem::take(&mut self.progress.lock().failed);
                 if failed || !rest.passes(seen) {
-                    let left = if self.look(&topology) { SKIPS_IDLE } else { SKIPS_WORKING };
+                    let left = if self.look(&topology) {
+                        SKIPS_IDLE
+                    } else {
+                        SKIPS_WORKING
+                    };
                     rest = Rest { epoch: seen, left };
                 }
             }
             let newer = |topology: &Option<Arc<Topology>>| {
-                topology.as_ref().filter(|topology| topology.epoch > seen).map(drop)
+                topology
+                    .as_ref()
+                    .filter(|topology| topology.epoch > seen)
+                    .map(drop)
             };
-            let _changed = self.context.env.deadline(POLL_INTERVAL).limit(topologies.wait(newer)).await;
+            let _changed = self
+                .context
+                .env
+                .deadline(POLL_INTERVAL)
+                .limit(topologies.wait(newer))
+                .await;
         }
     }
 
@@ -131,7 +151,11 @@ impl Rebalance {
     /// move, because it counts again only after enough comparisons.
     fn compare_changed(&self, topology: &Topology, seen: Epoch) {
         let me = self.context.replica.number();
-        let skipped = topology.members.get(&me).map(|member| member.skipped).unwrap_or_default();
+        let skipped = topology
+            .members
+            .get(&me)
+            .map(|member| member.skipped)
+            .unwrap_or_default();
         for (partition, copy) in self.context.replica.copies().all() {
             let waits = !copy.recovering && topology.moves.get(&partition) == Some(&Stage::Joint);
             if waits
@@ -173,16 +197,18 @@ impl Rebalance {
 
     /// This node's progress, for the node that drives the moves.
     pub(crate) fn report(&self, report: &mut Report) {
-        let Ok(topology) = current(self.context.source.as_ref()) else { return };
+        let Ok(topology) = current(self.context.source.as_ref()) else {
+            return;
+        };
         let me = self.context.replica.number();
         // A departing node must first drain its fallback copies to their owners.
-        let keeps =
-            topology.departing.contains_key(&me) && !self.context.replica.fallbacks().all().is_empty();
+        let keeps = topology.departing.contains_key(&me)
+            && !self.context.replica.fallbacks().all().is_empty();
         let busy = !self.context.throttle.is_quiet();
         // The moves have not waited for it while it was down.
         let is_stray = |(partition, _): &(PartitionId, _)| !topology.moves.contains_key(partition);
-        let strays =
-            topology.departing.contains_key(&me) && self.context.replica.copies().all().iter().any(is_stray);
+        let strays = topology.departing.contains_key(&me)
+            && self.context.replica.copies().all().iter().any(is_stray);
         report.epoch = topology.epoch;
         report.keeps = keeps || strays;
         report.busy = busy;
@@ -198,7 +224,10 @@ impl Rebalance {
                 }
                 Stage::Joint => {}
                 Stage::Dropping(leavers) => {
-                    if leavers.contains(&me) && !keeps && self.holds_only_its_own(&topology, *partition) {
+                    if leavers.contains(&me)
+                        && !keeps
+                        && self.holds_only_its_own(&topology, *partition)
+                    {
                         report.dropped.insert(*partition, since);
                     }
                 }
@@ -213,9 +242,9 @@ impl Rebalance {
         match replica.copies().get(partition) {
             None => true,
             Some(_) if !topology.owns_any(replica.number(), partition) => false,
-            Some(_) => {
-                replica.leftover_buckets(topology, partition).is_some_and(|leftovers| leftovers.is_empty())
-            }
+            Some(_) => replica
+                .leftover_buckets(topology, partition)
+                .is_some_and(|leftovers| leftovers.is_empty()),
         }
     }
 
@@ -238,7 +267,8 @@ impl Rebalance {
         for (partition, stage) in &topology.moves {
             let since = topology.changed_at(*partition);
             if *stage == Stage::Joint
-                && (copied.get(partition) != Some(&since) || !self.context.replica.counts(*partition))
+                && (copied.get(partition) != Some(&since)
+                    || !self.context.replica.counts(*partition))
                 && topology.copiers(*partition).contains(&me)
             {
                 tasks.push((*partition, Task::Take(since)));
@@ -300,17 +330,26 @@ impl Rebalance {
         }
         let has_met_enough = now.kinds(partition).into_iter().all(|bucket| {
             let replica_set = now.replica_set(partition, bucket);
-            !replica_set.must_copy(me) || now.is_met(&replica_set.present(), &|node| met.contains(&node))
+            !replica_set.must_copy(me)
+                || now.is_met(&replica_set.present(), &|node| met.contains(&node))
         });
         if !has_met_enough {
-            return Err(waits(partition, "too few owners have a complete copy to copy from"));
+            return Err(waits(
+                partition,
+                "too few owners have a complete copy to copy from",
+            ));
         }
         self.on_disk().await?;
         if !now.holders(partition).contains(&me) {
             // The copy restored what was lost here before it began, but not what was lost since.
-            let actor = began.or_else(|| replica.copies().get(partition)).map(|copy| copy.actor);
+            let actor = began
+                .or_else(|| replica.copies().get(partition))
+                .map(|copy| copy.actor);
             if replica.copies().losses() != losses || !replica.recovered(partition, actor)? {
-                return Err(waits(partition, "this node lost data while it copied the partition"));
+                return Err(waits(
+                    partition,
+                    "this node lost data while it copied the partition",
+                ));
             }
         }
         self.progress.lock().copied.insert(partition, since);
@@ -328,15 +367,26 @@ impl Rebalance {
 
     /// Pulls the first owner's copy as a whole, unless most of it survived a restart. Other owners are
     /// compared.
-    async fn copy_from(&self, partition: PartitionId, since: Epoch, owner: NodeNumber) -> Result<Exchanged> {
+    async fn copy_from(
+        &self,
+        partition: PartitionId,
+        since: Epoch,
+        owner: NodeNumber,
+    ) -> Result<Exchanged> {
         let _turn = self.turn_with(owner).await;
         let mut exchanged = Exchanged::default();
         let is_pulled = self.progress.lock().pulled.get(&partition) == Some(&since);
-        let compares = is_pulled || self.exchange.has_most(partition, owner, &mut exchanged).await?;
+        let compares = is_pulled
+            || self
+                .exchange
+                .has_most(partition, owner, &mut exchanged)
+                .await?;
         if compares {
             exchanged.add(self.exchange.run(partition, owner).await?);
         } else {
-            self.exchange.pull_pages(partition, owner, None, &mut exchanged).await?;
+            self.exchange
+                .pull_pages(partition, owner, None, &mut exchanged)
+                .await?;
         }
         self.progress.lock().pulled.insert(partition, since);
         Ok(exchanged)
@@ -349,32 +399,50 @@ impl Rebalance {
         let topology = current(self.context.source.as_ref())?;
         let since = topology.changed_at(partition);
         let leftovers = if topology.owns_any(me, partition) {
-            self.context.replica.leftover_buckets(&topology, partition).unwrap_or_default()
+            self.context
+                .replica
+                .leftover_buckets(&topology, partition)
+                .unwrap_or_default()
         } else {
             Vec::new()
         };
         let buckets = topology.buckets.values();
-        let buckets = buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
+        let buckets =
+            buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
         let is_down = |node| self.context.peers.is_down(node);
-        let owners: BTreeSet<_> =
-            buckets.flat_map(|bucket| topology.replica_set(partition, bucket).recipients(&is_down)).collect();
-        let buckets: Vec<_> =
-            if leftovers.is_empty() { vec![None] } else { leftovers.iter().copied().map(Some).collect() };
+        let owners: BTreeSet<_> = buckets
+            .flat_map(|bucket| topology.replica_set(partition, bucket).recipients(&is_down))
+            .collect();
+        let buckets: Vec<_> = if leftovers.is_empty() {
+            vec![None]
+        } else {
+            leftovers.iter().copied().map(Some).collect()
+        };
         let mut sent = 0;
         let mut handed = Vec::new();
         for owner in &owners {
             handed.push((*owner, self.exchange.persist(*owner).await?));
             let _turns = (self.copying.acquire().await, self.turn_with(*owner).await);
             for bucket in &buckets {
-                if !self.exchange.owner_has_equal_copy(*owner, partition, *bucket).await? {
-                    sent += self.exchange.hand_over(partition.into(), *bucket, *owner).await?;
+                if !self
+                    .exchange
+                    .owner_has_equal_copy(*owner, partition, *bucket)
+                    .await?
+                {
+                    sent += self
+                        .exchange
+                        .hand_over(partition.into(), *bucket, *owner)
+                        .await?;
                 }
             }
         }
         // Check all owners again: one may have lost the data before the next one had it.
         for (owner, before) in handed {
             if self.exchange.persist(owner).await? != before {
-                return Err(waits(partition, "an owner may have lost data in the meantime"));
+                return Err(waits(
+                    partition,
+                    "an owner may have lost data in the meantime",
+                ));
             }
         }
         let now = current(self.context.source.as_ref())?;
@@ -409,8 +477,14 @@ impl Rebalance {
             // Comparisons made under the old number no longer count.
             self.compare(topology, partition);
         }
-        let still = replica.leftover_buckets(topology, partition).unwrap_or_default();
-        for bucket in leftovers.iter().copied().filter(|bucket| still.contains(bucket)) {
+        let still = replica
+            .leftover_buckets(topology, partition)
+            .unwrap_or_default();
+        for bucket in leftovers
+            .iter()
+            .copied()
+            .filter(|bucket| still.contains(bucket))
+        {
             let mut after = None;
             loop {
                 match replica.forget(partition, bucket, after.clone()) {
@@ -435,7 +509,9 @@ impl Rebalance {
 /// order differs between partitions, to spread this load.
 fn sources(topology: &Topology, partition: PartitionId, me: NodeNumber) -> Vec<NodeNumber> {
     let mut sources = Vec::from_iter(topology.holders(partition));
-    let first = usize::from(partition.0).checked_rem(sources.len()).unwrap_or(0);
+    let first = usize::from(partition.0)
+        .checked_rem(sources.len())
+        .unwrap_or(0);
     sources.rotate_left(first);
     sources.sort_by_key(|node| topology.data_centre_of(*node) != topology.data_centre_of(me));
     sources
@@ -446,7 +522,10 @@ fn is_joint_since(topology: &Topology, partition: PartitionId, since: Epoch) -> 
 }
 
 fn waits(partition: PartitionId, why: &str) -> Error {
-    Error::new(ringkeep_base::ErrorKind::QuorumUnavailable, format!("partition {partition}: {why}"))
+    Error::new(
+        ringkeep_base::ErrorKind::QuorumUnavailable,
+        format!("partition {partition}: {why}"),
+    )
 }
 
 #[cfg(test)]
@@ -458,10 +537,19 @@ mod tests {
         let first = Epoch { era: 0, number: 1 };
         let second = Epoch { era: 0, number: 2 };
         let mut rest = Rest::default();
-        assert!(!rest.passes(first), "a copy that was never checked must not be skipped");
-        rest = Rest { epoch: first, left: SKIPS_IDLE };
+        assert!(
+            !rest.passes(first),
+            "a copy that was never checked must not be skipped"
+        );
+        rest = Rest {
+            epoch: first,
+            left: SKIPS_IDLE,
+        };
         assert!((0..SKIPS_IDLE).all(|_| rest.passes(first)) && !rest.passes(first));
-        rest = Rest { epoch: first, left: SKIPS_IDLE };
+        rest = Rest {
+            epoch: first,
+            left: SKIPS_IDLE,
+        };
         assert!(!rest.passes(second) && !rest.passes(first));
     }
 }

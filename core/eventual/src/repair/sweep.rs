@@ -30,7 +30,12 @@ impl Sweep {
     /// Creates a sweep of a node's copies.
     #[must_use]
     pub fn new(env: Env, replica: Arc<Replica>, hints: Arc<Hints>) -> Self {
-        Self { env, replica, hints, swept: Watched::new(Epoch::default()) }
+        Self {
+            env,
+            replica,
+            hints,
+            swept: Watched::new(Epoch::default()),
+        }
     }
 
     /// The newest epoch up to which all dropped buckets are deleted here.
@@ -45,7 +50,10 @@ impl Sweep {
         loop {
             let swept = self.swept();
             let newer = |topology: &Option<Arc<Topology>>| {
-                topology.as_ref().filter(|topology| topology.epoch > swept).map(Arc::clone)
+                topology
+                    .as_ref()
+                    .filter(|topology| topology.epoch > swept)
+                    .map(Arc::clone)
             };
             let topology = topologies.wait(newer).await;
             if topology.dropped_buckets() > dropped {
@@ -60,7 +68,8 @@ impl Sweep {
 
     async fn sweep(&self, topology: &Topology) -> Result<()> {
         self.replica.retire(topology);
-        self.hints.forget_buckets(|bucket| topology.has_dropped(bucket));
+        self.hints
+            .forget_buckets(|bucket| topology.has_dropped(bucket));
         for partition in topology.partition_ids() {
             for copy in [CopyId::from(partition), CopyId::fallback(partition)] {
                 if self.replica.drop_retired(topology, copy)? > 0 {

@@ -45,10 +45,18 @@ impl Exchange {
         for keys in keys.chunks(PULL_KEYS) {
             let mut theirs = BTreeMap::new();
             for of_bucket in keys.chunk_by(|a, b| a.bucket == b.bucket) {
-                let Some(first) = of_bucket.first() else { continue };
-                let to_pull =
-                    of_bucket.iter().filter(|item| item.is_at_peer).map(|item| item.key.clone()).collect();
-                theirs.extend(self.pull(partition, peer, first.bucket, to_pull, exchanged).await?);
+                let Some(first) = of_bucket.first() else {
+                    continue;
+                };
+                let to_pull = of_bucket
+                    .iter()
+                    .filter(|item| item.is_at_peer)
+                    .map(|item| item.key.clone())
+                    .collect();
+                theirs.extend(
+                    self.pull(partition, peer, first.bucket, to_pull, exchanged)
+                        .await?,
+                );
             }
             let mut push = Vec::with_capacity(keys.len());
             for item in keys {
@@ -74,7 +82,11 @@ impl Exchange {
         while !keys.is_empty() {
             let epoch = self.topology()?.epoch;
             self.wait_for_rate_limit(peer, 0).await;
-            let pending = self.context.replica.locks.begin_fetches(self.context.replica.clock.now());
+            let pending = self
+                .context
+                .replica
+                .locks
+                .begin_fetches(self.context.replica.clock.now());
             let request = MerkleRequest::Records {
                 epoch,
                 partition,
@@ -83,19 +95,27 @@ impl Exchange {
                 keys: keys.clone(),
             };
             let reply = self.ask(peer, Request::Merkle(request), exchanged).await?;
-            let Response::Page { items, more, counts, .. } = reply else {
+            let Response::Page {
+                items,
+                more,
+                counts,
+                ..
+            } = reply
+            else {
                 return Err(Error::corrupt("unexpected answer to a request for records"));
             };
             if !counts {
                 exchanged.unsound += 1;
             }
-            let asked_for =
-                items.iter().all(|item| item.bucket == bucket && keys.binary_search(&item.key).is_ok());
+            let asked_for = items
+                .iter()
+                .all(|item| item.bucket == bucket && keys.binary_search(&item.key).is_ok());
             let last = items.last().map(|item| item.key.clone());
             if !asked_for || (more && last.is_none()) {
                 return Err(Error::corrupt("records that were not asked for"));
             }
-            self.merge_all(partition, peer, &items, &pending, exchanged).await?;
+            self.merge_all(partition, peer, &items, &pending, exchanged)
+                .await?;
             for item in items {
                 // A slice would keep the whole response in memory.
                 let key = Bytes::copy_from_slice(&item.key);
@@ -121,9 +141,16 @@ impl Exchange {
         let everything = BTreeSet::from([Region::WHOLE]);
         let mut after = Bytes::new();
         loop {
-            let page = self.context.replica.region_page(partition, bucket, &everything, &after)?;
+            let page = self
+                .context
+                .replica
+                .region_page(partition, bucket, &everything, &after)?;
             exchanged.compared += page.keys.len() as u64;
-            let keys: Vec<_> = page.keys.into_iter().map(|(key, _)| ((bucket, key), None)).collect();
+            let keys: Vec<_> = page
+                .keys
+                .into_iter()
+                .map(|(key, _)| ((bucket, key), None))
+                .collect();
             self.push(partition.into(), peer, &keys, exchanged).await?;
             match page.until {
                 Some(last) => after = last,
@@ -143,9 +170,16 @@ impl Exchange {
     ) -> Result<()> {
         for items in items.chunk_by(|a, b| a.bucket == b.bucket) {
             let Some(first) = items.first() else { continue };
-            let records = items.iter().map(|item| (item.key.clone(), item.content.clone())).collect();
+            let records = items
+                .iter()
+                .map(|item| (item.key.clone(), item.content.clone()))
+                .collect();
             let route = route(partition, first.bucket, Epoch::default());
-            let batch = Ingest { route, captured: pending.since(), records };
+            let batch = Ingest {
+                route,
+                captured: pending.since(),
+                records,
+            };
             if let Delivery::Stale(_) = self.ingest(&batch).await? {
                 return Err(too_slow(peer));
             }
@@ -170,8 +204,11 @@ impl Exchange {
         let mut is_repeated = false;
         while let Some((batch, rest)) = self.read_batch(copy, keys, heard).await? {
             let cost = cost_of(&batch);
-            exchanged.bytes +=
-                batch.records.iter().map(|(key, record)| key.len() + record.len()).sum::<usize>() as u64;
+            exchanged.bytes += batch
+                .records
+                .iter()
+                .map(|(key, record)| key.len() + record.len())
+                .sum::<usize>() as u64;
             match self.deliver(peer, batch).await? {
                 Delivery::Stored(confirmed) => {
                     exchanged.pushed += confirmed.iter().filter(|has| **has).count() as u64;
@@ -205,7 +242,8 @@ impl Exchange {
         for (index, ((bucket, key), theirs)) in keys.iter().enumerate() {
             // The time must be earlier than the read.
             let captured = replica.clock.capture(heard);
-            let differs = |ours: &Bytes| theirs.is_none() || *theirs != encoding::hash_of(ours).ok();
+            let differs =
+                |ours: &Bytes| theirs.is_none() || *theirs != encoding::hash_of(ours).ok();
             let ours = replica.read(copy, *bucket, key)?.filter(differs);
             let route = route(copy.partition, *bucket, epoch);
             if let Some(ours) = ours
@@ -224,12 +262,22 @@ impl Exchange {
 }
 
 fn route(partition: PartitionId, bucket: BucketId, epoch: Epoch) -> Route {
-    Route { bucket, partition, epoch, sloppy: false, trace: TraceId::default() }
+    Route {
+        bucket,
+        partition,
+        epoch,
+        sloppy: false,
+        trace: TraceId::default(),
+    }
 }
 
 /// The bytes that a batch counts for in the rate limit between data centres.
 fn cost_of(batch: &Ingest) -> usize {
-    batch.records.iter().map(|(key, record)| (key.len() + record.len()).max(RECORD_BYTES_MIN)).sum()
+    batch
+        .records
+        .iter()
+        .map(|(key, record)| (key.len() + record.len()).max(RECORD_BYTES_MIN))
+        .sum()
 }
 
 fn too_slow(peer: NodeNumber) -> Error {

@@ -38,16 +38,25 @@ impl Exchange {
         loop {
             let topology = self.topology()?;
             self.wait_for_rate_limit(peer, 0).await;
-            let pending = self.context.replica.locks.begin_fetches(self.context.replica.clock.now());
-            let request =
-                PageRequest { bucket, records: true, ..page_request(&topology, partition, after.as_ref()) };
+            let pending = self
+                .context
+                .replica
+                .locks
+                .begin_fetches(self.context.replica.clock.now());
+            let request = PageRequest {
+                bucket,
+                records: true,
+                ..page_request(&topology, partition, after.as_ref())
+            };
             let (mut items, last) = self.ask_page(peer, request, exchanged).await?;
             exchanged.compared += items.len() as u64;
             let owned = self.shared(&topology, partition, self.context.replica.number());
             items.retain(|item| {
-                owned.contains(&item.bucket) && topology.partition_of(item.bucket, &item.key) == partition
+                owned.contains(&item.bucket)
+                    && topology.partition_of(item.bucket, &item.key) == partition
             });
-            self.merge_all(partition, peer, &items, &pending, exchanged).await?;
+            self.merge_all(partition, peer, &items, &pending, exchanged)
+                .await?;
             if last.is_none() {
                 return Ok(());
             }
@@ -61,13 +70,20 @@ impl Exchange {
     ///
     /// # Errors
     /// The error of the first request that failed. Records sent before it stay there.
-    pub async fn hand_over(&self, copy: CopyId, bucket: Option<BucketId>, owner: NodeNumber) -> Result<u64> {
+    pub async fn hand_over(
+        &self,
+        copy: CopyId,
+        bucket: Option<BucketId>,
+        owner: NodeNumber,
+    ) -> Result<u64> {
         let mut exchanged = Exchanged::default();
         let mut after = None;
         loop {
             let began = self.context.env.now();
-            let query =
-                PageQuery { bucket, ..PageQuery::of(copy, after, PAGE_ITEMS as usize, PAGE_BYTES as usize) };
+            let query = PageQuery {
+                bucket,
+                ..PageQuery::of(copy, after, PAGE_ITEMS as usize, PAGE_BYTES as usize)
+            };
             let page = self.context.replica.page(&query)?;
             let mut ours = Vec::with_capacity(page.items.len());
             for item in page.items {
@@ -75,15 +91,27 @@ impl Exchange {
                 ours.push(((item.bucket, item.key), hash.0.to_be_bytes()));
             }
             self.rest(began).await;
-            let Some((first, _)) = ours.first() else { return Ok(exchanged.pushed) };
+            let Some((first, _)) = ours.first() else {
+                return Ok(exchanged.pushed);
+            };
             // Start at this copy's first key; earlier keys of the owner do not matter.
             let request = page_request(&*self.topology()?, copy.partition, Some(first));
-            let request = PageRequest { bucket, inclusive: true, ..request };
+            let request = PageRequest {
+                bucket,
+                inclusive: true,
+                ..request
+            };
             let (theirs, their_last) = self.ask_page(owner, request, &mut exchanged).await?;
-            let theirs: BTreeMap<Position, Bytes> =
-                theirs.into_iter().map(|item| ((item.bucket, item.key), item.content)).collect_map();
+            let theirs: BTreeMap<Position, Bytes> = theirs
+                .into_iter()
+                .map(|item| ((item.bucket, item.key), item.content))
+                .collect_map();
             // The last position that both pages cover, or `None` for the end.
-            let our_last = if page.more { ours.last().map(|(last, _)| last.clone()) } else { None };
+            let our_last = if page.more {
+                ours.last().map(|(last, _)| last.clone())
+            } else {
+                None
+            };
             after = match (our_last, their_last) {
                 (Some(our_last), Some(their_last)) => Some(our_last.min(their_last)),
                 (last, None) | (None, last) => last,
@@ -94,15 +122,21 @@ impl Exchange {
                 let owns = |settings| topology.owners(copy.partition, settings).contains(&owner);
                 after.as_ref().is_none_or(|last| position <= last)
                     && topology.buckets.get(bucket).is_some_and(owns)
-                    && theirs.get(position).is_none_or(|theirs| theirs[..] != hash[..])
+                    && theirs
+                        .get(position)
+                        .is_none_or(|theirs| theirs[..] != hash[..])
             };
-            let lacking: Vec<_> =
-                ours.into_iter().filter(is_lacking).map(|(position, _)| (position, None)).collect();
+            let lacking: Vec<_> = ours
+                .into_iter()
+                .filter(is_lacking)
+                .map(|(position, _)| (position, None))
+                .collect();
             self.push(copy, owner, &lacking, &mut exchanged).await?;
             if exchanged.left_out > 0 {
                 // The owner ignores this record during the collection. If the collection fails, it accepts
                 // the record in a later round.
-                let text = format!("n{owner} has just removed a deleted key that this node still stores");
+                let text =
+                    format!("n{owner} has just removed a deleted key that this node still stores");
                 return Err(Error::new(ErrorKind::QuorumUnavailable, text));
             }
             if after.is_none() {
@@ -120,15 +154,23 @@ impl Exchange {
     ) -> Result<(Vec<PageItem>, Option<Position>)> {
         let from = request.after.clone();
         let inclusive = request.inclusive;
-        let Response::Page { items, more, counts, .. } =
-            self.ask(peer, Request::Page(request), exchanged).await?
+        let Response::Page {
+            items,
+            more,
+            counts,
+            ..
+        } = self.ask(peer, Request::Page(request), exchanged).await?
         else {
             return Err(Error::corrupt("unexpected answer to a request for a page"));
         };
         if !counts {
             exchanged.unsound += 1;
         }
-        let last = if more { items.last().map(|item| (item.bucket, item.key.clone())) } else { None };
+        let last = if more {
+            items.last().map(|item| (item.bucket, item.key.clone()))
+        } else {
+            None
+        };
         let reached = last.as_ref().map(|(bucket, key)| position(*bucket, key));
         if more && !reached.is_some_and(|reached| reached > from || inclusive && reached == from) {
             return Err(Error::corrupt("a page that makes no progress"));
@@ -150,13 +192,19 @@ impl Exchange {
             let copy = CopyId::fallback(partition);
             let query = PageQuery::of(copy, after, PAGE_ITEMS as usize, PAGE_BYTES as usize);
             let page = self.context.replica.page(&query)?;
-            after = page.items.last().map(|item| (item.bucket, item.key.clone()));
+            after = page
+                .items
+                .last()
+                .map(|item| (item.bucket, item.key.clone()));
             for item in page.items {
                 let owns = topology.buckets.get(&item.bucket).is_some_and(|settings| {
-                    topology.owners(partition, settings).contains(&self.context.replica.number())
+                    topology
+                        .owners(partition, settings)
+                        .contains(&self.context.replica.number())
                 });
                 if owns {
-                    self.take_over(partition, item.bucket, &item.key, &item.record, read).await?;
+                    self.take_over(partition, item.bucket, &item.key, &item.record, read)
+                        .await?;
                     kept += 1;
                 }
             }
@@ -178,7 +226,11 @@ impl Exchange {
         since: Time,
     ) -> Result<()> {
         loop {
-            match self.context.replica.merge(partition, bucket, key, record, since) {
+            match self
+                .context
+                .replica
+                .merge(partition, bucket, key, record, since)
+            {
                 Ok(_) => return Ok(()),
                 Err(refusal) => self.context.lease.extend(refusal.lease()?).await?,
             }
@@ -187,11 +239,17 @@ impl Exchange {
 }
 
 /// Asks for the hashes of all buckets of a partition, after a position.
-fn page_request(topology: &Topology, partition: PartitionId, after: Option<&Position>) -> PageRequest {
+fn page_request(
+    topology: &Topology,
+    partition: PartitionId,
+    after: Option<&Position>,
+) -> PageRequest {
     PageRequest {
         epoch: topology.epoch,
         partition: Some(partition),
-        after: after.map(|(bucket, key)| position(*bucket, key)).unwrap_or_default(),
+        after: after
+            .map(|(bucket, key)| position(*bucket, key))
+            .unwrap_or_default(),
         items_max: PAGE_ITEMS,
         bytes_max: PAGE_BYTES,
         ..PageRequest::default()

@@ -25,8 +25,18 @@ pub struct RecordClock {
 
 impl RecordClock {
     pub(super) fn new(env: Env, hlc: Arc<Hlc>, limits: &Limits) -> Self {
-        let Limits { record_age_max_ms, clock_skew_max_ms, .. } = *limits;
-        Self { env, hlc, record_age_max_ms, clock_skew_max_ms, captured_max: AtomicU64::new(0) }
+        let Limits {
+            record_age_max_ms,
+            clock_skew_max_ms,
+            ..
+        } = *limits;
+        Self {
+            env,
+            hlc,
+            record_age_max_ms,
+            clock_skew_max_ms,
+            captured_max: AtomicU64::new(0),
+        }
     }
 
     /// The current time of the node's clock.
@@ -37,7 +47,8 @@ impl RecordClock {
 
     /// Raises this node's clock to a peer's, unless that one is too far ahead.
     pub fn absorb(&self, heard: Time) {
-        self.hlc.absorb_believable(heard, self.env.reading(), self.clock_skew_max_ms);
+        self.hlc
+            .absorb_believable(heard, self.env.reading(), self.clock_skew_max_ms);
     }
 
     /// Refuses a record that was read too long ago.
@@ -51,7 +62,9 @@ impl RecordClock {
 
     pub(super) fn copy_number(&self) -> Result<CopyNumber, Refusal> {
         let minted = self.hlc.mint(self.env.reading(), Time(0));
-        minted.map(|time| CopyNumber(time.0)).map_err(|needed| Refusal::Lease(needed.0))
+        minted
+            .map(|time| CopyNumber(time.0))
+            .map_err(|needed| Refusal::Lease(needed.0))
     }
 
     /// The timestamp to send with a record that is read next. It is no earlier than `heard`, the clock that
@@ -68,14 +81,20 @@ impl RecordClock {
     /// tombstone collection carries it.
     #[must_use]
     pub fn captured(&self) -> Time {
-        self.now().max(Time(self.captured_max.load(Ordering::Acquire)))
+        self.now()
+            .max(Time(self.captured_max.load(Ordering::Acquire)))
     }
 
     /// Once a node's clock has passed this time, it refuses every record that was read before the
     /// confirmation.
     #[must_use]
     pub fn past(&self, confirmed: Time) -> Time {
-        Time::from_unix_ms(confirmed.unix_ms().saturating_add(self.record_age_max_ms).saturating_add(1))
+        Time::from_unix_ms(
+            confirmed
+                .unix_ms()
+                .saturating_add(self.record_age_max_ms)
+                .saturating_add(1),
+        )
     }
 
     /// Whether this node's clock has passed a confirmation by the lifetime of a record. The lease on disk

@@ -44,12 +44,17 @@ impl GcSchedule {
     const NEVER: u64 = u64::MAX;
 
     pub(super) fn new(env: Env, partitions: u32) -> Self {
-        Self { env, due_ms: (0..partitions).map(|_| AtomicU64::new(0)).collect() }
+        Self {
+            env,
+            due_ms: (0..partitions).map(|_| AtomicU64::new(0)).collect(),
+        }
     }
 
     /// Updates the due time for a record that was just stored, as an earlier scan has missed it.
     pub(super) fn note(&self, partition: PartitionId, record: &Bytes) {
-        let known = self.slot(partition).map_or(0, |slot| slot.load(Ordering::Relaxed));
+        let known = self
+            .slot(partition)
+            .map_or(0, |slot| slot.load(Ordering::Relaxed));
         if known > 0
             && let Some(due) = decode(record).ok().as_ref().and_then(due_ms)
         {
@@ -70,7 +75,8 @@ impl GcSchedule {
     /// Whether a partition may hold something to collect now.
     #[must_use]
     pub fn is_due(&self, partition: PartitionId) -> bool {
-        self.slot(partition).is_some_and(|slot| slot.load(Ordering::Acquire) <= self.env.unix_ms())
+        self.slot(partition)
+            .is_some_and(|slot| slot.load(Ordering::Acquire) <= self.env.unix_ms())
     }
 
     /// Notes that a partition may hold something to collect from this time on, in Unix milliseconds.
@@ -128,7 +134,11 @@ impl Ordered {
         if self.0.len().is_power_of_two() {
             self.0.retain(|_, carried| carried.until > now);
         }
-        let carried = Carried { hash: settled.hash, collect: settled.collect, until };
+        let carried = Carried {
+            hash: settled.hash,
+            collect: settled.collect,
+            until,
+        };
         self.0.insert(token(settled.bucket, &settled.key), carried);
     }
 
@@ -145,12 +155,17 @@ impl Ordered {
             return Ok(false);
         }
         let token = token(target.bucket, target.key);
-        let Some(carried) = self.0.get(&token).copied() else { return Ok(false) };
+        let Some(carried) = self.0.get(&token).copied() else {
+            return Ok(false);
+        };
         if carried.until <= env.now() {
             self.0.remove(&token);
             return Ok(false);
         }
-        Ok((stored || carried.collect == Collect::Remove) && decode(record)?.hash() == carried.hash)
+        Ok(
+            (stored || carried.collect == Collect::Remove)
+                && decode(record)?.hash() == carried.hash,
+        )
     }
 }
 
@@ -187,8 +202,16 @@ impl Replica {
     /// # Errors
     /// Errors of the engine, and `Corruption`.
     pub fn confirms(&self, role: CopyRole, settled: &Settled) -> Result<Confirmation> {
-        let Settled { partition, bucket, key, .. } = settled;
-        if self.read(CopyId::fallback(*partition), *bucket, key)?.is_some() {
+        let Settled {
+            partition,
+            bucket,
+            key,
+            ..
+        } = settled;
+        if self
+            .read(CopyId::fallback(*partition), *bucket, key)?
+            .is_some()
+        {
             return Ok(Confirmation::No);
         }
         let stored = self.read(*partition, *bucket, key)?;
@@ -209,11 +232,18 @@ impl Replica {
     ///
     /// # Errors
     /// See `confirms`; `Refusal::Lease` as for `mint`.
-    pub fn confirms_past(&self, settled: &Settled, confirmed: Time) -> Result<Confirmation, Refusal> {
+    pub fn confirms_past(
+        &self,
+        settled: &Settled,
+        confirmed: Time,
+    ) -> Result<Confirmation, Refusal> {
         if !self.clock.pass(confirmed)? {
             return Ok(Confirmation::No);
         }
-        let Some(_stripe) = self.locks.lock_unless_fetching(settled.bucket, &settled.key) else {
+        let Some(_stripe) = self
+            .locks
+            .lock_unless_fetching(settled.bucket, &settled.key)
+        else {
             return Ok(Confirmation::No);
         };
         Ok(self.confirms(CopyRole::Fallback, settled)?)
@@ -229,15 +259,33 @@ impl Replica {
         if !self.clock.pass(confirmed)? {
             return Ok(false);
         }
-        let Settled { partition, bucket, key, .. } = settled;
-        if self.copies().get(*partition).is_none_or(|copy| copy.recovering) {
+        let Settled {
+            partition,
+            bucket,
+            key,
+            ..
+        } = settled;
+        if self
+            .copies()
+            .get(*partition)
+            .is_none_or(|copy| copy.recovering)
+        {
             return Ok(false);
         }
         let open = self.open_copy((*partition).into())?;
-        let target = Target { copy: (*partition).into(), bucket: *bucket, key };
+        let target = Target {
+            copy: (*partition).into(),
+            bucket: *bucket,
+            key,
+        };
         let engine_key = target.engine_key(&open);
-        let Some(mut ordered) = self.locks.lock_unless_fetching(*bucket, key) else { return Ok(false) };
-        if self.read(CopyId::fallback(*partition), *bucket, key)?.is_some() {
+        let Some(mut ordered) = self.locks.lock_unless_fetching(*bucket, key) else {
+            return Ok(false);
+        };
+        if self
+            .read(CopyId::fallback(*partition), *bucket, key)?
+            .is_some()
+        {
             return Ok(false);
         }
         let Some(bytes) = self.engine.get(&engine_key)? else {
@@ -256,7 +304,11 @@ impl Replica {
         };
         self.write(&open, target, Some(&bytes), after.as_ref())?;
         let now = self.env.now();
-        ordered.add(settled, now + self.limits.peer_timeout * ORDERED_TIMEOUTS, now);
+        ordered.add(
+            settled,
+            now + self.limits.peer_timeout * ORDERED_TIMEOUTS,
+            now,
+        );
         Ok(true)
     }
 
@@ -267,7 +319,11 @@ impl Replica {
 }
 
 fn yes_if(yes: bool) -> Confirmation {
-    if yes { Confirmation::Yes } else { Confirmation::No }
+    if yes {
+        Confirmation::Yes
+    } else {
+        Confirmation::No
+    }
 }
 
 #[cfg(test)]
@@ -300,18 +356,37 @@ mod tests {
 
     fn replica() -> (Replica, Arc<Set>) {
         let set = Arc::new(Set(AtomicU64::new(START_MS)));
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::clone(&set) as _, 1, String::new());
+        let env = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::clone(&set) as _,
+            1,
+            String::new(),
+        );
         let engine = Arc::new(MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap());
         let hlc = Arc::new(Hlc::above(Time(0)));
         hlc.extend(Time::from_unix_ms(START_MS * 10));
-        let limits = Limits { record_age_max_ms: LIFE_MS, ..Limits::of(&Settings::default()) };
-        (Replica::open(engine, env, hlc, NodeNumber(1), 1, limits).unwrap(), set)
+        let limits = Limits {
+            record_age_max_ms: LIFE_MS,
+            ..Limits::of(&Settings::default())
+        };
+        (
+            Replica::open(engine, env, hlc, NodeNumber(1), 1, limits).unwrap(),
+            set,
+        )
     }
 
     fn write(replica: &Replica, payload: Payload, copy: CopyId) -> Bytes {
         let key = Bytes::from_static(b"key");
         let basis = Basis::Stored;
-        let mint = Mint { copy, bucket: BUCKET, key, payload, expires: None, basis, floor: Time(0) };
+        let mint = Mint {
+            copy,
+            bucket: BUCKET,
+            key,
+            payload,
+            expires: None,
+            basis,
+            floor: Time(0),
+        };
         replica.mint(&mint).unwrap().record
     }
 
@@ -319,7 +394,14 @@ mod tests {
         let hash = ringkeep_causality::hash_of(record).unwrap();
         let key = Bytes::from_static(b"key");
         let collect = Collect::Remove;
-        Settled { partition: PARTITION, bucket: BUCKET, key, hash, collect, lww: true }
+        Settled {
+            partition: PARTITION,
+            bucket: BUCKET,
+            key,
+            hash,
+            collect,
+            lww: true,
+        }
     }
 
     fn stored(replica: &Replica) -> Option<Bytes> {
@@ -329,18 +411,35 @@ mod tests {
     #[tokio::test]
     async fn a_collected_record_cannot_be_restored_by_older_copies() {
         let (replica, clock) = replica();
-        let value = write(&replica, Payload::Value(Bytes::from_static(b"old")), PARTITION.into());
+        let value = write(
+            &replica,
+            Payload::Value(Bytes::from_static(b"old")),
+            PARTITION.into(),
+        );
         let captured = replica.clock.now();
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
         let order = settled(&deleted);
-        assert_eq!(replica.confirms(CopyRole::Owner, &settled(&value)).unwrap(), Confirmation::Differs);
-        assert_eq!(replica.confirms(CopyRole::Owner, &order).unwrap(), Confirmation::Yes);
+        assert_eq!(
+            replica.confirms(CopyRole::Owner, &settled(&value)).unwrap(),
+            Confirmation::Differs
+        );
+        assert_eq!(
+            replica.confirms(CopyRole::Owner, &order).unwrap(),
+            Confirmation::Yes
+        );
         let confirmed = replica.clock.captured();
 
-        assert!(!replica.collect(&order, confirmed).unwrap(), "older records may still arrive");
-        clock.0.store(confirmed.unix_ms() + LIFE_MS, Ordering::Relaxed);
+        assert!(
+            !replica.collect(&order, confirmed).unwrap(),
+            "older records may still arrive"
+        );
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS, Ordering::Relaxed);
         assert!(!replica.collect(&order, confirmed).unwrap());
-        clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(
             !replica.collect(&settled(&value), confirmed).unwrap(),
             "records with another hash are not collected"
@@ -354,7 +453,11 @@ mod tests {
         assert!(matches!(late, Err(Refusal::Stale { .. })), "{late:?}");
         assert_eq!(stored(&replica), None);
         // A new write is later than everything that was forgotten.
-        let again = decode(&write(&replica, Payload::Value(Bytes::from_static(b"new")), PARTITION.into()));
+        let again = decode(&write(
+            &replica,
+            Payload::Value(Bytes::from_static(b"new")),
+            PARTITION.into(),
+        ));
         assert!(again.unwrap().clock.greatest() > decode(&deleted).unwrap().clock.greatest());
     }
 
@@ -364,15 +467,23 @@ mod tests {
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
         let order = settled(&deleted);
         let confirmed = replica.clock.captured();
-        clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(replica.collect(&order, confirmed).unwrap());
 
         let send = |record: &Bytes| {
-            replica.merge(PARTITION, BUCKET, b"key", record, replica.clock.now()).unwrap().winner
+            replica
+                .merge(PARTITION, BUCKET, b"key", record, replica.clock.now())
+                .unwrap()
+                .winner
         };
         let last = replica.limits.peer_timeout * ORDERED_TIMEOUTS;
         replica.env.sleep(last - Duration::from_millis(10)).await;
-        assert!(is_left_out(send(&deleted), &deleted), "a late copy from another owner must be ignored");
+        assert!(
+            is_left_out(send(&deleted), &deleted),
+            "a late copy from another owner must be ignored"
+        );
         assert_eq!(stored(&replica), None);
         replica.env.sleep(Duration::from_millis(20)).await;
         assert!(
@@ -388,8 +499,12 @@ mod tests {
         let deleted = write(&replica, Payload::Tombstone, PARTITION.into());
         let order = settled(&deleted);
         let confirmed = replica.clock.captured();
-        clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
-        let pending = replica.locks.begin_fetch(BUCKET, b"key", replica.clock.now());
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        let pending = replica
+            .locks
+            .begin_fetch(BUCKET, b"key", replica.clock.now());
         assert!(!replica.collect(&order, confirmed).unwrap());
         drop(pending);
         assert!(replica.collect(&order, confirmed).unwrap());
@@ -401,33 +516,63 @@ mod tests {
         write(&replica, Payload::Tombstone, PARTITION.into());
         let far = Clock::from_iter([ringkeep_base::ids::Dot {
             time: Time::from_unix_ms(START_MS + LIFE_MS * 2),
-            actor: ringkeep_base::ids::Actor { node: NodeNumber(9), copy: ringkeep_base::ids::CopyNumber(9) },
+            actor: ringkeep_base::ids::Actor {
+                node: NodeNumber(9),
+                copy: ringkeep_base::ids::CopyNumber(9),
+            },
         }]);
         let stored = decode(&stored(&replica).unwrap()).unwrap();
         let mut ahead = stored.clone();
         ahead.clock.join(&far);
         let ahead = encode(&ahead);
-        replica.merge(PARTITION, BUCKET, b"key", &ahead, replica.clock.now()).unwrap();
+        replica
+            .merge(PARTITION, BUCKET, b"key", &ahead, replica.clock.now())
+            .unwrap();
         let order = settled(&ahead);
         let confirmed = replica.clock.captured();
-        clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(!replica.collect(&order, confirmed).unwrap());
         let confirmed = far.greatest();
-        clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
         assert!(replica.collect(&order, confirmed).unwrap());
     }
 
     #[tokio::test]
     async fn a_fallback_confirms_only_without_a_copy_and_with_a_later_clock() {
         let (replica, clock) = replica();
-        let deleted = settled(&write(&replica, Payload::Tombstone, CopyId::fallback(PARTITION)));
-        assert_eq!(replica.confirms(CopyRole::Fallback, &deleted).unwrap(), Confirmation::No);
-        let elsewhere = Settled { key: Bytes::from_static(b"other"), ..deleted };
-        assert_eq!(replica.confirms(CopyRole::Fallback, &elsewhere).unwrap(), Confirmation::Yes);
+        let deleted = settled(&write(
+            &replica,
+            Payload::Tombstone,
+            CopyId::fallback(PARTITION),
+        ));
+        assert_eq!(
+            replica.confirms(CopyRole::Fallback, &deleted).unwrap(),
+            Confirmation::No
+        );
+        let elsewhere = Settled {
+            key: Bytes::from_static(b"other"),
+            ..deleted
+        };
+        assert_eq!(
+            replica.confirms(CopyRole::Fallback, &elsewhere).unwrap(),
+            Confirmation::Yes
+        );
         let confirmed = replica.clock.captured();
-        assert_eq!(replica.confirms_past(&elsewhere, confirmed).unwrap(), Confirmation::No);
-        clock.0.store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
-        assert_eq!(replica.confirms_past(&elsewhere, confirmed).unwrap(), Confirmation::Yes);
+        assert_eq!(
+            replica.confirms_past(&elsewhere, confirmed).unwrap(),
+            Confirmation::No
+        );
+        clock
+            .0
+            .store(confirmed.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        assert_eq!(
+            replica.confirms_past(&elsewhere, confirmed).unwrap(),
+            Confirmation::Yes
+        );
     }
 
     #[tokio::test]
@@ -437,7 +582,11 @@ mod tests {
         assert_eq!(replica.clock.capture(future), future);
         assert_eq!(replica.clock.captured(), future);
         let deleted = settled(&write(&replica, Payload::Tombstone, PARTITION.into()));
-        clock.0.store(future.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
-        assert!(matches!(replica.collect(&deleted, future), Err(Refusal::Lease(past)) if past > future));
+        clock
+            .0
+            .store(future.unix_ms() + LIFE_MS + 1, Ordering::Relaxed);
+        assert!(
+            matches!(replica.collect(&deleted, future), Err(Refusal::Lease(past)) if past > future)
+        );
     }
 }

@@ -39,7 +39,12 @@ impl CopyRole {
         if topology.owners(partition, bucket).contains(&node) {
             return Some(Self::Owner);
         }
-        if sloppy && topology.replica_set(partition, bucket).fallbacks().contains(&node) {
+        if sloppy
+            && topology
+                .replica_set(partition, bucket)
+                .fallbacks()
+                .contains(&node)
+        {
             return Some(Self::Fallback);
         }
         None
@@ -60,14 +65,20 @@ impl CopyId {
     /// The fallback copy of a partition.
     #[must_use]
     pub fn fallback(partition: PartitionId) -> Self {
-        Self { partition, role: CopyRole::Fallback }
+        Self {
+            partition,
+            role: CopyRole::Fallback,
+        }
     }
 }
 
 impl From<PartitionId> for CopyId {
     /// The copy that an owner holds.
     fn from(partition: PartitionId) -> Self {
-        Self { partition, role: CopyRole::Owner }
+        Self {
+            partition,
+            role: CopyRole::Owner,
+        }
     }
 }
 
@@ -100,7 +111,9 @@ impl Replica {
         let buckets = topology.buckets.iter();
         let shared = buckets.filter(|(_, settings)| {
             let kind = (settings.n_at(partition), &settings.n);
-            *by_replicas.entry(kind).or_insert_with(|| both_own(settings))
+            *by_replicas
+                .entry(kind)
+                .or_insert_with(|| both_own(settings))
         });
         shared.map(|(bucket, _)| *bucket).collect()
     }
@@ -129,7 +142,10 @@ struct Slot {
 
 impl Slot {
     fn change(&self) -> Change<'_> {
-        Change { held: self.held.write(), shown: self.shown.lock() }
+        Change {
+            held: self.held.write(),
+            shown: self.shown.lock(),
+        }
     }
 }
 
@@ -160,8 +176,16 @@ impl Copies {
     /// `Corruption` for an invalid entry, and errors of the engine.
     pub fn load(engine: &dyn Engine, partitions: u32) -> Result<Self> {
         let slots = (0..partitions).map(|_| Slot::default()).collect();
-        let copies = Self { slots, losses: AtomicU64::new(0) };
-        for CopyEntry { partition, state, ending } in entries(engine, NAME_PREFIX)? {
+        let copies = Self {
+            slots,
+            losses: AtomicU64::new(0),
+        };
+        for CopyEntry {
+            partition,
+            state,
+            ending,
+        } in entries(engine, NAME_PREFIX)?
+        {
             if ending {
                 end(engine, NAME_PREFIX, partition, &state)?;
                 continue;
@@ -172,7 +196,9 @@ impl Copies {
     }
 
     fn slot(&self, partition: PartitionId) -> Result<&Slot> {
-        self.slots.get(usize::from(partition.0)).ok_or_else(|| stray(partition, self.slots.len()))
+        self.slots
+            .get(usize::from(partition.0))
+            .ok_or_else(|| stray(partition, self.slots.len()))
     }
 
     /// Counts a possible loss of writes.
@@ -189,7 +215,9 @@ impl Copies {
     /// The copy of a partition, if there is one.
     #[must_use]
     pub fn get(&self, partition: PartitionId) -> Option<CopyState> {
-        self.slots.get(usize::from(partition.0)).and_then(|slot| *slot.shown.lock())
+        self.slots
+            .get(usize::from(partition.0))
+            .and_then(|slot| *slot.shown.lock())
     }
 
     /// All copies, by partition.
@@ -197,7 +225,9 @@ impl Copies {
     pub fn all(&self) -> Vec<(PartitionId, CopyState)> {
         (0..=u16::MAX)
             .zip(&self.slots)
-            .filter_map(|(number, slot)| slot.shown.lock().map(|state| (PartitionId(number), state)))
+            .filter_map(|(number, slot)| {
+                slot.shown.lock().map(|state| (PartitionId(number), state))
+            })
             .collect()
     }
 
@@ -216,7 +246,11 @@ impl Copies {
             return Ok(state);
         }
         let number = number()?;
-        let state = CopyState { generation: number, actor: number, recovering: false };
+        let state = CopyState {
+            generation: number,
+            actor: number,
+            recovering: false,
+        };
         // Stored before the copy's first record, so that no record has an unknown generation.
         store(engine, NAME_PREFIX, partition, &state, false)?;
         slot.set(Some(state));
@@ -224,12 +258,18 @@ impl Copies {
     }
 
     /// Locks a copy for a write, so that it is not dropped meanwhile.
-    pub(super) fn hold(&self, partition: PartitionId) -> Result<RwLockReadGuard<'_, Option<CopyState>>> {
+    pub(super) fn hold(
+        &self,
+        partition: PartitionId,
+    ) -> Result<RwLockReadGuard<'_, Option<CopyState>>> {
         Ok(self.slot(partition)?.held.read())
     }
 
     /// Like `hold`, but returns `None` instead of waiting.
-    pub(super) fn try_hold(&self, partition: PartitionId) -> Option<RwLockReadGuard<'_, Option<CopyState>>> {
+    pub(super) fn try_hold(
+        &self,
+        partition: PartitionId,
+    ) -> Option<RwLockReadGuard<'_, Option<CopyState>>> {
         self.slot(partition).ok()?.held.try_read()
     }
 
@@ -242,7 +282,9 @@ impl Copies {
     ) -> Result<()> {
         // Writers hold this lock shared: none is active now, and later ones find no copy.
         let mut slot = self.slot(partition)?.change();
-        let Some(state) = *slot.held else { return Ok(()) };
+        let Some(state) = *slot.held else {
+            return Ok(());
+        };
         if !may_go() {
             return Ok(());
         }
@@ -263,8 +305,12 @@ impl Copies {
         change: impl FnOnce(CopyState) -> Result<Option<CopyState>, E>,
     ) -> Result<bool, E> {
         let mut slot = self.slot(partition)?.change();
-        let Some(now) = *slot.held else { return Ok(false) };
-        let Some(next) = change(now)? else { return Ok(false) };
+        let Some(now) = *slot.held else {
+            return Ok(false);
+        };
+        let Some(next) = change(now)? else {
+            return Ok(false);
+        };
         store(engine, NAME_PREFIX, partition, &next, false)?;
         slot.set(Some(next));
         Ok(true)
@@ -275,7 +321,9 @@ impl Copies {
     /// # Errors
     /// Errors of the engine. The state is then unchanged.
     pub fn set(&self, partition: PartitionId, state: CopyState, engine: &dyn Engine) -> Result<()> {
-        let Some(slot) = self.slots.get(usize::from(partition.0)) else { return Ok(()) };
+        let Some(slot) = self.slots.get(usize::from(partition.0)) else {
+            return Ok(());
+        };
         let mut slot = slot.change();
         store(engine, NAME_PREFIX, partition, &state, false)?;
         slot.set(Some(state));
@@ -284,7 +332,9 @@ impl Copies {
 }
 
 pub(super) fn stray(partition: PartitionId, partitions: usize) -> Error {
-    Error::corrupt(format!("a copy of partition {partition} among {partitions} partitions"))
+    Error::corrupt(format!(
+        "a copy of partition {partition} among {partitions} partitions"
+    ))
 }
 
 /// Reads all copy entries with a prefix.
@@ -352,10 +402,33 @@ pub(super) fn name(prefix: &str, partition: PartitionId) -> Bytes {
 
 fn decode(prefix: &str, key: &Bytes, value: &Bytes) -> Result<CopyEntry> {
     let fault = || Error::corrupt(format!("the copy entry {key:?} is damaged"));
-    let digits = key.get(1 + prefix.len()..).and_then(|digits| std::str::from_utf8(digits).ok());
-    let partition = digits.and_then(|digits| digits.parse().ok()).ok_or_else(fault)?;
+    let digits = key
+        .get(1 + prefix.len()..)
+        .and_then(|digits| std::str::from_utf8(digits).ok());
+    let partition = digits
+        .and_then(|digits| digits.parse().ok())
+        .ok_or_else(fault)?;
     let bytes: &[u8; 18] = value.first_chunk().ok_or_else(fault)?;
-    let [version, flags, g0, g1, g2, g3, g4, g5, g6, g7, a0, a1, a2, a3, a4, a5, a6, a7] = *bytes;
+    let [
+        version,
+        flags,
+        g0,
+        g1,
+        g2,
+        g3,
+        g4,
+        g5,
+        g6,
+        g7,
+        a0,
+        a1,
+        a2,
+        a3,
+        a4,
+        a5,
+        a6,
+        a7,
+    ] = *bytes;
     if value.len() != 18 || version != VERSION || flags & !(FLAG_RECOVERING | FLAG_ENDING) != 0 {
         return Err(fault());
     }
@@ -364,5 +437,9 @@ fn decode(prefix: &str, key: &Bytes, value: &Bytes) -> Result<CopyEntry> {
         actor: CopyNumber(u64::from_be_bytes([a0, a1, a2, a3, a4, a5, a6, a7])),
         recovering: flags & FLAG_RECOVERING != 0,
     };
-    Ok(CopyEntry { partition: PartitionId(partition), state, ending: flags & FLAG_ENDING != 0 })
+    Ok(CopyEntry {
+        partition: PartitionId(partition),
+        state,
+        ending: flags & FLAG_ENDING != 0,
+    })
 }

@@ -42,7 +42,9 @@ impl std::ops::Deref for Writing<'_> {
     type Target = Held;
 
     fn deref(&self) -> &Held {
-        self.0.as_ref().unwrap_or_else(|| unreachable!("the slot had a copy when it was locked"))
+        self.0
+            .as_ref()
+            .unwrap_or_else(|| unreachable!("the slot had a copy when it was locked"))
     }
 }
 
@@ -63,13 +65,24 @@ impl Held {
     fn pending_for<T>(&self, count: impl FnOnce(Option<&BTreeSet<NodeNumber>>) -> T) -> T {
         let lacking = self.lacking.lock();
         let writes = self.writes.load(Ordering::Acquire);
-        count(lacking.as_ref().filter(|(at, _)| *at == writes).map(|(_, owners)| owners))
+        count(
+            lacking
+                .as_ref()
+                .filter(|(at, _)| *at == writes)
+                .map(|(_, owners)| owners),
+        )
     }
 
     fn new(state: CopyState, bytes: u64) -> Self {
         let writes = AtomicU64::new(0);
         let bytes = AtomicU64::new(bytes);
-        Self { state, writes, bytes, lacking: Mutex::new(None), ending: false }
+        Self {
+            state,
+            writes,
+            bytes,
+            lacking: Mutex::new(None),
+            ending: false,
+        }
     }
 }
 
@@ -95,7 +108,12 @@ impl Fallbacks {
             drained: AtomicU64::new(0),
             started: Notify::new(),
         };
-        for CopyEntry { partition, state, ending } in entries(engine, NAME_PREFIX)? {
+        for CopyEntry {
+            partition,
+            state,
+            ending,
+        } in entries(engine, NAME_PREFIX)?
+        {
             let slot = fallbacks.slot(partition)?;
             if ending {
                 end(engine, NAME_PREFIX, partition, &state)?;
@@ -115,7 +133,9 @@ impl Fallbacks {
     /// The fallback copy of a partition, if there is one.
     #[must_use]
     pub fn get(&self, partition: PartitionId) -> Option<CopyState> {
-        self.slots.get(usize::from(partition.0)).and_then(|slot| slot.read().as_ref().map(|held| held.state))
+        self.slots
+            .get(usize::from(partition.0))
+            .and_then(|slot| slot.read().as_ref().map(|held| held.state))
     }
 
     /// All fallback copies, by partition.
@@ -123,7 +143,11 @@ impl Fallbacks {
     pub fn all(&self) -> Vec<(PartitionId, CopyState)> {
         (0..=u16::MAX)
             .zip(&self.slots)
-            .filter_map(|(number, slot)| slot.read().as_ref().map(|held| (PartitionId(number), held.state)))
+            .filter_map(|(number, slot)| {
+                slot.read()
+                    .as_ref()
+                    .map(|held| (PartitionId(number), held.state))
+            })
             .collect()
     }
 
@@ -150,10 +174,20 @@ impl Fallbacks {
     }
 
     /// Records which owners lack some of the data that a copy held at a mark.
-    pub fn note_lacking(&self, partition: PartitionId, mark: FallbackMark, owners: BTreeSet<NodeNumber>) {
-        let Some(slot) = self.slots.get(usize::from(partition.0)) else { return };
+    pub fn note_lacking(
+        &self,
+        partition: PartitionId,
+        mark: FallbackMark,
+        owners: BTreeSet<NodeNumber>,
+    ) {
+        let Some(slot) = self.slots.get(usize::from(partition.0)) else {
+            return;
+        };
         let slot = slot.read();
-        if let Some(held) = slot.as_ref().filter(|held| held.state.generation == mark.generation) {
+        if let Some(held) = slot
+            .as_ref()
+            .filter(|held| held.state.generation == mark.generation)
+        {
             *held.lacking.lock() = Some((mark.writes, owners));
         }
     }
@@ -174,13 +208,22 @@ impl Fallbacks {
     /// The owners known to lack some of a copy's data.
     #[must_use]
     pub fn lacking(&self, partition: PartitionId) -> Vec<NodeNumber> {
-        let Some(slot) = self.slots.get(usize::from(partition.0)) else { return Vec::new() };
-        let owners = |owners: Option<&BTreeSet<NodeNumber>>| owners.into_iter().flatten().copied().collect();
-        slot.read().as_ref().map(|held| held.pending_for(owners)).unwrap_or_default()
+        let Some(slot) = self.slots.get(usize::from(partition.0)) else {
+            return Vec::new();
+        };
+        let owners =
+            |owners: Option<&BTreeSet<NodeNumber>>| owners.into_iter().flatten().copied().collect();
+        slot.read()
+            .as_ref()
+            .map(|held| held.pending_for(owners))
+            .unwrap_or_default()
     }
 
     fn count(&self, count: impl Fn(Option<&BTreeSet<NodeNumber>>) -> u64) -> u64 {
-        self.slots.iter().filter_map(|slot| slot.read().as_ref().map(|held| held.pending_for(&count))).sum()
+        self.slots
+            .iter()
+            .filter_map(|slot| slot.read().as_ref().map(|held| held.pending_for(&count)))
+            .sum()
     }
 
     /// Waits until a fallback copy is started.
@@ -199,7 +242,8 @@ impl Fallbacks {
         loop {
             if let Some(held) = Writing::of(slot.read()) {
                 if held.ending {
-                    let text = format!("the fallback copy of partition {partition} is being dropped");
+                    let text =
+                        format!("the fallback copy of partition {partition} is being dropped");
                     return Err(Error::new(ErrorKind::Overloaded, text).into());
                 }
                 return Ok(held);
@@ -207,7 +251,11 @@ impl Fallbacks {
             let mut slot = slot.write();
             if slot.is_none() {
                 let number = number()?;
-                let state = CopyState { generation: number, actor: number, recovering: false };
+                let state = CopyState {
+                    generation: number,
+                    actor: number,
+                    recovering: false,
+                };
                 // Stored before the copy's first record, so that no record has an unknown generation.
                 store(engine, NAME_PREFIX, partition, &state, false)?;
                 *slot = Some(Held::new(state, 0));
@@ -245,10 +293,18 @@ impl Fallbacks {
     }
 
     /// Gives a copy a new actor number.
-    pub(super) fn renew(&self, partition: PartitionId, actor: CopyNumber, engine: &dyn Engine) -> Result<()> {
+    pub(super) fn renew(
+        &self,
+        partition: PartitionId,
+        actor: CopyNumber,
+        engine: &dyn Engine,
+    ) -> Result<()> {
         let mut slot = self.slot(partition)?.write();
         if let Some(held) = slot.as_mut() {
-            let state = CopyState { actor, ..held.state };
+            let state = CopyState {
+                actor,
+                ..held.state
+            };
             store(engine, NAME_PREFIX, partition, &state, false)?;
             held.state = state;
         }
@@ -267,14 +323,22 @@ impl Fallbacks {
     ) -> Result<bool> {
         // Writers hold this lock shared: none is active now, and later ones find no copy.
         let mut slot = self.slot(partition)?.write();
-        let Some(held) = slot.as_mut() else { return Ok(true) };
+        let Some(held) = slot.as_mut() else {
+            return Ok(true);
+        };
         let writes = held.writes.load(Ordering::Acquire);
-        if !held.ending && (FallbackMark { generation: held.state.generation, writes }) != mark {
+        if !held.ending
+            && (FallbackMark {
+                generation: held.state.generation,
+                writes,
+            }) != mark
+        {
             return Ok(false);
         }
         held.ending = true;
         end(engine, NAME_PREFIX, partition, &held.state)?;
-        self.bytes.fetch_sub(held.bytes.load(Ordering::Acquire), Ordering::AcqRel);
+        self.bytes
+            .fetch_sub(held.bytes.load(Ordering::Acquire), Ordering::AcqRel);
         self.drained.fetch_add(1, Ordering::Relaxed);
         *slot = None;
         Ok(true)
@@ -291,7 +355,10 @@ impl Fallbacks {
         let bytes = measure(engine, part)?;
         // Locked, so that a drop of the whole copy cannot release the same space again.
         let mut slot = self.slot(partition)?.write();
-        let Some(held) = slot.as_mut().filter(|held| held.state.generation == generation) else {
+        let Some(held) = slot
+            .as_mut()
+            .filter(|held| held.state.generation == generation)
+        else {
             return Ok(());
         };
         engine.drop_range(&part.from, &part.to)?;
@@ -300,7 +367,9 @@ impl Fallbacks {
     }
 
     fn slot(&self, partition: PartitionId) -> Result<&RwLock<Option<Held>>> {
-        self.slots.get(usize::from(partition.0)).ok_or_else(|| stray(partition, self.slots.len()))
+        self.slots
+            .get(usize::from(partition.0))
+            .ok_or_else(|| stray(partition, self.slots.len()))
     }
 }
 
@@ -310,7 +379,11 @@ fn measure(engine: &dyn Engine, bounds: &Bounds) -> Result<u64> {
     let mut bytes = 0;
     loop {
         let page = engine.scan(&from, &bounds.to, 1_024, 1 << 20)?;
-        bytes += page.items.iter().map(|(key, record)| size(key, record)).sum::<u64>();
+        bytes += page
+            .items
+            .iter()
+            .map(|(key, record)| size(key, record))
+            .sum::<u64>();
         match page.items.last() {
             Some((last, _)) if page.more => from = after(last),
             _ => return Ok(bytes),
@@ -344,7 +417,9 @@ mod tests {
 
     /// Writes a ten-byte record under a one-byte key.
     fn write(fallbacks: &Fallbacks, engine: &MemoryEngine, number: u64) {
-        let held = fallbacks.write(PARTITION, || Ok(CopyNumber(number)), engine).unwrap();
+        let held = fallbacks
+            .write(PARTITION, || Ok(CopyNumber(number)), engine)
+            .unwrap();
         let key = data_key(PARTITION, held.state.generation, BucketId(0), b"k");
         fallbacks.reserve(&held, size(&key, &[0; 10])).unwrap();
         let mut batch = Batch::new();
@@ -360,15 +435,27 @@ mod tests {
         write(&fallbacks, &engine, 7);
         let before = fallbacks.mark(PARTITION).unwrap();
         write(&fallbacks, &engine, 8);
-        assert!(!fallbacks.drop_unless_written(PARTITION, before, &engine).unwrap());
+        assert!(
+            !fallbacks
+                .drop_unless_written(PARTITION, before, &engine)
+                .unwrap()
+        );
         let now = fallbacks.mark(PARTITION).unwrap();
-        assert!(fallbacks.drop_unless_written(PARTITION, now, &engine).unwrap());
+        assert!(
+            fallbacks
+                .drop_unless_written(PARTITION, now, &engine)
+                .unwrap()
+        );
         assert_eq!((fallbacks.get(PARTITION), fallbacks.drained()), (None, 1));
         assert_eq!(engine.scan(&[0], &[2], 9, 9_999).unwrap().items.len(), 0);
         // The next copy has new numbers, and the old mark does not apply to it.
         write(&fallbacks, &engine, 9);
         assert_eq!(fallbacks.get(PARTITION).unwrap().actor, CopyNumber(9));
-        assert!(!fallbacks.drop_unless_written(PARTITION, now, &engine).unwrap());
+        assert!(
+            !fallbacks
+                .drop_unless_written(PARTITION, now, &engine)
+                .unwrap()
+        );
     }
 
     #[test]
@@ -377,15 +464,27 @@ mod tests {
         let fallbacks = load(&engine);
         assert_eq!(fallbacks.pending(), 0);
         write(&fallbacks, &engine, 7);
-        assert_eq!((fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))), (1, 0));
+        assert_eq!(
+            (fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))),
+            (1, 0)
+        );
         let mark = fallbacks.mark(PARTITION).unwrap();
         fallbacks.note_lacking(PARTITION, mark, [1, 2].map(NodeNumber).into());
-        assert_eq!((fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))), (2, 1));
+        assert_eq!(
+            (fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))),
+            (2, 1)
+        );
         assert_eq!(fallbacks.pending_for(NodeNumber(3)), 0);
         write(&fallbacks, &engine, 8);
-        assert_eq!((fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))), (1, 0));
+        assert_eq!(
+            (fallbacks.pending(), fallbacks.pending_for(NodeNumber(1))),
+            (1, 0)
+        );
         // The result of an earlier copy's drain does not apply to this one.
-        let mark = FallbackMark { generation: CopyNumber(1), ..fallbacks.mark(PARTITION).unwrap() };
+        let mark = FallbackMark {
+            generation: CopyNumber(1),
+            ..fallbacks.mark(PARTITION).unwrap()
+        };
         fallbacks.note_lacking(PARTITION, mark, [1, 2].map(NodeNumber).into());
         assert_eq!(fallbacks.pending(), 1);
     }
@@ -397,7 +496,10 @@ mod tests {
         let fallbacks = load(&first);
         write(&fallbacks, &first, 7);
         let again = load(&first);
-        assert_eq!((again.all(), again.bytes()), (fallbacks.all(), fallbacks.bytes()));
+        assert_eq!(
+            (again.all(), again.bytes()),
+            (fallbacks.all(), fallbacks.bytes())
+        );
         let state = again.get(PARTITION).unwrap();
         store(&first, NAME_PREFIX, PARTITION, &state, true).unwrap();
         let ended = load(&first);
@@ -409,10 +511,15 @@ mod tests {
     fn a_record_that_would_not_fit_is_refused_and_takes_no_room() {
         let engine = engine(&MemoryDisk::new());
         let fallbacks = load(&engine);
-        let held = fallbacks.write(PARTITION, || Ok(CopyNumber(7)), &engine).unwrap();
+        let held = fallbacks
+            .write(PARTITION, || Ok(CopyNumber(7)), &engine)
+            .unwrap();
         fallbacks.reserve(&held, 600).unwrap();
         let full = fallbacks.reserve(&held, 401).unwrap_err();
-        assert_eq!((full.kind(), fallbacks.bytes()), (ErrorKind::StorageFull, 600));
+        assert_eq!(
+            (full.kind(), fallbacks.bytes()),
+            (ErrorKind::StorageFull, 600)
+        );
         fallbacks.release(&held, 600);
         fallbacks.reserve(&held, 1_000).unwrap();
     }

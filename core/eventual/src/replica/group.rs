@@ -54,14 +54,19 @@ impl Replica {
         captured: Time,
     ) -> Result<Vec<usize>, Refusal> {
         let all_indexes = || Ok((0..records.len()).collect());
-        let [(first, _), .., (last, _)] = records else { return all_indexes() };
+        let [(first, _), .., (last, _)] = records else {
+            return all_indexes();
+        };
         self.clock.check_age(captured)?;
         let open = self.open_copy(partition.into())?;
         let generation = open.state.generation;
         let from = data_key(partition, generation, bucket, first);
         let to = after(&data_key(partition, generation, bucket, last));
         let stored = || {
-            let page = self.engine.scan(&from, &to, records.len() / 2, STORED_BYTES_MAX).ok()?;
+            let page = self
+                .engine
+                .scan(&from, &to, records.len() / 2, STORED_BYTES_MAX)
+                .ok()?;
             if page.more {
                 return None;
             }
@@ -80,25 +85,44 @@ impl Replica {
             return all_indexes();
         }
         // In ascending order, to prevent deadlocks.
-        let numbers: BTreeSet<_> = records.iter().map(|(key, _)| stripe_of(bucket, key)).collect();
+        let numbers: BTreeSet<_> = records
+            .iter()
+            .map(|(key, _)| stripe_of(bucket, key))
+            .collect();
         let lock = |number| Some((number, self.locks.stripes.get::<usize>(number)?.lock.lock()));
         let mut stripes: BTreeMap<_, _> = numbers.into_iter().filter_map(lock).collect_map();
         self.retired.check(bucket)?;
         self.clock.check_age(captured)?;
-        let Some(stored) = stored() else { return all_indexes() };
+        let Some(stored) = stored() else {
+            return all_indexes();
+        };
         let mut changes = Vec::with_capacity(records.len());
         let mut others = Vec::new();
         for (index, (key, record)) in records.iter().enumerate() {
-            let target = Target { copy: partition.into(), bucket, key };
-            let ordered = stripes.get_mut(&stripe_of(bucket, key)).expect("every key's stripe is locked");
+            let target = Target {
+                copy: partition.into(),
+                bucket,
+                key,
+            };
+            let ordered = stripes
+                .get_mut(&stripe_of(bucket, key))
+                .expect("every key's stripe is locked");
             // `merge` decides about a record that was just collected.
             if stored.contains(key) || ordered.has(target, record, false, &self.env)? {
                 others.push(index);
                 continue;
             }
-            self.sibling_stats().note(encoding::merge(None, record)?.siblings);
+            self.sibling_stats()
+                .note(encoding::merge(None, record)?.siblings);
             let after = Some(record);
-            changes.push(RecordChange { partition, generation, bucket, key, before: None, after });
+            changes.push(RecordChange {
+                partition,
+                generation,
+                bucket,
+                key,
+                before: None,
+                after,
+            });
         }
         let _entered = self.trees.enter(partition)?;
         match self.write_all(&changes) {
@@ -110,7 +134,10 @@ impl Replica {
     }
 
     /// Like `mint` for each of the writes, in order. They share writes to the log.
-    pub fn mint_all<'a>(&self, mints: impl Iterator<Item = &'a Mint>) -> Vec<Result<Minted, Refusal>> {
+    pub fn mint_all<'a>(
+        &self,
+        mints: impl Iterator<Item = &'a Mint>,
+    ) -> Vec<Result<Minted, Refusal>> {
         let mut results = Vec::with_capacity(mints.size_hint().0);
         let mut group = Vec::new();
         for mint in mints {
@@ -124,7 +151,12 @@ impl Replica {
                 continue;
             };
             match self.next_version(&locks.open, mint) {
-                Ok((before, minted)) => group.push(Pending { mint, before, minted, locks }),
+                Ok((before, minted)) => group.push(Pending {
+                    mint,
+                    before,
+                    minted,
+                    locks,
+                }),
                 Err(refusal) => {
                     drop(locks);
                     self.store_group(&mut group, &mut results);
@@ -150,17 +182,33 @@ impl Replica {
         })
     }
 
-    fn store_group(&self, group: &mut Vec<Pending<'_>>, results: &mut Vec<Result<Minted, Refusal>>) {
-        let changes = group.iter().map(|Pending { mint, before, minted, locks }| RecordChange {
-            partition: mint.copy.partition,
-            generation: locks.open.state.generation,
-            bucket: mint.bucket,
-            key: &mint.key,
-            before: before.as_ref(),
-            after: Some(&minted.record),
-        });
+    fn store_group(
+        &self,
+        group: &mut Vec<Pending<'_>>,
+        results: &mut Vec<Result<Minted, Refusal>>,
+    ) {
+        let changes = group.iter().map(
+            |Pending {
+                 mint,
+                 before,
+                 minted,
+                 locks,
+             }| RecordChange {
+                partition: mint.copy.partition,
+                generation: locks.open.state.generation,
+                bucket: mint.bucket,
+                key: &mint.key,
+                before: before.as_ref(),
+                after: Some(&minted.record),
+            },
+        );
         match self.write_all(&changes.collect::<Vec<_>>()) {
-            Ok(lsn) => results.extend(group.drain(..).map(|pending| Ok(Minted { lsn, ..pending.minted }))),
+            Ok(lsn) => results.extend(group.drain(..).map(|pending| {
+                Ok(Minted {
+                    lsn,
+                    ..pending.minted
+                })
+            })),
             // A full disk may still accept some of them.
             Err(error) if error.kind() == ErrorKind::StorageFull => {
                 let unlocked: Vec<_> = group.drain(..).map(|pending| pending.mint).collect();
@@ -178,12 +226,22 @@ impl Replica {
             return Ok(Lsn::default());
         }
         let mut batch = Batch::new();
-        for RecordChange { partition, generation, bucket, key, after, .. } in changes {
+        for RecordChange {
+            partition,
+            generation,
+            bucket,
+            key,
+            after,
+            ..
+        } in changes
+        {
             let key = data_key(*partition, *generation, *bucket, key);
             batch.put(key, after.cloned().unwrap_or_default());
         }
-        let slots: Vec<_> =
-            changes.iter().map(|change| self.unsynced.begin(change.bucket, change.key)).collect();
+        let slots: Vec<_> = changes
+            .iter()
+            .map(|change| self.unsynced.begin(change.bucket, change.key))
+            .collect();
         let lsn = self.engine.apply(batch).inspect_err(|error| {
             for change in changes {
                 self.write_failed(change.partition, error);
@@ -226,11 +284,21 @@ mod tests {
     }
 
     fn ingest(replica: &Replica, numbers: impl Iterator<Item = u32>) -> Vec<usize> {
-        let dot = Dot { time: Time(1), actor: Actor::default() };
-        let record =
-            Record::first(Sibling { dot, payload: Payload::Value(Bytes::from("sent")), expires: None });
-        let records: Vec<_> = numbers.map(|number| (key(number), encode(&record))).collect();
-        replica.ingest(PARTITION, BUCKET, &records, replica.clock.now()).unwrap()
+        let dot = Dot {
+            time: Time(1),
+            actor: Actor::default(),
+        };
+        let record = Record::first(Sibling {
+            dot,
+            payload: Payload::Value(Bytes::from("sent")),
+            expires: None,
+        });
+        let records: Vec<_> = numbers
+            .map(|number| (key(number), encode(&record)))
+            .collect();
+        replica
+            .ingest(PARTITION, BUCKET, &records, replica.clock.now())
+            .unwrap()
     }
 
     fn values(replica: &Replica, number: u32) -> usize {
@@ -246,9 +314,20 @@ mod tests {
         let minted = replica.mint(&mint(7)).unwrap();
         assert_eq!(ingest(&replica, 0..100), [7]);
         assert_eq!(replica.engine.stats().applied, Lsn(minted.lsn.0 + 1));
-        assert_eq!(replica.read(PARTITION, BUCKET, &key(7)).unwrap(), Some(minted.record));
-        assert_eq!(ingest(&replica, 50..110).len(), 60, "most of these keys are stored");
-        assert_eq!(ingest(&replica, [201, 200, 200].into_iter()).len(), 3, "these keys are not sorted");
+        assert_eq!(
+            replica.read(PARTITION, BUCKET, &key(7)).unwrap(),
+            Some(minted.record)
+        );
+        assert_eq!(
+            ingest(&replica, 50..110).len(),
+            60,
+            "most of these keys are stored"
+        );
+        assert_eq!(
+            ingest(&replica, [201, 200, 200].into_iter()).len(),
+            3,
+            "these keys are not sorted"
+        );
         assert_eq!(replica.check_trees().unwrap(), [""; 0]);
         disk.kill();
         assert_eq!([99, 100].map(|number| values(&open(&disk), number)), [1, 0]);
@@ -259,7 +338,10 @@ mod tests {
         let replica = open(&MemoryDisk::new());
         let first = replica.mint(&mint(0)).unwrap().lsn.0;
         let mints = [1, 2, 1, 3].map(mint);
-        let writes = replica.mint_all(mints.iter()).into_iter().map(|minted| minted.unwrap().lsn.0 - first);
+        let writes = replica
+            .mint_all(mints.iter())
+            .into_iter()
+            .map(|minted| minted.unwrap().lsn.0 - first);
         assert_eq!(Vec::from_iter(writes), [1, 1, 2, 2]);
         assert_eq!([1, 2, 3].map(|number| values(&replica, number)), [2, 1, 1]);
         assert_eq!(replica.check_trees().unwrap(), [""; 0]);

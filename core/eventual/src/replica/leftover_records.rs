@@ -20,11 +20,19 @@ const STEP_BYTES: usize = 256 << 10;
 impl Replica {
     /// The buckets of leftover records in a copy. `None` while the copy's trees are unknown.
     #[must_use]
-    pub fn leftover_buckets(&self, topology: &Topology, partition: PartitionId) -> Option<Vec<BucketId>> {
+    pub fn leftover_buckets(
+        &self,
+        topology: &Topology,
+        partition: PartitionId,
+    ) -> Option<Vec<BucketId>> {
         // A bucket that this topology does not know is new, or was dropped and is deleted elsewhere.
         let is_leftover = |bucket| {
             let settings = topology.buckets.get(&bucket);
-            settings.is_some_and(|settings| !topology.owners(partition, settings).contains(&self.number()))
+            settings.is_some_and(|settings| {
+                !topology
+                    .owners(partition, settings)
+                    .contains(&self.number())
+            })
         };
         let trees = self.trees.summaries(partition, is_leftover)?;
         Some(trees.into_iter().map(|tree| tree.bucket).collect())
@@ -35,10 +43,11 @@ impl Replica {
     /// # Errors
     /// `Refusal::Lease` as for `mint`, and errors of the engine.
     pub fn renumber(&self, partition: PartitionId) -> Result<(), Refusal> {
-        self.copies.replace(partition, self.engine.as_ref(), |copy| {
-            let actor = self.clock.copy_number()?;
-            Ok::<_, Refusal>(Some(CopyState { actor, ..copy }))
-        })?;
+        self.copies
+            .replace(partition, self.engine.as_ref(), |copy| {
+                let actor = self.clock.copy_number()?;
+                Ok::<_, Refusal>(Some(CopyState { actor, ..copy }))
+            })?;
         Ok(())
     }
 
@@ -55,10 +64,17 @@ impl Replica {
     ) -> Result<Option<Bytes>, Refusal> {
         let copy = CopyId::from(partition);
         let after = after.map(|key| (bucket, key));
-        let query = PageQuery { bucket: Some(bucket), ..PageQuery::of(copy, after, STEP_ITEMS, STEP_BYTES) };
+        let query = PageQuery {
+            bucket: Some(bucket),
+            ..PageQuery::of(copy, after, STEP_ITEMS, STEP_BYTES)
+        };
         let page = self.page(&query)?;
         for item in &page.items {
-            self.forget_one(Target { copy, bucket, key: &item.key })?;
+            self.forget_one(Target {
+                copy,
+                bucket,
+                key: &item.key,
+            })?;
         }
         if !page.more {
             return Ok(None);
@@ -69,8 +85,13 @@ impl Replica {
     fn forget_one(&self, target: Target<'_>) -> Result<(), Refusal> {
         let open = self.open_copy(target.copy)?;
         let _stripe = self.locks.stripe(target.bucket, target.key).lock.lock();
-        let Some(before) = self.engine.get(&target.engine_key(&open))? else { return Ok(()) };
-        let present = Actor { node: self.number(), copy: open.state.actor };
+        let Some(before) = self.engine.get(&target.engine_key(&open))? else {
+            return Ok(());
+        };
+        let present = Actor {
+            node: self.number(),
+            copy: open.state.actor,
+        };
         if decode(&before)?.clock.get(present).is_none() {
             self.write(&open, target, Some(&before), None)?;
         }

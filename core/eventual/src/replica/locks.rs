@@ -31,11 +31,16 @@ pub(super) struct Stripe {
 
 impl KeyLocks {
     pub(super) fn new() -> Self {
-        Self { stripes: (0..STRIPES).map(|_| Stripe::default()).collect(), fetches: AtomicU32::new(0) }
+        Self {
+            stripes: (0..STRIPES).map(|_| Stripe::default()).collect(),
+            fetches: AtomicU32::new(0),
+        }
     }
 
     pub(super) fn stripe(&self, bucket: BucketId, key: &[u8]) -> &Stripe {
-        self.stripes.get(stripe_of(bucket, key)).expect("`stripe_of` returns less than `STRIPES`")
+        self.stripes
+            .get(stripe_of(bucket, key))
+            .expect("`stripe_of` returns less than `STRIPES`")
     }
 
     /// Waits until all writes in progress have finished.

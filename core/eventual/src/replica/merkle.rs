@@ -40,13 +40,19 @@ impl Region {
     /// The region of this depth that contains a key.
     #[must_use]
     pub fn of(bits: u8, bucket: BucketId, key: &[u8]) -> Self {
-        Self { bits, index: low(ring::token(bucket, key), bits) }
+        Self {
+            bits,
+            index: low(ring::token(bucket, key), bits),
+        }
     }
 
     /// The regions of a depth, no less than its own, that make up this one, in order.
     pub fn parts(self, bits: u8) -> impl Iterator<Item = Self> {
         let further = bits.saturating_sub(self.bits);
-        (0..1_u32 << further).map(move |part| Self { bits, index: self.index | (part << self.bits) })
+        (0..1_u32 << further).map(move |part| Self {
+            bits,
+            index: self.index | (part << self.bits),
+        })
     }
 }
 
@@ -69,19 +75,28 @@ impl Tree {
     #[must_use]
     pub fn new(bits: u8) -> Self {
         let bits = bits.min(BITS_MAX);
-        Self { bits, keys: 0, total: 0, leaves: vec![0; 1 << bits] }
+        Self {
+            bits,
+            keys: 0,
+            total: 0,
+            leaves: vec![0; 1 << bits],
+        }
     }
 
     /// The depth for this many keys, with room for twice as many.
     #[must_use]
     pub fn bits_for(keys: u64) -> u8 {
-        (BITS_MIN..BITS_MAX).find(|bits| keys <= LEAF_KEYS_BUILT << bits).unwrap_or(BITS_MAX)
+        (BITS_MIN..BITS_MAX)
+            .find(|bits| keys <= LEAF_KEYS_BUILT << bits)
+            .unwrap_or(BITS_MAX)
     }
 
     /// The depth of the largest tree that fits into this much memory.
     #[must_use]
     pub fn bits_within(bytes: u64) -> u8 {
-        (BITS_MIN..=BITS_MAX).rfind(|bits| (size_of::<u128>() as u64) << bits <= bytes).unwrap_or(BITS_MIN)
+        (BITS_MIN..=BITS_MAX)
+            .rfind(|bits| (size_of::<u128>() as u64) << bits <= bytes)
+            .unwrap_or(BITS_MIN)
     }
 
     /// The depth in bits.
@@ -138,7 +153,11 @@ impl Tree {
         if region.bits == 0 {
             return self.total;
         }
-        let leaves = self.leaves.iter().skip(region.index as usize).step_by(1 << region.bits.min(BITS_MAX));
+        let leaves = self
+            .leaves
+            .iter()
+            .skip(region.index as usize)
+            .step_by(1 << region.bits.min(BITS_MAX));
         leaves.fold(0, |sum: u128, leaf| sum.wrapping_add(*leaf))
     }
 
@@ -187,8 +206,15 @@ impl Tree {
             return Err(fault());
         }
         let leaves: Vec<u128> = (0..1 << bits).map(|_| bytes.get_u128_le()).collect();
-        let total = leaves.iter().fold(0, |sum: u128, leaf| sum.wrapping_add(*leaf));
-        Ok(Self { bits, keys, total, leaves })
+        let total = leaves
+            .iter()
+            .fold(0, |sum: u128, leaf| sum.wrapping_add(*leaf));
+        Ok(Self {
+            bits,
+            keys,
+            total,
+            leaves,
+        })
     }
 }
 
@@ -316,7 +342,9 @@ mod tests {
 
     #[test]
     fn a_tree_fits_its_leaves_to_its_keys_and_keeps_its_sums() {
-        let all: Vec<_> = (0..5_000_u16).map(|number| (number, Some(u64::from(number)))).collect();
+        let all: Vec<_> = (0..5_000_u16)
+            .map(|number| (number, Some(u64::from(number))))
+            .collect();
         let (mut tree, _) = replay(16, &all);
         let (mut shallow, _) = replay(BITS_MIN, &all);
         assert!(shallow.crowded(BITS_MAX) && !tree.crowded(BITS_MAX));
@@ -336,11 +364,22 @@ mod tests {
             assert!(tree.change(BucketId(bucket), key, None, Some(RecordHash(record))));
             tree.total()
         };
-        let all = [of(1, b"a", 1), of(2, b"a", 1), of(1, b"b", 1), of(1, b"a", 2)];
+        let all = [
+            of(1, b"a", 1),
+            of(2, b"a", 1),
+            of(1, b"b", 1),
+            of(1, b"a", 2),
+        ];
         assert_eq!(all.into_iter().collect::<BTreeSet<_>>().len(), 4);
         // Swapped records are different contents.
-        assert_ne!(of(1, b"a", 1).wrapping_add(of(1, b"b", 2)), of(1, b"a", 2).wrapping_add(of(1, b"b", 1)));
+        assert_ne!(
+            of(1, b"a", 1).wrapping_add(of(1, b"b", 2)),
+            of(1, b"a", 2).wrapping_add(of(1, b"b", 1))
+        );
         let mut empty = Tree::new(0);
-        assert!(!empty.change(BUCKET, b"a", Some(RecordHash(1)), None), "an empty tree has no key to remove");
+        assert!(
+            !empty.change(BUCKET, b"a", Some(RecordHash(1)), None),
+            "an empty tree has no key to remove"
+        );
     }
 }

@@ -46,7 +46,11 @@ pub struct Mint {
 
 impl Mint {
     pub(super) fn target(&self) -> Target<'_> {
-        Target { copy: self.copy, bucket: self.bucket, key: &self.key }
+        Target {
+            copy: self.copy,
+            bucket: self.bucket,
+            key: &self.key,
+        }
     }
 }
 
@@ -93,7 +97,10 @@ impl Refusal {
             Self::Lease(needed) => Ok(needed),
             Self::Stale { captured, now } => {
                 let age_ms = now.unix_ms().saturating_sub(captured.unix_ms());
-                Err(Error::new(ErrorKind::Timeout, format!("the record was captured {age_ms} ms ago")))
+                Err(Error::new(
+                    ErrorKind::Timeout,
+                    format!("the record was captured {age_ms} ms ago"),
+                ))
             }
             Self::Error(error) => Err(error),
         }
@@ -140,12 +147,18 @@ pub(super) fn next_record(
         ));
     }
     let dot = Dot { time, actor };
-    let sibling = Sibling { dot, payload: mint.payload.clone(), expires: mint.expires };
+    let sibling = Sibling {
+        dot,
+        payload: mint.payload.clone(),
+        expires: mint.expires,
+    };
     let record = match &mint.basis {
         Basis::Stored => stored.replace(sibling.clone()),
         // `write` is superseded only if it is stored here. A clock entry for it would also cover earlier
         // writes of the same copy, which the client may not have seen.
-        Basis::Seen(context) => stored.without(context.write).put(&context.clock, sibling.clone()),
+        Basis::Seen(context) => stored
+            .without(context.write)
+            .put(&context.clock, sibling.clone()),
         Basis::Nothing => stored.put(&Clock::new(), sibling.clone()),
     };
     let admitted = |record| {

@@ -108,8 +108,10 @@ impl ReplicaPage {
     /// Ends the page at the first record that the coordinator has to read by itself, and leaves this one empty.
     #[must_use]
     pub fn without_large_records(mut self, bytes_max: u32) -> Self {
-        if let Some(at) =
-            self.items.iter().position(|item| account::is_left_out(item.record.len(), bytes_max))
+        if let Some(at) = self
+            .items
+            .iter()
+            .position(|item| account::is_left_out(item.record.len(), bytes_max))
         {
             self.items.truncate(at + 1);
             self.more = true;
@@ -131,8 +133,13 @@ impl Replica {
         let mut next = Some(BucketId(0));
         while let Some(from) = next {
             let query = PageQuery::of(copy, Some((from, Bytes::new())), 1, usize::MAX);
-            let page = self.page(&PageQuery { inclusive: true, ..query })?;
-            let Some(item) = page.items.first() else { break };
+            let page = self.page(&PageQuery {
+                inclusive: true,
+                ..query
+            })?;
+            let Some(item) = page.items.first() else {
+                break;
+            };
             buckets.push(item.bucket);
             next = item.bucket.0.checked_add(1).map(BucketId);
         }
@@ -156,7 +163,13 @@ impl Replica {
     /// The same as for `page`.
     pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
         let mut listing = PageListing::new(self, query);
-        account::hold(listing.sources.iter().map(|one| CURSOR_BYTES + one.from.len() + one.to.len()).sum())?;
+        account::hold(
+            listing
+                .sources
+                .iter()
+                .map(|one| CURSOR_BYTES + one.from.len() + one.to.len())
+                .sum(),
+        )?;
         loop {
             let read = move |replica: &Self| {
                 let ended = listing.read(replica, PIECE_ITEMS)?;
@@ -192,20 +205,42 @@ struct PageListing {
 
 impl PageListing {
     fn new(replica: &Replica, query: &PageQuery) -> Self {
-        let owned =
-            || replica.copies.all().into_iter().map(|(partition, copy)| (CopyId::from(partition), copy));
-        let held = || replica.fallbacks.all().into_iter().map(|(p, copy)| (CopyId::fallback(p), copy));
+        let owned = || {
+            replica
+                .copies
+                .all()
+                .into_iter()
+                .map(|(partition, copy)| (CopyId::from(partition), copy))
+        };
+        let held = || {
+            replica
+                .fallbacks
+                .all()
+                .into_iter()
+                .map(|(p, copy)| (CopyId::fallback(p), copy))
+        };
         let copies: Vec<(CopyId, CopyState)> = match query.copies {
-            CopySet::One(id) => replica.state(id).map(|copy| (id, copy)).into_iter().collect(),
+            CopySet::One(id) => replica
+                .state(id)
+                .map(|copy| (id, copy))
+                .into_iter()
+                .collect(),
             CopySet::Owned => owned().collect(),
             CopySet::All => owned().chain(held()).collect(),
         };
         // One more, to see whether the page is the last.
-        let items_max = share(u32::try_from(query.items_max).unwrap_or(u32::MAX), copies.len());
+        let items_max = share(
+            u32::try_from(query.items_max).unwrap_or(u32::MAX),
+            copies.len(),
+        );
         let items_max = (items_max as usize).saturating_add(1).min(PIECE_ITEMS);
         let bytes_max = query.bytes_max.saturating_add(query.bytes_max / 4) / copies.len().max(1);
-        let chunk = ChunkLimits { items_max, bytes_max: bytes_max.min(SCAN_BYTES_MAX) };
-        let source = |(id, copy): &(CopyId, CopyState)| Source::new(query, *id, copy.generation, chunk);
+        let chunk = ChunkLimits {
+            items_max,
+            bytes_max: bytes_max.min(SCAN_BYTES_MAX),
+        };
+        let source =
+            |(id, copy): &(CopyId, CopyState)| Source::new(query, *id, copy.generation, chunk);
         Self {
             sources: copies.iter().filter_map(source).collect(),
             copies,
@@ -249,13 +284,21 @@ impl PageListing {
                     refill(source.taken, merged, self.items_max - merged).min(PIECE_ITEMS);
             }
             let following = source.next_key(replica)?;
-            let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item) else {
+            let (Some(key), Some((parts, record))) = (self.keys.replace_first(following), item)
+            else {
                 continue;
             };
-            let DataKey { partition, generation, bucket, .. } = parts;
+            let DataKey {
+                partition,
+                generation,
+                bucket,
+                ..
+            } = parts;
             let record = match record {
                 None => {
-                    let large = replica.engine.get(&data_key(partition, generation, bucket, &key))?;
+                    let large = replica
+                        .engine
+                        .get(&data_key(partition, generation, bucket, &key))?;
                     account::hold(large.as_ref().map_or(0, Bytes::len))?;
                     large
                 }
@@ -264,7 +307,12 @@ impl PageListing {
             // `None` if the record was deleted meanwhile.
             if let Some(record) = record {
                 self.bytes += key.len() + record.len();
-                self.page.items.push(ReplicaItem { partition, bucket, key, record });
+                self.page.items.push(ReplicaItem {
+                    partition,
+                    bucket,
+                    key,
+                    record,
+                });
             }
             keys += 1;
             if keys_max == PIECE_ITEMS && account::is_turn_over() {
@@ -276,7 +324,10 @@ impl PageListing {
 
     fn finish(self, replica: &Replica) -> Result<ReplicaPage> {
         let renewed = |(id, copy): &(CopyId, CopyState)| {
-            id.role == CopyRole::Owner && replica.state(*id).is_some_and(|now| now.actor != copy.actor)
+            id.role == CopyRole::Owner
+                && replica
+                    .state(*id)
+                    .is_some_and(|now| now.actor != copy.actor)
         };
         if self.copies.iter().any(renewed) {
             return Err(Error::new(
@@ -318,16 +369,32 @@ impl Replica {
         regions: &BTreeSet<Region>,
         after: &Bytes,
     ) -> Result<RegionPage> {
-        let after = if after.is_empty() { None } else { Some((bucket, after.clone())) };
+        let after = if after.is_empty() {
+            None
+        } else {
+            Some((bucket, after.clone()))
+        };
         let query = PageQuery::of(partition, after, REGION_ITEMS, REGION_BYTES);
-        let page = self.page(&PageQuery { bucket: Some(bucket), ..query })?;
+        let page = self.page(&PageQuery {
+            bucket: Some(bucket),
+            ..query
+        })?;
         let bits = regions.first().map_or(0, |region| region.bits);
-        let until = if page.more { page.items.last().map(|item| item.key.clone()) } else { None };
-        let mut found = RegionPage { until, ..RegionPage::default() };
+        let until = if page.more {
+            page.items.last().map(|item| item.key.clone())
+        } else {
+            None
+        };
+        let mut found = RegionPage {
+            until,
+            ..RegionPage::default()
+        };
         for item in page.items {
             found.bytes += item.key.len() + item.record.len();
             if regions.contains(&Region::of(bits, bucket, &item.key)) {
-                found.keys.push((item.key, encoding::hash_of(&item.record)?));
+                found
+                    .keys
+                    .push((item.key, encoding::hash_of(&item.record)?));
             }
         }
         Ok(found)
@@ -355,7 +422,12 @@ struct Source {
 }
 
 impl Source {
-    fn new(query: &PageQuery, copy: CopyId, generation: CopyNumber, chunk: ChunkLimits) -> Option<Self> {
+    fn new(
+        query: &PageQuery,
+        copy: CopyId,
+        generation: CopyNumber,
+        chunk: ChunkLimits,
+    ) -> Option<Self> {
         let partition = copy.partition;
         let Bounds { mut from, mut to } = match query.bucket {
             None => copy_bounds(partition, generation),
@@ -371,14 +443,26 @@ impl Source {
         {
             to = to.min(data_key(partition, generation, bucket, &query.end));
         }
-        (from < to).then(|| Self { from, to, chunk, items: VecDeque::new(), taken: 0, exhausted: false })
+        (from < to).then(|| Self {
+            from,
+            to,
+            chunk,
+            items: VecDeque::new(),
+            taken: 0,
+            exhausted: false,
+        })
     }
 
     /// Takes the key of the first item. Reads more items if necessary.
     fn next_key(&mut self, replica: &Replica) -> Result<Option<Bytes>> {
         if self.items.is_empty() && !self.exhausted {
-            let ChunkLimits { items_max, bytes_max } = self.chunk;
-            let page = replica.engine.scan_small(&self.from, &self.to, items_max, bytes_max)?;
+            let ChunkLimits {
+                items_max,
+                bytes_max,
+            } = self.chunk;
+            let page = replica
+                .engine
+                .scan_small(&self.from, &self.to, items_max, bytes_max)?;
             if let Some((last, _)) = page.items.last() {
                 self.from = after(last);
             }
@@ -389,7 +473,10 @@ impl Source {
                 self.items.push_back((split_data_key(&key)?, record));
             }
         }
-        Ok(self.items.front_mut().map(|(parts, _)| std::mem::take(&mut parts.key)))
+        Ok(self
+            .items
+            .front_mut()
+            .map(|(parts, _)| std::mem::take(&mut parts.key)))
     }
 }
 
@@ -409,7 +496,12 @@ mod tests {
     async fn a_page_reads_few_values_that_it_does_not_return() {
         let disk = MemoryDisk::new();
         let engine = Arc::new(MemoryEngine::open(&disk, Durability::Sync).unwrap());
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let env = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         let hlc = Arc::new(Hlc::above(Time(0)));
         hlc.extend(Time(u64::MAX >> 2));
         let limits = Limits::of(&Settings::default());
@@ -428,7 +520,11 @@ mod tests {
         }
 
         let query = PageQuery::of(PartitionId(0), None, 20, 1 << 20);
-        let query = PageQuery { copies: CopySet::Owned, bucket: Some(BucketId(0)), ..query };
+        let query = PageQuery {
+            copies: CopySet::Owned,
+            bucket: Some(BucketId(0)),
+            ..query
+        };
         let before = disk.bytes_read();
         let page = replica.page(&query).unwrap();
         let read = disk.bytes_read() - before;

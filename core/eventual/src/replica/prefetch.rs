@@ -21,14 +21,22 @@ impl Aside {
     /// Returns `None` if the client has used a quarter of its account. It then reads on this thread, in its turn. So
     /// does an operation that has lacked room, because this charge would take the room of its result again.
     fn reserve() -> Option<Self> {
-        let Some(scope) = Scope::current() else { return Some(Self { scope: None, _charge: None }) };
+        let Some(scope) = Scope::current() else {
+            return Some(Self {
+                scope: None,
+                _charge: None,
+            });
+        };
         let account = scope.account();
         if account.held() > account.bytes_max() / 4 || account::is_repeated() {
             return None;
         }
         let mut charge = account.results();
         charge.force(READ_BYTES);
-        Some(Self { scope: Some(scope), _charge: Some(charge) })
+        Some(Self {
+            scope: Some(scope),
+            _charge: Some(charge),
+        })
     }
 
     fn run<T>(self, read: impl FnOnce() -> T) -> T {
@@ -51,7 +59,9 @@ impl Replica {
         if !self.engine.is_slow() || self.read_cached(copy, bucket, key).is_some() {
             return;
         }
-        let Some(aside) = Aside::reserve() else { return };
+        let Some(aside) = Aside::reserve() else {
+            return;
+        };
         let replica = Arc::clone(self);
         let key = key.clone();
         // An error here appears again when the record is read.
@@ -71,9 +81,13 @@ impl Replica {
         if !self.engine.is_slow() {
             return read(self);
         }
-        let Some(aside) = Aside::reserve() else { return read(self) };
+        let Some(aside) = Aside::reserve() else {
+            return read(self);
+        };
         let replica = Arc::clone(self);
         let ended = || Err(Error::new(ErrorKind::Closed, "the runtime has ended"));
-        Box::pin(self.on_reading_thread(move || aside.run(|| read(&replica)))).await.unwrap_or_else(ended)
+        Box::pin(self.on_reading_thread(move || aside.run(|| read(&replica))))
+            .await
+            .unwrap_or_else(ended)
     }
 }

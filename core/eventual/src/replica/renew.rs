@@ -28,13 +28,18 @@ impl Replica {
         for (partition, _) in self.fallbacks.all() {
             // A fallback copy counts in no strict quorum, so it has no recovery.
             let actor = self.clock.copy_number()?;
-            self.fallbacks.renew(partition, actor, self.engine.as_ref())?;
+            self.fallbacks
+                .renew(partition, actor, self.engine.as_ref())?;
         }
         for (partition, copy) in self.copies.all() {
             let actor = self.clock.copy_number()?;
             self.copies.set(
                 partition,
-                CopyState { actor, recovering: copy.recovering || lost, ..copy },
+                CopyState {
+                    actor,
+                    recovering: copy.recovering || lost,
+                    ..copy
+                },
                 self.engine.as_ref(),
             )?;
         }
@@ -49,9 +54,13 @@ impl Replica {
     pub fn recovered(&self, partition: PartitionId, actor: Option<CopyNumber>) -> Result<bool> {
         let is_same = |copy: &CopyState| copy.recovering && Some(copy.actor) == actor;
         let recovered = |copy| {
-            Ok::<_, ringkeep_base::Error>(is_same(&copy).then_some(CopyState { recovering: false, ..copy }))
+            Ok::<_, ringkeep_base::Error>(is_same(&copy).then_some(CopyState {
+                recovering: false,
+                ..copy
+            }))
         };
-        self.copies.replace(partition, self.engine.as_ref(), recovered)?;
+        self.copies
+            .replace(partition, self.engine.as_ref(), recovered)?;
         Ok(self.counts(partition))
     }
 
@@ -63,12 +72,14 @@ impl Replica {
     pub fn doubt_copies(&self, lost: &[Bounds]) -> Result<BTreeSet<PartitionId>, Refusal> {
         let touched = |partition: PartitionId, generation: CopyNumber| {
             let copy = copy_bounds(partition, generation);
-            lost.iter().any(|lost| lost.from < copy.to && copy.from < lost.to)
+            lost.iter()
+                .any(|lost| lost.from < copy.to && copy.from < lost.to)
         };
         for (partition, copy) in self.fallbacks.all() {
             if touched(partition, copy.generation) {
                 let actor = self.clock.copy_number()?;
-                self.fallbacks.renew(partition, actor, self.engine.as_ref())?;
+                self.fallbacks
+                    .renew(partition, actor, self.engine.as_ref())?;
             }
         }
         let mut doubted = BTreeSet::new();
@@ -77,14 +88,24 @@ impl Replica {
                 continue;
             }
             let actor = self.clock.copy_number()?;
-            let doubt = |copy| Ok::<_, Refusal>(Some(CopyState { actor, recovering: true, ..copy }));
-            if self.copies.replace(partition, self.engine.as_ref(), doubt)? {
+            let doubt = |copy| {
+                Ok::<_, Refusal>(Some(CopyState {
+                    actor,
+                    recovering: true,
+                    ..copy
+                }))
+            };
+            if self
+                .copies
+                .replace(partition, self.engine.as_ref(), doubt)?
+            {
                 self.trees.doubt(partition);
                 doubted.insert(partition);
             }
         }
         self.copies.note_loss();
-        self.damaged.fetch_add(doubted.len() as u64, Ordering::Relaxed);
+        self.damaged
+            .fetch_add(doubted.len() as u64, Ordering::Relaxed);
         Ok(doubted)
     }
 

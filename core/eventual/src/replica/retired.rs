@@ -34,7 +34,8 @@ impl Retired {
                 alive: topology.buckets.keys().copied().collect(),
                 next: topology.next_bucket,
             };
-            self.any.store(topology.dropped_buckets() > 0, Ordering::Release);
+            self.any
+                .store(topology.dropped_buckets() > 0, Ordering::Release);
         }
     }
 
@@ -45,7 +46,9 @@ impl Retired {
         }
         let known = self.known.read();
         if bucket.0 < known.next && !known.alive.contains(&bucket) {
-            let text = format!("bucket number {bucket} was dropped: create it again, or use another bucket");
+            let text = format!(
+                "bucket number {bucket} was dropped: create it again, or use another bucket"
+            );
             return Err(Error::new(ErrorKind::NoSuchBucket, text));
         }
         Ok(())
@@ -65,7 +68,9 @@ impl Replica {
     /// # Errors
     /// Errors of the engine. The next call deletes the rest.
     pub fn drop_retired(&self, topology: &Topology, copy: CopyId) -> Result<usize> {
-        let Some(state) = self.state(copy) else { return Ok(0) };
+        let Some(state) = self.state(copy) else {
+            return Ok(0);
+        };
         let mut dropped = 0;
         for bucket in self.buckets_in(copy)? {
             if topology.has_dropped(bucket) {
@@ -77,7 +82,12 @@ impl Replica {
                     }
                     CopyRole::Fallback => {
                         let engine = self.engine.as_ref();
-                        self.fallbacks.drop_part(copy.partition, state.generation, &bounds, engine)?;
+                        self.fallbacks.drop_part(
+                            copy.partition,
+                            state.generation,
+                            &bounds,
+                            engine,
+                        )?;
                     }
                 }
                 dropped += 1;
@@ -107,12 +117,27 @@ mod tests {
     const PARTITION: PartitionId = PartitionId(0);
 
     fn open() -> Replica {
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-        let env = Env::new(runtime.handle().clone(), Arc::new(SystemClock), 1, String::new());
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
+        let env = Env::new(
+            runtime.handle().clone(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         let hlc = Arc::new(Hlc::above(Time(0)));
         hlc.extend(Time(u64::MAX >> 2));
         let engine = Arc::new(MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap());
-        Replica::open(engine, env, hlc, NodeNumber(1), 1, Limits::of(&Settings::default())).unwrap()
+        Replica::open(
+            engine,
+            env,
+            hlc,
+            NodeNumber(1),
+            1,
+            Limits::of(&Settings::default()),
+        )
+        .unwrap()
     }
 
     /// A topology with the buckets 0 and 2; bucket 1 was dropped.
@@ -120,8 +145,15 @@ mod tests {
         let member = Member::named("node");
         let named = |name: &str| BucketSettings::eventual(name, Replicas::Count(1));
         let cluster = ClusterId([1; 16]);
-        let first = Topology::found(cluster, [2; 16], 1, named("default"), vec![member], true).unwrap();
-        let both = first.next().with_bucket(named("one")).unwrap().next().with_bucket(named("two")).unwrap();
+        let first =
+            Topology::found(cluster, [2; 16], 1, named("default"), vec![member], true).unwrap();
+        let both = first
+            .next()
+            .with_bucket(named("one"))
+            .unwrap()
+            .next()
+            .with_bucket(named("two"))
+            .unwrap();
         both.next().without_bucket(BucketId(1)).unwrap()
     }
 
@@ -157,16 +189,32 @@ mod tests {
         replica.retire(&topology);
         for copy in [own, stands_in] {
             assert!(is_refused(put(&replica, copy, 1)));
-            assert!(is_refused(replica.merge(copy, BucketId(1), b"key", &record, replica.clock.now())));
+            assert!(is_refused(replica.merge(
+                copy,
+                BucketId(1),
+                b"key",
+                &record,
+                replica.clock.now()
+            )));
             assert_eq!(replica.drop_retired(&topology, copy).unwrap(), 1);
             assert_eq!(replica.drop_retired(&topology, copy).unwrap(), 0);
             assert_eq!(replica.read(copy, BucketId(1), b"key").unwrap(), None);
             for bucket in [0, 2] {
-                assert!(replica.read(copy, BucketId(bucket), b"key").unwrap().is_some());
+                assert!(
+                    replica
+                        .read(copy, BucketId(bucket), b"key")
+                        .unwrap()
+                        .is_some()
+                );
                 put(&replica, copy, bucket).unwrap();
             }
         }
-        assert_eq!(replica.trees.root(PARTITION, |bucket| bucket == BucketId(1)), Some(0));
+        assert_eq!(
+            replica
+                .trees
+                .root(PARTITION, |bucket| bucket == BucketId(1)),
+            Some(0)
+        );
         let kept = replica.fallbacks().bytes();
         assert!(kept < taken && kept > taken / 2, "{kept} of {taken}");
         // A number that this topology has not assigned may be a bucket that it does not know yet.

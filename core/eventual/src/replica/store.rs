@@ -95,7 +95,12 @@ pub(super) struct OpenCopy<'a> {
 impl<'a> OpenCopy<'a> {
     /// Opens an owner's copy, if the locked slot has one.
     pub(super) fn of_owner(held: RwLockReadGuard<'a, Option<CopyState>>) -> Option<Self> {
-        Some(Self { state: (*held)?, _owner: Some(held), fallback: None, is_buffered: false })
+        Some(Self {
+            state: (*held)?,
+            _owner: Some(held),
+            fallback: None,
+            is_buffered: false,
+        })
     }
 }
 
@@ -109,7 +114,12 @@ pub(super) struct Target<'a> {
 
 impl Target<'_> {
     pub(super) fn engine_key(&self, open: &OpenCopy<'_>) -> Bytes {
-        data_key(self.copy.partition, open.state.generation, self.bucket, self.key)
+        data_key(
+            self.copy.partition,
+            open.state.generation,
+            self.bucket,
+            self.key,
+        )
     }
 
     fn change<'a>(
@@ -120,7 +130,14 @@ impl Target<'_> {
     ) -> RecordChange<'a> {
         let partition = self.copy.partition;
         let generation = open.state.generation;
-        RecordChange { partition, generation, bucket: self.bucket, key: self.key, before, after }
+        RecordChange {
+            partition,
+            generation,
+            bucket: self.bucket,
+            key: self.key,
+            before,
+            after,
+        }
     }
 }
 
@@ -173,7 +190,12 @@ impl Replica {
             clock: RecordClock::new(env.clone(), hlc, &limits),
             locks: KeyLocks::new(),
             unsynced: Unsynced::new(Arc::clone(&engine)),
-            trees: Trees::new(partitions, limits.tree_bytes_max, Arc::clone(&copies), stored),
+            trees: Trees::new(
+                partitions,
+                limits.tree_bytes_max,
+                Arc::clone(&copies),
+                stored,
+            ),
             gc_schedule: GcSchedule::new(env.clone(), partitions),
             sessions: None,
             engine,
@@ -245,8 +267,13 @@ impl Replica {
         key: &[u8],
     ) -> Option<Option<Bytes>> {
         let id: CopyId = copy.into();
-        let Some(copy) = self.state(id) else { return Some(None) };
-        match self.engine.get_cached(&data_key(id.partition, copy.generation, bucket, key)) {
+        let Some(copy) = self.state(id) else {
+            return Some(None);
+        };
+        match self
+            .engine
+            .get_cached(&data_key(id.partition, copy.generation, bucket, key))
+        {
             Cached::Hit(found) => self.unsynced.write_log_of(bucket, key).ok().map(|()| found),
             Cached::Unknown => None,
         }
@@ -256,10 +283,19 @@ impl Replica {
     ///
     /// # Errors
     /// Errors of the engine.
-    pub fn read(&self, copy: impl Into<CopyId>, bucket: BucketId, key: &[u8]) -> Result<Option<Bytes>> {
+    pub fn read(
+        &self,
+        copy: impl Into<CopyId>,
+        bucket: BucketId,
+        key: &[u8],
+    ) -> Result<Option<Bytes>> {
         let id: CopyId = copy.into();
-        let Some(copy) = self.state(id) else { return Ok(None) };
-        let found = self.engine.get(&data_key(id.partition, copy.generation, bucket, key))?;
+        let Some(copy) = self.state(id) else {
+            return Ok(None);
+        };
+        let found = self
+            .engine
+            .get(&data_key(id.partition, copy.generation, bucket, key))?;
         self.unsynced.write_log_of(bucket, key)?;
         Ok(found)
     }
@@ -292,9 +328,17 @@ impl Replica {
         let now = self.env.reading();
         let captured = self.clock.hlc.read(now);
         let losses = self.copies.losses();
-        let tick = self.clock.hlc.mint(now, mint.floor).map_err(|needed| Refusal::Lease(needed.0))?;
-        let actor = Actor { node: self.number, copy: open.state.actor };
-        let (record, dot) = next_record(stored, mint, actor, tick, now.wall.unix_ms(), &self.limits)?;
+        let tick = self
+            .clock
+            .hlc
+            .mint(now, mint.floor)
+            .map_err(|needed| Refusal::Lease(needed.0))?;
+        let actor = Actor {
+            node: self.number,
+            copy: open.state.actor,
+        };
+        let (record, dot) =
+            next_record(stored, mint, actor, tick, now.wall.unix_ms(), &self.limits)?;
         self.sibling_stats.note(record.values());
         let bytes = encode(&record);
         let basis = &mint.basis;
@@ -304,7 +348,17 @@ impl Replica {
             Basis::Seen(context) => context.clock.clone(),
             Basis::Nothing => Clock::new(),
         };
-        Ok((before, Minted { dot, seen, record: bytes, captured, lsn: Lsn::default(), losses }))
+        Ok((
+            before,
+            Minted {
+                dot,
+                seen,
+                record: bytes,
+                captured,
+                lsn: Lsn::default(),
+                losses,
+            },
+        ))
     }
 
     /// Merges a peer's record into the stored one and returns the winner. `captured` is when the peer read
@@ -326,7 +380,10 @@ impl Replica {
         // be collected under it once older ones have expired.
         self.clock.check_age(captured)?;
         let copy: CopyId = copy.into();
-        let open = OpenCopy { is_buffered: true, ..self.open_copy(copy)? };
+        let open = OpenCopy {
+            is_buffered: true,
+            ..self.open_copy(copy)?
+        };
         let open = &open;
         let target = Target { copy, bucket, key };
         let mut ordered = self.locks.stripe(bucket, key).lock.lock();
@@ -347,7 +404,10 @@ impl Replica {
             // The stored record may not be on disk yet: an empty batch is a barrier behind it.
             None => self.engine.apply(Batch::new().buffered())?,
         };
-        Ok(Merged { winner: merged.winner.unwrap_or_default(), lsn })
+        Ok(Merged {
+            winner: merged.winner.unwrap_or_default(),
+            lsn,
+        })
     }
 
     /// Merges a record that this node requested. It counts as old as the request.
@@ -380,7 +440,10 @@ impl Replica {
         if !ordered.has(target, sent, stored, &self.env)? {
             return Ok(None);
         }
-        Ok(Some(Merged { winner: Dot::default(), lsn: self.engine.apply(Batch::new())? }))
+        Ok(Some(Merged {
+            winner: Dot::default(),
+            lsn: self.engine.apply(Batch::new())?,
+        }))
     }
 
     /// Writes or removes a record. Fallback copies have limited space, and count writes for their drain.
@@ -397,7 +460,8 @@ impl Replica {
             // A build of the Merkle tree must see both the record and its hash, or neither.
             let _entered = self.trees.enter(target.copy.partition)?;
             let applied = self.apply(open, &key, before, after);
-            let lsn = applied.inspect_err(|error| self.write_failed(target.copy.partition, error))?;
+            let lsn =
+                applied.inspect_err(|error| self.write_failed(target.copy.partition, error))?;
             slot.applied(lsn);
             self.stored(&target.change(open, before, after));
             return Ok(lsn);
@@ -423,7 +487,11 @@ impl Replica {
     pub(super) fn stored(&self, change: &RecordChange<'_>) {
         self.trees.record_changed(change);
         let size = |record: &Bytes| size(change.key, record) + DATA_PREFIX_BYTES as u64;
-        self.freed.shrunk(self.engine.as_ref(), change.before.map_or(0, size), change.after.map_or(0, size));
+        self.freed.shrunk(
+            self.engine.as_ref(),
+            change.before.map_or(0, size),
+            change.after.map_or(0, size),
+        );
         if let Some(after) = change.after {
             self.gc_schedule.note(change.partition, after);
             // Records have no order, so watchers read the key in any case.
@@ -446,7 +514,8 @@ impl Replica {
     /// # Errors
     /// Errors of the engine. The next try or start drops the rest.
     pub fn drop_copy(&self, partition: PartitionId, may_go: impl FnOnce() -> bool) -> Result<()> {
-        self.copies.drop_copy(partition, self.engine.as_ref(), may_go)
+        self.copies
+            .drop_copy(partition, self.engine.as_ref(), may_go)
     }
 
     pub(super) fn open_copy(&self, copy: CopyId) -> Result<OpenCopy<'_>, Refusal> {
@@ -456,11 +525,19 @@ impl Replica {
                 if let Some(open) = OpenCopy::of_owner(self.copies.hold(copy.partition)?) {
                     return Ok(open);
                 }
-                self.copies.get_or_start(copy.partition, || self.clock.copy_number(), engine)?;
+                self.copies
+                    .get_or_start(copy.partition, || self.clock.copy_number(), engine)?;
             },
             CopyRole::Fallback => {
-                let held = self.fallbacks.write(copy.partition, || self.clock.copy_number(), engine)?;
-                Ok(OpenCopy { state: held.state, _owner: None, fallback: Some(held), is_buffered: false })
+                let held =
+                    self.fallbacks
+                        .write(copy.partition, || self.clock.copy_number(), engine)?;
+                Ok(OpenCopy {
+                    state: held.state,
+                    _owner: None,
+                    fallback: Some(held),
+                    is_buffered: false,
+                })
             }
         }
     }
@@ -480,7 +557,11 @@ impl Replica {
                 Some(record) => batch.put(key.clone(), record.clone()),
                 None => batch.delete(key.clone()),
             }
-            if open.is_buffered { batch.buffered() } else { batch }
+            if open.is_buffered {
+                batch.buffered()
+            } else {
+                batch
+            }
         };
         let lsn = match self.engine.apply(batch()) {
             Err(error) if error.kind() == ErrorKind::StorageFull && frees_space(before, after) => {

@@ -31,12 +31,20 @@ impl Trees {
     /// # Errors
     /// Errors of the engine. The next start rebuilds missing trees.
     pub fn store(&self, engine: &dyn Engine) -> Result<()> {
-        for SealedForest { partition, generation, forest } in self.seal() {
+        for SealedForest {
+            partition,
+            generation,
+            forest,
+        } in self.seal()
+        {
             // The main entry comes last: its number of parts shows that nothing is missing.
             let mut parts: u32 = 0;
             for (bucket, tree) in &forest {
                 for (number, part) in (0..).zip(tree.encode().chunks(PART_BYTES)) {
-                    let name = format!("{NAME_PREFIX}{:05}/{:010}/{number:06}", partition.0, bucket.0);
+                    let name = format!(
+                        "{NAME_PREFIX}{:05}/{:010}/{number:06}",
+                        partition.0, bucket.0
+                    );
                     put(engine, &name, part)?;
                     parts += 1;
                 }
@@ -107,12 +115,23 @@ fn take_all(engine: &dyn Engine) -> Result<BTreeMap<PartitionId, (CopyNumber, Fo
 }
 
 /// Reads one entry. A copy's main entry sorts before its parts.
-fn read(key: &Bytes, value: &Bytes, parts: &mut StoredTreeParts, expected: &mut BTreeMap<PartitionId, u32>) {
-    let name =
-        key.get(1 + NAME_PREFIX.len()..).and_then(|name| std::str::from_utf8(name).ok()).unwrap_or_default();
+fn read(
+    key: &Bytes,
+    value: &Bytes,
+    parts: &mut StoredTreeParts,
+    expected: &mut BTreeMap<PartitionId, u32>,
+) {
+    let name = key
+        .get(1 + NAME_PREFIX.len()..)
+        .and_then(|name| std::str::from_utf8(name).ok())
+        .unwrap_or_default();
     let mut numbers = name.split('/').map(str::parse::<u32>);
-    let Some(Ok(partition)) = numbers.next() else { return };
-    let Ok(partition) = u16::try_from(partition).map(PartitionId) else { return };
+    let Some(Ok(partition)) = numbers.next() else {
+        return;
+    };
+    let Ok(partition) = u16::try_from(partition).map(PartitionId) else {
+        return;
+    };
     let Some(Ok(bucket)) = numbers.next() else {
         let mut value = value.clone();
         if value.len() == 13 && value.get_u8() == VERSION {
@@ -124,7 +143,10 @@ fn read(key: &Bytes, value: &Bytes, parts: &mut StoredTreeParts, expected: &mut 
     if let Some((_, buckets)) = parts.get_mut(&partition)
         && let Some(missing) = expected.get_mut(&partition)
     {
-        buckets.entry(BucketId(bucket)).or_default().extend_from_slice(value);
+        buckets
+            .entry(BucketId(bucket))
+            .or_default()
+            .extend_from_slice(value);
         *missing = missing.wrapping_sub(1);
     }
 }
@@ -134,9 +156,14 @@ fn whole(
     parts: StoredTreeParts,
     missing: &BTreeMap<PartitionId, u32>,
 ) -> BTreeMap<PartitionId, (CopyNumber, Forest)> {
-    let complete = parts.into_iter().filter(|(partition, _)| missing.get(partition) == Some(&0));
+    let complete = parts
+        .into_iter()
+        .filter(|(partition, _)| missing.get(partition) == Some(&0));
     let forest = |buckets: BTreeMap<BucketId, Vec<u8>>| -> Result<Forest> {
-        buckets.into_iter().map(|(bucket, bytes)| Ok((bucket, Tree::decode(bytes.into())?))).collect()
+        buckets
+            .into_iter()
+            .map(|(bucket, bytes)| Ok((bucket, Tree::decode(bytes.into())?)))
+            .collect()
     };
     complete
         .filter_map(|(partition, (generation, buckets))| {

@@ -112,9 +112,15 @@ impl Trees {
         let slots: Vec<Slot> = (0..partitions).map(|_| Slot::default()).collect();
         for (partition, copy) in &copies.all() {
             if let Some(slot) = slots.get(usize::from(partition.0)) {
-                let known = stored.remove(partition).filter(|(generation, _)| *generation == copy.generation);
+                let known = stored
+                    .remove(partition)
+                    .filter(|(generation, _)| *generation == copy.generation);
                 let ready = known.map(|(_, forest)| forest);
-                *slot.state.lock() = State { generation: copy.generation, ready, build: None };
+                *slot.state.lock() = State {
+                    generation: copy.generation,
+                    ready,
+                    build: None,
+                };
             }
         }
         Self {
@@ -151,11 +157,16 @@ impl Trees {
 
     /// Updates the trees with a change that the engine has applied.
     pub(super) fn record_changed(&self, change: &RecordChange<'_>) {
-        let Some(slot) = self.slot(change.partition) else { return };
+        let Some(slot) = self.slot(change.partition) else {
+            return;
+        };
         let mut state = slot.state.lock();
         state.meet(change.generation);
         let followed = state.follow(change).unwrap_or(false);
-        let tree = state.ready.as_ref().and_then(|ready| ready.get(&change.bucket));
+        let tree = state
+            .ready
+            .as_ref()
+            .and_then(|ready| ready.get(&change.bucket));
         let crowded = tree.is_some_and(|tree| tree.crowded(self.bits_max));
         if !followed {
             state.ready = None;
@@ -190,7 +201,9 @@ impl Trees {
         bucket: BucketId,
         remove: impl FnOnce() -> Result<()>,
     ) -> Result<()> {
-        let Some(slot) = self.slot(partition) else { return remove() };
+        let Some(slot) = self.slot(partition) else {
+            return remove();
+        };
         // Exclusive, as a build may be reading this bucket.
         let _alone = slot.gate.write();
         remove()?;
@@ -213,7 +226,11 @@ impl Trees {
             let mut state = slot.state.lock();
             if let Some(forest) = state.ready.take() {
                 let partition = PartitionId(number);
-                sealed.push(SealedForest { partition, generation: state.generation, forest });
+                sealed.push(SealedForest {
+                    partition,
+                    generation: state.generation,
+                    forest,
+                });
             }
         }
         sealed
@@ -227,10 +244,16 @@ impl Trees {
     /// The root hash over some buckets of a copy. 0 if there is no copy, `None` if the trees are unknown.
     #[must_use]
     pub fn root(&self, partition: PartitionId, buckets: impl Fn(BucketId) -> bool) -> Option<u128> {
-        let Some(held) = self.held(partition) else { return Some(0) };
+        let Some(held) = self.held(partition) else {
+            return Some(0);
+        };
         let Some(copy) = *held else { return Some(0) };
         let state = self.ready(partition, copy)?;
-        let trees = state.ready.iter().flatten().filter(|(bucket, _)| buckets(**bucket));
+        let trees = state
+            .ready
+            .iter()
+            .flatten()
+            .filter(|(bucket, _)| buckets(**bucket));
         Some(trees.fold(0, |sum: u128, (_, tree)| sum.wrapping_add(tree.total())))
     }
 
@@ -241,11 +264,18 @@ impl Trees {
         partition: PartitionId,
         buckets: impl Fn(BucketId) -> bool,
     ) -> Option<Vec<TreeSummary>> {
-        let Some(held) = self.held(partition) else { return Some(Vec::new()) };
-        let Some(copy) = *held else { return Some(Vec::new()) };
+        let Some(held) = self.held(partition) else {
+            return Some(Vec::new());
+        };
+        let Some(copy) = *held else {
+            return Some(Vec::new());
+        };
         let state = self.ready(partition, copy)?;
-        let trees =
-            state.ready.iter().flatten().filter(|(bucket, tree)| tree.keys() > 0 && buckets(**bucket));
+        let trees = state
+            .ready
+            .iter()
+            .flatten()
+            .filter(|(bucket, tree)| tree.keys() > 0 && buckets(**bucket));
         let summary = |(bucket, tree): (&BucketId, &Tree)| TreeSummary {
             bucket: *bucket,
             bits: tree.bits(),
@@ -264,8 +294,12 @@ impl Trees {
         look: impl FnOnce(&Tree) -> T,
     ) -> Option<T> {
         let empty = || Tree::new(BITS_MIN);
-        let Some(held) = self.held(partition) else { return Some(look(&empty())) };
-        let Some(copy) = *held else { return Some(look(&empty())) };
+        let Some(held) = self.held(partition) else {
+            return Some(look(&empty()));
+        };
+        let Some(copy) = *held else {
+            return Some(look(&empty()));
+        };
         let state = self.ready(partition, copy)?;
         match state.ready.as_ref()?.get(&bucket) {
             Some(tree) => Some(look(tree)),
@@ -294,13 +328,25 @@ impl Trees {
     #[must_use]
     pub fn wanted(&self) -> Vec<PartitionId> {
         let wanted = |(partition, _): &(PartitionId, CopyState)| {
-            let Some(held) = self.held(*partition) else { return false };
-            let (Some(copy), Some(slot)) = (*held, self.slot(*partition)) else { return false };
+            let Some(held) = self.held(*partition) else {
+                return false;
+            };
+            let (Some(copy), Some(slot)) = (*held, self.slot(*partition)) else {
+                return false;
+            };
             let mut state = slot.state.lock();
             state.meet(copy.generation);
-            state.ready.as_ref().is_none_or(|ready| ready.values().any(|tree| tree.crowded(self.bits_max)))
+            state
+                .ready
+                .as_ref()
+                .is_none_or(|ready| ready.values().any(|tree| tree.crowded(self.bits_max)))
         };
-        self.copies.all().into_iter().filter(wanted).map(|(partition, _)| partition).collect()
+        self.copies
+            .all()
+            .into_iter()
+            .filter(wanted)
+            .map(|(partition, _)| partition)
+            .collect()
     }
 
     /// Waits until more trees need to be built.
@@ -319,13 +365,18 @@ impl State {
     /// Checks which copy the trees describe. A copy started after the node did began empty.
     fn meet(&mut self, generation: CopyNumber) {
         if self.generation != generation {
-            *self = Self { generation, ready: Some(Forest::new()), build: None };
+            *self = Self {
+                generation,
+                ready: Some(Forest::new()),
+                build: None,
+            };
         }
     }
 
     /// Updates the trees. Returns false if they must be wrong.
     fn follow(&mut self, change: &RecordChange<'_>) -> Result<bool> {
-        let hash = |record: Option<&Bytes>| record.map(|bytes| encoding::hash_of(bytes)).transpose();
+        let hash =
+            |record: Option<&Bytes>| record.map(|bytes| encoding::hash_of(bytes)).transpose();
         let before = hash(change.before)?;
         let after = hash(change.after)?;
         let mut right = true;
@@ -349,18 +400,25 @@ fn count(
     before: Option<RecordHash>,
     after: Option<RecordHash>,
 ) -> bool {
-    forest.entry(bucket).or_insert_with(|| Tree::new(BITS_MIN)).change(bucket, key, before, after)
+    forest
+        .entry(bucket)
+        .or_insert_with(|| Tree::new(BITS_MIN))
+        .change(bucket, key, before, after)
 }
 
 impl Replica {
     /// Sizes the tree of an empty bucket for this many keys, so that it need not be rebuilt while they arrive.
     pub fn presize_tree(&self, partition: PartitionId, bucket: BucketId, keys: u64) {
         // The first write reports the error.
-        let Ok(open) = self.open_copy(partition.into()) else { return };
+        let Ok(open) = self.open_copy(partition.into()) else {
+            return;
+        };
         if let Some(mut state) = self.trees.ready(partition, open.state)
             && let Some(forest) = &mut state.ready
         {
-            let bits = Tree::bits_for(keys).min(BUILD_BITS).min(self.trees.bits_max);
+            let bits = Tree::bits_for(keys)
+                .min(BUILD_BITS)
+                .min(self.trees.bits_max);
             forest.entry(bucket).or_insert_with(|| Tree::new(bits));
         }
     }
@@ -370,8 +428,12 @@ impl Replica {
     /// # Errors
     /// Errors of the engine, and damaged records. The next call starts over.
     pub fn build_trees(&self, partition: PartitionId) -> Result<Option<u64>> {
-        let Some(held) = self.trees.held(partition) else { return Ok(None) };
-        let (Some(copy), Some(slot)) = (*held, self.trees.slot(partition)) else { return Ok(None) };
+        let Some(held) = self.trees.held(partition) else {
+            return Ok(None);
+        };
+        let (Some(copy), Some(slot)) = (*held, self.trees.slot(partition)) else {
+            return Ok(None);
+        };
         let _alone = slot.gate.write();
         let mut build = {
             let mut state = slot.state.lock();
@@ -379,7 +441,12 @@ impl Replica {
             state.build.take().unwrap_or_default()
         };
         // Writers wait at the gate, so the build can be taken out of its slot.
-        let page = self.page(&PageQuery::of(partition, build.cursor.clone(), STEP_ITEMS, STEP_BYTES))?;
+        let page = self.page(&PageQuery::of(
+            partition,
+            build.cursor.clone(),
+            STEP_ITEMS,
+            STEP_BYTES,
+        ))?;
         let mut state = slot.state.lock();
         let mut bytes = 0;
         for item in page.items {
@@ -406,13 +473,23 @@ impl Replica {
     pub fn check_trees(&self) -> Result<Vec<String>> {
         let mut wrong = Vec::new();
         for (partition, copy) in self.copies.all() {
-            let Some(found) = self.trees.ready(partition, copy).and_then(|state| state.ready.clone()) else {
+            let Some(found) = self
+                .trees
+                .ready(partition, copy)
+                .and_then(|state| state.ready.clone())
+            else {
                 continue;
             };
             self.trees.doubt(partition);
             while self.build_trees(partition)?.is_some() {}
-            let counted = self.trees.summaries(partition, |_| true).unwrap_or_default();
-            let found: BTreeMap<_, _> = found.iter().filter(|(_, tree)| tree.keys() > 0).collect_map();
+            let counted = self
+                .trees
+                .summaries(partition, |_| true)
+                .unwrap_or_default();
+            let found: BTreeMap<_, _> = found
+                .iter()
+                .filter(|(_, tree)| tree.keys() > 0)
+                .collect_map();
             for summary in &counted {
                 let tree = found.get(&summary.bucket);
                 let (keys, total) = tree.map_or((0, 0), |tree| (tree.keys(), tree.total()));
@@ -424,7 +501,9 @@ impl Replica {
                 }
             }
             if counted.len() != found.len() {
-                wrong.push(format!("partition {partition}: a tree of a bucket without keys"));
+                wrong.push(format!(
+                    "partition {partition}: a tree of a bucket without keys"
+                ));
             }
         }
         Ok(wrong)
@@ -441,7 +520,9 @@ impl Build {
             done.fit(BITS_MAX);
         }
         let tree = self.forest.entry(bucket).or_insert_with(|| {
-            let keys = known.and_then(|known| known.get(&bucket)).map_or(0, Tree::keys);
+            let keys = known
+                .and_then(|known| known.get(&bucket))
+                .map_or(0, Tree::keys);
             Tree::new(BUILD_BITS.max(Tree::bits_for(keys)))
         });
         // Adding a key never fails.

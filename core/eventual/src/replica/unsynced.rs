@@ -54,7 +54,12 @@ impl Drop for Slot<'_> {
 impl Unsynced {
     pub(super) fn new(engine: Arc<dyn Engine>) -> Self {
         let slots = Box::new([const { AtomicU64::new(0) }; SLOTS]);
-        Self { engine, slots, written: AtomicU64::new(0), synced: AtomicU64::new(0) }
+        Self {
+            engine,
+            slots,
+            written: AtomicU64::new(0),
+            synced: AtomicU64::new(0),
+        }
     }
 
     #[expect(clippy::cast_possible_truncation, reason = "the low bits are in range")]
@@ -66,7 +71,10 @@ impl Unsynced {
     pub(super) fn begin(&self, bucket: BucketId, key: &[u8]) -> Slot<'_> {
         let last = self.slot(bucket, key);
         // A failed write restores the previous number.
-        Slot { last, lsn: last.swap(STORING, Ordering::AcqRel) }
+        Slot {
+            last,
+            lsn: last.swap(STORING, Ordering::AcqRel),
+        }
     }
 
     /// Records that a batch, and so every earlier one, has left the buffer of the log.
@@ -87,7 +95,9 @@ impl Unsynced {
     pub fn write_log(&self, lsn: Lsn) -> Result<()> {
         planted!(SendsUnwritten => return Ok(()));
         if !self.is_written(lsn) {
-            self.engine.write_buffered().map_err(|error| error.maybe_applied_if(true))?;
+            self.engine
+                .write_buffered()
+                .map_err(|error| error.maybe_applied_if(true))?;
             self.note_written(lsn);
         }
         Ok(())
@@ -98,7 +108,9 @@ impl Unsynced {
         match self.slot(bucket, key).load(Ordering::Acquire) {
             // If the read saw that write, its batch is in the buffer.
             STORING => self.engine.write_buffered(),
-            lsn => self.write_log(Lsn(lsn)).map_err(|error| error.maybe_applied_if(false)),
+            lsn => self
+                .write_log(Lsn(lsn))
+                .map_err(|error| error.maybe_applied_if(false)),
         }
     }
 
@@ -177,17 +189,46 @@ pub(crate) mod tests {
     pub(crate) const BUCKET: BucketId = BucketId(0);
 
     pub(crate) fn open(disk: &MemoryDisk) -> Replica {
-        let env = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let env = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         let hlc = Arc::new(Hlc::above(Time(0)));
         hlc.extend(Time(u64::MAX >> 2));
         let engine = Arc::new(MemoryEngine::open(disk, Durability::Interval).unwrap());
-        Replica::open(engine, env, hlc, NodeNumber(1), 1, Limits::of(&Settings::default())).unwrap()
+        Replica::open(
+            engine,
+            env,
+            hlc,
+            NodeNumber(1),
+            1,
+            Limits::of(&Settings::default()),
+        )
+        .unwrap()
     }
 
     fn merge(replica: &Replica, key: &str) -> Lsn {
-        let dot = Dot { time: Time(1), actor: Actor::default() };
-        let record = Record::first(Sibling { dot, payload: Payload::Value(Bytes::from("v")), expires: None });
-        replica.merge(PARTITION, BUCKET, key.as_bytes(), &encode(&record), replica.clock.now()).unwrap().lsn
+        let dot = Dot {
+            time: Time(1),
+            actor: Actor::default(),
+        };
+        let record = Record::first(Sibling {
+            dot,
+            payload: Payload::Value(Bytes::from("v")),
+            expires: None,
+        });
+        replica
+            .merge(
+                PARTITION,
+                BUCKET,
+                key.as_bytes(),
+                &encode(&record),
+                replica.clock.now(),
+            )
+            .unwrap()
+            .lsn
     }
 
     /// Whether a buffered write survives a kill after this action.
@@ -196,33 +237,66 @@ pub(crate) mod tests {
         let replica = open(&disk);
         action(&replica, merge(&replica, "key"));
         disk.kill();
-        open(&disk).read(PARTITION, BUCKET, b"key").unwrap().is_some()
+        open(&disk)
+            .read(PARTITION, BUCKET, b"key")
+            .unwrap()
+            .is_some()
     }
 
     #[tokio::test]
     async fn a_buffered_write_is_in_the_log_before_a_read_shows_it() {
-        assert!(!survives(|replica, _| drop(replica.read(PARTITION, BUCKET, b"other"))));
-        assert!(survives(|replica, lsn| replica.unsynced.write_log(lsn).unwrap()));
-        assert!(survives(|replica, _| drop(replica.read(PARTITION, BUCKET, b"key"))));
-        assert!(survives(|replica, _| drop(replica.read_cached(PARTITION, BUCKET, b"key"))));
-        assert!(survives(|replica, _| drop(replica.page(&PageQuery::of(PARTITION, None, 9, 999)))));
+        assert!(!survives(|replica, _| drop(
+            replica.read(PARTITION, BUCKET, b"other")
+        )));
+        assert!(survives(|replica, lsn| replica
+            .unsynced
+            .write_log(lsn)
+            .unwrap()));
+        assert!(survives(|replica, _| drop(
+            replica.read(PARTITION, BUCKET, b"key")
+        )));
+        assert!(survives(|replica, _| drop(
+            replica.read_cached(PARTITION, BUCKET, b"key")
+        )));
+        assert!(survives(|replica, _| drop(
+            replica.page(&PageQuery::of(PARTITION, None, 9, 999))
+        )));
     }
 
     #[tokio::test]
     async fn a_broken_disk_hides_only_the_keys_in_the_buffer() {
         let disk = MemoryDisk::new();
         let replica = open(&disk);
-        replica.unsynced.write_log(merge(&replica, "written")).unwrap();
+        replica
+            .unsynced
+            .write_log(merge(&replica, "written"))
+            .unwrap();
         let lsn = merge(&replica, "buffered");
         disk.set_failing(true);
         assert!(replica.unsynced.write_log(lsn).unwrap_err().maybe_applied());
         assert!(replica.read(PARTITION, BUCKET, b"buffered").is_err());
-        assert!(replica.read(PARTITION, BUCKET, b"written").unwrap().is_some());
-        let page =
-            |after| replica.page(&PageQuery::of(PARTITION, Some((BUCKET, Bytes::from(after))), 9, 999));
+        assert!(
+            replica
+                .read(PARTITION, BUCKET, b"written")
+                .unwrap()
+                .is_some()
+        );
+        let page = |after| {
+            replica.page(&PageQuery::of(
+                PARTITION,
+                Some((BUCKET, Bytes::from(after))),
+                9,
+                999,
+            ))
+        };
         assert!(page("a").is_err() && replica.unsynced.write_log_of_all().is_err());
         assert_eq!(page("c").unwrap().items.len(), 1);
         disk.set_failing(false);
-        assert!(replica.read(PARTITION, BUCKET, b"buffered").unwrap().is_some());
+        assert!(
+            replica
+                .read(PARTITION, BUCKET, b"buffered")
+                .unwrap()
+                .is_some()
+        );
     }
 }

@@ -13,7 +13,9 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_peers::no_cluster;
 use ringkeep_ring::Topology;
-use ringkeep_wire::merkle::{MerkleRequest, MerkleResponse, REGIONS_MAX, Regions, Root, RootState, TreeRoot};
+use ringkeep_wire::merkle::{
+    MerkleRequest, MerkleResponse, REGIONS_MAX, Regions, Root, RootState, TreeRoot,
+};
 use ringkeep_wire::{PageItem, Response};
 
 /// Maximum size in bytes of the records that one answer scans or contains.
@@ -27,7 +29,11 @@ const LEAVES_TIME_MAX: Duration = Duration::from_millis(50);
 
 impl ReplicaService {
     /// Answers a request about trees. `peer` is the sender, if its connection identifies it.
-    pub async fn answer_merkle(&self, request: MerkleRequest, peer: Option<NodeNumber>) -> Result<Response> {
+    pub async fn answer_merkle(
+        &self,
+        request: MerkleRequest,
+        peer: Option<NodeNumber>,
+    ) -> Result<Response> {
         let topology = self.context.source.current().ok_or_else(no_cluster)?;
         let partition = match &request {
             MerkleRequest::Roots { .. } => None,
@@ -45,7 +51,10 @@ impl ReplicaService {
         }
         if let Some(partition) = partition {
             if u32::from(partition.0) >= topology.partitions {
-                return Err(Error::invalid(format!("partition {partition} of {}", topology.partitions)));
+                return Err(Error::invalid(format!(
+                    "partition {partition} of {}",
+                    topology.partitions
+                )));
             }
             if let Some(stale) = self.checks.stale(request.epoch(), Some(partition)) {
                 return Ok(stale);
@@ -58,7 +67,11 @@ impl ReplicaService {
                 let mut states = Vec::with_capacity(roots.len());
                 for root in &roots {
                     if self.checks.stale(epoch, Some(root.partition)).is_some() {
-                        states.push(RootState { equal: false, known: false, counts: false });
+                        states.push(RootState {
+                            equal: false,
+                            known: false,
+                            counts: false,
+                        });
                     } else {
                         states.push(self.compare_root(replica, &topology, from, root, peer)?);
                     }
@@ -66,11 +79,22 @@ impl ReplicaService {
                 MerkleResponse::Roots { now, states }
             }
             MerkleRequest::Trees { partition, .. } => trees(replica, &topology, partition),
-            MerkleRequest::Sums { regions, parts_bits, .. } => sums(replica, &regions, parts_bits)?,
+            MerkleRequest::Sums {
+                regions,
+                parts_bits,
+                ..
+            } => sums(replica, &regions, parts_bits)?,
             MerkleRequest::Leaves { regions, after, .. } => self.leaves(&regions, after).await?,
-            MerkleRequest::Records { partition, bucket, bytes_max, keys, .. } => {
-                let read =
-                    move |replica: &Replica| records(replica, partition, bucket, &keys, bytes_max as usize);
+            MerkleRequest::Records {
+                partition,
+                bucket,
+                bytes_max,
+                keys,
+                ..
+            } => {
+                let read = move |replica: &Replica| {
+                    records(replica, partition, bucket, &keys, bytes_max as usize)
+                };
                 let began = self.context.env.now();
                 let found = replica.read_off_thread(read).await;
                 self.context.throttle.rest(began).await;
@@ -98,7 +122,11 @@ impl ReplicaService {
             match page.until {
                 None => {
                     let counts = counts && replica.counts(named.partition);
-                    return Ok(MerkleResponse::Leaves { counts, until: Bytes::new(), keys });
+                    return Ok(MerkleResponse::Leaves {
+                        counts,
+                        until: Bytes::new(),
+                        keys,
+                    });
                 }
                 Some(last) => after = last,
             }
@@ -107,7 +135,11 @@ impl ReplicaService {
             }
         }
         let counts = counts && replica.counts(named.partition);
-        Ok(MerkleResponse::Leaves { counts, until: after, keys })
+        Ok(MerkleResponse::Leaves {
+            counts,
+            until: after,
+            keys,
+        })
     }
 
     fn compare_root(
@@ -119,33 +151,47 @@ impl ReplicaService {
         peer: Option<NodeNumber>,
     ) -> Result<RootState> {
         if u32::from(root.partition.0) >= topology.partitions {
-            return Err(Error::invalid(format!("partition {} of {}", root.partition, topology.partitions)));
+            return Err(Error::invalid(format!(
+                "partition {} of {}",
+                root.partition, topology.partitions
+            )));
         }
         let shared = replica.shared_buckets(topology, root.partition, from);
         // Read before the root: if the copy recovers in between, it is reported as not recovered.
         let counts = replica.counts(root.partition);
-        let sum = replica.trees.root(root.partition, |bucket| shared.contains(&bucket));
+        let sum = replica
+            .trees
+            .root(root.partition, |bucket| shared.contains(&bucket));
         if root.counts
             && let Some(peer) = peer
         {
             self.scheduler.heard_of_sound_copy(root.partition, peer);
         }
         let known = sum.is_some() && !shared.is_empty();
-        Ok(RootState { equal: known && sum == Some(root.sum), known, counts })
+        Ok(RootState {
+            equal: known && sum == Some(root.sum),
+            known,
+            counts,
+        })
     }
 }
 
 fn trees(replica: &Replica, topology: &Topology, partition: PartitionId) -> MerkleResponse {
     let owned = replica.shared_buckets(topology, partition, replica.number());
     let counts = replica.counts(partition);
-    let trees = replica.trees.summaries(partition, |bucket| owned.contains(&bucket));
+    let trees = replica
+        .trees
+        .summaries(partition, |bucket| owned.contains(&bucket));
     let root = |tree: crate::replica::TreeSummary| TreeRoot {
         bucket: tree.bucket,
         bits: tree.bits,
         keys: tree.keys,
         sum: tree.total,
     };
-    MerkleResponse::Trees { counts, trees: trees.map(|trees| trees.into_iter().map(root).collect()) }
+    MerkleResponse::Trees {
+        counts,
+        trees: trees.map(|trees| trees.into_iter().map(root).collect()),
+    }
 }
 
 /// Validates the regions of a request.
@@ -153,9 +199,18 @@ fn checked(regions: &Regions) -> Result<Vec<Region>> {
     let bits = regions.bits;
     let fits = |index: &u32| u64::from(*index) < 1 << bits.min(BITS_MAX);
     if bits > BITS_MAX || !regions.indexes.iter().all(fits) {
-        return Err(Error::invalid(format!("regions of {bits} bits that there cannot be")));
+        return Err(Error::invalid(format!(
+            "regions of {bits} bits that there cannot be"
+        )));
     }
-    Ok(regions.indexes.iter().map(|index| Region { bits, index: *index }).collect())
+    Ok(regions
+        .indexes
+        .iter()
+        .map(|index| Region {
+            bits,
+            index: *index,
+        })
+        .collect())
 }
 
 fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResponse> {
@@ -166,10 +221,14 @@ fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResp
     if !is_within_limits {
         let bits = named.bits;
         let count = regions.len();
-        return Err(Error::invalid(format!("sums of {count} regions of {bits} bits by {parts_bits} bits")));
+        return Err(Error::invalid(format!(
+            "sums of {count} regions of {bits} bits by {parts_bits} bits"
+        )));
     }
     let counts = replica.counts(named.partition);
-    let sums = replica.trees.sums(named.partition, named.bucket, &regions, parts_bits);
+    let sums = replica
+        .trees
+        .sums(named.partition, named.bucket, &regions, parts_bits);
     Ok(MerkleResponse::Sums { counts, sums })
 }
 
@@ -187,15 +246,27 @@ fn records(
     let mut bytes = 0;
     let mut more = false;
     for key in keys {
-        let Some(content) = replica.read(partition, bucket, key)? else { continue };
+        let Some(content) = replica.read(partition, bucket, key)? else {
+            continue;
+        };
         bytes += key.len() + content.len();
         if bytes > bytes_max.min(BYTES_MAX) && !items.is_empty() {
             more = true;
             break;
         }
-        items.push(PageItem { bucket, partition, key: key.clone(), content });
+        items.push(PageItem {
+            bucket,
+            partition,
+            key: key.clone(),
+            content,
+        });
     }
     // If the copy lost data meanwhile, records may be missing.
     let counts = counts && replica.counts(partition);
-    Ok(Response::Page { items, more, counts, now })
+    Ok(Response::Page {
+        items,
+        more,
+        counts,
+        now,
+    })
 }

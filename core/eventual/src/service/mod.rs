@@ -41,8 +41,19 @@ pub struct ReplicaService {
 impl ReplicaService {
     /// Whether this node serves a key as an owner, as a fallback, or not at all.
     #[must_use]
-    pub fn role(&self, topology: &Topology, bucket: &BucketSettings, route: Route) -> Option<CopyRole> {
-        CopyRole::of(self.context.replica.number(), topology, route.partition, bucket, route.sloppy)
+    pub fn role(
+        &self,
+        topology: &Topology,
+        bucket: &BucketSettings,
+        route: Route,
+    ) -> Option<CopyRole> {
+        CopyRole::of(
+            self.context.replica.number(),
+            topology,
+            route.partition,
+            bucket,
+            route.sloppy,
+        )
     }
 
     /// Finds the copy that serves a replica's request. The sender must have listed this node as an owner, or
@@ -51,19 +62,39 @@ impl ReplicaService {
         let topology = self.checks.current(route)?;
         let bucket = topology.buckets.get(&route.bucket);
         let Some(bucket) = bucket else {
-            self.rejections.report("unknown_bucket", None, &format!("bucket number {}", route.bucket));
-            return Err(Response::NotOwner { epoch: topology.epoch });
+            self.rejections.report(
+                "unknown_bucket",
+                None,
+                &format!("bucket number {}", route.bucket),
+            );
+            return Err(Response::NotOwner {
+                epoch: topology.epoch,
+            });
         };
         check_kind(bucket, Kind::Eventual).map_err(Response::Failed)?;
         let Some(role) = self.role(&topology, bucket, route) else {
-            return Err(Response::NotOwner { epoch: topology.epoch });
+            return Err(Response::NotOwner {
+                epoch: topology.epoch,
+            });
         };
         check_partition(&topology, route, key).map_err(Response::Failed)?;
-        Ok((&self.context.replica, CopyId { partition: route.partition, role }))
+        Ok((
+            &self.context.replica,
+            CopyId {
+                partition: route.partition,
+                role,
+            },
+        ))
     }
 
     /// Merges a record into this node's copy, and waits until it may be acknowledged.
-    pub async fn apply(&self, route: Route, key: &Bytes, captured: Time, record: &Bytes) -> Result<Response> {
+    pub async fn apply(
+        &self,
+        route: Route,
+        key: &Bytes,
+        captured: Time,
+        record: &Bytes,
+    ) -> Result<Response> {
         self.checks.key(key)?;
         self.checks.record(record)?;
         let (replica, copy) = match self.held(route, key) {
@@ -77,7 +108,8 @@ impl ReplicaService {
                 Ok(merged) => break merged,
                 Err(refusal @ Refusal::Stale { now, .. }) => {
                     let reason = refusal.lease().err().map(|error| error.to_string());
-                    self.rejections.report("stale_record", None, &reason.unwrap_or_default());
+                    self.rejections
+                        .report("stale_record", None, &reason.unwrap_or_default());
                     return Ok(Response::StaleRecord { now });
                 }
                 Err(refusal) => Box::pin(self.context.lease.extend(refusal.lease()?)).await?,
@@ -91,7 +123,11 @@ impl ReplicaService {
     async fn stored(&self, lsn: Lsn) -> Result<()> {
         let replica = &self.context.replica;
         if self.context.replica.engine().durability() == Durability::Sync {
-            return replica.unsynced.wait(Some(lsn)).await.map_err(|error| error.maybe_applied_if(true));
+            return replica
+                .unsynced
+                .wait(Some(lsn))
+                .await
+                .map_err(|error| error.maybe_applied_if(true));
         }
         tokio::task::yield_now().await;
         replica.unsynced.write_log(lsn)
@@ -109,8 +145,9 @@ impl ReplicaService {
         let ahead_ms = winner.time.unix_ms().saturating_sub(now.unix_ms());
         if ahead_ms > self.context.settings.limits.clock_skew_ms {
             // A write is never dropped (decision 0014), but its clock does not advance other clocks.
-            let reason =
-                format!("a record's time is {ahead_ms} ms ahead of this node's clock; the record is kept");
+            let reason = format!(
+                "a record's time is {ahead_ms} ms ahead of this node's clock; the record is kept"
+            );
             // Names no node: the writer may have copied the time from another node.
             self.rejections.report("record_clock", None, &reason);
         }
@@ -124,14 +161,20 @@ impl ReplicaService {
                 || self.context.replica.engine().is_behind()
         };
         if self.context.replica.engine().is_hanging() && waits() {
-            return Err(Error::new(ErrorKind::Overloaded, "the disk does not answer"));
+            return Err(Error::new(
+                ErrorKind::Overloaded,
+                "the disk does not answer",
+            ));
         }
         Ok(())
     }
 
     /// Stores a batch of records in this node's copy as an owner.
     pub async fn ingest(&self, batch: &Ingest) -> Result<Response> {
-        let route = Route { sloppy: false, ..batch.route };
+        let route = Route {
+            sloppy: false,
+            ..batch.route
+        };
         let Some((first, _)) = batch.records.first() else {
             return Err(Error::invalid("a batch without records"));
         };
@@ -149,17 +192,27 @@ impl ReplicaService {
         let confirmed = match self.exchange.ingest(batch).await? {
             Delivery::Stored(confirmed) => confirmed.into_iter().map(u8::from).collect(),
             Delivery::Stale(now) => {
-                self.rejections.report("stale_record", None, "a batch of records was captured too long ago");
+                self.rejections.report(
+                    "stale_record",
+                    None,
+                    "a batch of records was captured too long ago",
+                );
                 return Ok(Response::StaleRecord { now });
             }
         };
-        let barrier = self.context.replica.engine().apply(Batch::new().buffered())?;
+        let barrier = self
+            .context
+            .replica
+            .engine()
+            .apply(Batch::new().buffered())?;
         self.stored(barrier).await?;
         // A node that has copied the partition since may lack the records.
         Ok(match self.checks.current(route) {
-            Ok(topology) => {
-                Response::Shipped { confirmed, epoch: topology.epoch, now: self.context.replica.clock.now() }
-            }
+            Ok(topology) => Response::Shipped {
+                confirmed,
+                epoch: topology.epoch,
+                now: self.context.replica.clock.now(),
+            },
             Err(stale) => stale,
         })
     }
@@ -186,11 +239,17 @@ impl ReplicaService {
                 Response::Record { record, now }
             }
             record => {
-                let hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?.map(|hash| hash.0);
+                let hash = record
+                    .map(|bytes| encoding::hash_of(&bytes))
+                    .transpose()?
+                    .map(|hash| hash.0);
                 Response::Digest { hash, now }
             }
         };
-        replica.unsynced.wait(replica.unsynced.of_key(route.bucket, key)).await?;
+        replica
+            .unsynced
+            .wait(replica.unsynced.of_key(route.bucket, key))
+            .await?;
         if !self.counts(replica, copy, route) {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
@@ -210,10 +269,16 @@ impl ReplicaService {
         if replica.counts(copy) {
             return true;
         }
-        let Some(topology) = topology else { return false };
-        let Some(settings) = topology.buckets.get(&route.bucket) else { return false };
+        let Some(topology) = topology else {
+            return false;
+        };
+        let Some(settings) = topology.buckets.get(&route.bucket) else {
+            return false;
+        };
         copy.role == CopyRole::Owner
-            && topology.replica_set(copy.partition, settings).is_newcomer(replica.number())
+            && topology
+                .replica_set(copy.partition, settings)
+                .is_newcomer(replica.number())
     }
 
     /// Answers a request to confirm settled keys, or carries out an order to collect them.
@@ -224,7 +289,10 @@ impl ReplicaService {
 
 fn check_partition(topology: &Topology, route: Route, key: &[u8]) -> Result<()> {
     if topology.partition_of(route.bucket, key) != route.partition {
-        return Err(Error::invalid(format!("the key does not lie in partition {}", route.partition)));
+        return Err(Error::invalid(format!(
+            "the key does not lie in partition {}",
+            route.partition
+        )));
     }
     Ok(())
 }

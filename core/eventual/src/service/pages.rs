@@ -18,15 +18,38 @@ pub const PAGE_BYTES_MAX: u32 = 4 << 20;
 impl ReplicaService {
     /// Answers a request for a page.
     pub async fn page(&self, request: PageRequest) -> Result<Response> {
-        let PageRequest { epoch, partition, bucket, after, inclusive, end, prefix, .. } = request;
-        let PageRequest { items_max, bytes_max, records, sloppy, .. } = request;
+        let PageRequest {
+            epoch,
+            partition,
+            bucket,
+            after,
+            inclusive,
+            end,
+            prefix,
+            ..
+        } = request;
+        let PageRequest {
+            items_max,
+            bytes_max,
+            records,
+            sloppy,
+            ..
+        } = request;
         if let Some(stale) = self.checks.stale(epoch, partition) {
             return Ok(stale);
         }
-        if partition.is_some() && self.context.source.current().is_some_and(|topology| topology.epoch < epoch)
+        if partition.is_some()
+            && self
+                .context
+                .source
+                .current()
+                .is_some_and(|topology| topology.epoch < epoch)
         {
             // The sender relies on this node having confirmed its epoch.
-            return Err(Error::new(ErrorKind::QuorumUnavailable, format!("it is behind epoch {epoch}")));
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                format!("it is behind epoch {epoch}"),
+            ));
         }
         let replica = &self.context.replica;
         if partition.is_none() && bucket.is_none_or(|bucket| self.context.may_lack_writes(bucket)) {
@@ -53,7 +76,10 @@ impl ReplicaService {
             None => true,
         };
         let began = self.context.env.now();
-        let page = replica.page_in_pieces(&query).await?.without_large_records(bytes_max);
+        let page = replica
+            .page_in_pieces(&query)
+            .await?
+            .without_large_records(bytes_max);
         if partition.is_some() {
             // Only repair lists a single partition.
             self.context.throttle.rest(began).await;
@@ -65,8 +91,17 @@ impl ReplicaService {
             // The copy may have been dropped during the listing.
             return Ok(stale);
         }
-        let items = page.items.into_iter().map(|item| page_item(item, records)).collect::<Result<_>>()?;
-        Ok(Response::Page { items, more: page.more, counts, now: replica.clock.now() })
+        let items = page
+            .items
+            .into_iter()
+            .map(|item| page_item(item, records))
+            .collect::<Result<_>>()?;
+        Ok(Response::Page {
+            items,
+            more: page.more,
+            counts,
+            now: replica.clock.now(),
+        })
     }
 
     /// The copies that can have the keys of a scan.
@@ -88,7 +123,12 @@ fn page_item(item: ReplicaItem, records: bool) -> Result<PageItem> {
     } else {
         Bytes::copy_from_slice(&encoding::hash_of(&item.record)?.0.to_be_bytes())
     };
-    Ok(PageItem { bucket: item.bucket, partition: item.partition, key: item.key, content })
+    Ok(PageItem {
+        bucket: item.bucket,
+        partition: item.partition,
+        key: item.key,
+        content,
+    })
 }
 
 /// Parses a position in a copy: four bytes of bucket number, then the key. Empty means the beginning.
@@ -97,7 +137,10 @@ fn split_position(position: &Bytes) -> Result<Option<(BucketId, Bytes)>> {
         return Ok(None);
     }
     match position.split_first_chunk::<4>() {
-        Some((bucket, _)) => Ok(Some((BucketId(u32::from_be_bytes(*bucket)), position.slice(4..)))),
+        Some((bucket, _)) => Ok(Some((
+            BucketId(u32::from_be_bytes(*bucket)),
+            position.slice(4..),
+        ))),
         None => Err(Error::invalid("a position of fewer than 4 bytes")),
     }
 }

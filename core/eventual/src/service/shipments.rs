@@ -20,13 +20,22 @@ impl ReplicaService {
     pub async fn take_shipment(&self, batches: &[ShippedBatch]) -> Result<Response> {
         let topology = current(self.context.source.as_ref())?;
         let is_stale = |shipped: &ShippedBatch| {
-            matches!(self.checks.current(shipped.batch.route), Err(Response::StaleEpoch { .. }))
+            matches!(
+                self.checks.current(shipped.batch.route),
+                Err(Response::StaleEpoch { .. })
+            )
         };
         if !batches.is_empty() && batches.iter().all(is_stale) {
-            return Ok(Response::StaleEpoch { epoch: topology.epoch });
+            return Ok(Response::StaleEpoch {
+                epoch: topology.epoch,
+            });
         }
         let deliveries = batches.iter().map(|ShippedBatch { owners, batch }| {
-            join_all(owners.iter().map(|owner| self.pass_on(&topology, *owner, batch)))
+            join_all(
+                owners
+                    .iter()
+                    .map(|owner| self.pass_on(&topology, *owner, batch)),
+            )
         });
         let mut confirmed = Vec::new();
         let mut stale = None;
@@ -47,11 +56,20 @@ impl ReplicaService {
             confirmed.extend(masks);
         }
         let now = stale.unwrap_or_else(|| self.context.replica.clock.now());
-        Ok(Response::Shipped { confirmed, epoch: topology.epoch, now })
+        Ok(Response::Shipped {
+            confirmed,
+            epoch: topology.epoch,
+            now,
+        })
     }
 
     /// Passes a batch to an owner in this data centre, which may be this node.
-    async fn pass_on(&self, topology: &Topology, owner: NodeNumber, batch: &Ingest) -> Result<Response> {
+    async fn pass_on(
+        &self,
+        topology: &Topology,
+        owner: NodeNumber,
+        batch: &Ingest,
+    ) -> Result<Response> {
         let me = self.context.replica.number();
         if owner == me {
             return self.ingest(batch).await;
@@ -61,10 +79,16 @@ impl ReplicaService {
             self.rejections.report("unknown_member", None, &reason);
         }
         if topology.data_centre_of(owner) != topology.data_centre_of(me) {
-            return Err(Error::invalid(format!("n{owner} is not in this data centre")));
+            return Err(Error::invalid(format!(
+                "n{owner} is not in this data centre"
+            )));
         }
-        let deadline =
-            self.context.env.deadline(Duration::from_millis(self.context.settings.timeouts.peer_ms));
-        self.context.peers.call(owner, Request::Ingest(batch.clone()), deadline).await
+        let deadline = self.context.env.deadline(Duration::from_millis(
+            self.context.settings.timeouts.peer_ms,
+        ));
+        self.context
+            .peers
+            .call(owner, Request::Ingest(batch.clone()), deadline)
+            .await
     }
 }

@@ -24,7 +24,10 @@ pub(crate) struct AuditLog {
 
 impl AuditLog {
     pub(crate) fn new(node: &str) -> Arc<Self> {
-        Arc::new(Self { node: node.to_owned(), outcomes: Mutex::default() })
+        Arc::new(Self {
+            node: node.to_owned(),
+            outcomes: Mutex::default(),
+        })
     }
 
     /// Runs an action and logs its outcome. Actions without a name are not logged.
@@ -44,7 +47,9 @@ impl AuditLog {
         let Some(action) = action else { return };
         let node = &self.node;
         match done {
-            Ok(_) => tracing::info!(target: "ringkeep::audit", node, %by, action, "admin operation done"),
+            Ok(_) => {
+                tracing::info!(target: "ringkeep::audit", node, %by, action, "admin operation done")
+            }
             Err(error) => {
                 tracing::warn!(
                     target: "ringkeep::audit", node, %by, action, reason = error.message(),
@@ -55,7 +60,12 @@ impl AuditLog {
     }
 
     /// Like `log`, for an action that is retried: logs it only if its outcome has changed.
-    pub(crate) fn log_change<T>(&self, by: &impl Display, action: Option<String>, done: &Result<T>) {
+    pub(crate) fn log_change<T>(
+        &self,
+        by: &impl Display,
+        action: Option<String>,
+        done: &Result<T>,
+    ) {
         self.log(by, action.filter(|action| self.is_news(action, done)), done);
     }
 
@@ -76,16 +86,28 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         AdminOperation::AlterBucket { name, .. } => format!("alter_bucket {name}"),
         AdminOperation::AlterMember { node_id, .. } => format!("alter_member {node_id}"),
         AdminOperation::Recover {} => "recover".to_owned(),
-        AdminOperation::Repair { bucket } => format!("repair {}", bucket.as_deref().unwrap_or("all")),
+        AdminOperation::Repair { bucket } => {
+            format!("repair {}", bucket.as_deref().unwrap_or("all"))
+        }
         AdminOperation::Compare { .. } => return None,
         AdminOperation::DropBucket { name } => format!("drop_bucket {name}"),
         AdminOperation::Leave { node_id: None } => "leave".to_owned(),
-        AdminOperation::Leave { node_id: Some(node_id) } => format!("leave {node_id}"),
-        AdminOperation::Remove { node_id, force: false } => format!("remove {node_id}"),
-        AdminOperation::Remove { node_id, force: true } => format!("remove {node_id} by force"),
+        AdminOperation::Leave {
+            node_id: Some(node_id),
+        } => format!("leave {node_id}"),
+        AdminOperation::Remove {
+            node_id,
+            force: false,
+        } => format!("remove {node_id}"),
+        AdminOperation::Remove {
+            node_id,
+            force: true,
+        } => format!("remove {node_id} by force"),
         AdminOperation::Backup { path } => format!("backup {}", path.display()),
         AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => return None,
-        AdminOperation::Restoring { checksum: Some(_), .. } => "begin restore_file".to_owned(),
+        AdminOperation::Restoring {
+            checksum: Some(_), ..
+        } => "begin restore_file".to_owned(),
         AdminOperation::Restoring { checksum: None, .. } => "end restore_file".to_owned(),
     })
 }
@@ -98,7 +120,8 @@ mod tests {
     fn repeated_requests_to_join_are_logged_only_if_the_outcome_changes() {
         let log = AuditLog::new("a");
         let failed = || Err(Error::new(ErrorKind::QuorumUnavailable, "too few voters"));
-        let news = [failed(), failed(), Ok(()), Ok(())].map(|done| log.is_news("replace a by b", &done));
+        let news =
+            [failed(), failed(), Ok(()), Ok(())].map(|done| log.is_news("replace a by b", &done));
         assert_eq!(news, [true, false, true, false]);
         assert!(log.is_news("replace a by c", &failed()));
     }

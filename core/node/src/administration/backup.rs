@@ -15,7 +15,9 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::check_path;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{TopologySource, no_cluster};
-use ringkeep_storage::backup::{Manifest, Summing, check, check_tables, data_of, discard, list, prepare};
+use ringkeep_storage::backup::{
+    Manifest, Summing, check, check_tables, data_of, discard, list, prepare,
+};
 use ringkeep_wire::control::encode_topology;
 
 /// Progress callback: bytes or records done, and the total (0 if unknown).
@@ -58,7 +60,10 @@ impl Node {
             let action = Some(format!("backup {}", directory.display()));
             let core = self.core();
             let doing = core.administration.backup(directory, on_progress);
-            core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("backup"))
+            core.audit
+                .run(THIS_PROCESS, action, doing)
+                .await
+                .map_err(|error| error.during("backup"))
         })
     }
 
@@ -80,7 +85,10 @@ impl Node {
             let action = Some(format!("restore {directories:?}"));
             let core = self.core();
             let doing = restore::restore(&core, directories, on_progress);
-            core.audit.run(THIS_PROCESS, action, doing).await.map_err(|error| error.during("restore"))
+            core.audit
+                .run(THIS_PROCESS, action, doing)
+                .await
+                .map_err(|error| error.during("restore"))
         })
     }
 }
@@ -140,7 +148,9 @@ impl Administration {
     pub(super) fn backup_body(self: &Arc<Self>, directory: PathBuf) -> Result<Body> {
         self.serving()?;
         if directory.as_os_str().is_empty() {
-            return Err(Error::invalid("the path is empty: give the path of the backup"));
+            return Err(Error::invalid(
+                "the path is empty: give the path of the backup",
+            ));
         }
         if self.settings.path.is_none() {
             return Err(Error::invalid(
@@ -162,7 +172,11 @@ impl Administration {
     }
 
     /// Runs a backup on a thread of its own, because its disk may be slow.
-    async fn backup(self: &Arc<Self>, directory: &Path, on_progress: OnProgress<'_>) -> Result<BackedUp> {
+    async fn backup(
+        self: &Arc<Self>,
+        directory: &Path,
+        on_progress: OnProgress<'_>,
+    ) -> Result<BackedUp> {
         let caller = Caller(Arc::default());
         let progress = Arc::new(Watched::new((0, 0)));
         let admin = Arc::clone(self);
@@ -185,7 +199,8 @@ impl Administration {
             let (done, total) = seen;
             on_progress(done, total);
         };
-        let (size, files) = ended.ok_or_else(|| Error::new(ErrorKind::Closed, "the node is closed"))??;
+        let (size, files) =
+            ended.ok_or_else(|| Error::new(ErrorKind::Closed, "the node is closed"))??;
         files.keep();
         on_progress(size.bytes, size.bytes);
         Ok(size)
@@ -201,14 +216,21 @@ impl Administration {
         let number = self.serving()?.number;
         prepare(directory)?;
         // If this fails, another node may have made its backup here in the meantime.
-        self.engine.checkpoint(&data_of(directory), &|done, total| go_on(done / 2, total))?;
+        self.engine
+            .checkpoint(&data_of(directory), &|done, total| go_on(done / 2, total))?;
         let unfinished = Unfinished(Some(directory.to_owned()));
         let clock = self.clock.now();
         let taken_ms = self.env.unix_ms();
         let cluster = topology.cluster.to_string();
         let id = self.id.clone();
-        let mut manifest =
-            Manifest::new(cluster, number.0, id, taken_ms, clock.0, &encode_topology(&topology));
+        let mut manifest = Manifest::new(
+            cluster,
+            number.0,
+            id,
+            taken_ms,
+            clock.0,
+            &encode_topology(&topology),
+        );
         let files = list(directory)?;
         let mut done = 0;
         let total = files.iter().map(|(_, bytes)| bytes).sum::<u64>();
@@ -235,7 +257,13 @@ impl Administration {
         }
         check_tables(directory, &manifest.files).map_err(failed)?;
         manifest.write(directory)?;
-        Ok((BackedUp { files: manifest.files.len() as u64, bytes: manifest.bytes() }, unfinished))
+        Ok((
+            BackedUp {
+                files: manifest.files.len() as u64,
+                bytes: manifest.bytes(),
+            },
+            unfinished,
+        ))
     }
 }
 

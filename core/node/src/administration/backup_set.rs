@@ -22,7 +22,12 @@ impl Backup {
     /// move between two backups.
     fn has(&self, partition: PartitionId, bucket: &BucketSettings) -> bool {
         let then = self.topology.buckets.get(&bucket.id);
-        then.is_none_or(|then| self.topology.replica_set(partition, then).present().contains(&self.node()))
+        then.is_none_or(|then| {
+            self.topology
+                .replica_set(partition, then)
+                .present()
+                .contains(&self.node())
+        })
     }
 
     fn node(&self) -> NodeNumber {
@@ -44,7 +49,10 @@ fn owners(
 ) -> OwnerCount {
     let owners = there.replica_set(partition, bucket).present();
     let had = |backup: &&Backup| owners.contains(&backup.node()) && backup.has(partition, bucket);
-    OwnerCount { total: owners.len(), backed_up: backups.iter().filter(had).count() }
+    OwnerCount {
+        total: owners.len(),
+        backed_up: backups.iter().filter(had).count(),
+    }
 }
 
 /// Identifies a set of backups, whatever their order and directories.
@@ -63,7 +71,9 @@ pub(super) fn check_set(backups: &[Backup], there: &Topology, here: &Topology) -
     let mut nodes = BTreeSet::new();
     for backup in backups {
         let directory = backup.directory.display();
-        if backup.topology.cluster != there.cluster || backup.manifest.cluster != there.cluster.to_string() {
+        if backup.topology.cluster != there.cluster
+            || backup.manifest.cluster != there.cluster.to_string()
+        {
             return Err(Error::invalid(format!(
                 "{directory} is a backup of cluster {}, the others are of {}: leave it out",
                 backup.topology.cluster, there.cluster
@@ -133,7 +143,9 @@ mod tests {
     use ringkeep_ring::{Member, Replicas};
 
     fn topology(cluster: u8, members: u32, n: u8) -> Topology {
-        let members = (1..=members).map(|index| Member::named(format!("node{index}"))).collect();
+        let members = (1..=members)
+            .map(|index| Member::named(format!("node{index}")))
+            .collect();
         let bucket = BucketSettings::eventual("default", Replicas::Count(n));
         Topology::found(ClusterId([cluster; 16]), [2; 16], 8, bucket, members, true).unwrap()
     }
@@ -141,7 +153,11 @@ mod tests {
     fn backup(node: u32, taken_ms: u64, topology: &Topology) -> Backup {
         let cluster = topology.cluster.to_string();
         let manifest = Manifest::new(cluster, node, format!("node{node}"), taken_ms, 0, &[]);
-        Backup { directory: PathBuf::from(format!("backup-{node}")), manifest, topology: topology.clone() }
+        Backup {
+            directory: PathBuf::from(format!("backup-{node}")),
+            manifest,
+            topology: topology.clone(),
+        }
     }
 
     #[test]
@@ -153,7 +169,11 @@ mod tests {
         check_set(&whole, &there, &here).unwrap();
         assert_eq!(notes(&whole, &there, 30_000), Vec::<String>::new());
         // The third node owned nothing when its backup was taken.
-        let torn = [backup(1, 0, &there), backup(2, 0, &there), backup(3, 0, &before)];
+        let torn = [
+            backup(1, 0, &there),
+            backup(2, 0, &there),
+            backup(3, 0, &before),
+        ];
         let refused = check_set(&torn, &there, &here).unwrap_err();
         assert!(refused.message().contains("take new ones"), "{refused}");
     }
@@ -166,7 +186,12 @@ mod tests {
             notes(&[backup(2, 0, &there)])
                 .contains("8 partitions of bucket \"default\" have backups of too few")
         );
-        assert_eq!(notes(&[backup(2, 0, &there), backup(3, 30_000, &there)]), "");
-        assert!(notes(&[backup(2, 0, &there), backup(3, 31_000, &there)]).contains("taken 31 s apart"));
+        assert_eq!(
+            notes(&[backup(2, 0, &there), backup(3, 30_000, &there)]),
+            ""
+        );
+        assert!(
+            notes(&[backup(2, 0, &there), backup(3, 31_000, &there)]).contains("taken 31 s apart")
+        );
     }
 }

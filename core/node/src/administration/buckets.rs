@@ -25,7 +25,11 @@ impl Administration {
     ///
     /// # Errors
     /// `NoSuchBucket`. `QuorumUnavailable` before this node belongs to a cluster.
-    pub(super) async fn bucket_by_name(&self, name: &str, deadline: Deadline) -> Result<BucketSettings> {
+    pub(super) async fn bucket_by_name(
+        &self,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<BucketSettings> {
         let find = || -> Result<Option<BucketSettings>> {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             Ok(topology.bucket_named(name).cloned())
@@ -44,11 +48,21 @@ impl Administration {
     ///
     /// # Errors
     /// `NoSuchBucket`, `InvalidArgument` for the default bucket, and errors of `propose`.
-    pub(super) async fn drop_bucket_body(self: &Arc<Self>, name: &str, deadline: Deadline) -> Result<Body> {
+    pub(super) async fn drop_bucket_body(
+        self: &Arc<Self>,
+        name: &str,
+        deadline: Deadline,
+    ) -> Result<Body> {
         let bucket = self.bucket_by_name(name, deadline).await?.id;
-        let epoch = self.agreement.propose(&TopologyChange::DropBucket(bucket), deadline).await?.epoch;
+        let epoch = self
+            .agreement
+            .propose(&TopologyChange::DropBucket(bucket), deadline)
+            .await?
+            .epoch;
         let admin = Arc::clone(self);
-        Ok(body(async move |progress| admin.await_sweeps(epoch, &progress).await))
+        Ok(body(async move |progress| {
+            admin.await_sweeps(epoch, &progress).await
+        }))
     }
 
     /// Waits until every member has deleted the buckets that were dropped up to an epoch.
@@ -67,22 +81,36 @@ impl Administration {
                         swept.insert(*node);
                     }
                     Ok(false) => {
-                        first_reason
-                            .get_or_insert_with(|| format!("n{node} ({}) is still deleting it", member.id));
+                        first_reason.get_or_insert_with(|| {
+                            format!("n{node} ({}) is still deleting it", member.id)
+                        });
                     }
                     Err(error) => {
-                        let reason = format!("n{node} ({}) does not answer: {}", member.id, error.message());
+                        let reason = format!(
+                            "n{node} ({}) does not answer: {}",
+                            member.id,
+                            error.message()
+                        );
                         first_reason.get_or_insert(reason);
                     }
                 }
             }
             let total = topology.members.len();
-            let done = topology.members.keys().filter(|node| swept.contains(node)).count();
+            let done = topology
+                .members
+                .keys()
+                .filter(|node| swept.contains(node))
+                .count();
             if done == total {
                 return Ok(());
             }
-            let reason = first_reason.map(|reason| format!(": {reason}")).unwrap_or_default();
-            progress.set(share(done, total), format!("{done} of {total} members have deleted it{reason}"));
+            let reason = first_reason
+                .map(|reason| format!(": {reason}"))
+                .unwrap_or_default();
+            progress.set(
+                share(done, total),
+                format!("{done} of {total} members have deleted it{reason}"),
+            );
             self.env.sleep(backoff.pause()).await;
         }
     }
@@ -92,8 +120,12 @@ impl Administration {
         if serving.number == node {
             return Ok(serving.eventual.sweep.swept() >= epoch);
         }
-        let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        let status = Kind::SweepStatus(proto::SweepStatus { epoch: Some(epoch.into()) });
+        let deadline = self
+            .env
+            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+        let status = Kind::SweepStatus(proto::SweepStatus {
+            epoch: Some(epoch.into()),
+        });
         match ask_member(&self.peers, node, status, deadline).await? {
             Kind::SweepReply(reply) => Ok(reply.swept),
             _ => Err(control::unexpected_reply("a question about a sweep")),

@@ -31,13 +31,20 @@ impl Administration {
     ///   no longer be met.
     /// - `QuorumUnavailable` or `Timeout` if no majority of the voters can be reached, or if some partitions
     ///   would lose their majority of reachable owners.
-    pub(super) async fn leave_body(self: &Arc<Self>, id: Option<String>, deadline: Deadline) -> Result<Body> {
+    pub(super) async fn leave_body(
+        self: &Arc<Self>,
+        id: Option<String>,
+        deadline: Deadline,
+    ) -> Result<Body> {
         let before = self.topology.current().ok_or_else(no_cluster)?;
         let id = id.unwrap_or_else(|| self.id.clone());
         // An ephemeral node leaves as it does when it closes, because all others may be doing the same.
         let is_ephemeral = id == self.id && self.settings.ephemeral;
         if !is_ephemeral {
-            let after = self.agreement.propose_new(&TopologyChange::Leave(id.clone()), deadline).await?;
+            let after = self
+                .agreement
+                .propose_new(&TopologyChange::Leave(id.clone()), deadline)
+                .await?;
             if id != self.id {
                 return Ok(self.taken_over_body(&id, &after));
             }
@@ -47,7 +54,8 @@ impl Administration {
         let number = self.serving()?.number;
         Ok(body(async move |progress: Progress| {
             let whole = before.held_by(number);
-            let look = |topology: &Topology| tell(&progress, topology, number, whole, "handed over");
+            let look =
+                |topology: &Topology| tell(&progress, topology, number, whole, "handed over");
             if !is_ephemeral {
                 admin.moves.left(&look).await?;
             } else if !admin.departures.leave_early(&look).await? {
@@ -85,14 +93,19 @@ impl Administration {
         if !force {
             self.check_removal(&id).await?;
         }
-        let after = self.agreement.propose_new(&TopologyChange::Remove(id.clone()), deadline).await?;
+        let after = self
+            .agreement
+            .propose_new(&TopologyChange::Remove(id.clone()), deadline)
+            .await?;
         Ok(self.taken_over_body(&id, &after))
     }
 
     /// A job that waits until other members hold the partitions of a departing one.
     fn taken_over_body(self: &Arc<Self>, id: &str, after: &Topology) -> Body {
         // If nothing has to move, the member is gone already.
-        let gone = after.member_with_id(id).map(|member| (member.number, after.held_by(member.number)));
+        let gone = after
+            .member_with_id(id)
+            .map(|member| (member.number, after.held_by(member.number)));
         let admin = Arc::clone(self);
         body(async move |progress: Progress| match gone {
             Some((number, whole)) => admin.taken_over(number, whole, &progress).await,
@@ -103,33 +116,55 @@ impl Administration {
     /// Rejects the removal of a live member, and a removal that would lose data.
     async fn check_removal(self: &Arc<Self>, id: &str) -> Result<()> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        let Some(member) = topology.member_with_id(id) else { return Ok(()) };
+        let Some(member) = topology.member_with_id(id) else {
+            return Ok(());
+        };
         // Ask everybody, because gossip takes a while to notice a failure. A member that is only slow must not
         // count as dead.
-        let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        let reached = self.agreement.reach(topology.members.keys().copied(), topology.epoch, deadline).await;
+        let deadline = self
+            .env
+            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+        let reached = self
+            .agreement
+            .reach(topology.members.keys().copied(), topology.epoch, deadline)
+            .await;
         if reached.contains_key(&member.number) {
             return Err(Error::invalid(format!(
                 "{id} is running: use leave, which hands over its data first, or remove it with force"
             )));
         }
         let lost = MovePlanner::new(&topology, &reached).lost_without(member.number, false);
-        let lost: Vec<_> = lost.iter().map(|partition| partition.0.to_string()).collect();
+        let lost: Vec<_> = lost
+            .iter()
+            .map(|partition| partition.0.to_string())
+            .collect();
         if lost.is_empty() {
             return Ok(());
         }
-        let some = lost.get(..lost.len().min(PARTITIONS_NAMED)).unwrap_or_default().join(", ");
+        let some = lost
+            .get(..lost.len().min(PARTITIONS_NAMED))
+            .unwrap_or_default()
+            .join(", ");
         Err(Error::invalid(format!(
             "the reachable members may lack data of {} of {} partitions ({some}{}): start {id} or another \
             owner of them again. With force, {id} is removed and that data is lost",
             lost.len(),
             topology.partitions,
-            if lost.len() > PARTITIONS_NAMED { ", …" } else { "" },
+            if lost.len() > PARTITIONS_NAMED {
+                ", …"
+            } else {
+                ""
+            },
         )))
     }
 
     /// Waits until a member is no longer in the topology.
-    async fn taken_over(&self, number: NodeNumber, whole: usize, progress: &Progress) -> Result<()> {
+    async fn taken_over(
+        &self,
+        number: NodeNumber,
+        whole: usize,
+        progress: &Progress,
+    ) -> Result<()> {
         while !self.gate.is_closed() {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             if !topology.members.contains_key(&number) {
@@ -149,5 +184,8 @@ impl Administration {
 
 fn tell(progress: &Progress, topology: &Topology, number: NodeNumber, whole: usize, what: &str) {
     let done = whole.saturating_sub(topology.held_by(number));
-    progress.set(share(done, whole), format!("{done} of {whole} partitions are {what}"));
+    progress.set(
+        share(done, whole),
+        format!("{done} of {whole} partitions are {what}"),
+    );
 }

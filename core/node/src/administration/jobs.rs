@@ -80,14 +80,26 @@ impl Jobs {
     /// # Errors
     /// `Overloaded` if too many jobs are running.
     pub(super) fn start(&self, env: &Env, id: JobId, kind: &str, work: Body) -> Result<JobWatch> {
-        let report =
-            JobReport { id, kind: kind.to_owned(), progress: 0.0, detail: String::new(), outcome: None };
+        let report = JobReport {
+            id,
+            kind: kind.to_owned(),
+            progress: 0.0,
+            detail: String::new(),
+            outcome: None,
+        };
         let watch = Arc::new(Watched::new(report));
         let progress = Progress(Arc::clone(&watch));
         let stop = CancellationToken::new();
         let mut table = self.0.lock();
         check_limit(&mut table, env)?;
-        table.insert(id.number, JobEntry { progress: progress.clone(), stop: stop.clone(), kept: None });
+        table.insert(
+            id.number,
+            JobEntry {
+                progress: progress.clone(),
+                stop: stop.clone(),
+                kept: None,
+            },
+        );
         drop(table);
         env.spawn(async move {
             let work = work(progress.clone());
@@ -112,12 +124,19 @@ impl Jobs {
     /// `InvalidArgument` for an unknown job.
     pub(super) fn watch(&self, number: u64) -> Result<JobWatch> {
         let table = self.0.lock();
-        table.get(&number).map(|entry| Arc::clone(&entry.progress.0)).ok_or_else(|| unknown(number))
+        table
+            .get(&number)
+            .map(|entry| Arc::clone(&entry.progress.0))
+            .ok_or_else(|| unknown(number))
     }
 
     /// The latest report of every remembered job.
     pub(super) fn reports(&self) -> Vec<JobReport> {
-        self.0.lock().values().map(|entry| entry.progress.0.get()).collect()
+        self.0
+            .lock()
+            .values()
+            .map(|entry| entry.progress.0.get())
+            .collect()
     }
 
     /// Cancels a running job. Work that is done is not undone.
@@ -145,7 +164,10 @@ fn forget(table: &mut BTreeMap<u64, JobEntry>, env: &Env) {
         entry.kept.get_or_insert_with(|| env.deadline(ENDED_KEPT));
     }
     table.retain(|_, entry| entry.kept.is_none_or(|kept| !kept.passed()));
-    let mut ended: Vec<_> = table.iter().filter_map(|(number, entry)| Some((entry.kept?, *number))).collect();
+    let mut ended: Vec<_> = table
+        .iter()
+        .filter_map(|(number, entry)| Some((entry.kept?, *number)))
+        .collect();
     ended.sort_unstable();
     for (_, number) in ended.iter().take(ended.len().saturating_sub(ENDED_MAX)) {
         table.remove(number);
@@ -176,15 +198,25 @@ mod tests {
     use ringkeep_base::ids::NodeNumber;
 
     fn env() -> Env {
-        Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new())
+        Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        )
     }
 
     fn id(number: u64) -> JobId {
-        JobId { node: NodeNumber(1), number }
+        JobId {
+            node: NodeNumber(1),
+            number,
+        }
     }
 
     async fn ended(watch: JobWatch) -> JobReport {
-        watch.wait(|report| report.outcome.is_some().then(|| report.clone())).await
+        watch
+            .wait(|report| report.outcome.is_some().then(|| report.clone()))
+            .await
     }
 
     #[tokio::test(start_paused = true)]
@@ -199,15 +231,23 @@ mod tests {
             gone.await.map_err(|_| Error::invalid("nobody"))
         });
         let watch = jobs.start(&env, id(7), "test", work).unwrap();
-        let report = watch.wait(|report| (report.detail == "not whole").then(|| report.clone())).await;
+        let report = watch
+            .wait(|report| (report.detail == "not whole").then(|| report.clone()))
+            .await;
         assert!(report.progress < 1.0 && report.outcome.is_none());
         go.send(()).unwrap();
         let report = ended(jobs.watch(7).unwrap()).await;
         assert!(matches!(report.outcome, Some(Ok(()))));
-        assert_eq!((report.progress, report.detail.as_str()), (1.0, "not whole"));
+        assert_eq!(
+            (report.progress, report.detail.as_str()),
+            (1.0, "not whole")
+        );
         let fails = body(async |_| Err(Error::invalid("no")));
         let report = ended(jobs.start(&env, id(8), "test", fails).unwrap()).await;
-        assert_eq!(report.outcome.unwrap().unwrap_err().kind(), ErrorKind::InvalidArgument);
+        assert_eq!(
+            report.outcome.unwrap().unwrap_err().kind(),
+            ErrorKind::InvalidArgument
+        );
         assert!(report.progress < 1.0);
     }
 
@@ -218,12 +258,26 @@ mod tests {
         let for_ever = body(async |_| std::future::pending().await);
         let watch = jobs.start(&env, id(1), "test", for_ever).unwrap();
         jobs.cancel(1).unwrap();
-        assert_eq!(ended(watch).await.outcome.unwrap().unwrap_err().kind(), ErrorKind::Canceled);
-        let done = jobs.start(&env, id(2), "test", body(async |_| Ok(()))).unwrap();
+        assert_eq!(
+            ended(watch).await.outcome.unwrap().unwrap_err().kind(),
+            ErrorKind::Canceled
+        );
+        let done = jobs
+            .start(&env, id(2), "test", body(async |_| Ok(())))
+            .unwrap();
         ended(done).await;
-        assert!(matches!(ended(jobs.cancel(2).unwrap()).await.outcome, Some(Ok(()))));
-        assert_eq!(jobs.cancel(3).unwrap_err().kind(), ErrorKind::InvalidArgument);
-        assert_eq!(jobs.watch(3).unwrap_err().kind(), ErrorKind::InvalidArgument);
+        assert!(matches!(
+            ended(jobs.cancel(2).unwrap()).await.outcome,
+            Some(Ok(()))
+        ));
+        assert_eq!(
+            jobs.cancel(3).unwrap_err().kind(),
+            ErrorKind::InvalidArgument
+        );
+        assert_eq!(
+            jobs.watch(3).unwrap_err().kind(),
+            ErrorKind::InvalidArgument
+        );
     }
 
     #[tokio::test(start_paused = true)]
@@ -231,20 +285,31 @@ mod tests {
         let env = env();
         let jobs = Jobs::default();
         for number in 0..ENDED_MAX as u64 + 10 {
-            ended(jobs.start(&env, id(number), "test", body(async |_| Ok(()))).unwrap()).await;
+            ended(
+                jobs.start(&env, id(number), "test", body(async |_| Ok(())))
+                    .unwrap(),
+            )
+            .await;
         }
         for number in 0..RUNNING_MAX as u64 {
             let for_ever = body(async |_| std::future::pending().await);
-            jobs.start(&env, id(1_000 + number), "test", for_ever).unwrap();
+            jobs.start(&env, id(1_000 + number), "test", for_ever)
+                .unwrap();
         }
-        let full = jobs.start(&env, id(9_999), "test", body(async |_| Ok(()))).unwrap_err();
+        let full = jobs
+            .start(&env, id(9_999), "test", body(async |_| Ok(())))
+            .unwrap_err();
         assert_eq!(full.kind(), ErrorKind::Overloaded);
         assert!(jobs.0.lock().len() <= ENDED_MAX + RUNNING_MAX);
         env.sleep(ENDED_KEPT + Duration::from_secs(1)).await;
         jobs.cancel(1_000).unwrap();
         ended(jobs.watch(1_000).unwrap()).await;
-        jobs.start(&env, id(9_999), "test", body(async |_| Ok(()))).unwrap();
-        assert!(jobs.watch(5).is_err(), "a job that ended ten minutes ago is forgotten");
+        jobs.start(&env, id(9_999), "test", body(async |_| Ok(())))
+            .unwrap();
+        assert!(
+            jobs.watch(5).is_err(),
+            "a job that ended ten minutes ago is forgotten"
+        );
         assert!(jobs.watch(1_001).is_ok(), "a running job is kept");
     }
 }

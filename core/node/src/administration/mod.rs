@@ -28,7 +28,9 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::watched::Watched;
 use ringkeep_membership::chain::TopologyChange;
-use ringkeep_peers::{AdminOperation, JobId, JobReport, JobWatch, Peers, TopologySource, no_cluster};
+use ringkeep_peers::{
+    AdminOperation, JobId, JobReport, JobWatch, Peers, TopologySource, no_cluster,
+};
 use ringkeep_storage::Engine;
 use ringkeep_wire::Connection;
 use ringkeep_wire::control::{self, Kind, proto};
@@ -96,25 +98,44 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<JobWatch> {
         let action = audit::operation(&operation);
-        self.audit.run(by, action, self.begin(operation, deadline)).await
+        self.audit
+            .run(by, action, self.begin(operation, deadline))
+            .await
     }
 
-    async fn begin(self: &Arc<Self>, operation: AdminOperation, deadline: Deadline) -> Result<JobWatch> {
+    async fn begin(
+        self: &Arc<Self>,
+        operation: AdminOperation,
+        deadline: Deadline,
+    ) -> Result<JobWatch> {
         let kind = operation.kind();
         // Before the members agree on anything.
         self.jobs.check_limit(&self.env)?;
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
-                self.agreement.propose(&TopologyChange::CreateBucket(settings), deadline).await?;
+                self.agreement
+                    .propose(&TopologyChange::CreateBucket(settings), deadline)
+                    .await?;
                 return self.ended_job(kind);
             }
             AdminOperation::AlterBucket { name, changes } => {
                 self.bucket_by_name(&name, deadline).await?;
-                self.agreement.propose(&TopologyChange::AlterBucket { name, changes }, deadline).await?;
+                self.agreement
+                    .propose(&TopologyChange::AlterBucket { name, changes }, deadline)
+                    .await?;
                 return self.ended_job(kind);
             }
-            AdminOperation::AlterMember { node_id, capacity, location } => {
-                self.agreement.propose(&TopologyChange::Alter(node_id, capacity, location), deadline).await?;
+            AdminOperation::AlterMember {
+                node_id,
+                capacity,
+                location,
+            } => {
+                self.agreement
+                    .propose(
+                        &TopologyChange::Alter(node_id, capacity, location),
+                        deadline,
+                    )
+                    .await?;
                 return self.ended_job(kind);
             }
             AdminOperation::Recover {} => {
@@ -122,17 +143,25 @@ impl Administration {
                 return self.ended_job(kind);
             }
             AdminOperation::Repair { bucket } => self.repair_body(bucket, deadline).await?,
-            AdminOperation::Compare { bucket } => self.compare_body(bucket.as_deref(), deadline).await?,
+            AdminOperation::Compare { bucket } => {
+                self.compare_body(bucket.as_deref(), deadline).await?
+            }
             AdminOperation::DropBucket { name } => self.drop_bucket_body(&name, deadline).await?,
             AdminOperation::Leave { node_id } => self.leave_body(node_id, deadline).await?,
-            AdminOperation::Remove { node_id, force } => self.remove_body(node_id, force, deadline).await?,
+            AdminOperation::Remove { node_id, force } => {
+                self.remove_body(node_id, force, deadline).await?
+            }
             AdminOperation::Backup { path } => self.backup_body(path)?,
             AdminOperation::Restoring { checksum, taken_ms } => {
-                self.agreement.propose(&self.restoring(checksum, taken_ms)?, deadline).await?;
+                self.agreement
+                    .propose(&self.restoring(checksum, taken_ms)?, deadline)
+                    .await?;
                 return self.ended_job(kind);
             }
             AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => {
-                return Err(Error::invalid(format!("{kind} is a job of the store, not of a member")));
+                return Err(Error::invalid(format!(
+                    "{kind} is a job of the store, not of a member"
+                )));
             }
         };
         self.run_job(kind, work)
@@ -140,17 +169,34 @@ impl Administration {
 
     /// Reports a short operation as done.
     fn ended_job(&self, kind: &str) -> Result<JobWatch> {
-        let id = JobId { node: self.serving()?.number, number: self.env.random() };
+        let id = JobId {
+            node: self.serving()?.number,
+            number: self.env.random(),
+        };
         let kind = kind.to_owned();
         let outcome = Some(Ok(()));
-        let report = JobReport { id, kind, progress: 1.0, detail: String::new(), outcome };
+        let report = JobReport {
+            id,
+            kind,
+            progress: 1.0,
+            detail: String::new(),
+            outcome,
+        };
         Ok(Arc::new(Watched::new(report)))
     }
 
     /// Runs a job under a new id.
     fn run_job(&self, kind: &str, work: Body) -> Result<JobWatch> {
         let node = self.serving()?.number;
-        self.jobs.start(&self.env, JobId { node, number: self.env.random() }, kind, work)
+        self.jobs.start(
+            &self.env,
+            JobId {
+                node,
+                number: self.env.random(),
+            },
+            kind,
+            work,
+        )
     }
 
     /// Follows the reports of a job on this node.
@@ -167,7 +213,8 @@ impl Administration {
     /// `InvalidArgument` for an unknown job.
     pub(super) fn cancel(&self, by: &impl Display, number: u64) -> Result<JobWatch> {
         let canceled = self.jobs.cancel(number);
-        self.audit.log(by, Some(format!("cancel_job {number}")), &canceled);
+        self.audit
+            .log(by, Some(format!("cancel_job {number}")), &canceled);
         canceled
     }
 
@@ -188,7 +235,10 @@ impl Administration {
                 let watch = self.start(peer.who(), operation, deadline).await?;
                 if start.epoch.is_some() {
                     // A client's next request may depend on the change.
-                    topology = self.topology.current().filter(|topology| topology.epoch > known);
+                    topology = self
+                        .topology
+                        .current()
+                        .filter(|topology| topology.epoch > known);
                 }
                 watch
             }
@@ -197,6 +247,9 @@ impl Administration {
             _ => return Err(Error::invalid("not a request about a job")),
         };
         let topology = topology.map(|topology| topology.as_ref().into());
-        Ok(Kind::JobReply(proto::JobReply { topology, ..watch.get().into() }))
+        Ok(Kind::JobReply(proto::JobReply {
+            topology,
+            ..watch.get().into()
+        }))
     }
 }

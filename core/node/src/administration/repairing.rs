@@ -48,7 +48,9 @@ impl Drop for MemberRepairs {
                 let node = *node;
                 self.admin.env.spawn(async move {
                     // If this fails, the part merely keeps waiting.
-                    let _canceled = admin.ask_part(node, Kind::CancelJob(proto::CancelJob { id })).await;
+                    let _canceled = admin
+                        .ask_part(node, Kind::CancelJob(proto::CancelJob { id }))
+                        .await;
                 });
             }
         }
@@ -68,19 +70,33 @@ impl Administration {
     ) -> Result<Body> {
         self.bucket_to_compare(bucket.as_deref(), deadline).await?;
         let admin = Arc::clone(self);
-        let lost = if bucket.is_none() { self.lost() } else { BTreeSet::new() };
+        let lost = if bucket.is_none() {
+            self.lost()
+        } else {
+            BTreeSet::new()
+        };
         Ok(body(async move |progress: Progress| {
             let operation = AdminOperation::Compare { bucket };
-            let mut repairs = MemberRepairs { admin: Arc::clone(&admin), by_member: BTreeMap::new() };
+            let mut repairs = MemberRepairs {
+                admin: Arc::clone(&admin),
+                by_member: BTreeMap::new(),
+            };
             let mut backoff = BACKOFF;
             loop {
-                let topology = admin.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+                let topology = admin
+                    .topology
+                    .current()
+                    .ok_or_else(ringkeep_peers::no_cluster)?;
                 // Members may have left or joined since the last check.
-                repairs.by_member.retain(|node, _| topology.members.contains_key(node));
+                repairs
+                    .by_member
+                    .retain(|node, _| topology.members.contains_key(node));
                 for node in topology.members.keys() {
                     let part = repairs.by_member.entry(*node).or_default();
                     if !part.done {
-                        admin.advance_part(&topology, *node, part, &operation).await?;
+                        admin
+                            .advance_part(&topology, *node, part, &operation)
+                            .await?;
                     }
                 }
                 if repairs.by_member.values().all(|part| part.done) {
@@ -94,7 +110,10 @@ impl Administration {
 
     /// The partitions whose data is reported as lost.
     fn lost(&self) -> BTreeSet<PartitionId> {
-        self.topology.current().map(|topology| topology.lost.clone()).unwrap_or_default()
+        self.topology
+            .current()
+            .map(|topology| topology.lost.clone())
+            .unwrap_or_default()
     }
 
     /// Ends the report of lost data, unless more was lost in the meantime.
@@ -103,7 +122,10 @@ impl Administration {
             return Ok(());
         }
         let deadline = self.env.deadline(self.settings.timeout());
-        self.agreement.propose(&TopologyChange::AcceptLoss, deadline).await.map(drop)
+        self.agreement
+            .propose(&TopologyChange::AcceptLoss, deadline)
+            .await
+            .map(drop)
     }
 
     /// Starts a member's part, or asks for its progress. Failures are shown in the detail, and retried.
@@ -115,8 +137,14 @@ impl Administration {
         operation: &AdminOperation,
     ) -> Result<()> {
         let asked = match part.number {
-            Some(id) => self.ask_part(node, Kind::JobStatus(proto::JobStatus { id })).await,
-            None => self.ask_part(node, Kind::StartJob(operation.try_into()?)).await,
+            Some(id) => {
+                self.ask_part(node, Kind::JobStatus(proto::JobStatus { id }))
+                    .await
+            }
+            None => {
+                self.ask_part(node, Kind::StartJob(operation.try_into()?))
+                    .await
+            }
         };
         match asked {
             Ok(report) => {
@@ -137,7 +165,11 @@ impl Administration {
                     // The member restarted and forgot its part.
                     part.number = None;
                 }
-                let id = topology.members.get(&node).map(|member| member.id.as_str()).unwrap_or_default();
+                let id = topology
+                    .members
+                    .get(&node)
+                    .map(|member| member.id.as_str())
+                    .unwrap_or_default();
                 part.silent = true;
                 part.detail = format!("n{node} ({id}) does not answer: {}", error.message());
             }
@@ -147,7 +179,9 @@ impl Administration {
 
     /// Sends a job request to a member, or handles it here if the member is this node.
     async fn ask_part(self: &Arc<Self>, node: NodeNumber, kind: Kind) -> Result<JobReport> {
-        let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+        let deadline = self
+            .env
+            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         if self.topology.number() != Some(node) {
             return ask_about_job(&self.peers, node, kind, deadline).await;
         }
@@ -157,7 +191,12 @@ impl Administration {
                     let work = self.compare_body(bucket.as_deref(), deadline).await?;
                     self.run_job("compare", work)?
                 }
-                other => return Err(Error::invalid(format!("{} is not part of a repair", other.kind()))),
+                other => {
+                    return Err(Error::invalid(format!(
+                        "{} is not part of a repair",
+                        other.kind()
+                    )));
+                }
             },
             Kind::JobStatus(proto::JobStatus { id }) => self.jobs.watch(id)?,
             Kind::CancelJob(proto::CancelJob { id }) => self.jobs.cancel(id)?,
@@ -176,7 +215,8 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<Body> {
         let bucket = self.bucket_to_compare(bucket, deadline).await?;
-        let accepts_damage = bucket.is_none() && self.engine.get(&meta_key(DAMAGE_UNREPAIRED))?.is_some();
+        let accepts_damage =
+            bucket.is_none() && self.engine.get(&meta_key(DAMAGE_UNREPAIRED))?.is_some();
         let engine = Arc::clone(&self.engine);
         let scheduler = Arc::clone(&self.serving()?.eventual.scheduler);
         let env = self.env.clone();
@@ -201,7 +241,11 @@ impl Administration {
         }))
     }
 
-    async fn bucket_to_compare(&self, name: Option<&str>, deadline: Deadline) -> Result<Option<BucketId>> {
+    async fn bucket_to_compare(
+        &self,
+        name: Option<&str>,
+        deadline: Deadline,
+    ) -> Result<Option<BucketId>> {
         let Some(name) = name else { return Ok(None) };
         let bucket = self.bucket_by_name(name, deadline).await?;
         if bucket.kind == BucketKind::Strong {
@@ -224,11 +268,18 @@ pub(super) fn no_bucket_named(name: &str) -> Error {
 /// A fraction from 0 to 1.
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]
 pub(super) fn share(done: usize, total: usize) -> f64 {
-    if total == 0 { 1.0 } else { done as f64 / total as f64 }
+    if total == 0 {
+        1.0
+    } else {
+        done as f64 / total as f64
+    }
 }
 
 fn mean(repairs: &BTreeMap<NodeNumber, MemberRepair>) -> f64 {
-    let sum: f64 = repairs.values().map(|part| if part.done { 1.0 } else { part.progress }).sum();
+    let sum: f64 = repairs
+        .values()
+        .map(|part| if part.done { 1.0 } else { part.progress })
+        .sum();
     #[expect(clippy::cast_precision_loss, reason = "members are few")]
     let count = repairs.len().max(1) as f64;
     sum / count
@@ -236,9 +287,16 @@ fn mean(repairs: &BTreeMap<NodeNumber, MemberRepair>) -> f64 {
 
 /// Describes what the repair waits for: a member that does not answer, or else the first part with a detail.
 fn waits_for(repairs: &BTreeMap<NodeNumber, MemberRepair>) -> String {
-    let pending: Vec<(&NodeNumber, &MemberRepair)> = repairs.iter().filter(|(_, part)| !part.done).collect();
+    let pending: Vec<(&NodeNumber, &MemberRepair)> =
+        repairs.iter().filter(|(_, part)| !part.done).collect();
     let silent = pending.iter().find(|(_, part)| part.silent);
     let first = silent.or_else(|| pending.iter().find(|(_, part)| !part.detail.is_empty()));
-    let first = first.map(|(node, part)| format!(": n{node}: {}", part.detail)).unwrap_or_default();
-    format!("{} of {} members have compared{first}", repairs.len() - pending.len(), repairs.len())
+    let first = first
+        .map(|(node, part)| format!(": n{node}: {}", part.detail))
+        .unwrap_or_default();
+    format!(
+        "{} of {} members have compared{first}",
+        repairs.len() - pending.len(),
+        repairs.len()
+    )
 }

@@ -54,12 +54,21 @@ pub(super) async fn restore(
     for directory in directories {
         let manifest = verify_backup(directory, &|_, _| {}).await?;
         let topology = decode_topology(&manifest.topology()?)?;
-        backups.push(Backup { directory: directory.clone(), manifest, topology });
+        backups.push(Backup {
+            directory: directory.clone(),
+            manifest,
+            topology,
+        });
     }
     let Some(newest) = backups.iter().max_by_key(|backup| backup.topology.epoch) else {
-        return Err(Error::invalid("no backup was given: give the directories of the backups"));
+        return Err(Error::invalid(
+            "no backup was given: give the directories of the backups",
+        ));
     };
-    let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+    let here = core
+        .topology
+        .current()
+        .ok_or_else(ringkeep_peers::no_cluster)?;
     check_set(&backups, &newest.topology, &here)?;
     check_buckets(newest.topology.buckets.values(), &here)?;
     check_clock_of(core, &backups)?;
@@ -70,27 +79,59 @@ pub(super) async fn restore(
     }
     // Open all backups before anything is created here. Unreadable data or a full disk then
     // fails the restore early.
-    let opened = backups.iter().map(|backup| open_backup(core, backup)).collect::<Result<Vec<_>>>()?;
-    let engines: Vec<&dyn Engine> = opened.iter().map(|backup| &backup.engine as &dyn Engine).collect();
+    let opened = backups
+        .iter()
+        .map(|backup| open_backup(core, backup))
+        .collect::<Result<Vec<_>>>()?;
+    let engines: Vec<&dyn Engine> = opened
+        .iter()
+        .map(|backup| &backup.engine as &dyn Engine)
+        .collect();
     check_strong(&engines)?;
-    let notes = notes(&backups, &newest.topology, core.settings.limits.record_age_ms);
-    let mut restored = Restored { notes, ..Restored::default() };
-    let latest_ms = backups.iter().map(|backup| Time(backup.manifest.clock).unix_ms()).max();
-    let begin =
-        TopologyChange::Restoring(restoring, core.administration.version_floor(latest_ms.unwrap_or(0)));
-    core.agreement.propose(&begin, core.env.deadline(core.settings.timeout())).await?;
+    let notes = notes(
+        &backups,
+        &newest.topology,
+        core.settings.limits.record_age_ms,
+    );
+    let mut restored = Restored {
+        notes,
+        ..Restored::default()
+    };
+    let latest_ms = backups
+        .iter()
+        .map(|backup| Time(backup.manifest.clock).unix_ms())
+        .max();
+    let begin = TopologyChange::Restoring(
+        restoring,
+        core.administration.version_floor(latest_ms.unwrap_or(0)),
+    );
+    core.agreement
+        .propose(&begin, core.env.deadline(core.settings.timeout()))
+        .await?;
     let buckets = make_buckets(core, &newest.topology, &mut restored).await?;
     let deadline = core.env.deadline(core.settings.timeout());
     if !core.topology.sealed() {
-        core.agreement.propose(&TopologyChange::Seal, deadline).await?;
+        core.agreement
+            .propose(&TopologyChange::Seal, deadline)
+            .await?;
     }
     load(core, &opened, &buckets, &mut restored, on_progress).await?;
-    Box::pin(load_strong(core, &engines, &newest.topology, &buckets, &mut restored, on_progress)).await?;
+    Box::pin(load_strong(
+        core,
+        &engines,
+        &newest.topology,
+        &buckets,
+        &mut restored,
+        on_progress,
+    ))
+    .await?;
     let engine = &core.engine;
     let barrier = engine.apply(Batch::new())?;
     engine.synced(barrier).await?;
     let end = TopologyChange::Restoring(None, Time(0));
-    core.agreement.propose(&end, core.env.deadline(core.settings.timeout())).await?;
+    core.agreement
+        .propose(&end, core.env.deadline(core.settings.timeout()))
+        .await?;
     Ok(restored)
 }
 
@@ -102,7 +143,8 @@ fn check_clock_of(core: &NodeCore, backups: &[Backup]) -> Result<()> {
     let now = core.env.unix_ms();
     if greatest.saturating_add(core.settings.limits.clock_skew_ms) >= now {
         let ahead = greatest.saturating_add(core.settings.limits.clock_skew_ms) - now;
-        let text = format!("the backup is too recent for this node's clock: try again in {ahead} ms");
+        let text =
+            format!("the backup is too recent for this node's clock: try again in {ahead} ms");
         return Err(Error::new(ErrorKind::ClockSkew, text));
     }
     Ok(())
@@ -116,16 +158,21 @@ impl Administration {
     pub(super) fn restoring(&self, checksum: Option<u64>, taken_ms: u64) -> Result<TopologyChange> {
         let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
         if ahead_ms > self.settings.limits.clock_skew_ms {
-            let text = format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
+            let text =
+                format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
-        Ok(TopologyChange::Restoring(checksum, self.version_floor(taken_ms)))
+        Ok(TopologyChange::Restoring(
+            checksum,
+            self.version_floor(taken_ms),
+        ))
     }
 
     /// A time above all versions that the old cluster may have issued since its backup. Its clocks may have been
     /// ahead by the allowed skew, and its versions by a lease more after a restart.
     fn version_floor(&self, backup_ms: u64) -> Time {
-        let ahead_ms = self.settings.limits.clock_skew_ms + 2 * self.settings.storage.clock_lease_ms;
+        let ahead_ms =
+            self.settings.limits.clock_skew_ms + 2 * self.settings.storage.clock_lease_ms;
         Time::from_unix_ms(backup_ms.max(self.env.unix_ms()) + ahead_ms)
     }
 }
@@ -147,7 +194,12 @@ async fn check_empty(core: &Arc<NodeCore>, here: &Topology) -> Result<()> {
             trace: core.env.trace(),
         };
         let first = match bucket_settings.kind {
-            Kind::Strong => core.scan_strong(&request).await?.items.first().map(|(key, _)| key.clone()),
+            Kind::Strong => core
+                .scan_strong(&request)
+                .await?
+                .items
+                .first()
+                .map(|(key, _)| key.clone()),
             Kind::Eventual => {
                 let page = core.serving()?.eventual.coordinator.scan(&request).await?;
                 page.items.first().map(|(key, _)| key.clone())
@@ -177,10 +229,18 @@ async fn make_buckets(
     restored: &mut Restored,
 ) -> Result<BTreeMap<BucketId, BucketId>> {
     for bucket_settings in there.buckets.values() {
-        let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+        let here = core
+            .topology
+            .current()
+            .ok_or_else(ringkeep_peers::no_cluster)?;
         let deadline = core.env.deadline(core.settings.timeout());
         if here.bucket_named(&bucket_settings.name).is_none() {
-            core.agreement.propose(&TopologyChange::CreateBucket(bucket_settings.clone()), deadline).await?;
+            core.agreement
+                .propose(
+                    &TopologyChange::CreateBucket(bucket_settings.clone()),
+                    deadline,
+                )
+                .await?;
             restored.buckets += 1;
             continue;
         }
@@ -193,19 +253,35 @@ async fn make_buckets(
             ..BucketChanges::default()
         };
         core.agreement
-            .propose(&TopologyChange::AlterBucket { name: bucket_settings.name.clone(), changes }, deadline)
+            .propose(
+                &TopologyChange::AlterBucket {
+                    name: bucket_settings.name.clone(),
+                    changes,
+                },
+                deadline,
+            )
             .await?;
     }
-    let here = core.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+    let here = core
+        .topology
+        .current()
+        .ok_or_else(ringkeep_peers::no_cluster)?;
     let pair = |bucket_settings: &ringkeep_ring::BucketSettings| {
-        Some((bucket_settings.id, here.bucket_named(&bucket_settings.name)?.id))
+        Some((
+            bucket_settings.id,
+            here.bucket_named(&bucket_settings.name)?.id,
+        ))
     };
     Ok(there.buckets.values().filter_map(pair).collect())
 }
 
 /// Opens a backup through links and copies, so that the backup itself never changes.
 fn open_backup(core: &NodeCore, backup: &Backup) -> Result<Opened> {
-    let name = format!("{RESTORING}{:016x}-{}", core.env.random(), backup.manifest.node);
+    let name = format!(
+        "{RESTORING}{:016x}-{}",
+        core.env.random(),
+        backup.manifest.node
+    );
     let scratch = Scratch(match &core.settings.path {
         Some(path) => path.join(name),
         None => std::env::temp_dir().join(name),
@@ -223,7 +299,10 @@ fn open_backup(core: &NodeCore, backup: &Backup) -> Result<Opened> {
         );
         return Err(Error::corrupt(text));
     }
-    Ok(Opened { engine, _scratch: scratch })
+    Ok(Opened {
+        engine,
+        _scratch: scratch,
+    })
 }
 
 /// Loads all backups together, key by key. If one were loaded after the other, a tombstone could be
@@ -236,16 +315,23 @@ async fn load(
     on_progress: OnProgress<'_>,
 ) -> Result<()> {
     for copies in copies_of(opened)?.into_values() {
-        let mut runs: Vec<_> =
-            copies.into_iter().map(|(engine, bounds)| Run::new(engine, bounds)).collect::<Result<_>>()?;
+        let mut runs: Vec<_> = copies
+            .into_iter()
+            .map(|(engine, bounds)| Run::new(engine, bounds))
+            .collect::<Result<_>>()?;
         let mut records = Vec::new();
         let mut bytes = 0;
         while let Some(merged) = next_of(&mut runs)? {
             // The bucket was dropped before the newest backup.
-            let Some(bucket) = buckets.get(&merged.bucket) else { continue };
+            let Some(bucket) = buckets.get(&merged.bucket) else {
+                continue;
+            };
             restored.records += merged.copies;
             bytes += merged.key.len() + merged.record.len();
-            records.push(MergedRecord { bucket: *bucket, ..merged });
+            records.push(MergedRecord {
+                bucket: *bucket,
+                ..merged
+            });
             if records.len() >= SORT_RECORDS_MAX || bytes >= SORT_BYTES_MAX {
                 send_all(core, std::mem::take(&mut records)).await?;
                 on_progress(restored.records, 0);
@@ -265,10 +351,21 @@ async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()>
     records.sort_by_cached_key(|record| topology.partition_of(record.bucket, &record.key));
     let mut batcher = Batcher::default();
     let mut batches = Vec::new();
-    for MergedRecord { bucket, key, record, .. } in records {
+    for MergedRecord {
+        bucket,
+        key,
+        record,
+        ..
+    } in records
+    {
         let partition = topology.partition_of(bucket, &key);
-        let route =
-            Route { bucket, partition, epoch: topology.epoch, sloppy: false, trace: TraceId::default() };
+        let route = Route {
+            bucket,
+            partition,
+            epoch: topology.epoch,
+            sloppy: false,
+            trace: TraceId::default(),
+        };
         batches.extend(batcher.add(route, Time::default(), key, record));
     }
     batches.extend(batcher.finish());
@@ -280,23 +377,42 @@ async fn send_all(core: &NodeCore, mut records: Vec<MergedRecord>) -> Result<()>
 
 /// Sends a batch until all of its owners have confirmed it.
 async fn send(core: &NodeCore, batch: &Ingest) -> Result<()> {
-    let Eventual { replica, exchange, .. } = &*core.serving()?.eventual;
+    let Eventual {
+        replica, exchange, ..
+    } = &*core.serving()?.eventual;
     let mut tries = 0;
     loop {
         // The owners may have changed since the last try.
         let topology = current(core.topology.as_ref())?;
-        let Some(settings) = topology.buckets.get(&batch.route.bucket) else { return Ok(()) };
-        let route = Route { epoch: topology.epoch, ..batch.route };
+        let Some(settings) = topology.buckets.get(&batch.route.bucket) else {
+            return Ok(());
+        };
+        let route = Route {
+            epoch: topology.epoch,
+            ..batch.route
+        };
         let deliver = async |owner| {
-            let batch = Ingest { route, captured: replica.clock.now(), records: batch.records.clone() };
+            let batch = Ingest {
+                route,
+                captured: replica.clock.now(),
+                records: batch.records.clone(),
+            };
             match exchange.deliver(owner, batch).await {
                 Ok(Delivery::Stored(_)) => None,
                 Ok(Delivery::Stale(_)) => Some((owner, "its clock is ahead".to_owned())),
                 Err(error) => Some((owner, error.to_string())),
             }
         };
-        let failures = join_all(topology.owners(route.partition, settings).into_iter().map(deliver)).await;
-        let Some((owner, why)) = failures.into_iter().flatten().next() else { return Ok(()) };
+        let failures = join_all(
+            topology
+                .owners(route.partition, settings)
+                .into_iter()
+                .map(deliver),
+        )
+        .await;
+        let Some((owner, why)) = failures.into_iter().flatten().next() else {
+            return Ok(());
+        };
         if tries == TRIES {
             let text = format!(
                 "n{owner} did not accept {} records: {why}. Run the restore again once it is healthy",
@@ -336,7 +452,10 @@ fn copies_of(opened: &[Opened]) -> Result<Copies<'_>> {
             let parts = split_data_key(first)?;
             let bounds = copy_bounds(parts.partition, parts.generation);
             from = bounds.to.clone();
-            copies.entry(parts.partition).or_default().push((engine, bounds));
+            copies
+                .entry(parts.partition)
+                .or_default()
+                .push((engine, bounds));
         }
     }
     Ok(copies)
@@ -358,7 +477,12 @@ struct RunEntry {
 
 impl<'a> Run<'a> {
     fn new(engine: &'a DiskEngine, bounds: Bounds) -> Result<Self> {
-        let mut run = Self { engine, unread: Some(bounds), page: Vec::new().into_iter(), next: None };
+        let mut run = Self {
+            engine,
+            unread: Some(bounds),
+            page: Vec::new().into_iter(),
+            next: None,
+        };
         run.take()?;
         Ok(run)
     }
@@ -368,14 +492,25 @@ impl<'a> Run<'a> {
         let following = loop {
             if let Some((key, record)) = self.page.next() {
                 let parts = split_data_key(&key)?;
-                break Some(RunEntry { bucket: parts.bucket, key: parts.key, record });
+                break Some(RunEntry {
+                    bucket: parts.bucket,
+                    key: parts.key,
+                    record,
+                });
             }
-            let Some(Bounds { from, to }) = self.unread.take() else { break None };
-            let page = self.engine.scan(&from, &to, PAGE_RECORDS_MAX, PAGE_BYTES_MAX)?;
+            let Some(Bounds { from, to }) = self.unread.take() else {
+                break None;
+            };
+            let page = self
+                .engine
+                .scan(&from, &to, PAGE_RECORDS_MAX, PAGE_BYTES_MAX)?;
             if page.more
                 && let Some((last, _)) = page.items.last()
             {
-                self.unread = Some(Bounds { from: after(last), to });
+                self.unread = Some(Bounds {
+                    from: after(last),
+                    to,
+                });
             }
             self.page = page.items.into_iter();
         };
@@ -396,18 +531,30 @@ struct MergedRecord {
 /// Returns the lowest remaining key in the copies of a partition.
 fn next_of(runs: &mut [Run<'_>]) -> Result<Option<MergedRecord>> {
     let heads = runs.iter().filter_map(|run| run.next.as_ref());
-    let Some((bucket, key)) = heads.map(|head| (head.bucket, &head.key)).min() else { return Ok(None) };
+    let Some((bucket, key)) = heads.map(|head| (head.bucket, &head.key)).min() else {
+        return Ok(None);
+    };
     let key = key.clone();
     let mut merged = None;
     let mut copies = 0;
     for run in runs {
-        let has_key = run.next.as_ref().is_some_and(|head| head.bucket == bucket && head.key == key);
+        let has_key = run
+            .next
+            .as_ref()
+            .is_some_and(|head| head.bucket == bucket && head.key == key);
         if has_key && let Some(record) = run.take()? {
-            merged = encoding::merge(merged.as_ref(), &record)?.changed.or(merged);
+            merged = encoding::merge(merged.as_ref(), &record)?
+                .changed
+                .or(merged);
             copies += 1;
         }
     }
-    Ok(merged.map(|record| MergedRecord { bucket, key, record, copies }))
+    Ok(merged.map(|record| MergedRecord {
+        bucket,
+        key,
+        record,
+        copies,
+    }))
 }
 
 #[cfg(test)]
@@ -419,9 +566,19 @@ mod tests {
     use ringkeep_storage::key::data_key;
 
     fn written(node: u32) -> Record {
-        let actor = Actor { node: NodeNumber(node), copy: CopyNumber(node.into()) };
+        let actor = Actor {
+            node: NodeNumber(node),
+            copy: CopyNumber(node.into()),
+        };
         let payload = Payload::Value(Bytes::from(format!("by {node}")));
-        Record::first(Sibling { dot: Dot { time: Time(node.into()), actor }, payload, expires: None })
+        Record::first(Sibling {
+            dot: Dot {
+                time: Time(node.into()),
+                actor,
+            },
+            payload,
+            expires: None,
+        })
     }
 
     #[test]
@@ -432,30 +589,59 @@ mod tests {
         let both = old.merge(&new);
         // Each backup has its own generation of the copy. The second has an older one, too.
         let held = [
-            vec![(1, 5, &b"a"[..], &old), (1, 5, b"b", &old), (2, 5, b"z", &new)],
+            vec![
+                (1, 5, &b"a"[..], &old),
+                (1, 5, b"b", &old),
+                (2, 5, b"z", &new),
+            ],
             vec![(1, 3, b"b", &new), (1, 9, b"a", &new), (1, 9, b"c", &new)],
         ];
         let mut opened = Vec::new();
         for (number, entries) in held.into_iter().enumerate() {
             let scratch = Scratch(folder.path().join(number.to_string()));
-            let engine = DiskEngine::open(&scratch.0, DiskSettings::new(&Settings::default(), "")).unwrap();
+            let engine =
+                DiskEngine::open(&scratch.0, DiskSettings::new(&Settings::default(), "")).unwrap();
             for (partition, generation, key, record) in entries {
-                let key = data_key(PartitionId(partition), CopyNumber(generation), BucketId(0), key);
+                let key = data_key(
+                    PartitionId(partition),
+                    CopyNumber(generation),
+                    BucketId(0),
+                    key,
+                );
                 let mut batch = Batch::new();
                 batch.put(key, encode(record));
                 engine.apply(batch).unwrap();
             }
-            opened.push(Opened { engine, _scratch: scratch });
+            opened.push(Opened {
+                engine,
+                _scratch: scratch,
+            });
         }
         let mut found = Vec::new();
         for copies in copies_of(&opened).unwrap().into_values() {
-            let runs = copies.into_iter().map(|(engine, bounds)| Run::new(engine, bounds));
+            let runs = copies
+                .into_iter()
+                .map(|(engine, bounds)| Run::new(engine, bounds));
             let mut runs: Vec<_> = runs.collect::<Result<_>>().unwrap();
-            while let Some(MergedRecord { key, record, copies, .. }) = next_of(&mut runs).unwrap() {
+            while let Some(MergedRecord {
+                key,
+                record,
+                copies,
+                ..
+            }) = next_of(&mut runs).unwrap()
+            {
                 found.push((String::from_utf8(key.to_vec()).unwrap(), record, copies));
             }
         }
-        let expected = [("a", &both, 2), ("b", &both, 2), ("c", &new, 1), ("z", &new, 1)];
-        assert_eq!(found, expected.map(|(key, record, copies)| (key.to_owned(), encode(record), copies)));
+        let expected = [
+            ("a", &both, 2),
+            ("b", &both, 2),
+            ("c", &new, 1),
+            ("z", &new, 1),
+        ];
+        assert_eq!(
+            found,
+            expected.map(|(key, record, copies)| (key.to_owned(), encode(record), copies))
+        );
     }
 }

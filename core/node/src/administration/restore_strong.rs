@@ -29,7 +29,10 @@ struct LatestReplica<'a> {
 
 /// Refuses backups that have some shard only from a node that was catching up.
 pub(super) fn check_strong(engines: &[&dyn Engine]) -> Result<()> {
-    if latest(engines)?.values().any(|replica| replica.shard.is_partial) {
+    if latest(engines)?
+        .values()
+        .any(|replica| replica.shard.is_partial)
+    {
         return Err(Error::invalid(
             "a node was catching up during its backup, which may contain half a transaction: add the backup of \
             another node",
@@ -48,12 +51,21 @@ pub(super) async fn load_strong(
     on_progress: OnProgress<'_>,
 ) -> Result<()> {
     let mut few = 0_usize;
-    for (id, LatestReplica { engine, shard, backups }) in latest(engines)? {
-        let Some(bucket) = buckets.get(&id.bucket) else { continue };
-        let owners = there
-            .buckets
-            .get(&id.bucket)
-            .map_or(0, |settings| there.replica_set(id.partition, settings).present().len());
+    for (
+        id,
+        LatestReplica {
+            engine,
+            shard,
+            backups,
+        },
+    ) in latest(engines)?
+    {
+        let Some(bucket) = buckets.get(&id.bucket) else {
+            continue;
+        };
+        let owners = there.buckets.get(&id.bucket).map_or(0, |settings| {
+            there.replica_set(id.partition, settings).present().len()
+        });
         if backups < majority(owners) {
             few += 1;
         }
@@ -99,18 +111,27 @@ fn writes_of(
             Some(at) if at > now => Expiry::AfterMs(at - now),
             Some(_) => return None,
         };
-        Some(Call { expiry: expires, ..Command::Restore.call([key, value]) })
+        Some(Call {
+            expiry: expires,
+            ..Command::Restore.call([key, value])
+        })
     };
     let calls: Vec<_> = values.into_iter().filter_map(put).collect();
-    Ok(rounds(&topology, bucket, &calls).into_iter().map(|round| round.transactions).collect())
+    Ok(rounds(&topology, bucket, &calls)
+        .into_iter()
+        .map(|round| round.transactions)
+        .collect())
 }
 
 fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<BTreeMap<ShardId, LatestReplica<'a>>> {
     let mut latest = BTreeMap::new();
     for engine in engines {
         for shard in StoredShard::list(*engine)? {
-            let known =
-                latest.entry(shard.id).or_insert(LatestReplica { engine: *engine, shard, backups: 0 });
+            let known = latest.entry(shard.id).or_insert(LatestReplica {
+                engine: *engine,
+                shard,
+                backups: 0,
+            });
             known.backups += 1;
             // A partial replica has no position, but more than an empty one.
             if (shard.position, shard.is_partial) > (known.shard.position, known.shard.is_partial) {

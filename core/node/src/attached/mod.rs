@@ -41,10 +41,14 @@ const OTHERS_END_TIME: Duration = Duration::from_secs(1);
 /// `InvalidArgument` if it is not UTF-8, `Io` if the working directory is unknown.
 pub fn socket_in(directory: &Path) -> Result<String> {
     // Absolute, because the program may change its working directory.
-    let socket =
-        std::path::absolute(directory.join(SOCKET)).map_err(|error| Error::io(directory.display(), error))?;
-    let text =
-        || Error::invalid(format!("the path {} is not UTF-8: choose another directory", socket.display()));
+    let socket = std::path::absolute(directory.join(SOCKET))
+        .map_err(|error| Error::io(directory.display(), error))?;
+    let text = || {
+        Error::invalid(format!(
+            "the path {} is not UTF-8: choose another directory",
+            socket.display()
+        ))
+    };
     Ok(socket.to_str().ok_or_else(text)?.to_owned())
 }
 
@@ -73,7 +77,12 @@ impl Attached {
         Box::pin(async move {
             // Otherwise this process could attach, but never take over.
             refuse_servers(&settings).map_err(|error| error.during("open"))?;
-            Self::open_by(settings, env, Arc::new(|settings, env| Node::open(settings, env))).await
+            Self::open_by(
+                settings,
+                env,
+                Arc::new(|settings, env| Node::open(settings, env)),
+            )
+            .await
         })
     }
 
@@ -82,13 +91,21 @@ impl Attached {
     /// # Errors
     /// The same as for `open`.
     #[must_use]
-    pub fn open_by(settings: Settings, env: Env, open: OpenNode) -> BoxFuture<'static, Result<Self>> {
+    pub fn open_by(
+        settings: Settings,
+        env: Env,
+        open: OpenNode,
+    ) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
-            let core = AttachedCore::new(settings, env, open).map_err(|error| error.during("open"))?;
+            let core =
+                AttachedCore::new(settings, env, open).map_err(|error| error.during("open"))?;
             core.enter().await.map_err(|error| error.during("open"))?;
             let target = Target::Changing(Arc::clone(&core) as _);
             let driver = Driver::new(core.env.clone(), core.settings.clone(), target);
-            Ok(Self { store: Store::over(driver, Defaults::default()), core })
+            Ok(Self {
+                store: Store::over(driver, Defaults::default()),
+                core,
+            })
         })
     }
 
@@ -102,7 +119,13 @@ impl Attached {
     #[must_use]
     pub fn node_id(&self) -> Option<String> {
         let here = self.node().map(super::Node::id);
-        here.or_else(|| self.core.client.relay().map(|hello| hello.id).filter(|id| !id.is_empty()))
+        here.or_else(|| {
+            self.core
+                .client
+                .relay()
+                .map(|hello| hello.id)
+                .filter(|id| !id.is_empty())
+        })
     }
 
     /// The node's address for other nodes. `None` if it has no port, or while there is no node.
@@ -110,7 +133,12 @@ impl Attached {
     pub fn address(&self) -> Option<String> {
         match self.node() {
             Some(node) => node.address().map(str::to_owned),
-            None => self.core.client.relay().map(|hello| hello.address).filter(|address| !address.is_empty()),
+            None => self
+                .core
+                .client
+                .relay()
+                .map(|hello| hello.address)
+                .filter(|address| !address.is_empty()),
         }
     }
 
@@ -118,7 +146,11 @@ impl Attached {
     #[doc(hidden)]
     #[must_use]
     pub fn withdraw(&self) -> bool {
-        self.core.presence.lock().as_ref().is_some_and(Presence::is_last)
+        self.core
+            .presence
+            .lock()
+            .as_ref()
+            .is_some_and(Presence::is_last)
     }
 
     /// Keeps the other processes from taking the node over until this one has ended. They would join the cluster again.
@@ -162,7 +194,9 @@ struct AttachedCore {
 
 impl std::fmt::Debug for AttachedCore {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("AttachedCore").field("socket", &self.socket).finish_non_exhaustive()
+        f.debug_struct("AttachedCore")
+            .field("socket", &self.socket)
+            .finish_non_exhaustive()
     }
 }
 
@@ -173,11 +207,21 @@ fn is_elsewhere(error: &Error) -> bool {
 
 impl AttachedCore {
     fn new(settings: Settings, env: Env, open: OpenNode) -> Result<Arc<Self>> {
-        let settings = Settings { attach: true, ..settings };
+        let settings = Settings {
+            attach: true,
+            ..settings
+        };
         settings.validate()?;
         let socket = socket_in(settings.path.as_deref().unwrap_or(Path::new("")))?;
-        let settings = Settings { attach: false, ..settings };
-        let client = Client::at_socket(&socket, settings.clone(), Env::system(env.handle().clone())?)?;
+        let settings = Settings {
+            attach: false,
+            ..settings
+        };
+        let client = Client::at_socket(
+            &socket,
+            settings.clone(),
+            Env::system(env.handle().clone())?,
+        )?;
         Ok(Arc::new(Self {
             env,
             settings,
@@ -208,7 +252,9 @@ impl AttachedCore {
             self.become_present(directory).await?;
         }
         self.begin().await?;
-        self.become_present(directory).await.inspect_err(|_| self.abandon())
+        self.become_present(directory)
+            .await
+            .inspect_err(|_| self.abandon())
     }
 
     async fn become_present(&self, directory: &Path) -> Result<()> {
@@ -251,7 +297,12 @@ impl AttachedCore {
         let last = self.outlast_others(OTHERS_END_TIME.min(timeout / 8)).await;
         let mut node = self.node.get().cloned();
         while node.is_none() && last.is_some() && !deadline.passed() {
-            match (self.open)(self.settings.clone(), Env::system(self.env.handle().clone())?).await {
+            match (self.open)(
+                self.settings.clone(),
+                Env::system(self.env.handle().clone())?,
+            )
+            .await
+            {
                 Ok(opened) => node = Some(opened),
                 Err(error) if error.kind() == ErrorKind::Forked => break,
                 Err(error) if is_elsewhere(&error) => self.env.sleep(PAUSE).await,
@@ -267,7 +318,9 @@ impl AttachedCore {
                 }
             })
         });
-        Arc::clone(&node.incarnations).shut_down(deadline.remaining(), leaves).await
+        Arc::clone(&node.incarnations)
+            .shut_down(deadline.remaining(), leaves)
+            .await
     }
 
     /// Becomes the node, or finds it.
@@ -282,7 +335,8 @@ impl AttachedCore {
                     return Ok(());
                 }
                 Err(error)
-                    if deadline.passed() && (error.is_taken() || error.kind() == ErrorKind::Forked) =>
+                    if deadline.passed()
+                        && (error.is_taken() || error.kind() == ErrorKind::Forked) =>
                 {
                     return Err(error);
                 }
@@ -292,10 +346,20 @@ impl AttachedCore {
                         attach",
                         error.message()
                     );
-                    return Err(Error::new(ErrorKind::Locked, text).with_detail(error.detail().clone()));
+                    return Err(
+                        Error::new(ErrorKind::Locked, text).with_detail(error.detail().clone())
+                    );
                 }
                 // Another program may have the port. Pause longer, because each attempt opens the directory.
-                Err(error) => self.env.sleep(if error.is_taken() { FAILURE_PAUSE } else { PAUSE }).await,
+                Err(error) => {
+                    self.env
+                        .sleep(if error.is_taken() {
+                            FAILURE_PAUSE
+                        } else {
+                            PAUSE
+                        })
+                        .await
+                }
             }
         }
     }
@@ -305,7 +369,10 @@ impl AttachedCore {
         let _turn = self.turn.lock().await;
         self.check_open()?;
         if presence::is_ending(self.directory()) {
-            return Err(Error::new(ErrorKind::Locked, "process 1 of this container is ending"));
+            return Err(Error::new(
+                ErrorKind::Locked,
+                "process 1 of this container is ending",
+            ));
         }
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
@@ -315,7 +382,9 @@ impl AttachedCore {
         };
         if let Err(error) = served {
             // Return the error that prevented the takeover, not one of closing.
-            let _closed = Arc::clone(&node.incarnations).shut_down(PROBE_TIMEOUT, None).await;
+            let _closed = Arc::clone(&node.incarnations)
+                .shut_down(PROBE_TIMEOUT, None)
+                .await;
             return Err(error);
         }
         self.note_redis_port();
@@ -338,7 +407,12 @@ impl AttachedCore {
     }
 
     async fn client_answers(&self) -> bool {
-        let answered = self.client.driver().status(self.env.deadline(PROBE_TIMEOUT)).await.is_ok();
+        let answered = self
+            .client
+            .driver()
+            .status(self.env.deadline(PROBE_TIMEOUT))
+            .await
+            .is_ok();
         if answered {
             // Without a cluster, the node has no topology yet. `ready` waits for it.
             let _met = self.meet(self.env.deadline(PROBE_TIMEOUT)).await;
@@ -390,7 +464,10 @@ impl AttachedCore {
 
     fn check_open(&self) -> Result<()> {
         if self.closed() {
-            Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"))
+            Err(Error::new(
+                ErrorKind::Closed,
+                "the store was closed: open it again",
+            ))
         } else {
             Ok(())
         }
@@ -409,7 +486,10 @@ impl AttachedCore {
         let failed = self.failed.lock().clone();
         match failed.filter(|_| !self.found.get()) {
             Some(reason) => {
-                let text = format!("{}; no process could open the node again: {reason}", error.message());
+                let text = format!(
+                    "{}; no process could open the node again: {reason}",
+                    error.message()
+                );
                 Error::new(error.kind(), text)
                     .maybe_applied_if(error.maybe_applied())
                     .with_request(error.request().map(str::to_owned))

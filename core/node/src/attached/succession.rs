@@ -33,7 +33,10 @@ impl Succession for AttachedCore {
         Box::pin(async move {
             self.check_open()?;
             if let Some(node) = self.node.get() {
-                return node.incarnations.await_successor(nonce, error, deadline).await;
+                return node
+                    .incarnations
+                    .await_successor(nonce, error, deadline)
+                    .await;
             }
             let has_changed = nonce.is_none() || self.nonce() != nonce;
             let is_gone = error.kind() == ErrorKind::Closed || has_changed && error.retryable();
@@ -42,7 +45,9 @@ impl Succession for AttachedCore {
             }
             self.env.sleep(PAUSE).await;
             // If no node is found in time, the operation reports that.
-            let _found = deadline.limit(self.found.wait(|found| found.then_some(()))).await;
+            let _found = deadline
+                .limit(self.found.wait(|found| found.then_some(())))
+                .await;
             Ok(())
         })
     }

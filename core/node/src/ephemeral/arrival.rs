@@ -61,7 +61,10 @@ struct Progress {
 impl Progress {
     /// Notes how many partitions are pending, and describes what is left.
     fn describe(&mut self, pending: u64, partition_bytes: u64, now: Instant) -> String {
-        let (most, began) = self.peak.filter(|(most, _)| *most >= pending).unwrap_or((pending, now));
+        let (most, began) = self
+            .peak
+            .filter(|(most, _)| *most >= pending)
+            .unwrap_or((pending, now));
         self.peak = Some((most, began));
         let done = most - pending;
         let elapsed_ms = u64::try_from((now - began).as_millis()).unwrap_or(u64::MAX);
@@ -89,7 +92,11 @@ struct Notices {
 impl Notices {
     fn log(&mut self, obstacle: &str) {
         let text = format!("this replica is not ready yet: {obstacle}");
-        self.repeats = if text == self.last { self.repeats + 1 } else { 0 };
+        self.repeats = if text == self.last {
+            self.repeats + 1
+        } else {
+            0
+        };
         if self.repeats < USUAL_REPEATS {
             notice::info(&text);
         } else if self.repeats.is_power_of_two() {
@@ -129,9 +136,18 @@ impl Arrival {
 
     /// Runs until this node has been ready and its probation is over.
     pub(crate) async fn run(self: Arc<Self>) {
-        if self.engine.get(&meta_key(READY)).is_ok_and(|found| found.is_some()) {
-            let _confirmed = self.env.deadline(CONFIRMATION_TIME).limit(self.confirm_membership()).await;
-            self.was_ready.store(!self.gate.is_closed(), Ordering::Release);
+        if self
+            .engine
+            .get(&meta_key(READY))
+            .is_ok_and(|found| found.is_some())
+        {
+            let _confirmed = self
+                .env
+                .deadline(CONFIRMATION_TIME)
+                .limit(self.confirm_membership())
+                .await;
+            self.was_ready
+                .store(!self.gate.is_closed(), Ordering::Release);
         }
         let probation = Duration::from_millis(self.settings.probation_ms);
         let mut next_notice = self.env.deadline(NOTICE_INTERVAL);
@@ -148,12 +164,17 @@ impl Arrival {
             }
             // In this order, because getting ready starts the probation again.
             let was_ready = self.was_ready();
-            let served = self.env.now().saturating_duration_since(*self.probation_since.lock());
+            let served = self
+                .env
+                .now()
+                .saturating_duration_since(*self.probation_since.lock());
             match self.newcomer() {
                 Some(me) if served >= probation => {
                     // If this fails, the next round tries again.
-                    let _promoted =
-                        self.departures.turn_over(|planner| planner.after_probation(me, was_ready)).await;
+                    let _promoted = self
+                        .departures
+                        .turn_over(|planner| planner.after_probation(me, was_ready))
+                        .await;
                 }
                 None if was_ready => return,
                 _ => {}
@@ -165,7 +186,11 @@ impl Arrival {
     /// Waits until most voters have answered. They refuse a former member, which then joins again.
     async fn confirm_membership(&self) {
         while let Ok((topology, reports)) = self.departures.ask_all().await {
-            let answers = topology.voters.iter().filter(|voter| reports.contains_key(voter)).count();
+            let answers = topology
+                .voters
+                .iter()
+                .filter(|voter| reports.contains_key(voter))
+                .count();
             if answers >= majority(topology.voters.len()) {
                 return;
             }
@@ -176,7 +201,9 @@ impl Arrival {
     /// This node's number, if it is on probation.
     fn newcomer(&self) -> Option<NodeNumber> {
         let topology = self.topology.current()?;
-        self.topology.number().filter(|me| topology.is_on_probation(*me))
+        self.topology
+            .number()
+            .filter(|me| topology.is_on_probation(*me))
     }
 
     fn note_ready(&self) {
@@ -205,10 +232,14 @@ impl Arrival {
             self.gate.supersede();
         }
         let is_departing = self.topology.current().is_some_and(|topology| {
-            self.topology.number().is_some_and(|me| topology.departing.contains_key(&me))
+            self.topology
+                .number()
+                .is_some_and(|me| topology.departing.contains_key(&me))
         });
         if standing.is_closing() || standing.has_left() || is_departing {
-            return Err(unready("this node is leaving the cluster, and joins it again afterwards"));
+            return Err(unready(
+                "this node is leaving the cluster, and joins it again afterwards",
+            ));
         }
         if self.was_ready() {
             return Ok(());
@@ -220,8 +251,10 @@ impl Arrival {
     /// An estimate of the time that this node needs to hand over its data.
     pub(crate) fn handover_time(&self) -> Duration {
         let measured = self.progress.lock().bytes_per_second;
-        let bytes_per_second = measured.map_or(BYTES_PER_SECOND, |speed| speed.min(BYTES_PER_SECOND));
-        let copy_ms = self.engine.stats().stored_bytes().saturating_mul(1_000) / bytes_per_second.max(1);
+        let bytes_per_second =
+            measured.map_or(BYTES_PER_SECOND, |speed| speed.min(BYTES_PER_SECOND));
+        let copy_ms =
+            self.engine.stats().stored_bytes().saturating_mul(1_000) / bytes_per_second.max(1);
         super::departures::CLOSING_WINDOW + Duration::from_millis(copy_ms)
     }
 
@@ -232,7 +265,10 @@ impl Arrival {
     pub(crate) async fn check_redundancy(&self) -> Result<()> {
         let _turn = self.checking.lock().await;
         let (topology, reports) = self.departures.ask_all().await?;
-        let me = self.topology.number().filter(|me| topology.members.contains_key(me));
+        let me = self
+            .topology
+            .number()
+            .filter(|me| topology.members.contains_key(me));
         let me = me.ok_or_else(|| unready("this node is no longer a member"))?;
         self.check_copies(me, &topology, &reports)?;
         check_members(me, &topology, &reports)?;
@@ -243,7 +279,9 @@ impl Arrival {
             self.note_ready();
         }
         if awaits_probation {
-            return Err(unready("the cluster needs a new member that is still on probation (probation_ms)"));
+            return Err(unready(
+                "the cluster needs a new member that is still on probation (probation_ms)",
+            ));
         }
         Ok(())
     }
@@ -261,7 +299,11 @@ impl Arrival {
         let pending = MovePlanner::new(topology, reports).pending(me) as u64;
         if pending > 0 {
             let bytes = partition_bytes(topology, reports);
-            return Err(unready(self.progress.lock().describe(pending, bytes, self.env.now())));
+            return Err(unready(self.progress.lock().describe(
+                pending,
+                bytes,
+                self.env.now(),
+            )));
         }
         self.progress.lock().peak = None;
         if topology.with_seats_taken(&|_| true).is_some() {
@@ -273,7 +315,11 @@ impl Arrival {
 
 /// Checks this node and the members that own data.
 fn check_members(me: NodeNumber, topology: &Topology, reports: &Reports) -> Result<()> {
-    for member in topology.members.values().filter(|member| !member.on_probation || member.number == me) {
+    for member in topology
+        .members
+        .values()
+        .filter(|member| !member.on_probation || member.number == me)
+    {
         let obstacle = match reports.get(&member.number) {
             _ if topology.departing.contains_key(&member.number) => "is leaving",
             None => "does not answer",
@@ -284,15 +330,20 @@ fn check_members(me: NodeNumber, topology: &Topology, reports: &Reports) -> Resu
             }
             Some(_) => continue,
         };
-        return Err(unready(format!("{} (n{}) {obstacle}", member.id, member.number)));
+        return Err(unready(format!(
+            "{} (n{}) {obstacle}",
+            member.id, member.number
+        )));
     }
     Ok(())
 }
 
 /// The average size of a partition, according to the oldest member that has some.
 fn partition_bytes(topology: &Topology, reports: &Reports) -> u64 {
-    let mut sizes = reports
-        .iter()
-        .filter_map(|(node, report)| report.stored_bytes.checked_div(topology.held_by(*node) as u64));
+    let mut sizes = reports.iter().filter_map(|(node, report)| {
+        report
+            .stored_bytes
+            .checked_div(topology.held_by(*node) as u64)
+    });
     sizes.next().unwrap_or(0)
 }

@@ -60,7 +60,9 @@ impl Departures {
     }
 
     async fn ask(&self, nodes: impl Iterator<Item = NodeNumber>, topology: &Topology) -> Reports {
-        let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+        let deadline = self
+            .env
+            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         self.agreement.reach(nodes, topology.epoch, deadline).await
     }
 
@@ -71,7 +73,9 @@ impl Departures {
     /// `InvalidArgument` if a bucket needs this member. `Closed`.
     pub(crate) async fn leave(&self, look: &(dyn Fn(&Topology) + Send + Sync)) -> Result<bool> {
         let _closing = self.topology.standing.announce_closing();
-        let Some(me) = self.topology.number() else { return Ok(false) };
+        let Some(me) = self.topology.number() else {
+            return Ok(false);
+        };
         tokio::select! {
             biased;
             left = self.moves.left(look) => left.map(|()| true),
@@ -83,7 +87,10 @@ impl Departures {
     ///
     /// # Errors
     /// The same as for `leave`.
-    pub(crate) async fn leave_early(&self, look: &(dyn Fn(&Topology) + Send + Sync)) -> Result<bool> {
+    pub(crate) async fn leave_early(
+        &self,
+        look: &(dyn Fn(&Topology) + Send + Sync),
+    ) -> Result<bool> {
         let is_repeated = self.topology.standing.is_closing();
         let mut leaving = Box::pin(self.leave(look));
         if is_repeated {
@@ -102,7 +109,9 @@ impl Departures {
         match left {
             Ok(true) => {}
             Ok(false) => {
-                self.log_failure("no other member answers and stays. Let replicas stop one at a time");
+                self.log_failure(
+                    "no other member answers and stays. Let replicas stop one at a time",
+                );
             }
             Err(error) => self.log_failure(error.message()),
         }
@@ -119,9 +128,13 @@ impl Departures {
     }
 
     fn log_failure(&self, reason: &str) {
-        let (Some(topology), Some(me)) = (self.topology.current(), self.topology.number()) else { return };
-        let owned =
-            topology.partition_ids().filter(|partition| topology.holders(*partition).contains(&me)).count();
+        let (Some(topology), Some(me)) = (self.topology.current(), self.topology.number()) else {
+            return;
+        };
+        let owned = topology
+            .partition_ids()
+            .filter(|partition| topology.holders(*partition).contains(&me))
+            .count();
         if owned > 0 && self.settings.listen.is_some() {
             notice::error(&format!(
                 "this node closes without having handed over {owned} partitions: {reason}. Their data is lost if most \
@@ -138,20 +151,35 @@ impl Departures {
         let mut silence = None;
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            let others = topology.staying_members().into_iter().map(|member| member.number);
+            let others = topology
+                .staying_members()
+                .into_iter()
+                .map(|member| member.number);
             let others: BTreeSet<_> = others.filter(|node| *node != me).collect();
             // During the window, any of the others may begin to close. Later, one that stays is enough.
             let is_asked = |node: &NodeNumber| {
-                !self.peers.is_down(*node) && staying.is_none_or(|one| one == *node || !window.passed())
+                !self.peers.is_down(*node)
+                    && staying.is_none_or(|one| one == *node || !window.passed())
             };
-            let mut reports = self.ask(others.iter().copied().filter(is_asked), &topology).await;
+            let mut reports = self
+                .ask(others.iter().copied().filter(is_asked), &topology)
+                .await;
             reports.remove(&me);
             closing.retain(|node| !reports.contains_key(node));
-            closing.extend(reports.iter().filter(|(_, report)| report.closing).map(|(node, _)| *node));
+            closing.extend(
+                reports
+                    .iter()
+                    .filter(|(_, report)| report.closing)
+                    .map(|(node, _)| *node),
+            );
             staying = reports.keys().copied().find(|node| !closing.contains(node));
-            silence = staying.is_none().then(|| silence.unwrap_or_else(|| self.env.deadline(SILENCE_MAX)));
+            silence = staying
+                .is_none()
+                .then(|| silence.unwrap_or_else(|| self.env.deadline(SILENCE_MAX)));
             match silence {
-                _ if others.is_empty() && (window.passed() || topology.members.len() == 1) => return Ok(()),
+                _ if others.is_empty() && (window.passed() || topology.members.len() == 1) => {
+                    return Ok(());
+                }
                 _ if !window.passed() => {}
                 Some(_) if others.is_subset(&closing) => return Ok(()),
                 Some(silence) if silence.passed() && self.have_ended(&others - &closing).await => {
@@ -165,13 +193,20 @@ impl Departures {
                     // Without a place, this node would leave one copy fewer behind.
                     if has_choice
                         && !topology.is_on_probation(me)
-                        && self.turn_over(|planner| planner.before_leave()).await.is_err()
+                        && self
+                            .turn_over(|planner| planner.before_leave())
+                            .await
+                            .is_err()
                     {
                         self.env.sleep(CLOSING_INTERVAL).await;
                         continue;
                     }
                     let deadline = self.env.deadline(self.settings.timeout());
-                    match self.agreement.propose(&TopologyChange::Leave(self.id.clone()), deadline).await {
+                    match self
+                        .agreement
+                        .propose(&TopologyChange::Leave(self.id.clone()), deadline)
+                        .await
+                    {
                         // A member that is down may return, or be removed.
                         Err(error) if !error.retryable() => return Err(error),
                         _ => {}
@@ -179,14 +214,27 @@ impl Departures {
                 }
             }
             let is_under_way = topology.departing.contains_key(&me);
-            self.env.sleep(if is_under_way { WATCH_INTERVAL } else { CLOSING_INTERVAL }).await;
+            self.env
+                .sleep(if is_under_way {
+                    WATCH_INTERVAL
+                } else {
+                    CLOSING_INTERVAL
+                })
+                .await;
         }
     }
 
     /// Whether nothing listens at the addresses of these members. Mere silence may be a short fault of the network.
     async fn have_ended(&self, nodes: BTreeSet<NodeNumber>) -> bool {
-        for address in nodes.into_iter().filter_map(|node| self.peers.address(node)) {
-            let dialed = self.peers.pool().connection(&address, self.env.deadline(SILENCE_MAX)).await;
+        for address in nodes
+            .into_iter()
+            .filter_map(|node| self.peers.address(node))
+        {
+            let dialed = self
+                .peers
+                .pool()
+                .connection(&address, self.env.deadline(SILENCE_MAX))
+                .await;
             if !dialed.is_err_and(|error| error.is_refused()) {
                 return false;
             }
@@ -200,10 +248,18 @@ impl Departures {
             self.env.sleep(WATCH_INTERVAL).await;
             // If this fails, the next process only removes later.
             let _stored = self.topology.store_missed();
-            let Some(topology) = self.topology.current() else { continue };
-            let is_voter = self.topology.number().is_some_and(|me| topology.voters.contains(&me));
+            let Some(topology) = self.topology.current() else {
+                continue;
+            };
+            let is_voter = self
+                .topology
+                .number()
+                .is_some_and(|me| topology.voters.contains(&me));
             let is_silent = |(node, time): (NodeNumber, Duration)| {
-                let is_ephemeral = topology.members.get(&node).is_some_and(|member| member.ephemeral);
+                let is_ephemeral = topology
+                    .members
+                    .get(&node)
+                    .is_some_and(|member| member.ephemeral);
                 is_ephemeral && time >= SILENCE_MAX && !topology.is_removed(node)
             };
             if is_voter && self.topology.missed().into_iter().any(is_silent) {
@@ -220,7 +276,8 @@ impl Departures {
     pub(crate) async fn remove_predecessors(&self, address: &str) -> Result<()> {
         for (node, known) in self.peers.addresses() {
             if *known == *address {
-                self.turn_over(|planner| planner.after_restart(node)).await?;
+                self.turn_over(|planner| planner.after_restart(node))
+                    .await?;
             }
         }
         Ok(())
@@ -229,8 +286,11 @@ impl Departures {
     /// Returns the topology, and the reports of its members. Those that are down would only delay them.
     pub(super) async fn ask_all(&self) -> Result<(Arc<Topology>, Reports)> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        let is_asked = |node: &NodeNumber| !self.peers.is_down(*node) && !topology.is_removed(*node);
-        let reports = self.ask(topology.members.keys().copied().filter(is_asked), &topology).await;
+        let is_asked =
+            |node: &NodeNumber| !self.peers.is_down(*node) && !topology.is_removed(*node);
+        let reports = self
+            .ask(topology.members.keys().copied().filter(is_asked), &topology)
+            .await;
         Ok((topology, reports))
     }
 
@@ -243,17 +303,32 @@ impl Departures {
         decide: impl Fn(TurnoverPlanner<'_>) -> Option<Turnover>,
     ) -> Result<()> {
         let (topology, reports) = self.ask_all().await?;
-        let Some(turnover) = decide(TurnoverPlanner::new(&topology, &reports, &self.settings)) else {
+        let Some(turnover) = decide(TurnoverPlanner::new(&topology, &reports, &self.settings))
+        else {
             return Ok(());
         };
         let deadline = self.env.deadline(self.settings.timeout());
-        let next = self.agreement.propose(&TopologyChange::Turnover(turnover.clone()), deadline).await?;
-        let is_promoted = turnover.promoted.iter().all(|node| !next.is_on_probation(*node));
-        let is_removed = turnover.removed.is_none_or(|node| next.is_removed(node) || next.is_former(node));
+        let next = self
+            .agreement
+            .propose(&TopologyChange::Turnover(turnover.clone()), deadline)
+            .await?;
+        let is_promoted = turnover
+            .promoted
+            .iter()
+            .all(|node| !next.is_on_probation(*node));
+        let is_removed = turnover
+            .removed
+            .is_none_or(|node| next.is_removed(node) || next.is_former(node));
         if !is_promoted || !is_removed {
-            return Err(Error::new(ErrorKind::QuorumUnavailable, "the members have changed meanwhile"));
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "the members have changed meanwhile",
+            ));
         }
-        if let Some(member) = turnover.removed.and_then(|node| topology.members.get(&node)) {
+        if let Some(member) = turnover
+            .removed
+            .and_then(|node| topology.members.get(&node))
+        {
             let consequence = if member.on_probation {
                 "It was on probation, and owned nothing. Look for a crash in its log"
             } else {

@@ -54,10 +54,24 @@ impl Incarnations {
     ) -> Result<Arc<Self>> {
         let core = match is_former_member(disk.as_ref())? {
             false => {
-                start(&host, host.settings.clone(), Arc::clone(&disk), listener, Incarnation::First).await?
+                start(
+                    &host,
+                    host.settings.clone(),
+                    Arc::clone(&disk),
+                    listener,
+                    Incarnation::First,
+                )
+                .await?
             }
             true if host.settings.ephemeral && !host.settings.seeds.is_empty() => {
-                start(&host, host.settings.clone(), no_disk(&host)?, listener, Incarnation::Applicant).await?
+                start(
+                    &host,
+                    host.settings.clone(),
+                    no_disk(&host)?,
+                    listener,
+                    Incarnation::Applicant,
+                )
+                .await?
             }
             true => {
                 return Err(Error::invalid(
@@ -69,7 +83,14 @@ impl Incarnations {
         let current = Watched::new(core);
         let disk = Mutex::new(disk);
         let (socket, turn, closed) = Default::default();
-        let incarnations = Arc::new(Self { host, current, disk, socket, turn, closed });
+        let incarnations = Arc::new(Self {
+            host,
+            current,
+            disk,
+            socket,
+            turn,
+            closed,
+        });
         if incarnations.host.settings.ephemeral {
             incarnations.host.env.spawn(Arc::clone(&incarnations).run());
         }
@@ -137,24 +158,37 @@ impl Incarnations {
                 *self.disk.lock() = disk.erase()?;
                 *is_erased = true;
             }
-            (Arc::clone(&self.disk.lock()), Incarnation::Admitted(before.identity.id.clone()))
+            (
+                Arc::clone(&self.disk.lock()),
+                Incarnation::Admitted(before.identity.id.clone()),
+            )
         } else {
-            settings
-                .seeds
-                .extend(before.peers.addresses().into_iter().map(|(_, address)| address.to_string()));
+            settings.seeds.extend(
+                before
+                    .peers
+                    .addresses()
+                    .into_iter()
+                    .map(|(_, address)| address.to_string()),
+            );
             (no_disk(host)?, Incarnation::Applicant)
         };
         let next = start(host, settings, engine, listener, incarnation).await?;
         next.gossip.announce_gateway(&before.gossip.gateway());
         let socket = self.socket.lock().clone();
         if let Some(path) = socket {
-            next.serve_at_socket(&path).await.inspect_err(|_| next.shutdown.stop())?;
+            next.serve_at_socket(&path)
+                .await
+                .inspect_err(|_| next.shutdown.stop())?;
         }
         Ok(next)
     }
 
     /// Closes the node. If it is ephemeral and `leaves` is set, it hands over its data first.
-    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
+    pub(crate) async fn shut_down(
+        self: Arc<Self>,
+        timeout: Duration,
+        leaves: LeaveUntil,
+    ) -> Result<()> {
         if !self.host.settings.ephemeral {
             return self.current().shut_down(timeout, None).await;
         }
@@ -168,9 +202,12 @@ impl Incarnations {
             let disk = Arc::clone(&self.disk.lock());
             ended.and(disk.close())
         });
-        ending
-            .await
-            .unwrap_or_else(|error| Err(Error::new(ringkeep_base::ErrorKind::Internal, error.to_string())))
+        ending.await.unwrap_or_else(|error| {
+            Err(Error::new(
+                ringkeep_base::ErrorKind::Internal,
+                error.to_string(),
+            ))
+        })
     }
 
     /// Stops all tasks, without a flush or a graceful disconnect.
@@ -225,8 +262,11 @@ impl Succession for Incarnations {
         Box::pin(async move {
             loop {
                 let nonce = self.nonce();
-                let Err(error) = wait(self.current()).await else { return Ok(()) };
-                self.await_successor(nonce, error, self.host.env.deadline(Duration::MAX)).await?;
+                let Err(error) = wait(self.current()).await else {
+                    return Ok(());
+                };
+                self.await_successor(nonce, error, self.host.env.deadline(Duration::MAX))
+                    .await?;
             }
         })
     }
@@ -241,5 +281,8 @@ impl Succession for Incarnations {
 }
 
 fn no_disk(host: &Host) -> Result<Arc<dyn Engine>> {
-    Ok(Arc::new(MemoryEngine::open(&MemoryDisk::faithful(), host.settings.durability)?))
+    Ok(Arc::new(MemoryEngine::open(
+        &MemoryDisk::faithful(),
+        host.settings.durability,
+    )?))
 }

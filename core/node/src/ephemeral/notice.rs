@@ -25,6 +25,7 @@ pub(crate) fn error(text: &str) {
 fn print_unless_logged(level: &str, text: &str) {
     if !tracing::event_enabled!(target: TARGET, Level::ERROR) {
         // One write, because the workers of a server share the stream. A closed stream leaves nobody to tell.
-        let _written = std::io::stderr().write_all(format!("{level} ringkeep: {text}\n").as_bytes());
+        let _written =
+            std::io::stderr().write_all(format!("{level} ringkeep: {text}\n").as_bytes());
     }
 }

@@ -30,7 +30,9 @@ pub fn check_reached_by_sigterm(settings: &Settings) -> Result<()> {
 
 fn is_local(seed: &str) -> bool {
     seed.starts_with("localhost")
-        || seed.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_loopback())
+        || seed
+            .parse::<SocketAddr>()
+            .is_ok_and(|address| address.ip().is_loopback())
 }
 
 fn ignores_sigterm(process: u64) -> bool {
@@ -43,7 +45,9 @@ fn is_command_of_container() -> bool {
     let mut process = u64::from(std::process::id());
     let own_program = program(process);
     while process != 1 && (is_shell(process) || program(process) == own_program) {
-        let Some(parent) = stat_field(process, PARENT) else { break };
+        let Some(parent) = stat_field(process, PARENT) else {
+            break;
+        };
         process = parent;
     }
     process == 1
@@ -55,7 +59,10 @@ fn program(process: u64) -> Option<PathBuf> {
 
 fn is_shell(process: u64) -> bool {
     let command = std::fs::read_to_string(format!("/proc/{process}/cmdline")).unwrap_or_default();
-    let name = command.split('\0').next().and_then(|path| path.rsplit('/').next());
+    let name = command
+        .split('\0')
+        .next()
+        .and_then(|path| path.rsplit('/').next());
     name.is_some_and(|name| SHELLS.contains(&name))
 }
 

@@ -20,16 +20,29 @@ pub(super) fn absence_notes(
     settings: &Settings,
 ) -> Vec<String> {
     let number = |member: &MemberInfo| NodeNumber(member.number);
-    let members = members.iter().filter(|member| !topology.is_removed(number(member)));
+    let members = members
+        .iter()
+        .filter(|member| !topology.is_removed(number(member)));
     let (up, absent): (Vec<_>, Vec<_>) =
         members.partition(|member| matches!(&*member.state, "up" | "leaving"));
     if absent.is_empty() {
         return Vec::new();
     }
-    let up: Reports = up.into_iter().map(|member| (number(member), Report::default())).collect_map();
-    let is_ephemeral =
-        |member: &&MemberInfo| topology.members.get(&number(member)).is_some_and(|listed| listed.ephemeral);
-    let voters = topology.voters.iter().filter(|voter| up.contains_key(voter)).count();
+    let up: Reports = up
+        .into_iter()
+        .map(|member| (number(member), Report::default()))
+        .collect_map();
+    let is_ephemeral = |member: &&MemberInfo| {
+        topology
+            .members
+            .get(&number(member))
+            .is_some_and(|listed| listed.ephemeral)
+    };
+    let voters = topology
+        .voters
+        .iter()
+        .filter(|voter| up.contains_key(voter))
+        .count();
     let has_voters = voters >= majority(topology.voters.len());
     let command = match (absent.iter().all(is_ephemeral), has_voters) {
         (true, _) => "\"ringkeep recover\" continues with what is left",
@@ -38,25 +51,43 @@ pub(super) fn absence_notes(
     };
     let consequence = match topology.partitions - partitions_available {
         // Their partitions return to the owners by themselves.
-        _ if absent.iter().all(|member| topology.is_on_probation(number(member))) => None,
+        _ if absent
+            .iter()
+            .all(|member| topology.is_on_probation(number(member))) =>
+        {
+            None
+        }
         0 if has_voters => None,
         0 => Some(format!(
             "only {voters} of {} voters answer, so nobody can join or leave",
             topology.voters.len()
         )),
-        lacking => Some(format!("{lacking} of {} partitions lack a quorum", topology.partitions)),
+        lacking => Some(format!(
+            "{lacking} of {} partitions lack a quorum",
+            topology.partitions
+        )),
     };
-    let consequence = consequence
-        .map(|text| format!("{text}: start the missing members again. If they are lost for good, {command}"));
+    let consequence = consequence.map(|text| {
+        format!("{text}: start the missing members again. If they are lost for good, {command}")
+    });
     let proven = topology.proven_members();
-    let live = proven.iter().filter(|member| up.contains_key(&member.number)).count();
+    let live = proven
+        .iter()
+        .filter(|member| up.contains_key(&member.number))
+        .count();
     let note = |member: &&MemberInfo| {
         let MemberInfo { id, state, .. } = member;
-        let state = if state == "joining" { "has not answered yet" } else { "does not answer" };
+        let state = if state == "joining" {
+            "has not answered yet"
+        } else {
+            "does not answer"
+        };
         let remedy = if !is_ephemeral(member) {
             format!("start it again, or run \"ringkeep remove {id}\" if it is lost for good")
         } else if !has_voters
-            || !MovePlanner::new(topology, &up).lost_without(number(member), true).is_empty()
+            || !MovePlanner::new(topology, &up)
+                .lost_without(number(member), true)
+                .is_empty()
         {
             format!("it is not removed, because data could be lost. Start it again; or {command}")
         } else if !proven.iter().any(|other| other.number == number(member)) {
@@ -64,9 +95,15 @@ pub(super) fn absence_notes(
         } else if live < members_min(settings) {
             "it stays a member until a new replica takes its place. Start one".to_owned()
         } else {
-            format!("it is removed after {} s, unless it returns", settings.remove_after_ms / 1_000)
+            format!(
+                "it is removed after {} s, unless it returns",
+                settings.remove_after_ms / 1_000
+            )
         };
         format!("{id} (n{}) {state}: {remedy}", member.number)
     };
-    consequence.into_iter().chain(absent.iter().take(MEMBERS_NAMED).map(note)).collect()
+    consequence
+        .into_iter()
+        .chain(absent.iter().take(MEMBERS_NAMED).map(note))
+        .collect()
 }

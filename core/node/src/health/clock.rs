@@ -60,8 +60,20 @@ impl NodeClock {
         let is_far = |previous_ms: &u64| previous_ms.abs_diff(env.unix_ms()) > skew_ms_max;
         let suspicion_ms = previous.map(Time::unix_ms).filter(is_far);
         let is_doubted = Arc::new(AtomicBool::new(suspicion_ms.is_some()));
-        let state = Mutex::new(State { peers: Clocks::default(), suspicion_ms });
-        Self { env, hlc, trusted, rejections, skew_ms_max, state, is_doubted, refused_lead_ms: 0.into() }
+        let state = Mutex::new(State {
+            peers: Clocks::default(),
+            suspicion_ms,
+        });
+        Self {
+            env,
+            hlc,
+            trusted,
+            rejections,
+            skew_ms_max,
+            state,
+            is_doubted,
+            refused_lead_ms: 0.into(),
+        }
     }
 
     /// The time of the hybrid logical clock.
@@ -87,13 +99,22 @@ impl NodeClock {
 
     /// How far a member's system clock is ahead of this node's, in milliseconds. `None` if unknown.
     pub(crate) fn ahead_ms(&self, node: NodeNumber) -> Option<i64> {
-        let (_, theirs) = self.state.lock().peers.at(self.env.uptime_ms()).find(|(peer, _)| *peer == node)?;
+        let (_, theirs) = self
+            .state
+            .lock()
+            .peers
+            .at(self.env.uptime_ms())
+            .find(|(peer, _)| *peer == node)?;
         Some(i64::try_from(i128::from(theirs) - i128::from(self.system_ms())).unwrap_or(i64::MAX))
     }
 
     /// Forgets the clocks of all nodes but the neighbours in the gossip, and follows the median. Neighbours
     /// that are down stay: their clocks still reveal a jump of this node's clock.
-    pub(crate) fn compare(&self, neighbours: Option<&BTreeSet<NodeNumber>>, me: Option<NodeNumber>) {
+    pub(crate) fn compare(
+        &self,
+        neighbours: Option<&BTreeSet<NodeNumber>>,
+        me: Option<NodeNumber>,
+    ) {
         let mut state = self.state.lock();
         if let Some(neighbours) = neighbours {
             state.peers.retain(|node| neighbours.contains(&node));
@@ -114,7 +135,11 @@ impl NodeClock {
         let round_trip_ms = u64::try_from(round_trip.as_millis()).unwrap_or(u64::MAX);
         if round_trip_ms <= TOLERANCE_MS {
             let mut state = self.state.lock();
-            state.peers.hear(node, system_ms.saturating_add(round_trip_ms / 2), self.env.uptime_ms());
+            state.peers.hear(
+                node,
+                system_ms.saturating_add(round_trip_ms / 2),
+                self.env.uptime_ms(),
+            );
             self.follow_median(&mut state);
         }
     }
@@ -123,26 +148,38 @@ impl NodeClock {
         let system = self.trusted.system();
         let uptime_ms = self.env.uptime_ms();
         let expected_ms = state.suspicion_ms.unwrap_or_else(|| self.env.unix_ms());
-        let median_ms = state.peers.median_ms(system.unix_ms(), expected_ms, uptime_ms);
+        let median_ms = state
+            .peers
+            .median_ms(system.unix_ms(), expected_ms, uptime_ms);
         let agrees = |(_, ms): &(NodeNumber, u64)| ms.abs_diff(median_ms) <= self.skew_ms_max;
         let peers = state.peers.at(uptime_ms).count();
         let median = Time::from_unix_ms(median_ms);
-        self.trusted.follow(if peers > 0 { Some(median) } else { None });
+        self.trusted
+            .follow(if peers > 0 { Some(median) } else { None });
         let is_wrong = system.unix_ms().abs_diff(median_ms) > self.skew_ms_max;
         if peers > 1 || !is_wrong && state.peers.at(uptime_ms).any(|peer| agrees(&peer)) {
             state.suspicion_ms = None;
         }
-        self.is_doubted.store(is_wrong || state.suspicion_ms.is_some(), Ordering::Release);
+        self.is_doubted
+            .store(is_wrong || state.suspicion_ms.is_some(), Ordering::Release);
         let lead_ms = self.now().unix_ms().saturating_sub(median_ms);
         let allowed_ms = self.allowed_lead_ms(is_wrong);
-        let refused = if peers > 0 && lead_ms > allowed_ms { lead_ms } else { 0 };
+        let refused = if peers > 0 && lead_ms > allowed_ms {
+            lead_ms
+        } else {
+            0
+        };
         self.refused_lead_ms.store(refused, Ordering::Release);
     }
 
     /// How far a member's logical clock may be ahead of the cluster's time, if the others are to adopt it.
     fn allowed_lead_ms(&self, has_wrong_clock: bool) -> u64 {
         planted!(VersionsJudgeClocks => return self.skew_ms_max);
-        if has_wrong_clock { self.skew_ms_max } else { AHEAD_MS_MAX }
+        if has_wrong_clock {
+            self.skew_ms_max
+        } else {
+            AHEAD_MS_MAX
+        }
     }
 
     /// Advances this node's logical clock to the one that a peer has just reported, if that is plausible.
@@ -153,14 +190,16 @@ impl NodeClock {
         if lead_ms <= self.allowed_lead_ms(is_wrong) {
             self.hlc.absorb(now, ours);
         } else if now > self.now() {
-            let reason = format!("clock skew: the peer's clock is {lead_ms} ms ahead of this node's");
+            let reason =
+                format!("clock skew: the peer's clock is {lead_ms} ms ahead of this node's");
             self.rejections.report("clock_ahead", Some(node), &reason);
         }
     }
 
     /// Advances this node's logical clock to a time that the cluster has agreed on.
     pub(crate) fn raise(&self, floor: Time) {
-        self.hlc.absorb_believable(floor, self.env.reading(), AHEAD_MS_MAX);
+        self.hlc
+            .absorb_believable(floor, self.env.reading(), AHEAD_MS_MAX);
     }
 
     /// Checks whether this node may create versions in eventual buckets.
@@ -188,11 +227,21 @@ impl NodeClock {
         let uptime_ms = self.env.uptime_ms();
         // Two members cannot tell whose clock is wrong, so both report the difference.
         let peers: Vec<_> = self.state.lock().peers.at(uptime_ms).take(2).collect();
-        let members_ms = if let [(_, only)] = peers[..] { only } else { self.env.unix_ms() };
+        let members_ms = if let [(_, only)] = peers[..] {
+            only
+        } else {
+            self.env.unix_ms()
+        };
         let seconds = system_ms.abs_diff(members_ms) / 1_000;
         if system_ms.abs_diff(members_ms) > self.skew_ms_max {
-            let how = if system_ms < members_ms { "behind" } else { "ahead of" };
-            return Some(format!("the clock of this machine is {seconds} s {how} the cluster's. Check NTP"));
+            let how = if system_ms < members_ms {
+                "behind"
+            } else {
+                "ahead of"
+            };
+            return Some(format!(
+                "the clock of this machine is {seconds} s {how} the cluster's. Check NTP"
+            ));
         }
         self.check().err().map(|_| {
             "this node once ran with a clock that was a century ahead, so it coordinates no writes. Replace the node"
@@ -211,7 +260,12 @@ mod tests {
     const HOUR_MS: u64 = 3_600_000;
 
     fn clock(previous: Option<Time>) -> NodeClock {
-        let system = Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new());
+        let system = Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        );
         let trusted = TrustedClock::new(&system);
         let env = system.with_wall(Arc::clone(&trusted) as _);
         let rejections = Arc::new(Rejections::new(env.clone(), Arc::default()));
@@ -222,19 +276,38 @@ mod tests {
     /// Lets both peers report a clock that is this far ahead. Returns whether the own clock counts as right.
     fn is_right(clock: &NodeClock, ahead_ms: i64, round_trip: Duration) -> bool {
         for peer in PEERS {
-            clock.measure(peer, clock.system_ms().saturating_add_signed(ahead_ms), round_trip);
+            clock.measure(
+                peer,
+                clock.system_ms().saturating_add_signed(ahead_ms),
+                round_trip,
+            );
         }
-        assert_eq!(clock.problem().is_some(), clock.is_doubted.load(Ordering::Acquire));
+        assert_eq!(
+            clock.problem().is_some(),
+            clock.is_doubted.load(Ordering::Acquire)
+        );
         clock.problem().is_none()
     }
 
     #[tokio::test]
     async fn a_clock_is_wrong_in_either_direction_and_the_node_follows_its_peers() {
         let clock = clock(None);
-        for (ahead_ms, right) in [(-1_000, true), (-400_000, false), (400_000, false), (0, true)] {
-            assert_eq!(is_right(&clock, ahead_ms, Duration::ZERO), right, "{ahead_ms} ms");
+        for (ahead_ms, right) in [
+            (-1_000, true),
+            (-400_000, false),
+            (400_000, false),
+            (0, true),
+        ] {
+            assert_eq!(
+                is_right(&clock, ahead_ms, Duration::ZERO),
+                right,
+                "{ahead_ms} ms"
+            );
             let expected_ms = clock.system_ms().saturating_add_signed(ahead_ms);
-            assert!(clock.env.unix_ms().abs_diff(expected_ms) < 60_000, "{ahead_ms} ms");
+            assert!(
+                clock.env.unix_ms().abs_diff(expected_ms) < 60_000,
+                "{ahead_ms} ms"
+            );
         }
     }
 
@@ -247,7 +320,10 @@ mod tests {
     async fn versions_from_a_clock_that_was_corrected_do_not_make_it_wrong() {
         let system = ringkeep_base::env::WallClock::unix_ms(&SystemClock);
         let clock = clock(Some(Time::from_unix_ms(system + HOUR_MS)));
-        assert!(clock.is_doubted.load(Ordering::Acquire), "no peer has confirmed the clock yet");
+        assert!(
+            clock.is_doubted.load(Ordering::Acquire),
+            "no peer has confirmed the clock yet"
+        );
         assert!(is_right(&clock, 0, Duration::ZERO));
         clock.check().unwrap();
         // A peer's logical time is adopted once its system clock is right.

@@ -13,18 +13,30 @@ pub(super) fn shortage_note(
     reachable: &[NodeNumber],
     settings: &Settings,
 ) -> Option<String> {
-    let live = topology.proven_members().iter().filter(|member| reachable.contains(&member.number)).count();
+    let live = topology
+        .proven_members()
+        .iter()
+        .filter(|member| reachable.contains(&member.number))
+        .count();
     let needed = members_min(settings);
     (is_ephemeral(settings) && live < needed).then(|| {
-        format!("only {live} of {needed} members have the data: start more replicas, or lower expect")
+        format!(
+            "only {live} of {needed} members have the data: start more replicas, or lower expect"
+        )
     })
 }
 
 pub(super) fn probation_notes(topology: &Topology) -> Vec<String> {
-    let newcomers = topology.staying_members().into_iter().filter(|member| member.on_probation);
+    let newcomers = topology
+        .staying_members()
+        .into_iter()
+        .filter(|member| member.on_probation);
     newcomers
         .map(|member| {
-            format!("{} (n{}) is on probation: it neither owns nor votes yet", member.id, member.number)
+            format!(
+                "{} (n{}) is on probation: it neither owns nor votes yet",
+                member.id, member.number
+            )
         })
         .collect()
 }
@@ -48,11 +60,18 @@ pub(super) fn machine_note(topology: &Topology) -> Option<String> {
     }
     let is_at_risk = |partition: &PartitionId| {
         let owners = topology.holders(*partition);
-        let members = owners.iter().filter_map(|owner| topology.members.get(owner));
-        let mut machines: Vec<_> =
-            members.map(|member| member.machine).filter(|machine| *machine != 0).collect();
+        let members = owners
+            .iter()
+            .filter_map(|owner| topology.members.get(owner));
+        let mut machines: Vec<_> = members
+            .map(|member| member.machine)
+            .filter(|machine| *machine != 0)
+            .collect();
         machines.sort_unstable();
-        owners.len() > 1 && machines.chunk_by(u64::eq).any(|same| same.len() >= majority(owners.len()))
+        owners.len() > 1
+            && machines
+                .chunk_by(u64::eq)
+                .any(|same| same.len() >= majority(owners.len()))
     };
     let at_risk = topology.partition_ids().filter(is_at_risk).count();
     (at_risk > 0).then(|| {

@@ -84,18 +84,34 @@ pub(crate) struct Latencies {
 }
 
 impl Latencies {
-    pub(crate) fn new(topology: Arc<NodeTopology>, slow: Duration, throttle: &Arc<Throttle>) -> Self {
-        Self { topology, slow, throttle: Arc::clone(throttle), histograms: Default::default() }
+    pub(crate) fn new(
+        topology: Arc<NodeTopology>,
+        slow: Duration,
+        throttle: &Arc<Throttle>,
+    ) -> Self {
+        Self {
+            topology,
+            slow,
+            throttle: Arc::clone(throttle),
+            histograms: Default::default(),
+        }
     }
 
     /// Records a request, as `record` does. Logs it if it was slow. The caller logs the same trace id.
-    pub(crate) fn served<T>(&self, served: &Served, deadline: Deadline, result: Result<T>) -> Result<T> {
+    pub(crate) fn served<T>(
+        &self,
+        served: &Served,
+        deadline: Deadline,
+        result: Result<T>,
+    ) -> Result<T> {
         let operation = served.operation;
         let took = deadline.age();
         let trace = served.trace;
         if !self.slow.is_zero() && took >= self.slow {
             let topology = self.topology.current();
-            let bucket = topology.as_ref().and_then(|topology| topology.buckets.get(&served.bucket));
+            let bucket = topology
+                .as_ref()
+                .and_then(|topology| topology.buckets.get(&served.bucket));
             let bucket = bucket.map_or("", |bucket| bucket.name.as_str());
             let operation = operation.name();
             let ms = took.as_millis();
@@ -112,7 +128,12 @@ impl Latencies {
 
     /// Records how long an operation took, and returns its result. The time counts from the creation of the
     /// deadline, which saves a clock read. Operations that the caller gave up are not recorded.
-    pub(crate) fn record<T>(&self, operation: Operation, deadline: Deadline, result: Result<T>) -> Result<T> {
+    pub(crate) fn record<T>(
+        &self,
+        operation: Operation,
+        deadline: Deadline,
+        result: Result<T>,
+    ) -> Result<T> {
         self.note(operation, deadline.age(), result.is_ok());
         result
     }
@@ -120,14 +141,19 @@ impl Latencies {
     pub(crate) fn note(&self, operation: Operation, took: Duration, succeeded: bool) {
         self.throttle.note_request();
         if let Some(Histograms { done, failed }) = self.histograms.get(operation as usize) {
-            if succeeded { done.note(took) } else { failed.note(took) }
+            if succeeded {
+                done.note(took)
+            } else {
+                failed.note(took)
+            }
         }
     }
 
     /// Lets the throttle adjust the pace of background work. Scans are left out, because they are always slow.
     pub(crate) fn adjust_throttle(&self) {
         let short = [Operation::Read, Operation::Put, Operation::Delete];
-        self.throttle.adjust(Distribution::from_counts(&self.sum(&short)));
+        self.throttle
+            .adjust(Distribution::from_counts(&self.sum(&short)));
     }
 
     /// The latencies of each kind of operation.
@@ -136,12 +162,18 @@ impl Latencies {
             done: done.read(),
             failed: failed.read(),
         };
-        Operation::ALL.into_iter().zip(self.histograms.iter().map(read)).collect()
+        Operation::ALL
+            .into_iter()
+            .zip(self.histograms.iter().map(read))
+            .collect()
     }
 
     /// The latency histogram of all successful operations, and the number of failed ones.
     pub(crate) fn all(&self) -> (Vec<u64>, u64) {
-        let failed = self.histograms.iter().map(|histograms| histograms.failed.read().count());
+        let failed = self
+            .histograms
+            .iter()
+            .map(|histograms| histograms.failed.read().count());
         (self.sum(&Operation::ALL), failed.sum())
     }
 
@@ -149,7 +181,9 @@ impl Latencies {
     fn sum(&self, operations: &[Operation]) -> Vec<u64> {
         let mut sums = Vec::new();
         for operation in operations {
-            let Some(histograms) = self.histograms.get(*operation as usize) else { continue };
+            let Some(histograms) = self.histograms.get(*operation as usize) else {
+                continue;
+            };
             let done = histograms.done.read();
             sums.resize(done.counts().len(), 0);
             for (sum, count) in sums.iter_mut().zip(done.counts()) {

@@ -26,7 +26,10 @@ impl NodeCore {
     /// All metrics, by name.
     pub(crate) fn metrics_now(&self) -> Vec<(String, f64)> {
         let stats = self.engine.stats();
-        #[expect(clippy::cast_precision_loss, reason = "a gauge needs 53 bits at the most")]
+        #[expect(
+            clippy::cast_precision_loss,
+            reason = "a gauge needs 53 bits at the most"
+        )]
         let gauge = |value: u64| value as f64;
         let mut metrics = vec![
             ("engine_memory_bytes".to_owned(), gauge(stats.memory_bytes)),
@@ -34,29 +37,68 @@ impl NodeCore {
             ("engine_table_bytes".to_owned(), gauge(stats.table_bytes)),
             ("engine_tables".to_owned(), gauge(stats.tables)),
             ("engine_batches_applied".to_owned(), gauge(stats.applied.0)),
-            ("engine_background_failures".to_owned(), gauge(stats.background_failures)),
+            (
+                "engine_background_failures".to_owned(),
+                gauge(stats.background_failures),
+            ),
             ("engine_damages".to_owned(), gauge(stats.damages)),
-            ("replicas_out_of_sync".to_owned(), gauge(self.health.unsettled() as u64)),
+            (
+                "replicas_out_of_sync".to_owned(),
+                gauge(self.health.unsettled() as u64),
+            ),
             (
                 "partitions_lost".to_owned(),
-                gauge(self.topology.current().map_or(0, |topology| topology.lost.len()) as u64),
+                gauge(
+                    self.topology
+                        .current()
+                        .map_or(0, |topology| topology.lost.len()) as u64,
+                ),
             ),
-            ("partitions_moving".to_owned(), gauge(self.topology.current().map_or(0, |t| t.moving()) as u64)),
-            ("version_in_use".to_owned(), gauge(self.topology.current().map_or(0, |t| t.version).into())),
-            ("topology_epoch".to_owned(), gauge(self.topology.current().map_or(0, |t| t.epoch.number))),
-            ("gossip_bytes_sent".to_owned(), gauge(self.gossip.bytes_sent())),
-            ("requests_refused_overloaded".to_owned(), gauge(self.accounts.refused())),
+            (
+                "partitions_moving".to_owned(),
+                gauge(self.topology.current().map_or(0, |t| t.moving()) as u64),
+            ),
+            (
+                "version_in_use".to_owned(),
+                gauge(self.topology.current().map_or(0, |t| t.version).into()),
+            ),
+            (
+                "topology_epoch".to_owned(),
+                gauge(self.topology.current().map_or(0, |t| t.epoch.number)),
+            ),
+            (
+                "gossip_bytes_sent".to_owned(),
+                gauge(self.gossip.bytes_sent()),
+            ),
+            (
+                "requests_refused_overloaded".to_owned(),
+                gauge(self.accounts.refused()),
+            ),
             ("clock_lead_ms".to_owned(), gauge(self.clock.lead_ms())),
-            ("background_share".to_owned(), self.latencies.throttle.share()),
+            (
+                "background_share".to_owned(),
+                self.latencies.throttle.share(),
+            ),
             ("events".to_owned(), gauge(self.events.last())),
         ];
         let of_engines = engines(&self.serving).flat_map(|engine| engine.metrics());
         metrics.extend(of_engines.map(|(name, value)| (name.to_owned(), gauge(value))));
         let problems = self.problems.current();
-        let there = |kind: ProblemKind| if problems.contains_key(&kind) { 1.0 } else { 0.0 };
-        metrics.extend(ProblemKind::ALL.map(|kind| (format!("problem_{}", kind.name()), there(kind))));
+        let there = |kind: ProblemKind| {
+            if problems.contains_key(&kind) {
+                1.0
+            } else {
+                0.0
+            }
+        };
+        metrics
+            .extend(ProblemKind::ALL.map(|kind| (format!("problem_{}", kind.name()), there(kind))));
         let refused = self.rejections.counts();
-        metrics.extend(refused.into_iter().map(|(what, count)| (format!("refused_{what}"), gauge(count))));
+        metrics.extend(
+            refused
+                .into_iter()
+                .map(|(what, count)| (format!("refused_{what}"), gauge(count))),
+        );
         metrics
     }
 }
@@ -90,13 +132,20 @@ impl Node {
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub fn check_started(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move { self.core().health.check_started(ringkeep_store::Readiness::Now).await })
+        Box::pin(async move {
+            self.core()
+                .health
+                .check_started(ringkeep_store::Readiness::Now)
+                .await
+        })
     }
 
     /// The load and clock of each member, including this node.
     #[must_use]
     pub fn peer_loads(&self) -> Vec<PeerLoad> {
-        let Some(topology) = self.core().topology.current() else { return Vec::new() };
+        let Some(topology) = self.core().topology.current() else {
+            return Vec::new();
+        };
         let me = self.core().topology.number();
         let load_of = |number: NodeNumber| {
             let own = me == Some(number);
@@ -110,7 +159,11 @@ impl Node {
                 number: number.0,
                 // The exponent is input from a peer.
                 load: load.map(|exponent| 1_u64.checked_shl(exponent).unwrap_or(u64::MAX)),
-                clock_ahead_ms: if own { Some(0) } else { self.core().clock.ahead_ms(number) },
+                clock_ahead_ms: if own {
+                    Some(0)
+                } else {
+                    self.core().clock.ahead_ms(number)
+                },
             }
         };
         topology.members.keys().copied().map(load_of).collect()

@@ -32,11 +32,11 @@ const EXPIRY_DAYS: u64 = 14;
 const MEMORY_LOW_PERCENT: u64 = 80;
 
 /// The texts of the problems with which a member stores no writes. Gossip carries only the texts.
-const DISK_FULL: &str = "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
+const DISK_FULL: &str =
+    "the disk is full: reads and deletes work, writes fail. Free some space, or add more";
 const MEMORY_FULL: &str =
     "the memory is full: reads and deletes work, writes fail. Delete keys, or raise memory_bytes";
-const DISK_FAILING: &str =
-    "the disk has failed: this node stores no more data. Check the disk, then restart or replace the node";
+const DISK_FAILING: &str = "the disk has failed: this node stores no more data. Check the disk, then restart or replace the node";
 
 /// Whether a member with this problem refuses writes.
 pub(super) fn refuses_writes(problem: &str) -> bool {
@@ -122,7 +122,10 @@ impl ProblemKind {
 
     /// Whether it is a problem of the whole cluster. Each member detects it, so none reports it for others.
     pub(super) fn is_common(self) -> bool {
-        matches!(self, Self::ReplicasMissing | Self::DataLost | Self::RestoreUnfinished)
+        matches!(
+            self,
+            Self::ReplicasMissing | Self::DataLost | Self::RestoreUnfinished
+        )
     }
 }
 
@@ -168,11 +171,14 @@ impl ProblemMonitor {
         let mut found = Problems::new();
         let stats = self.engine.stats();
         if stats.is_full {
-            let text = if stats.memory_percent >= Some(100) { MEMORY_FULL } else { DISK_FULL };
+            let text = if stats.memory_percent >= Some(100) {
+                MEMORY_FULL
+            } else {
+                DISK_FULL
+            };
             found.insert(ProblemKind::DiskFull, text.to_owned());
         } else if stats.memory_percent >= Some(MEMORY_LOW_PERCENT) {
-            let text =
-                "the memory is nearly full, and writes will fail soon: delete keys, or raise memory_bytes";
+            let text = "the memory is nearly full, and writes will fail soon: delete keys, or raise memory_bytes";
             found.insert(ProblemKind::MemoryLow, text.to_owned());
         }
         if stats.is_failing {
@@ -190,9 +196,16 @@ impl ProblemMonitor {
             if let Some(text) = self.unreachable_member(&topology) {
                 found.insert(ProblemKind::MemberUnreachable, text);
             }
-            let lag = self.serving.get().map(|serving| serving.strong.maintenance.lag()).unwrap_or_default();
-            let hints =
-                self.serving.get().map(|serving| serving.eventual.behind(&topology)).unwrap_or_default();
+            let lag = self
+                .serving
+                .get()
+                .map(|serving| serving.strong.maintenance.lag())
+                .unwrap_or_default();
+            let hints = self
+                .serving
+                .get()
+                .map(|serving| serving.eventual.behind(&topology))
+                .unwrap_or_default();
             if let Some(text) = lag_text(&lag, &hints, self.time_left(lag.bytes), &topology) {
                 found.insert(ProblemKind::ReplicasBehind, text);
             }
@@ -204,7 +217,11 @@ impl ProblemMonitor {
         if let Some(text) = self.certificate_problem() {
             found.insert(ProblemKind::CertificateExpires, text);
         }
-        if self.engine.get(&meta_key(DAMAGE_UNREPAIRED)).is_ok_and(|found| found.is_some()) {
+        if self
+            .engine
+            .get(&meta_key(DAMAGE_UNREPAIRED))
+            .is_ok_and(|found| found.is_some())
+        {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
                 Check the disk, restore them with \"ringkeep restore --merge\", then run \"ringkeep repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
@@ -251,15 +268,24 @@ impl ProblemMonitor {
         }
         let (most, began) = (*copying)?;
         let elapsed_ms = u64::try_from(now.saturating_duration_since(began).as_millis()).ok()?;
-        elapsed_ms.saturating_mul(bytes).checked_div(most - bytes).map(Duration::from_millis)
+        elapsed_ms
+            .saturating_mul(bytes)
+            .checked_div(most - bytes)
+            .map(Duration::from_millis)
     }
 
     /// Adds the problems of the whole cluster.
     fn add_common(&self, topology: &Topology, found: &mut Problems) {
-        let mut recovering = self.serving.get().map(Serving::recovering).unwrap_or_default();
+        let mut recovering = self
+            .serving
+            .get()
+            .map(Serving::recovering)
+            .unwrap_or_default();
         let down = self.peers.down();
         self.topology.with_members(|members| {
-            let others = members.states().filter(|state| !down.contains(&state.number));
+            let others = members
+                .states()
+                .filter(|state| !down.contains(&state.number));
             recovering.extend(others.flat_map(|state| &state.recovering));
         });
         let short = partitions_short(topology).max(recovering.len());
@@ -311,11 +337,13 @@ impl ProblemMonitor {
         for (kind, text) in now.iter().filter(|(kind, _)| !before.contains_key(kind)) {
             tracing::warn!(target: "ringkeep::problems", problem = kind.name(), "{text}");
             let detail = format!("{}: {text}", kind.name());
-            self.events.publish(self.env.unix_ms(), EventKind::ProblemBegan, me, detail);
+            self.events
+                .publish(self.env.unix_ms(), EventKind::ProblemBegan, me, detail);
         }
         for kind in before.keys().filter(|kind| !now.contains_key(kind)) {
             tracing::info!(target: "ringkeep::problems", problem = kind.name(), "problem solved");
-            self.events.publish(self.env.unix_ms(), EventKind::ProblemEnded, me, kind.name());
+            self.events
+                .publish(self.env.unix_ms(), EventKind::ProblemEnded, me, kind.name());
         }
     }
 }
@@ -334,7 +362,10 @@ fn lag_text(
     topology: &Topology,
 ) -> Option<String> {
     let name = |number| {
-        let id = topology.members.get(number).map_or("", |member| member.id.as_str());
+        let id = topology
+            .members
+            .get(number)
+            .map_or("", |member| member.id.as_str());
         format!("{id} (n{number})")
     };
     let mut places = Vec::new();
@@ -353,10 +384,15 @@ fn lag_text(
     let estimate = match (lag.bytes / 1_000_000, time_left) {
         (0, _) => String::new(),
         (megabytes, None) => format!("; about {megabytes} MB are left to copy"),
-        (megabytes, Some(time)) => format!("; about {megabytes} MB and {} s are left", time.as_secs() + 1),
+        (megabytes, Some(time)) => format!(
+            "; about {megabytes} MB and {} s are left",
+            time.as_secs() + 1
+        ),
     };
     let places = places.join(", ");
-    Some(format!("replicas are behind: {places}{estimate}. Run \"ringkeep wait\" before you stop a node"))
+    Some(format!(
+        "replicas are behind: {places}{estimate}. Run \"ringkeep wait\" before you stop a node"
+    ))
 }
 
 /// Counts partitions that gain owners in a move and do not have them yet.

@@ -56,12 +56,17 @@ impl Health {
 
     /// Says why this node is not ready.
     pub(crate) fn unready(&self) -> String {
-        self.check_ready().map_or_else(|error| error.message().to_owned(), |()| self.unready.lock().clone())
+        self.check_ready().map_or_else(
+            |error| error.message().to_owned(),
+            |()| self.unready.lock().clone(),
+        )
     }
 
     /// The amount of unfinished background work.
     pub(crate) fn unsettled(&self) -> usize {
-        engines(&self.context.serving).map(|engine| engine.unsettled()).sum()
+        engines(&self.context.serving)
+            .map(|engine| engine.unsettled())
+            .sum()
     }
 
     pub(crate) fn status(&self) -> Status {
@@ -80,24 +85,47 @@ impl Health {
                 };
             }
         };
-        let members: Vec<MemberInfo> =
-            topology.members.keys().map(|number| self.member_info(&topology, *number)).collect();
-        let reachable =
-            members.iter().filter(|member| matches!(member.state.as_str(), "up" | "suspect" | "leaving"));
+        let members: Vec<MemberInfo> = topology
+            .members
+            .keys()
+            .map(|number| self.member_info(&topology, *number))
+            .collect();
+        let reachable = members
+            .iter()
+            .filter(|member| matches!(member.state.as_str(), "up" | "suspect" | "leaving"));
         let reachable: Vec<_> = reachable.map(|member| NodeNumber(member.number)).collect();
-        let me = self.context.serving.get().map(|serving| serving.number).unwrap_or_default();
+        let me = self
+            .context
+            .serving
+            .get()
+            .map(|serving| serving.number)
+            .unwrap_or_default();
         let read = |members: &mut Members| {
-            let states = members.states().map(|state| (state.number, state.recovering.clone()));
+            let states = members
+                .states()
+                .map(|state| (state.number, state.recovering.clone()));
             states.collect_map()
         };
         let mut recovering = self.topology.with_members(read).unwrap_or_default();
-        recovering.insert(me, self.context.serving.get().map(Serving::recovering).unwrap_or_default());
-        let is_sure =
-            |node, partition| recovering.get(&node).is_none_or(|partitions| !partitions.contains(&partition));
+        recovering.insert(
+            me,
+            self.context
+                .serving
+                .get()
+                .map(Serving::recovering)
+                .unwrap_or_default(),
+        );
+        let is_sure = |node, partition| {
+            recovering
+                .get(&node)
+                .is_none_or(|partitions| !partitions.contains(&partition))
+        };
         let partitions_available =
             partitions_available(&topology, me, &reachable, &is_sure, &self.refusing());
         let available = partitions_available == topology.partitions;
-        let all_up = members.iter().all(|member| matches!(member.state.as_str(), "up" | "leaving"));
+        let all_up = members
+            .iter()
+            .all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
         notes.extend(shortage_note(&topology, &reachable, &self.context.settings));
         let moving = topology.moving();
@@ -106,27 +134,50 @@ impl Health {
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
-        notes.splice(..0, absence_notes(&topology, &members, partitions_available, &self.context.settings));
+        notes.splice(
+            ..0,
+            absence_notes(
+                &topology,
+                &members,
+                partitions_available,
+                &self.context.settings,
+            ),
+        );
         if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
             notes.push(format!("{moving} partitions still have to move to their new owners: \"ringkeep wait\" returns when they have"));
         }
         for (number, departure) in &topology.departing {
-            let id = topology.members.get(number).map(|member| member.id.as_str()).unwrap_or_default();
+            let id = topology
+                .members
+                .get(number)
+                .map(|member| member.id.as_str())
+                .unwrap_or_default();
             let what = match departure {
                 Departure::Leaving => "is leaving",
                 Departure::Removed => "was removed",
             };
-            notes.push(format!("{id} (n{number}) {what}: {moving} partitions still have to move"));
+            notes.push(format!(
+                "{id} (n{number}) {what}: {moving} partitions still have to move"
+            ));
         }
         for (number, to) in &topology.relocating {
-            let id = topology.members.get(number).map(|member| member.id.as_str()).unwrap_or_default();
-            notes.push(format!("{id} (n{number}) is moving to {to}: {moving} partitions still have to move"));
+            let id = topology
+                .members
+                .get(number)
+                .map(|member| member.id.as_str())
+                .unwrap_or_default();
+            notes.push(format!(
+                "{id} (n{number}) is moving to {to}: {moving} partitions still have to move"
+            ));
         }
         notes.extend(version_note(&topology));
         notes.extend(self.collection_notes(&topology));
         notes.extend(pair_note(&topology));
         notes.extend(probation_notes(&topology));
-        notes.extend(handover_note(self.arrival.handover_time(), &self.context.settings));
+        notes.extend(handover_note(
+            self.arrival.handover_time(),
+            &self.context.settings,
+        ));
         notes.extend(machine_note(&topology));
         Status {
             health: health.to_owned(),
@@ -142,13 +193,17 @@ impl Health {
 
     /// Tells the application of an ephemeral node when further owners have fallen silent, and what follows from it.
     pub(crate) fn announce_losses(&self) {
-        let Some(topology) = self.topology.current() else { return };
+        let Some(topology) = self.topology.current() else {
+            return;
+        };
         if !self.context.settings.ephemeral || self.topology.standing.has_left() {
             return;
         }
         let mut missed = self.topology.missed();
         missed.retain(|node, time| {
-            *time >= SILENCE_ANNOUNCED && !topology.is_on_probation(*node) && !topology.is_removed(*node)
+            *time >= SILENCE_ANNOUNCED
+                && !topology.is_on_probation(*node)
+                && !topology.is_removed(*node)
         });
         let silent: BTreeSet<_> = missed.into_keys().collect();
         let announced = std::mem::replace(&mut *self.announced.lock(), silent.clone());
@@ -156,20 +211,33 @@ impl Health {
             return;
         }
         let me = self.topology.number().unwrap_or_default();
-        let mut members: Vec<_> =
-            topology.members.keys().map(|node| self.member_info(&topology, *node)).collect();
+        let mut members: Vec<_> = topology
+            .members
+            .keys()
+            .map(|node| self.member_info(&topology, *node))
+            .collect();
         // Without a majority, a member may never count as down.
-        for member in members.iter_mut().filter(|member| silent.contains(&NodeNumber(member.number))) {
+        for member in members
+            .iter_mut()
+            .filter(|member| silent.contains(&NodeNumber(member.number)))
+        {
             "down".clone_into(&mut member.state);
         }
-        let reachable: Vec<_> =
-            topology.members.keys().copied().filter(|node| !silent.contains(node)).collect();
+        let reachable: Vec<_> = topology
+            .members
+            .keys()
+            .copied()
+            .filter(|node| !silent.contains(node))
+            .collect();
         let available = partitions_available(&topology, me, &reachable, &|_, _| true, &[]);
-        let notes = absence_notes(&topology, &members, available, &self.context.settings).join(". ");
+        let notes =
+            absence_notes(&topology, &members, available, &self.context.settings).join(". ");
         if available < topology.partitions {
             notice::error(&format!("the majority is lost: {notes}"));
         } else {
-            notice::warn(&format!("a member has vanished without a handover: {notes}"));
+            notice::warn(&format!(
+                "a member has vanished without a handover: {notes}"
+            ));
         }
     }
 
@@ -178,12 +246,17 @@ impl Health {
         let me = self.topology.number();
         let read = |members: &mut Members| {
             let others = members.states().filter(|state| Some(state.number) != me);
-            let refusing = others.filter(|state| state.problems.iter().any(|text| refuses_writes(text)));
+            let refusing =
+                others.filter(|state| state.problems.iter().any(|text| refuses_writes(text)));
             refusing.map(|state| state.number).collect::<Vec<_>>()
         };
         let mut refusing = self.topology.with_members(read).unwrap_or_default();
         if let Some(me) = me
-            && self.problems.current().keys().any(|kind| kind.keeps_from_serving())
+            && self
+                .problems
+                .current()
+                .keys()
+                .any(|kind| kind.keeps_from_serving())
         {
             refusing.push(me);
         }
@@ -199,13 +272,18 @@ impl Health {
             .map(|serving| serving.eventual.collector.waits_for())
             .unwrap_or_default();
         let note = |(number, partitions): (NodeNumber, u32)| {
-            let id = topology.members.get(&number).map_or("", |member| member.id.as_str());
+            let id = topology
+                .members
+                .get(&number)
+                .map_or("", |member| member.id.as_str());
             format!(
                 "deleted keys still use disk space in {partitions} partitions: they are removed once {id} \
                 (n{number}) is back"
             )
         };
-        let stays = |(node, _): &(NodeNumber, u32)| !topology.is_removed(*node) && !topology.is_former(*node);
+        let stays = |(node, _): &(NodeNumber, u32)| {
+            !topology.is_removed(*node) && !topology.is_former(*node)
+        };
         waits_for.into_iter().filter(stays).map(note).collect()
     }
 
@@ -214,17 +292,25 @@ impl Health {
         let mut problems: BTreeMap<u32, Vec<String>> = self
             .topology
             .with_members(|members| {
-                members.states().map(|state| (state.number.0, state.problems.clone())).collect_map()
+                members
+                    .states()
+                    .map(|state| (state.number.0, state.problems.clone()))
+                    .collect_map()
             })
             .unwrap_or_default();
         let own = self.problems.current();
-        let mut notes: Vec<String> =
-            own.iter().filter(|(kind, _)| kind.is_common()).map(|(_, text)| text.clone()).collect();
+        let mut notes: Vec<String> = own
+            .iter()
+            .filter(|(kind, _)| kind.is_common())
+            .map(|(_, text)| text.clone())
+            .collect();
         if let Some(me) = self.topology.number() {
             problems.insert(me.0, shared_problems(own));
         }
         for member in members.iter().filter(|member| member.state != "down") {
-            let Some(texts) = problems.get(&member.number) else { continue };
+            let Some(texts) = problems.get(&member.number) else {
+                continue;
+            };
             for text in texts {
                 notes.push(format!("{}: {text}", member.id));
             }
@@ -237,26 +323,42 @@ impl Health {
     /// # Errors
     /// `QuorumUnavailable`, `StorageFull` or `Io` with the reason.
     pub(crate) fn check_ready(&self) -> Result<()> {
-        if let Some((kind, text)) =
-            self.problems.current().into_iter().find(|(kind, _)| kind.keeps_from_serving())
+        if let Some((kind, text)) = self
+            .problems
+            .current()
+            .into_iter()
+            .find(|(kind, _)| kind.keeps_from_serving())
         {
-            let error = if kind == ProblemKind::DiskFull { ErrorKind::StorageFull } else { ErrorKind::Io };
+            let error = if kind == ProblemKind::DiskFull {
+                ErrorKind::StorageFull
+            } else {
+                ErrorKind::Io
+            };
             return Err(Error::new(error, text));
         }
         if self.context.serving.get().is_none() || self.topology.standing.has_left() {
-            return Err(Error::new(ErrorKind::QuorumUnavailable, self.membership_obstacle()));
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                self.membership_obstacle(),
+            ));
         }
         let status = self.status();
         let is_up = |number: NodeNumber| {
-            status
-                .members
-                .iter()
-                .any(|member| member.number == number.0 && matches!(&*member.state, "up" | "leaving"))
+            status.members.iter().any(|member| {
+                member.number == number.0 && matches!(&*member.state, "up" | "leaving")
+            })
         };
-        let voters = self.topology.current().map(|topology| topology.voters.clone()).unwrap_or_default();
+        let voters = self
+            .topology
+            .current()
+            .map(|topology| topology.voters.clone())
+            .unwrap_or_default();
         let reached = voters.iter().filter(|voter| is_up(**voter)).count();
         let text = if !status.available {
-            format!("{} of {} partitions have a quorum", status.partitions_available, status.partitions)
+            format!(
+                "{} of {} partitions have a quorum",
+                status.partitions_available, status.partitions
+            )
         } else if reached < majority(voters.len()) {
             format!(
                 "only {reached} of {} voters can be reached: members and buckets cannot be changed",
@@ -285,7 +387,9 @@ impl Health {
 
     /// Whether the topology has this node's capabilities. Until then, a later epoch may need one that it lacks.
     fn is_accepted(&self) -> bool {
-        let Some(topology) = self.topology.current() else { return false };
+        let Some(topology) = self.topology.current() else {
+            return false;
+        };
         let capabilities = crate::features::capabilities(&self.context.env);
         let me = topology.member_with_id(&self.context.identity.id);
         me.is_none_or(|me| me.capabilities == capabilities)
@@ -319,25 +423,40 @@ impl Health {
     /// The release that a member runs. Empty if unknown.
     fn release_of(&self, number: NodeNumber) -> String {
         let read = |members: &mut Members| members.state(number).map(|state| state.release.clone());
-        self.topology.with_members(read).flatten().unwrap_or_default()
+        self.topology
+            .with_members(read)
+            .flatten()
+            .unwrap_or_default()
     }
 
     fn member_info(&self, topology: &Topology, number: NodeNumber) -> MemberInfo {
         let member = topology.members.get(&number);
-        let me = self.context.serving.get().is_some_and(|serving| serving.number == number);
+        let me = self
+            .context
+            .serving
+            .get()
+            .is_some_and(|serving| serving.number == number);
         MemberInfo {
             id: member.map(|member| member.id.clone()).unwrap_or_default(),
             number: number.0,
             address: if me {
                 self.context.address.get().cloned().unwrap_or_default()
             } else {
-                self.context.peers.address(number).map(|address| address.to_string()).unwrap_or_default()
+                self.context
+                    .peers
+                    .address(number)
+                    .map(|address| address.to_string())
+                    .unwrap_or_default()
             },
-            location: member.map(|member| member.location.as_str().to_owned()).unwrap_or_default(),
+            location: member
+                .map(|member| member.location.as_str().to_owned())
+                .unwrap_or_default(),
             state: match topology.departing.get(&number) {
                 Some(Departure::Removed) => "down".to_owned(),
                 // A member that fails while it leaves is down.
-                Some(Departure::Leaving) if self.topology.state_of(number) != "down" => "leaving".to_owned(),
+                Some(Departure::Leaving) if self.topology.state_of(number) != "down" => {
+                    "leaving".to_owned()
+                }
                 _ => self.topology.state_of(number).to_owned(),
             },
             owns: topology.share(number),
@@ -346,7 +465,11 @@ impl Health {
                 .serving
                 .get()
                 .map_or(0, |serving| serving.eventual.pending_for(number)),
-            version: if me { RELEASE.to_owned() } else { self.release_of(number) },
+            version: if me {
+                RELEASE.to_owned()
+            } else {
+                self.release_of(number)
+            },
         }
     }
 }
@@ -354,18 +477,25 @@ impl Health {
 /// Names the members that an upgrade still waits for.
 fn version_note(topology: &Topology) -> Option<String> {
     let behind = topology.held_back_by();
-    let names: Vec<String> =
-        behind.iter().map(|member| format!("{} (n{})", member.id, member.number)).collect();
+    let names: Vec<String> = behind
+        .iter()
+        .map(|member| format!("{} (n{})", member.id, member.number))
+        .collect();
     let version = topology.version;
-    (!names.is_empty())
-        .then(|| format!("version {version} stays in use until these are upgraded: {}", names.join(", ")))
+    (!names.is_empty()).then(|| {
+        format!(
+            "version {version} stays in use until these are upgraded: {}",
+            names.join(", ")
+        )
+    })
 }
 
 /// Warns about a cluster of two members: a majority of two replicas is both.
 fn pair_note(topology: &Topology) -> Option<String> {
     let needs_both = |bucket: &BucketSettings| bucket.kind == Kind::Strong && bucket.n.total() > 1;
     (topology.members.len() == 2 && topology.buckets.values().any(needs_both)).then(|| {
-        "with two replicas, strong buckets stop while either member is down: add a third member".to_owned()
+        "with two replicas, strong buckets stop while either member is down: add a third member"
+            .to_owned()
     })
 }
 
@@ -379,14 +509,23 @@ mod tests {
     #[test]
     fn two_members_are_warned_that_strong_buckets_need_both() {
         let is_warned = |members: usize, bucket: BucketSettings| {
-            let members = (0..members).map(|number| Member::named(format!("node{number}"))).collect();
-            pair_note(&Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, false).unwrap())
-                .is_some()
+            let members = (0..members)
+                .map(|number| Member::named(format!("node{number}")))
+                .collect();
+            pair_note(
+                &Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, false).unwrap(),
+            )
+            .is_some()
         };
-        let strong =
-            |n| BucketSettings { kind: Kind::Strong, ..BucketSettings::named("default", Replicas::Count(n)) };
+        let strong = |n| BucketSettings {
+            kind: Kind::Strong,
+            ..BucketSettings::named("default", Replicas::Count(n))
+        };
         assert!(is_warned(2, strong(3)) && is_warned(2, strong(2)));
         assert!(!is_warned(1, strong(3)) && !is_warned(3, strong(3)) && !is_warned(2, strong(1)));
-        assert!(!is_warned(2, BucketSettings::eventual("default", Replicas::Count(3))));
+        assert!(!is_warned(
+            2,
+            BucketSettings::eventual("default", Replicas::Count(3))
+        ));
     }
 }

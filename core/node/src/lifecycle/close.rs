@@ -22,7 +22,11 @@ pub(crate) type LeaveUntil = Option<BoxFuture<'static, ()>>;
 
 impl NodeCore {
     /// Shuts down once, and returns the result to every caller. If it `leaves`, it hands over its data first.
-    pub(crate) async fn shut_down(self: Arc<Self>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
+    pub(crate) async fn shut_down(
+        self: Arc<Self>,
+        timeout: Duration,
+        leaves: LeaveUntil,
+    ) -> Result<()> {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
             let core = Arc::clone(&self);
@@ -77,7 +81,9 @@ impl Shutdown {
     async fn end(&self, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         let deadline = self.context.env.deadline(timeout);
         // Until the end, so that no other member takes this one for one that stays.
-        let _closing = leaves.is_some().then(|| self.topology.standing.announce_closing());
+        let _closing = leaves
+            .is_some()
+            .then(|| self.topology.standing.announce_closing());
         if let Some(until) = leaves.filter(|_| !self.gate.is_closed()) {
             tokio::select! {
                 biased;
@@ -104,7 +110,13 @@ impl Shutdown {
     }
 
     async fn leave_within(&self, time: Duration) {
-        match self.context.env.deadline(time).limit(self.departures.leave(&|_| {})).await {
+        match self
+            .context
+            .env
+            .deadline(time)
+            .limit(self.departures.leave(&|_| {}))
+            .await
+        {
             Ok(left) => self.departures.log_outcome(&left),
             Err(_) => self.departures.log_overdue(time),
         }
@@ -114,9 +126,19 @@ impl Shutdown {
     pub(crate) async fn retire(&self) {
         self.context.sessions.close();
         self.context.events.end();
-        let _answered = self.context.env.deadline(DRAIN_TIMEOUT).limit(self.answered()).await;
+        let _answered = self
+            .context
+            .env
+            .deadline(DRAIN_TIMEOUT)
+            .limit(self.answered())
+            .await;
         self.stop();
-        let _ended = self.context.env.deadline(DRAIN_TIMEOUT).limit(self.context.env.drained()).await;
+        let _ended = self
+            .context
+            .env
+            .deadline(DRAIN_TIMEOUT)
+            .limit(self.context.env.drained())
+            .await;
     }
 
     /// Stops all tasks, without a flush or a graceful disconnect.

@@ -100,8 +100,12 @@ impl ShutdownGate {
     /// with `reason`.
     pub(crate) fn fence(&self, reason: &Error) {
         if self.stop(reason.clone()) {
-            tracing::error!(reason = reason.message(), "the cluster rejects this node: it stops");
-            self.rejections.report("identity_taken", self.topology.number(), reason.message());
+            tracing::error!(
+                reason = reason.message(),
+                "the cluster rejects this node: it stops"
+            );
+            self.rejections
+                .report("identity_taken", self.topology.number(), reason.message());
         }
     }
 
@@ -115,7 +119,9 @@ impl ShutdownGate {
             (true, true) => standing.end_leave(),
             (true, false) => {
                 if !self.is_closed() {
-                    notice::warn("this node was removed from the cluster: it joins again as a new member");
+                    notice::warn(
+                        "this node was removed from the cluster: it joins again as a new member",
+                    );
                 }
                 return self.supersede();
             }
@@ -139,7 +145,9 @@ impl ShutdownGate {
     }
 
     pub(crate) async fn superseded(&self) {
-        self.superseded.wait(|superseded| superseded.then_some(())).await;
+        self.superseded
+            .wait(|superseded| superseded.then_some(()))
+            .await;
     }
 
     /// Returns false if the node had been stopped before.
@@ -180,7 +188,9 @@ impl ShutdownGate {
 
 impl Drop for OperationGuard<'_> {
     fn drop(&mut self) {
-        if self.0.under_way.fetch_sub(1, Ordering::AcqRel) == 1 && self.0.closed.load(Ordering::Acquire) {
+        if self.0.under_way.fetch_sub(1, Ordering::AcqRel) == 1
+            && self.0.closed.load(Ordering::Acquire)
+        {
             self.0.left.notify_waiters();
         }
     }

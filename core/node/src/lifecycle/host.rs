@@ -43,7 +43,11 @@ impl Host {
         }
         let clock = TrustedClock::new(&env);
         // Without a port there are never peers to compare the clock with.
-        let env = if settings.listen.is_some() { env.with_wall(Arc::clone(&clock) as _) } else { env };
+        let env = if settings.listen.is_some() {
+            env.with_wall(Arc::clone(&clock) as _)
+        } else {
+            env
+        };
         let mut listener = None;
         let mut address = None;
         if let Some(listen) = &settings.listen {
@@ -55,7 +59,8 @@ impl Host {
                 (Some(address), _) => Some(address.clone()),
                 (None, None) => Some(bound),
                 (None, Some(bound)) => {
-                    let deadline = env.deadline(Duration::from_millis(settings.timeouts.connect_ms));
+                    let deadline =
+                        env.deadline(Duration::from_millis(settings.timeouts.connect_ms));
                     // As `advertise`, it finds this node in a list that names each member.
                     settings.advertise =
                         own_address(transport.as_ref(), bound, &settings.seeds, deadline).await;
@@ -66,21 +71,41 @@ impl Host {
         let address = Arc::new(address.map_or_else(OnceLock::new, OnceLock::from));
         let accounts = Accounts::new(&env, &settings);
         let bound = listener.as_ref().map(|port| port.address());
-        Ok((Self { env, settings, transport, clock, accounts, address, bound }, listener))
+        Ok((
+            Self {
+                env,
+                settings,
+                transport,
+                clock,
+                accounts,
+                address,
+                bound,
+            },
+            listener,
+        ))
     }
 
     /// Opens the same port for the next incarnation.
     pub(crate) async fn listen_again(&self) -> Result<Option<Box<dyn Listener>>> {
-        let Some(bound) = &self.bound else { return Ok(None) };
+        let Some(bound) = &self.bound else {
+            return Ok(None);
+        };
         self.transport.listen(bound).await.map(Some)
     }
 
     /// Looks for this node's address until it has one.
     pub(super) async fn find_address(self, peers: Arc<Peers>) {
-        let Some(bound) = self.bound.as_deref().and_then(on_all_addresses) else { return };
+        let Some(bound) = self.bound.as_deref().and_then(on_all_addresses) else {
+            return;
+        };
         while self.address.get().is_none() {
             let mut others = self.settings.seeds.clone();
-            others.extend(peers.addresses().into_iter().map(|(_, address)| address.to_string()));
+            others.extend(
+                peers
+                    .addresses()
+                    .into_iter()
+                    .map(|(_, address)| address.to_string()),
+            );
             let deadline = self.env.deadline(self.settings.timeout());
             match own_address(self.transport.as_ref(), bound, &others, deadline).await {
                 Some(address) => drop(self.address.set(address)),
@@ -91,5 +116,8 @@ impl Host {
 }
 
 fn on_all_addresses(bound: &str) -> Option<SocketAddr> {
-    bound.parse().ok().filter(|bound: &SocketAddr| bound.ip().is_unspecified())
+    bound
+        .parse()
+        .ok()
+        .filter(|bound: &SocketAddr| bound.ip().is_unspecified())
 }

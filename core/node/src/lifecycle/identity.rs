@@ -33,7 +33,11 @@ impl Identity {
     ///
     /// # Errors
     /// `Corruption` if a stored entry is malformed, and errors of the engine.
-    pub(crate) async fn start(engine: &dyn Engine, env: &Env, incarnation: &Incarnation) -> Result<Self> {
+    pub(crate) async fn start(
+        engine: &dyn Engine,
+        env: &Env,
+        incarnation: &Incarnation,
+    ) -> Result<Self> {
         let id = match engine.get(&meta_key(ID))? {
             Some(bytes) => String::from_utf8(bytes.to_vec())
                 .map_err(|_| Error::corrupt("the node's id in the data directory is not text"))?,
@@ -44,21 +48,33 @@ impl Identity {
         };
         let last = match engine.get(&meta_key(START))? {
             Some(bytes) => u64::from_be_bytes(bytes.as_ref().try_into().map_err(|_| {
-                Error::corrupt(format!("the start number has {} bytes instead of 8", bytes.len()))
+                Error::corrupt(format!(
+                    "the start number has {} bytes instead of 8",
+                    bytes.len()
+                ))
             })?),
             None => 0,
         };
         let start = last + 1;
         let mut batch = Batch::new();
         batch.put(meta_key(ID), Bytes::copy_from_slice(id.as_bytes()));
-        batch.put(meta_key(START), Bytes::copy_from_slice(&start.to_be_bytes()));
+        batch.put(
+            meta_key(START),
+            Bytes::copy_from_slice(&start.to_be_bytes()),
+        );
         let lsn = engine.apply(batch)?;
         engine.synced(lsn).await?;
-        Ok(Self { id, start, nonce: env.random() })
+        Ok(Self {
+            id,
+            start,
+            nonce: env.random(),
+        })
     }
 }
 
 fn draw_id(env: &Env) -> String {
     let letter = || usize::try_from(env.random_below(LETTERS.len() as u64)).unwrap_or(0);
-    (0..ID_LETTERS).filter_map(|_| LETTERS.get(letter()).map(|byte| char::from(*byte))).collect()
+    (0..ID_LETTERS)
+        .filter_map(|_| LETTERS.get(letter()).map(|byte| char::from(*byte)))
+        .collect()
 }

@@ -15,8 +15,8 @@ use crate::ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::requests::Service;
 use crate::topology::{
-    AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos, Routing,
-    first_topology, founders, is_ephemeral, member,
+    AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
+    Routing, first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts};
 use ringkeep_base::AccessLevel;
@@ -43,13 +43,29 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     settings.validate()?;
     let settings = settings.sized_for_machine();
     let engine = engine(&settings, &env)?;
-    let tls = ringkeep_wire::certificates(&settings.tls, settings.secret.as_ref(), AccessLevel::Member)?;
-    let transport = TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&tls)?;
+    let tls =
+        ringkeep_wire::certificates(&settings.tls, settings.secret.as_ref(), AccessLevel::Member)?;
+    let transport =
+        TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&tls)?;
     // `ringkeep leave --path` finds the node there.
-    let socket = settings.path.as_deref().filter(|_| settings.ephemeral).map(socket_in).transpose()?;
-    let node = open_with(NodeParts { settings, env, engine, transport: Arc::new(transport) }).await?;
+    let socket = settings
+        .path
+        .as_deref()
+        .filter(|_| settings.ephemeral)
+        .map(socket_in)
+        .transpose()?;
+    let node = open_with(NodeParts {
+        settings,
+        env,
+        engine,
+        transport: Arc::new(transport),
+    })
+    .await?;
     if let Some(socket) = socket {
-        node.incarnations.serve_at_socket(&socket).await.inspect_err(|_| node.kill())?;
+        node.incarnations
+            .serve_at_socket(&socket)
+            .await
+            .inspect_err(|_| node.kill())?;
     }
     Ok(node)
 }
@@ -57,7 +73,10 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
 /// Opens the engine: on disk if the settings have a path, else in memory.
 pub(crate) fn engine(settings: &Settings, env: &Env) -> Result<Arc<dyn Engine>> {
     Ok(match &settings.path {
-        Some(path) => Arc::new(DiskEngine::open(path, DiskSettings::new(settings, env.boot()))?),
+        Some(path) => Arc::new(DiskEngine::open(
+            path,
+            DiskSettings::new(settings, env.boot()),
+        )?),
         None => {
             let disk = MemoryDisk::faithful().limited_to(settings.memory().data);
             Arc::new(MemoryEngine::open(&disk, settings.durability)?)
@@ -81,7 +100,12 @@ pub(crate) fn refuse_servers(settings: &Settings) -> Result<()> {
 }
 
 pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
-    let NodeParts { settings, env, engine, transport } = parts;
+    let NodeParts {
+        settings,
+        env,
+        engine,
+        transport,
+    } = parts;
     settings.validate()?;
     refuse_servers(&settings)?;
     if settings.attach {
@@ -96,12 +120,23 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
     let incarnations = opened.await.inspect_err(|_| drop(engine.close()))?;
     let host = &incarnations.host;
     let driver = if host.settings.ephemeral {
-        Driver::new(host.env.clone(), host.settings.clone(), Target::Changing(Arc::clone(&incarnations) as _))
+        Driver::new(
+            host.env.clone(),
+            host.settings.clone(),
+            Target::Changing(Arc::clone(&incarnations) as _),
+        )
     } else {
         let core = incarnations.current();
-        Driver::new(core.env.clone(), Settings::clone(&core.settings), Target::Fixed(core))
+        Driver::new(
+            core.env.clone(),
+            Settings::clone(&core.settings),
+            Target::Fixed(core),
+        )
     };
-    Ok(Node { store: Store::over(driver, Defaults::default()), incarnations })
+    Ok(Node {
+        store: Store::over(driver, Defaults::default()),
+        incarnations,
+    })
 }
 
 /// Starts one incarnation of a node.
@@ -112,12 +147,22 @@ pub(crate) async fn start(
     listener: Option<Box<dyn Listener>>,
     incarnation: Incarnation,
 ) -> Result<Arc<NodeCore>> {
-    let env = if settings.ephemeral { host.env.child() } else { host.env.clone() };
+    let env = if settings.ephemeral {
+        host.env.child()
+    } else {
+        host.env.clone()
+    };
     let started = async {
         let loaded = load(host, env.clone(), &engine, incarnation).await?;
         let tokens = Tokens::of(&settings.tls)?.map(Arc::new);
         let core = Arc::new_cyclic(|weak| {
-            compose(weak, host, loaded.context(weak, host, settings, engine), loaded, tokens)
+            compose(
+                weak,
+                host,
+                loaded.context(weak, host, settings, engine),
+                loaded,
+                tokens,
+            )
         });
         core.start(host, listener).await.map(|()| core)
     };
@@ -138,7 +183,12 @@ struct Loaded {
     topology: Option<Topology>,
 }
 
-async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Incarnation) -> Result<Loaded> {
+async fn load(
+    host: &Host,
+    env: Env,
+    engine: &Arc<dyn Engine>,
+    incarnation: Incarnation,
+) -> Result<Loaded> {
     let issued = Lease::load(engine.as_ref())?;
     let settings = &host.settings;
     let trusted = Arc::clone(&host.clock);
@@ -146,7 +196,12 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     let hlc = Arc::new(Hlc::above(issued));
     hlc.absorb(issued, env.reading());
     let ahead = Duration::from_millis(settings.storage.clock_lease_ms);
-    let lease = Arc::new(Lease::new(Arc::clone(engine), Arc::clone(&hlc), env.clone(), ahead));
+    let lease = Arc::new(Lease::new(
+        Arc::clone(engine),
+        Arc::clone(&hlc),
+        env.clone(),
+        ahead,
+    ));
     lease.extend(hlc.read(env.reading()).next()).await?;
     let identity = Identity::start(engine.as_ref(), &env, &incarnation).await?;
     let acceptor = AcceptorState::load(engine.as_ref())?;
@@ -156,9 +211,26 @@ async fn load(host: &Host, env: Env, engine: &Arc<dyn Engine>, incarnation: Inca
     let reports = Arc::clone(&rejections);
     let skew_ms_max = settings.limits.clock_skew_ms;
     let previous = Some(issued).filter(|_| has_peers && topology.is_some());
-    let clock =
-        Arc::new(NodeClock::new(env.clone(), Arc::clone(&hlc), trusted, reports, skew_ms_max, previous));
-    Ok(Loaded { env, identity, incarnation, hlc, lease, clock, events, rejections, acceptor, topology })
+    let clock = Arc::new(NodeClock::new(
+        env.clone(),
+        Arc::clone(&hlc),
+        trusted,
+        reports,
+        skew_ms_max,
+        previous,
+    ));
+    Ok(Loaded {
+        env,
+        identity,
+        incarnation,
+        hlc,
+        lease,
+        clock,
+        events,
+        rejections,
+        acceptor,
+        topology,
+    })
 }
 
 impl Loaded {
@@ -194,12 +266,23 @@ fn compose(
     loaded: Loaded,
     tokens: Option<Arc<Tokens>>,
 ) -> NodeCore {
-    let Loaded { hlc, lease, acceptor, topology, .. } = loaded;
+    let Loaded {
+        hlc,
+        lease,
+        acceptor,
+        topology,
+        ..
+    } = loaded;
     let topology = NodeTopology::new(&context, topology);
     topology.on_change(activation(weak.clone()));
     let problems = Arc::new(ProblemMonitor::new(&context, &topology));
     let handshakes = Arc::new(Handshakes::new(&context, &topology, &problems));
-    let paxos = Paxos::new(&context, &topology, founders(&context.settings).as_ref(), acceptor);
+    let paxos = Paxos::new(
+        &context,
+        &topology,
+        founders(&context.settings).as_ref(),
+        acceptor,
+    );
     let agreement = Agreement::new(&context, &topology, &paxos);
     let gate = ShutdownGate::new(&context, &topology);
     let joining = Joining::new(&context, &topology, &agreement, &paxos, &gate);
@@ -208,15 +291,26 @@ fn compose(
     context.engine.set_throttle(Arc::clone(&throttle));
     let settings = Arc::clone(&context.settings);
     let rejections = Arc::clone(&context.rejections);
-    let checks =
-        Arc::new(RequestChecks::new(settings, Arc::clone(&topology) as _, rejections, Arc::clone(&throttle)));
+    let checks = Arc::new(RequestChecks::new(
+        settings,
+        Arc::clone(&topology) as _,
+        rejections,
+        Arc::clone(&throttle),
+    ));
     let slow = Duration::from_millis(context.settings.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
     let departures = Departures::new(&context, &topology, &agreement, &moves, &gate);
     let arrival = Arrival::new(&context, &topology, &joining, &departures, &gate);
-    let administration =
-        Administration::new(&context, &topology, &agreement, &moves, &departures, &gate, &audit);
+    let administration = Administration::new(
+        &context,
+        &topology,
+        &agreement,
+        &moves,
+        &departures,
+        &gate,
+        &audit,
+    );
     NodeCore {
         health: Health::new(&context, &topology, &problems, &joining, &arrival),
         shutdown: Shutdown::new(&context, &topology, &gate, &departures),
@@ -259,9 +353,17 @@ fn compose(
 fn router(context: &NodeContext, topology: &Arc<NodeTopology>) -> Router {
     let settings = &context.settings;
     let source = Arc::new(Routing(Arc::clone(topology)));
-    let data_centre = Location::parse(&settings.location).ok().map(|l| l.data_centre().to_owned());
+    let data_centre = Location::parse(&settings.location)
+        .ok()
+        .map(|l| l.data_centre().to_owned());
     let peer_timeout = Duration::from_millis(settings.timeouts.peer_ms);
-    Router::new(context.env.clone(), Arc::clone(&context.peers), source, data_centre, peer_timeout)
+    Router::new(
+        context.env.clone(),
+        Arc::clone(&context.peers),
+        source,
+        data_centre,
+        peer_timeout,
+    )
 }
 
 /// Starts serving once the topology names this node.
@@ -279,22 +381,34 @@ fn activation(weak: Weak<NodeCore>) -> Activate {
 
 /// Creates the connections to other members: how this node introduces itself, which peers it rejects, and how
 /// it learns from failed requests.
-fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<dyn Transport>) -> Arc<Peers> {
+fn reach(
+    weak: &Weak<NodeCore>,
+    settings: &Settings,
+    env: &Env,
+    transport: Arc<dyn Transport>,
+) -> Arc<Peers> {
     let me = weak.clone();
-    let introduce: Introduce =
-        Arc::new(move || me.upgrade().map_or_else(|| Hello::client(0), |core| core.introduce()));
+    let introduce: Introduce = Arc::new(move || {
+        me.upgrade()
+            .map_or_else(|| Hello::client(0), |core| core.introduce())
+    });
     let me = weak.clone();
     // Not `Locked`: that kind means that a peer rejected this node, which would stop it.
     let foreign = |error: Error| Error::new(ErrorKind::Io, error.message().to_owned());
     let check: Check = Arc::new(move |hello| {
-        me.upgrade().map_or(Ok(()), |core| core.handshakes.check_hello(hello).map_err(foreign))
+        me.upgrade().map_or(Ok(()), |core| {
+            core.handshakes.check_hello(hello).map_err(foreign)
+        })
     });
     let pool = Pool::new(
         env.clone(),
         transport,
         introduce,
         check,
-        Some(Arc::new(Service { core: weak.clone(), accounts: None })),
+        Some(Arc::new(Service {
+            core: weak.clone(),
+            accounts: None,
+        })),
         ringkeep_wire::Limits::of(settings),
         Duration::from_millis(settings.timeouts.connect_ms),
     );
@@ -322,10 +436,19 @@ fn reach(weak: &Weak<NodeCore>, settings: &Settings, env: &Env, transport: Arc<d
 }
 
 impl NodeCore {
-    async fn start(self: &Arc<Self>, host: &Host, listener: Option<Box<dyn Listener>>) -> Result<()> {
+    async fn start(
+        self: &Arc<Self>,
+        host: &Host,
+        listener: Option<Box<dyn Listener>>,
+    ) -> Result<()> {
         if let Some(listener) = listener {
             let service = Service::of(self);
-            let listener = serve(&self.env, listener, service, ringkeep_wire::Limits::of(&self.settings));
+            let listener = serve(
+                &self.env,
+                listener,
+                service,
+                ringkeep_wire::Limits::of(&self.settings),
+            );
             self.shutdown.keep(listener);
         }
         self.env.spawn(Arc::clone(&self.lease).keep());
@@ -356,7 +479,8 @@ impl NodeCore {
             self.env.spawn(Arc::clone(&self.moves).run());
             self.env.spawn(Arc::clone(&self.departures).run());
             self.env.spawn(Arc::clone(self).hurry_handovers());
-            self.env.spawn(host.clone().find_address(Arc::clone(&self.peers)));
+            self.env
+                .spawn(host.clone().find_address(Arc::clone(&self.peers)));
         }
         if is_ephemeral(&self.settings) {
             self.env.spawn(Arc::clone(&self.arrival).run());
@@ -374,9 +498,16 @@ impl NodeCore {
         }
         // A newer topology must find the copies open, because it may have to mark them.
         let _turn = self.topology.confirming.lock().await;
-        let current = self.topology.current().filter(|_| self.serving.get().is_none());
-        let Some(topology) = current.as_deref() else { return Ok(()) };
-        let Some(member) = topology.member_with_id(&self.identity.id) else { return Ok(()) };
+        let current = self
+            .topology
+            .current()
+            .filter(|_| self.serving.get().is_none());
+        let Some(topology) = current.as_deref() else {
+            return Ok(());
+        };
+        let Some(member) = topology.member_with_id(&self.identity.id) else {
+            return Ok(());
+        };
         let serving = Serving::open(self, topology, member.number).await?;
         self.topology.meet(
             member.number,
@@ -391,10 +522,14 @@ impl NodeCore {
         let ephemeral = is_ephemeral(&self.settings);
         let capabilities = crate::features::capabilities(&self.env);
         if member.capabilities != capabilities {
-            self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), capabilities)));
+            self.env.spawn(
+                Arc::clone(&self.joining).tell(TopologyChange::Upgrade(id.clone(), capabilities)),
+            );
         }
         if topology.next().with_restart(id, ephemeral).is_some() {
-            self.env.spawn(Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)));
+            self.env.spawn(
+                Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)),
+            );
         } else if topology.departure(id) == Some(Departure::Leaving) {
             self.topology.standing.begin_leave();
         }
@@ -438,7 +573,11 @@ impl NodeCore {
         let number = self.serving.get().map(|serving| serving.number);
         Hello {
             versions: self.env.capabilities().versions,
-            role: if number.is_some() { Role::Member } else { Role::Joiner },
+            role: if number.is_some() {
+                Role::Member
+            } else {
+                Role::Joiner
+            },
             cluster: topology.as_ref().map(|topology| topology.cluster),
             number,
             start: self.identity.start,

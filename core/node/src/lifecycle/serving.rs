@@ -27,7 +27,11 @@ pub(crate) struct Serving {
 
 impl Serving {
     /// Opens and starts the engines of the member `number`.
-    pub(crate) async fn open(core: &NodeCore, topology: &Topology, number: NodeNumber) -> Result<Self> {
+    pub(crate) async fn open(
+        core: &NodeCore,
+        topology: &Topology,
+        number: NodeNumber,
+    ) -> Result<Self> {
         let strong = open_strong(core, number)?;
         let eventual = open_eventual(core, topology, number, Arc::clone(&strong)).await?;
         if core.engine.opening().may_have_forgotten() {
@@ -36,7 +40,12 @@ impl Serving {
             core.engine.synced(core.engine.apply(Batch::new())?).await?;
             core.engine.accept_opening()?;
         }
-        let serving = Self { number, since: core.env.now(), strong, eventual };
+        let serving = Self {
+            number,
+            since: core.env.now(),
+            strong,
+            eventual,
+        };
         for engine in serving.engines() {
             engine.start(&core.topology.watched());
         }
@@ -44,23 +53,32 @@ impl Serving {
     }
 
     pub(crate) fn engines(&self) -> [Arc<dyn BucketEngine>; 2] {
-        [Arc::clone(&self.strong) as _, Arc::clone(&self.eventual) as _]
+        [
+            Arc::clone(&self.strong) as _,
+            Arc::clone(&self.eventual) as _,
+        ]
     }
 
     /// Partitions whose replicas here may have lost writes, so that they do not count yet.
     pub(crate) fn recovering(&self) -> BTreeSet<PartitionId> {
-        self.engines().iter().flat_map(|engine| engine.recovering()).collect()
+        self.engines()
+            .iter()
+            .flat_map(|engine| engine.recovering())
+            .collect()
     }
 }
 
 /// The engines of a node: none until it is a member.
-pub(crate) fn engines(serving: &OnceLock<Serving>) -> impl Iterator<Item = Arc<dyn BucketEngine>> + use<> {
+pub(crate) fn engines(
+    serving: &OnceLock<Serving>,
+) -> impl Iterator<Item = Arc<dyn BucketEngine>> + use<> {
     serving.get().map(Serving::engines).into_iter().flatten()
 }
 
 fn open_strong(core: &NodeCore, number: NodeNumber) -> Result<Arc<Strong>> {
     // The uptime continues after a restart of the process, unless the machine has no clock or name for it.
-    let boot = Some(core.env.boot()).filter(|boot| !boot.is_empty() && core.env.wall().uptime().is_some());
+    let boot =
+        Some(core.env.boot()).filter(|boot| !boot.is_empty() && core.env.wall().uptime().is_some());
     let boot = boot.map_or_else(|| core.identity.nonce.to_string(), str::to_owned);
     let strong = StrongDeps {
         extension: crate::features::extension(&core.env),

@@ -38,7 +38,11 @@ fn without_buckets(mut reply: Kind) -> Kind {
 
 impl NodeCore {
     /// Answers one control message. An error travels inside a message, which preserves its kind.
-    pub(super) async fn answer_control(self: &Arc<Self>, bytes: Bytes, peer: &Connection) -> Result<Bytes> {
+    pub(super) async fn answer_control(
+        self: &Arc<Self>,
+        bytes: Bytes,
+        peer: &Connection,
+    ) -> Result<Bytes> {
         let hello = peer.hello();
         let from_member = hello.role != Role::Client;
         if !from_member {
@@ -53,14 +57,20 @@ impl NodeCore {
             fetch.wait_ms = 0;
         }
         // A former member gets answers to these, because they tell it that it is no longer a member.
-        if !matches!(kind, Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_)) {
+        if !matches!(
+            kind,
+            Kind::Join(_) | Kind::FetchTopology(_) | Kind::Status(_)
+        ) {
             self.handshakes.check_former(hello)?;
         }
         account::turn().await;
         account::work(CONTROL_WORK);
         let reply = match kind {
             Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
-                Err(Error::new(ErrorKind::Unauthorized, "only members may send this message"))
+                Err(Error::new(
+                    ErrorKind::Unauthorized,
+                    "only members may send this message",
+                ))
             }
             // Founders are not members yet. They agree on a decree that is named after their seed list.
             Kind::Prepare(_) | Kind::Accept(_) => self.paxos.answer(kind).await,
@@ -80,7 +90,13 @@ impl NodeCore {
                     reply = self.answer_inquiry(kind) => reply,
                 };
                 // The token may have been limited during the wait.
-                reply.map(|reply| if peer.sees_some_buckets() { without_buckets(reply) } else { reply })
+                reply.map(|reply| {
+                    if peer.sees_some_buckets() {
+                        without_buckets(reply)
+                    } else {
+                        reply
+                    }
+                })
             }
             Kind::StartJob(_) | Kind::JobStatus(_) | Kind::CancelJob(_) => {
                 self.administration.answer(kind, peer).await
@@ -88,12 +104,22 @@ impl NodeCore {
             Kind::SweepStatus(status) => self.administration.answer_sweep(status).await,
             _ => Err(Error::invalid("a reply where a request was expected")),
         };
-        Ok(control::encode(reply.unwrap_or_else(|error| Kind::Error((&error).into()))))
+        Ok(control::encode(
+            reply.unwrap_or_else(|error| Kind::Error((&error).into())),
+        ))
     }
 
     async fn answer_status(&self, status: proto::Status) -> Result<Kind> {
-        let readiness = if status.once { Readiness::Once } else { Readiness::Now };
-        let checked = if status.ready { self.health.check_started(readiness).await } else { Ok(()) };
+        let readiness = if status.once {
+            Readiness::Once
+        } else {
+            Readiness::Now
+        };
+        let checked = if status.ready {
+            self.health.check_started(readiness).await
+        } else {
+            Ok(())
+        };
         let unready = match checked {
             Ok(()) => String::new(),
             Err(error) if error.kind() == ErrorKind::InvalidArgument => return Err(error),
@@ -103,23 +129,41 @@ impl NodeCore {
     }
 
     async fn answer_join(self: &Arc<Self>, join: proto::Join, peer: &Connection) -> Result<Kind> {
-        let member = join.member.ok_or_else(|| Error::invalid("a join without a member"))?;
+        let member = join
+            .member
+            .ok_or_else(|| Error::invalid("a join without a member"))?;
         let member = Member::try_from(member)?;
         let id = member.id.clone();
         if join.address.len() > ADDRESS_BYTES_MAX {
-            return Err(Error::invalid(format!("an address of {} bytes", join.address.len())));
+            return Err(Error::invalid(format!(
+                "an address of {} bytes",
+                join.address.len()
+            )));
         }
         if join.replace.len() > NODE_ID_BYTES_MAX {
-            return Err(Error::invalid(format!("a lost node's id of {} bytes", join.replace.len())));
+            return Err(Error::invalid(format!(
+                "a lost node's id of {} bytes",
+                join.replace.len()
+            )));
         }
         if self.topology.standing.is_closing() || self.topology.standing.has_left() {
             // If all members close, the new one would be left without a majority.
-            return Err(Error::new(ErrorKind::QuorumUnavailable, "this member is closing"));
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "this member is closing",
+            ));
         }
         let deadline = self.env.deadline(self.settings.timeout());
-        if member.ephemeral && self.topology.current().is_some_and(|now| now.member_with_id(&id).is_none()) {
+        if member.ephemeral
+            && self
+                .topology
+                .current()
+                .is_some_and(|now| now.member_with_id(&id).is_none())
+        {
             if join.under_name {
-                self.joining.check_applicant(&join.address, deadline).await?;
+                self.joining
+                    .check_applicant(&join.address, deadline)
+                    .await?;
             }
             // It would be removed again and again, and keep other replicas from getting ready.
             let dialed = self.peers.pool().connection(&join.address, deadline).await;
@@ -146,9 +190,12 @@ impl NodeCore {
         self.topology.forget_joiner(&id);
         self.audit.log_change(&peer.who(), action, &decided);
         let topology = decided?;
-        let joined = topology
-            .member_with_id(&id)
-            .ok_or_else(|| Error::new(ErrorKind::Internal, "a member that joined is not in the topology"))?;
+        let joined = topology.member_with_id(&id).ok_or_else(|| {
+            Error::new(
+                ErrorKind::Internal,
+                "a member that joined is not in the topology",
+            )
+        })?;
         Ok(Kind::JoinReply(proto::JoinReply {
             number: joined.number.0,
             topology: Some(topology.as_ref().into()),
@@ -159,12 +206,18 @@ impl NodeCore {
     /// Makes all applied writes durable, whatever the durability mode.
     async fn answer_persist(&self, from_member: bool) -> Result<Kind> {
         if !from_member {
-            return Err(Error::new(ErrorKind::Unauthorized, "only members may request a sync of the disk"));
+            return Err(Error::new(
+                ErrorKind::Unauthorized,
+                "only members may request a sync of the disk",
+            ));
         }
         let barrier = self.engine.apply(Batch::new())?;
         self.engine.synced(barrier).await?;
         let losses = self.serving()?.eventual.replica.copies().losses();
-        Ok(Kind::PersistReply(proto::PersistReply { start: self.identity.start, losses }))
+        Ok(Kind::PersistReply(proto::PersistReply {
+            start: self.identity.start,
+            losses,
+        }))
     }
 
     fn status_reply(&self, unready: String) -> proto::StatusReply {
@@ -189,7 +242,10 @@ impl NodeCore {
             partitions_available: status.partitions_available,
             partitions_moving: status.partitions_moving,
             members: members.collect(),
-            cluster: topology.as_ref().map(|t| Bytes::copy_from_slice(&t.cluster.0)).unwrap_or_default(),
+            cluster: topology
+                .as_ref()
+                .map(|t| Bytes::copy_from_slice(&t.cluster.0))
+                .unwrap_or_default(),
             sealed: topology.is_some_and(|topology| topology.sealed),
             unsettled: u32::try_from(self.health.unsettled()).unwrap_or(u32::MAX),
             notes: status.notes,

@@ -21,7 +21,8 @@ use ringkeep_eventual::replica::CopyRole;
 use ringkeep_eventual::service::PAGE_ITEMS_MAX;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
-    Caller, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, WriteRequest, Written,
+    Caller, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, WriteRequest,
+    Written,
 };
 use ringkeep_ring::Kind;
 use ringkeep_ring::level_of;
@@ -35,18 +36,30 @@ impl NodeCore {
         request: &ReadRequest,
         from_member: bool,
     ) -> Result<(Option<Bytes>, Time)> {
-        let Eventual { coordinator, replica, .. } = &*self.serving()?.eventual;
+        let Eventual {
+            coordinator,
+            replica,
+            ..
+        } = &*self.serving()?.eventual;
         let mut role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
         if coordinates(role, from_member) {
             match coordinator.get(request).await {
-                Err(_) if !from_member && self.topology.is_outdated_for(request.bucket, &request.key) => {
+                Err(_)
+                    if !from_member
+                        && self.topology.is_outdated_for(request.bucket, &request.key) =>
+                {
                     role = None;
                 }
                 ended => return ended,
             }
         }
         let except = self.number_if_outdated(request.bucket, &request.key);
-        match Box::pin(self.router.coordinate(request, role.map(|_| replica.number()), except)).await? {
+        match Box::pin(
+            self.router
+                .coordinate(request, role.map(|_| replica.number()), except),
+        )
+        .await?
+        {
             Some(answer) => Ok(answer),
             None => Box::pin(coordinator.get(request)).await,
         }
@@ -63,23 +76,35 @@ impl NodeCore {
         if !from_member && self.topology.is_outdated_for(bucket, key) {
             return Ok(None);
         }
-        self.serving()?.eventual.coordinator.holds(bucket, key, sloppy)
+        self.serving()?
+            .eventual
+            .coordinator
+            .holds(bucket, key, sloppy)
     }
 
     /// This node's number, if it could not store the key's new owners. The router must then skip this node.
     fn number_if_outdated(&self, bucket: BucketId, key: &[u8]) -> Option<NodeNumber> {
-        self.topology.number().filter(|_| self.topology.is_outdated_for(bucket, key))
+        self.topology
+            .number()
+            .filter(|_| self.topology.is_outdated_for(bucket, key))
     }
 
     /// Sends a local write to another owner, because this node's disk is full or broken.
     /// Clients do this themselves.
-    pub(crate) async fn write_elsewhere(&self, request: &WriteRequest, error: Error) -> Result<Written> {
+    pub(crate) async fn write_elsewhere(
+        &self,
+        request: &WriteRequest,
+        error: Error,
+    ) -> Result<Written> {
         match self.topology.current() {
             Some(topology) if topology.members.len() > 1 => {
                 let me = self.topology.number().unwrap_or_default();
                 match Box::pin(self.router.coordinate(request, None, Some(me))).await {
                     // No other owner is reachable, so report this node's own problem.
-                    Err(other) if other.kind() == ErrorKind::QuorumUnavailable && !other.maybe_applied() => {
+                    Err(other)
+                        if other.kind() == ErrorKind::QuorumUnavailable
+                            && !other.maybe_applied() =>
+                    {
                         Err(error)
                     }
                     ended => ended?.ok_or(error),
@@ -97,7 +122,10 @@ impl NodeCore {
         self.clock.check()?;
         let has_others = || {
             let topology = self.topology.current()?;
-            let owners = topology.owners(topology.partition_of(bucket, key), topology.buckets.get(&bucket)?);
+            let owners = topology.owners(
+                topology.partition_of(bucket, key),
+                topology.buckets.get(&bucket)?,
+            );
             Some(owners.len() > 1)
         };
         if self.lease.runs_out() && has_others() == Some(true) {
@@ -119,9 +147,17 @@ impl NodeCore {
         let serving = self.serving()?;
         if !self.topology.sealed() {
             // Before there is data, seal the topology. From then on, partitions change owners only by moves.
-            Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
+            Box::pin(
+                self.agreement
+                    .propose(&TopologyChange::Seal, request.deadline),
+            )
+            .await?;
         }
-        let Eventual { coordinator, replica, .. } = &*serving.eventual;
+        let Eventual {
+            coordinator,
+            replica,
+            ..
+        } = &*serving.eventual;
         let role = self.role(request.bucket, &request.key, request.sloppy, from_member)?;
         let fit = self.check_fitness(request.bucket, &request.key);
         if coordinates(role, from_member) && fit.is_ok() {
@@ -129,7 +165,10 @@ impl NodeCore {
         }
         let me = role.filter(|_| fit.is_ok()).map(|_| replica.number());
         let except = self.number_if_outdated(request.bucket, &request.key);
-        match (Box::pin(self.router.coordinate(request, me, except)).await, fit) {
+        match (
+            Box::pin(self.router.coordinate(request, me, except)).await,
+            fit,
+        ) {
             (Ok(Some(written)), _) => Ok(written),
             (Ok(None), _) => Box::pin(coordinator.put(request)).await,
             // Another owner could take the write. None did, so report this node's own problem.
@@ -155,12 +194,20 @@ impl NodeCore {
             // Closing the node waits for coordinated requests, as for its own operations.
             let written = match self.gate.enter() {
                 Ok(_guard) => {
-                    account::attempt(request.deadline, || self.write_anywhere(&request, from_member)).await
+                    account::attempt(request.deadline, || {
+                        self.write_anywhere(&request, from_member)
+                    })
+                    .await
                 }
                 Err(error) => Err(error),
             };
             let WriteRequest { bucket, trace, .. } = request;
-            let served = Served { operation: Operation::of(&request), bucket, trace, from_member };
+            let served = Served {
+                operation: Operation::of(&request),
+                bucket,
+                trace,
+                from_member,
+            };
             match self.latencies.served(&served, request.deadline, written) {
                 Ok(written) => Response::Written {
                     dot: written.dot,
@@ -185,12 +232,27 @@ impl NodeCore {
         if self.gate.is_closed() {
             return Err(Response::Failed(closed()));
         }
-        self.checked_write(write, from_member).map_err(Response::Failed)?
+        self.checked_write(write, from_member)
+            .map_err(Response::Failed)?
     }
 
     /// Checks a write from a client or another node. The inner error is the response to send.
-    fn checked_write(&self, request: Request, from_member: bool) -> Result<Result<WriteRequest, Response>> {
-        let Request::Write { route, key, change, expires, context, need, floor, timeout_ms } = request else {
+    fn checked_write(
+        &self,
+        request: Request,
+        from_member: bool,
+    ) -> Result<Result<WriteRequest, Response>> {
+        let Request::Write {
+            route,
+            key,
+            change,
+            expires,
+            context,
+            need,
+            floor,
+            timeout_ms,
+        } = request
+        else {
             return Err(Error::invalid("not a write"));
         };
         self.checks.key(&key)?;
@@ -205,10 +267,14 @@ impl NodeCore {
             Ok(bucket) => bucket,
             Err(response) => return Ok(Err(response)),
         };
-        let context = context.map(|bytes| CausalContext::decode(&bytes)).transpose()?;
+        let context = context
+            .map(|bytes| CausalContext::decode(&bytes))
+            .transpose()?;
         let level = level_of(need, bucket.w)?;
         if from_member && self.replicas()?.role(&topology, bucket, route).is_none() {
-            return Ok(Err(Response::NotOwner { epoch: topology.epoch }));
+            return Ok(Err(Response::NotOwner {
+                epoch: topology.epoch,
+            }));
         }
         if from_member {
             // A forwarded write is not forwarded again. On an error, its sender asks another owner.
@@ -246,7 +312,9 @@ impl NodeCore {
             Err(response) => return Ok(response),
         };
         if from_member && self.replicas()?.role(&topology, bucket, route).is_none() {
-            return Ok(Response::NotOwner { epoch: topology.epoch });
+            return Ok(Response::NotOwner {
+                epoch: topology.epoch,
+            });
         }
         let request = ReadRequest {
             bucket: route.bucket,
@@ -259,23 +327,50 @@ impl NodeCore {
             trace: route.trace,
         };
         let read = account::attempt(deadline, || self.read_anywhere(&request, from_member)).await;
-        let served =
-            Served { operation: Operation::Read, bucket: request.bucket, trace: request.trace, from_member };
+        let served = Served {
+            operation: Operation::Read,
+            bucket: request.bucket,
+            trace: request.trace,
+            from_member,
+        };
         let (record, now) = self.latencies.served(&served, request.deadline, read)?;
         Ok(Response::Record { record, now })
     }
 
-    pub(crate) async fn coordinate_scan(self: &Arc<Self>, request: ScanPageRequest) -> Result<Response> {
-        let ScanPageRequest { bucket, epoch, trace, after, inclusive, end, prefix, .. } = request;
-        let ScanPageRequest { items_max, need, timeout_ms, sloppy, .. } = request;
+    pub(crate) async fn coordinate_scan(
+        self: &Arc<Self>,
+        request: ScanPageRequest,
+    ) -> Result<Response> {
+        let ScanPageRequest {
+            bucket,
+            epoch,
+            trace,
+            after,
+            inclusive,
+            end,
+            prefix,
+            ..
+        } = request;
+        let ScanPageRequest {
+            items_max,
+            need,
+            timeout_ms,
+            sloppy,
+            ..
+        } = request;
         self.topology.catch_up_or_refuse(epoch).await?;
         if let Some(stale) = self.checks.stale(epoch, None) {
             return Ok(stale);
         }
-        let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+        let topology = self
+            .topology
+            .current()
+            .ok_or_else(ringkeep_peers::no_cluster)?;
         let level = match topology.buckets.get(&bucket) {
             Some(settings) if epoch < settings.changed => {
-                return Ok(Response::StaleEpoch { epoch: topology.epoch });
+                return Ok(Response::StaleEpoch {
+                    epoch: topology.epoch,
+                });
             }
             Some(settings) => level_of(need, settings.r)?,
             None => {
@@ -303,21 +398,48 @@ impl NodeCore {
         };
         let answer = || async { scan_response(&topology, bucket, self.scan_here(&scan).await?) };
         let page = account::attempt(scan.deadline, answer).await;
-        let served = Served { operation: Operation::Scan, bucket, trace, from_member: false };
+        let served = Served {
+            operation: Operation::Scan,
+            bucket,
+            trace,
+            from_member: false,
+        };
         self.latencies.served(&served, scan.deadline, page)
     }
 
     /// Coordinates one page of a scan, in a bucket of either kind.
     pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<Scanned> {
         // Lists leave out a large value, with which the page then ends. It may have been deleted meanwhile.
-        let ScanRequest { bucket, level, need, sloppy, deadline, caller, trace, .. } = *request;
+        let ScanRequest {
+            bucket,
+            level,
+            need,
+            sloppy,
+            deadline,
+            caller,
+            trace,
+            ..
+        } = *request;
         if self.topology.is_strong(bucket) {
             let mut page = self.scan_strong(request).await?;
-            if let Some((key, found)) = page.items.last_mut().filter(|(_, found)| found.version == Time(0)) {
+            if let Some((key, found)) = page
+                .items
+                .last_mut()
+                .filter(|(_, found)| found.version == Time(0))
+            {
                 let topology = ringkeep_peers::current(self.topology.as_ref())?;
-                let get =
-                    TransactRequest::on_keys(&topology, bucket, [Call::get(key.clone())], deadline, trace);
-                if let Some(read) = Box::pin(self.transact_anywhere(&get)).await?.only()?.outcome.into_found()
+                let get = TransactRequest::on_keys(
+                    &topology,
+                    bucket,
+                    [Call::get(key.clone())],
+                    deadline,
+                    trace,
+                );
+                if let Some(read) = Box::pin(self.transact_anywhere(&get))
+                    .await?
+                    .only()?
+                    .outcome
+                    .into_found()
                 {
                     *found = read;
                 }
@@ -325,10 +447,27 @@ impl NodeCore {
             return Ok(Scanned::Strong(page));
         }
         let mut page = self.serving()?.eventual.coordinator.scan(request).await?;
-        if let Some((key, record)) = page.items.last_mut().filter(|(_, record)| record.clock.is_empty()) {
-            let read = ReadRequest { bucket, key: key.clone(), level, need, sloppy, deadline, caller, trace };
+        if let Some((key, record)) = page
+            .items
+            .last_mut()
+            .filter(|(_, record)| record.clock.is_empty())
+        {
+            let read = ReadRequest {
+                bucket,
+                key: key.clone(),
+                level,
+                need,
+                sloppy,
+                deadline,
+                caller,
+                trace,
+            };
             let (read, _) = Box::pin(self.read_anywhere(&read, false)).await?;
-            *record = read.as_ref().map(encoding::decode).transpose()?.unwrap_or_default();
+            *record = read
+                .as_ref()
+                .map(encoding::decode)
+                .transpose()?
+                .unwrap_or_default();
         }
         Ok(Scanned::Eventual(page))
     }

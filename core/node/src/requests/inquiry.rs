@@ -14,8 +14,8 @@ use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_commands::{Command, FoundValue};
 use ringkeep_eventual::coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
 use ringkeep_peers::{
-    ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation, HeldRecord,
-    ReadAnswer, ReplicaInfo, TopologySource, TransactRequest, no_cluster, role,
+    ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation,
+    HeldRecord, ReadAnswer, ReplicaInfo, TopologySource, TransactRequest, no_cluster, role,
 };
 use ringkeep_ring::majority;
 use ringkeep_ring::shard::ShardId;
@@ -26,18 +26,32 @@ const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);
 
 impl NodeCore {
     /// Asks all replicas of a key what they hold.
-    pub(crate) async fn explain_now(self: &Arc<Self>, request: &ExplainRequest) -> Result<Explanation> {
+    pub(crate) async fn explain_now(
+        self: &Arc<Self>,
+        request: &ExplainRequest,
+    ) -> Result<Explanation> {
         let serving = self.serving()?;
         let now_ms = self.env.unix_ms();
         let is_strong = self.topology.is_strong(request.bucket);
         // The owners' records do not show who leads the key. A read finds out.
-        let read = if is_strong { Some(self.read_strong(request).await) } else { None };
+        let read = if is_strong {
+            Some(self.read_strong(request).await)
+        } else {
+            None
+        };
         account::check_room()?;
         account::turn().await;
         let own = || self.key_state(request.bucket, &request.key);
-        let explained = serving.eventual.coordinator.explain(request, &own, now_ms).await?;
+        let explained = serving
+            .eventual
+            .coordinator
+            .explain(request, &own, now_ms)
+            .await?;
         let topology = &explained.topology;
-        let bucket = topology.buckets.get(&request.bucket).map(|settings| settings.name.clone());
+        let bucket = topology
+            .buckets
+            .get(&request.bucket)
+            .map(|settings| settings.name.clone());
         // Each replica that took a write may hold a hint for a node that missed it.
         let missing_owners: Vec<NodeNumber> = explained
             .replies
@@ -51,7 +65,11 @@ impl NodeCore {
                 Err(reason) => (KeyState::default(), Some(reason)),
             };
             ReplicaInfo {
-                id: topology.members.get(&reply.node).map(|member| member.id.clone()).unwrap_or_default(),
+                id: topology
+                    .members
+                    .get(&reply.node)
+                    .map(|member| member.id.clone())
+                    .unwrap_or_default(),
                 number: reply.node.0,
                 role: match &read {
                     Some((Some(leader), _)) if *leader == reply.node => "leader".to_owned(),
@@ -63,12 +81,18 @@ impl NodeCore {
                 recovering: key_state.recovering,
                 record: key_state.record.map(|record| held_record(&record, now_ms)),
                 error,
-                hints_pending: missing_owners.iter().filter(|owner| **owner == reply.node).count() as u64,
+                hints_pending: missing_owners
+                    .iter()
+                    .filter(|owner| **owner == reply.node)
+                    .count() as u64,
             }
         };
         let reads = match &read {
             Some((_, answer)) => vec![answer.clone()],
-            None => (1..).zip(explained.reads).map(|(r, answer)| read_answer(r, answer)).collect(),
+            None => (1..)
+                .zip(explained.reads)
+                .map(|(r, answer)| read_answer(r, answer))
+                .collect(),
         };
         Ok(Explanation {
             bucket: bucket.unwrap_or_default(),
@@ -86,19 +110,39 @@ impl NodeCore {
         if !self.topology.is_strong(bucket) {
             return serving.eventual.coordinator.inspect(bucket, key);
         }
-        let partition = self.topology.current().ok_or_else(no_cluster)?.partition_of(bucket, key);
-        let (found, counts) = serving.strong.replicas.inspect(ShardId { partition, bucket }, key)?;
+        let partition = self
+            .topology
+            .current()
+            .ok_or_else(no_cluster)?
+            .partition_of(bucket, key);
+        let (found, counts) = serving
+            .strong
+            .replicas
+            .inspect(ShardId { partition, bucket }, key)?;
         let sibling = |found: FoundValue| Sibling {
-            dot: Dot { time: found.version, actor: Actor { node: NodeNumber(0), copy: CopyNumber(0) } },
+            dot: Dot {
+                time: found.version,
+                actor: Actor {
+                    node: NodeNumber(0),
+                    copy: CopyNumber(0),
+                },
+            },
             payload: Payload::Value(Bytes::new()),
             expires: found.expires,
         };
         let record = found.map(|found| Record::first(sibling(found)));
-        Ok(KeyState { record, recovering: !counts, ..KeyState::default() })
+        Ok(KeyState {
+            record,
+            recovering: !counts,
+            ..KeyState::default()
+        })
     }
 
     /// Reads a key of a strong bucket. Returns its leader and the result.
-    async fn read_strong(self: &Arc<Self>, request: &ExplainRequest) -> (Option<NodeNumber>, ReadAnswer) {
+    async fn read_strong(
+        self: &Arc<Self>,
+        request: &ExplainRequest,
+    ) -> (Option<NodeNumber>, ReadAnswer) {
         // The owners are asked in any case.
         let deadline = self.env.deadline(request.deadline.remaining() / 2);
         let topology = self.topology.current();
@@ -106,7 +150,10 @@ impl NodeCore {
             let settings = topology.buckets.get(&request.bucket)?;
             Some(
                 topology
-                    .replica_set(topology.partition_of(request.bucket, &request.key), settings)
+                    .replica_set(
+                        topology.partition_of(request.bucket, &request.key),
+                        settings,
+                    )
                     .present()
                     .len(),
             )
@@ -115,7 +162,13 @@ impl NodeCore {
         let read = async {
             let topology = topology.ok_or_else(no_cluster)?;
             let get = [Command::GetLatest.call([request.key.clone()])];
-            let get = TransactRequest::on_keys(&topology, request.bucket, get, deadline, TraceId::default());
+            let get = TransactRequest::on_keys(
+                &topology,
+                request.bucket,
+                get,
+                deadline,
+                TraceId::default(),
+            );
             self.transact_anywhere(&get).await?.only()
         };
         match read.await {
@@ -123,10 +176,20 @@ impl NodeCore {
                 let found = read.outcome.into_found().is_some();
                 (
                     Some(read.leader),
-                    read_answer(r, if found { ReadOutcome::Value } else { ReadOutcome::Absent }),
+                    read_answer(
+                        r,
+                        if found {
+                            ReadOutcome::Value
+                        } else {
+                            ReadOutcome::Absent
+                        },
+                    ),
                 )
             }
-            Err(error) => (None, read_answer(r, ReadOutcome::Unavailable(error.message().to_owned()))),
+            Err(error) => (
+                None,
+                read_answer(r, ReadOutcome::Unavailable(error.message().to_owned())),
+            ),
         }
     }
 
@@ -149,7 +212,8 @@ impl NodeCore {
                     key: Bytes::copy_from_slice(&explain.key),
                     deadline: self.env.deadline(within),
                 };
-                let explained = account::attempt(request.deadline, || self.explain_now(&request)).await?;
+                let explained =
+                    account::attempt(request.deadline, || self.explain_now(&request)).await?;
                 Ok(Kind::ExplainReply(explained.into()))
             }
             Kind::FetchEvents(fetch) => {
@@ -165,16 +229,24 @@ impl NodeCore {
         let source = format!("{}/{}", self.identity.id, self.identity.start);
         let foreign = !request.source.is_empty() && request.source != source;
         // A number above the latest event is from another log, such as this node's before a restart.
-        let known = request.after.filter(|after| !foreign && *after <= self.events.last());
+        let known = request
+            .after
+            .filter(|after| !foreign && *after <= self.events.last());
         let Some(asked_after) = request.after else {
             return Ok(self.page_of(source, Vec::new(), self.events.last(), 0));
         };
-        let after = known.unwrap_or(if foreign { 0 } else { self.events.last().min(asked_after) });
+        let after = known.unwrap_or(if foreign {
+            0
+        } else {
+            self.events.last().min(asked_after)
+        });
         let wait = Duration::from_millis(request.wait_ms.into()).min(EVENTS_WAIT_MAX);
         let deadline = self.env.deadline(wait);
         let mut number = after;
         loop {
-            let page = self.events.after(number, request.max.clamp(1, EVENTS_PAGE_MAX) as usize);
+            let page = self
+                .events
+                .after(number, request.max.clamp(1, EVENTS_PAGE_MAX) as usize);
             let last = page.events.last().map_or(number, |event| event.number);
             let mut events = page.events;
             if foreign {
@@ -185,7 +257,10 @@ impl NodeCore {
                 return Ok(self.page_of(source, events, last, missed));
             }
             if self.events.has_ended() {
-                return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
+                return Err(Error::new(
+                    ErrorKind::Closed,
+                    "the store was closed: open it again",
+                ));
             }
             if last > number {
                 number = last;
@@ -218,7 +293,13 @@ impl NodeCore {
             detail: event.detail,
         };
         let events = events.into_iter().map(event).collect();
-        EventsPage { events, last, missed, source, time_ms: self.env.unix_ms() }
+        EventsPage {
+            events,
+            last,
+            missed,
+            source,
+            time_ms: self.env.unix_ms(),
+        }
     }
 }
 
@@ -245,8 +326,15 @@ fn read_answer(r: u32, answer: ReadOutcome) -> ReadAnswer {
     let (answer, siblings, reason) = match answer {
         ReadOutcome::Value => ("value", 1, None),
         ReadOutcome::Absent => ("absent", 0, None),
-        ReadOutcome::Siblings(count) => ("siblings", u32::try_from(count).unwrap_or(u32::MAX), None),
+        ReadOutcome::Siblings(count) => {
+            ("siblings", u32::try_from(count).unwrap_or(u32::MAX), None)
+        }
         ReadOutcome::Unavailable(reason) => ("unavailable", 0, Some(reason)),
     };
-    ReadAnswer { r, answer: answer.to_owned(), siblings, reason }
+    ReadAnswer {
+        r,
+        answer: answer.to_owned(),
+        siblings,
+        reason,
+    }
 }

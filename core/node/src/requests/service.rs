@@ -27,7 +27,10 @@ pub(crate) struct Service {
 impl Service {
     /// The handler for the ports of a node.
     pub(crate) fn of(core: &Arc<NodeCore>) -> Arc<Self> {
-        Arc::new(Self { core: Arc::downgrade(core), accounts: Some(Arc::clone(&core.accounts)) })
+        Arc::new(Self {
+            core: Arc::downgrade(core),
+            accounts: Some(Arc::clone(&core.accounts)),
+        })
     }
 }
 
@@ -45,7 +48,10 @@ impl Handler for Service {
         if let Request::Transact(mut batch) = request {
             let from_member = peer.hello().role != Role::Client;
             if !from_member {
-                batch.transactions.iter_mut().for_each(|one| one.id = one.id.with_token(peer.token_name()));
+                batch
+                    .transactions
+                    .iter_mut()
+                    .for_each(|one| one.id = one.id.with_token(peer.token_name()));
             }
             let answer = async move {
                 core.answer_batch(batch, from_member)
@@ -74,11 +80,15 @@ impl Handler for Service {
     }
 
     fn is_member(&self, id: &str) -> bool {
-        let Some(core) = self.core.upgrade() else { return false };
+        let Some(core) = self.core.upgrade() else {
+            return false;
+        };
         let Some(topology) = ringkeep_peers::TopologySource::current(&*core.topology) else {
             return id == core.identity.id;
         };
-        topology.member_with_id(id).is_some_and(|member| !topology.is_removed(member.number))
+        topology
+            .member_with_id(id)
+            .is_some_and(|member| !topology.is_removed(member.number))
     }
 
     fn grant(&self, token: &Token) -> Result<Grant> {
@@ -94,7 +104,10 @@ impl Handler for Service {
     }
 
     fn tokens_edition(&self) -> u64 {
-        self.core.upgrade().and_then(|core| Some(core.tokens.as_ref()?.edition())).unwrap_or_default()
+        self.core
+            .upgrade()
+            .and_then(|core| Some(core.tokens.as_ref()?.edition()))
+            .unwrap_or_default()
     }
 
     fn refused(&self, what: &'static str, reason: &str) {
@@ -105,7 +118,10 @@ impl Handler for Service {
 
     fn bucket_name(&self, bucket: BucketId) -> Option<String> {
         let topology = self.core.upgrade()?.topology.current()?;
-        topology.buckets.get(&bucket).map(|settings| settings.name.clone())
+        topology
+            .buckets
+            .get(&bucket)
+            .map(|settings| settings.name.clone())
     }
 }
 
@@ -114,13 +130,19 @@ fn boxed(
     answer: impl Future<Output = Response> + Send + 'static,
     span: Span,
 ) -> BoxFuture<'static, Response> {
-    if span.is_disabled() { Box::pin(answer) } else { Box::pin(answer.instrument(span)) }
+    if span.is_disabled() {
+        Box::pin(answer)
+    } else {
+        Box::pin(answer.instrument(span))
+    }
 }
 
 /// The tracing span of a request that belongs to a caller's operation.
 fn span_of(request: &mut Request, peer: &Connection) -> Span {
     let kind = request.kind();
-    let Some(trace) = request.trace() else { return Span::none() };
+    let Some(trace) = request.trace() else {
+        return Span::none();
+    };
     if *trace == TraceId(0) {
         return Span::none();
     }
@@ -132,7 +154,11 @@ pub(super) fn closed() -> Error {
 }
 
 impl NodeCore {
-    async fn answer(self: &Arc<Self>, request: Request, peer: &Arc<Connection>) -> Result<Response> {
+    async fn answer(
+        self: &Arc<Self>,
+        request: Request,
+        peer: &Arc<Connection>,
+    ) -> Result<Response> {
         // A node that connected before it joined keeps the role of a joining node on that connection.
         let hello = peer.hello();
         let from_member = peer.hello().role != Role::Client;
@@ -141,12 +167,18 @@ impl NodeCore {
         }
         // Rare or large branches are boxed, because every request's future is as large as its largest branch.
         match request {
-            Request::Control(bytes) => {
-                Box::pin(self.answer_control(bytes, peer)).await.map(Response::Control)
-            }
-            Request::Apply { route, key, captured, record } => {
+            Request::Control(bytes) => Box::pin(self.answer_control(bytes, peer))
+                .await
+                .map(Response::Control),
+            Request::Apply {
+                route,
+                key,
+                captured,
+                record,
+            } => {
                 self.topology.catch_up(route.epoch).await;
-                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.handshakes
+                    .check_sender(from_member, self.handshakes.speaker(hello))?;
                 Box::pin(self.replicas()?.apply(route, &key, captured, &record)).await
             }
             Request::Fetch { route, key, full } => {
@@ -158,13 +190,18 @@ impl NodeCore {
             }
             Request::Ingest(batch) => {
                 self.topology.catch_up(batch.route.epoch).await;
-                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.handshakes
+                    .check_sender(from_member, self.handshakes.speaker(hello))?;
                 Box::pin(self.replicas()?.ingest(&batch)).await
             }
             Request::Ship(shipment) => {
-                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.handshakes
+                    .check_sender(from_member, self.handshakes.speaker(hello))?;
                 let batches = shipment.unpack()?;
-                let latest = batches.iter().map(|shipped| shipped.batch.route.epoch).max();
+                let latest = batches
+                    .iter()
+                    .map(|shipped| shipped.batch.route.epoch)
+                    .max();
                 self.topology.catch_up(latest.unwrap_or_default()).await;
                 Box::pin(self.replicas()?.take_shipment(&batches)).await
             }
@@ -177,26 +214,43 @@ impl NodeCore {
             }
             Request::Collect(collect) => {
                 self.topology.catch_up(collect.epoch).await;
-                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.handshakes
+                    .check_sender(from_member, self.handshakes.speaker(hello))?;
                 Box::pin(self.replicas()?.collect(collect)).await
             }
             Request::Merkle(request) => {
                 self.topology.catch_up(request.epoch()).await;
                 self.handshakes.check_asker(hello)?;
-                Box::pin(self.replicas()?.answer_merkle(request, self.handshakes.speaker(hello))).await
+                Box::pin(
+                    self.replicas()?
+                        .answer_merkle(request, self.handshakes.speaker(hello)),
+                )
+                .await
             }
             strong @ (Request::Replicate { .. }
             | Request::Ballot(_)
             | Request::Lease(_)
             | Request::List(_)) => Box::pin(self.answer_strong(strong, peer)).await,
-            Request::Feed(request) => Box::pin(self.answer_feed(request, peer)).await.map(Response::Fed),
+            Request::Feed(request) => Box::pin(self.answer_feed(request, peer))
+                .await
+                .map(Response::Fed),
             Request::Write { .. } | Request::Transact { .. } => {
                 unreachable!("`handle` creates other futures for these")
             }
             // Closing the node waits for coordinated requests, as for its own operations.
-            Request::Read { route, key, need, timeout_ms } => {
+            Request::Read {
+                route,
+                key,
+                need,
+                timeout_ms,
+            } => {
                 let _guard = self.gate.enter()?;
-                Box::pin(self.coordinate_read((route, key, need), self.limit(timeout_ms), from_member)).await
+                Box::pin(self.coordinate_read(
+                    (route, key, need),
+                    self.limit(timeout_ms),
+                    from_member,
+                ))
+                .await
             }
             Request::Scan(scan) => {
                 let _guard = self.gate.enter()?;
@@ -210,15 +264,22 @@ impl NodeCore {
     }
 
     pub(crate) fn limit(&self, timeout_ms: u32) -> Deadline {
-        self.env.deadline(std::time::Duration::from_millis(timeout_ms.into()))
+        self.env
+            .deadline(std::time::Duration::from_millis(timeout_ms.into()))
     }
 }
 
 /// Builds the response to a scan. Items that do not fit into a frame follow on the next page.
-pub(super) fn scan_response(topology: &Topology, bucket: BucketId, page: Scanned) -> Result<Response> {
+pub(super) fn scan_response(
+    topology: &Topology,
+    bucket: BucketId,
+    page: Scanned,
+) -> Result<Response> {
     let page = match page {
         Scanned::Eventual(page) => page,
-        Scanned::Strong(listed) => return Ok(Response::Listed(listed.truncated(PAGE_BYTES_MAX as usize))),
+        Scanned::Strong(listed) => {
+            return Ok(Response::Listed(listed.truncated(PAGE_BYTES_MAX as usize)));
+        }
     };
     let mut bytes = 0;
     let mut more = page.more;
@@ -233,7 +294,17 @@ pub(super) fn scan_response(topology: &Topology, bucket: BucketId, page: Scanned
         let content = encoding::encode(&record);
         bytes += key.len() + length;
         let partition = topology.partition_of(bucket, &key);
-        items.push(PageItem { bucket, partition, key, content });
+        items.push(PageItem {
+            bucket,
+            partition,
+            key,
+            content,
+        });
     }
-    Ok(Response::Page { items, more, counts: true, now: page.now })
+    Ok(Response::Page {
+        items,
+        more,
+        counts: true,
+        now: page.now,
+    })
 }

@@ -71,7 +71,9 @@ impl LocalReplica for Owner<'_> {
                     "this node cannot store the new topology",
                 ));
             }
-            self.core.transact_here(&batch, self.core.limit(batch.timeout_ms)).await
+            self.core
+                .transact_here(&batch, self.core.limit(batch.timeout_ms))
+                .await
         })
     }
 }
@@ -88,19 +90,31 @@ impl NodeCore {
             tokio::task::yield_now().await;
         }
         let topology = self.topology.current();
-        let unshared =
-            topology.as_deref().and_then(|topology| Some((topology, self.unshared(request, topology)?)));
+        let unshared = topology
+            .as_deref()
+            .and_then(|topology| Some((topology, self.unshared(request, topology)?)));
         // The other cases are boxed, so that the future of a local operation stays small.
-        let Some(bucket) = unshared else { return Box::pin(self.route(request)).await };
+        let Some(bucket) = unshared else {
+            return Box::pin(self.route(request)).await;
+        };
         request.check_size()?;
         let batch = request.batch(request.transactions.clone(), Epoch::default(), 0);
-        let answers = strong.leader.transact(&batch, bucket, Shards::Unshared, request.deadline).await;
+        let answers = strong
+            .leader
+            .transact(&batch, bucket, Shards::Unshared, request.deadline)
+            .await;
         let is_left = |answer: &Answer| matches!(answer, Answer::NotLeader(_));
         let mut routed = Vec::new();
         if answers.iter().any(is_left) {
-            let left = batch.transactions.into_iter().zip(&answers).filter(|(_, answer)| is_left(answer));
-            let left =
-                TransactRequest { transactions: left.map(|(one, _)| one).collect(), ..request.clone() };
+            let left = batch
+                .transactions
+                .into_iter()
+                .zip(&answers)
+                .filter(|(_, answer)| is_left(answer));
+            let left = TransactRequest {
+                transactions: left.map(|(one, _)| one).collect(),
+                ..request.clone()
+            };
             routed = match Box::pin(self.route(&left)).await {
                 Ok(results) => results.0.into_vec(),
                 Err(error) => vec![Err(error); left.transactions.len()],
@@ -117,21 +131,41 @@ impl NodeCore {
 
     /// Lets the router find the leaders of some transactions.
     async fn route(self: &Arc<Self>, request: &TransactRequest) -> Result<TransactResults> {
-        let &Serving { ref strong, number, .. } = self.serving()?;
+        let &Serving {
+            ref strong, number, ..
+        } = self.serving()?;
         if !request.stale && !self.topology.sealed() {
             // Before there is data, seal the topology. From then on, partitions change owners only
             // by moves.
-            Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
+            Box::pin(
+                self.agreement
+                    .propose(&TopologyChange::Seal, request.deadline),
+            )
+            .await?;
         }
-        self.router.transact(request, Some(&Owner { core: self, strong, number })).await
+        self.router
+            .transact(
+                request,
+                Some(&Owner {
+                    core: self,
+                    strong,
+                    number,
+                }),
+            )
+            .await
     }
 
     /// The bucket of a request, if it may need neither another node nor an id. Writes that wait for the disk
     /// need one: they may time out, and the caller then needs the id to repeat them.
-    fn unshared<'a>(&self, request: &TransactRequest, topology: &'a Topology) -> Option<&'a BucketSettings> {
+    fn unshared<'a>(
+        &self,
+        request: &TransactRequest,
+        topology: &'a Topology,
+    ) -> Option<&'a BucketSettings> {
         let writes = request.calls().any(Call::writes);
-        let is_local =
-            |bucket: &&BucketSettings| has_one_owner(topology, bucket) || bucket.local_reads && !writes;
+        let is_local = |bucket: &&BucketSettings| {
+            has_one_owner(topology, bucket) || bucket.local_reads && !writes
+        };
         let bucket = topology.buckets.get(&request.bucket).filter(is_local)?;
         let waits = self.engine.durability() == Durability::Sync && writes;
         let is_plain = !request.is_forwarded && request.retry.is_none() && !request.stale;
@@ -153,7 +187,10 @@ impl NodeCore {
         }
         let _guard = self.gate.enter().ok()?;
         let began = self.env.now();
-        let shard = ShardId { partition: topology.partition_of(bucket.id, key), bucket: bucket.id };
+        let shard = ShardId {
+            partition: topology.partition_of(bucket.id, key),
+            bucket: bucket.id,
+        };
         let strong = &self.serving().ok()?.strong;
         let found = match has_one_owner(topology, bucket) {
             true => strong.local_reads.read_now(
@@ -165,9 +202,16 @@ impl NodeCore {
             false => strong.local_reads.read_leased(shard, key, caller)?,
         };
         if bucket.max_bytes.is_some() {
-            strong.replicas.caches.note_read(bucket.id, key, found.is_some());
+            strong
+                .replicas
+                .caches
+                .note_read(bucket.id, key, found.is_some());
         }
-        self.latencies.note(Operation::Read, self.env.now().saturating_duration_since(began), true);
+        self.latencies.note(
+            Operation::Read,
+            self.env.now().saturating_duration_since(began),
+            true,
+        );
         Some(found)
     }
 
@@ -175,8 +219,15 @@ impl NodeCore {
     /// because the disk does not keep up with the writes.
     fn may_wait_for_disk(&self, request: &TransactRequest, strong: &Strong) -> bool {
         let may_read_disk = |transaction: &Transaction| {
-            let shard = ShardId { partition: transaction.partition, bucket: request.bucket };
-            let mut keys = transaction.calls.iter().filter(|call| call.reads()).flat_map(Call::keys);
+            let shard = ShardId {
+                partition: transaction.partition,
+                bucket: request.bucket,
+            };
+            let mut keys = transaction
+                .calls
+                .iter()
+                .filter(|call| call.reads())
+                .flat_map(Call::keys);
             transaction.calls.iter().any(Call::reads_inner_records)
                 || keys.any(|key| strong.local_reads.may_read_disk(shard, key, request.stale))
         };
@@ -192,9 +243,25 @@ impl NodeCore {
 
     /// Runs a batch as an owner of its keys.
     async fn transact_here(&self, batch: &Transact, deadline: Deadline) -> Result<Answers> {
-        let Transact { bucket, epoch, trace, .. } = *batch;
-        let partition = batch.transactions.iter().map(|one| one.partition).max().unwrap_or_default();
-        let route = Route { bucket, partition, epoch, sloppy: false, trace };
+        let Transact {
+            bucket,
+            epoch,
+            trace,
+            ..
+        } = *batch;
+        let partition = batch
+            .transactions
+            .iter()
+            .map(|one| one.partition)
+            .max()
+            .unwrap_or_default();
+        let route = Route {
+            bucket,
+            partition,
+            epoch,
+            sloppy: false,
+            trace,
+        };
         let refuse = |response| match response {
             Response::StaleEpoch { epoch } | Response::NotOwner { epoch } => {
                 Ok(vec![Answer::Moved(epoch); batch.transactions.len()])
@@ -209,8 +276,12 @@ impl NodeCore {
             Ok(bucket) => bucket,
             Err(response) => return refuse(response),
         };
-        let mut answers =
-            self.serving()?.strong.leader.transact(batch, (&topology, bucket), Shards::Owned, deadline).await;
+        let mut answers = self
+            .serving()?
+            .strong
+            .leader
+            .transact(batch, (&topology, bucket), Shards::Owned, deadline)
+            .await;
         let now = self.trusted_time();
         for (answer, one) in answers.iter_mut().zip(&batch.transactions) {
             match answer {
@@ -241,37 +312,56 @@ impl NodeCore {
         match request {
             Request::Replicate { epoch, updates } => {
                 self.topology.catch_up_or_refuse(epoch).await?;
-                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.handshakes
+                    .check_sender(from_member, self.handshakes.speaker(hello))?;
                 self.name_changes(&updates);
-                self.serving()?.strong.receiver.update(&updates).await.map(Response::Replicated)
+                self.serving()?
+                    .strong
+                    .receiver
+                    .update(&updates)
+                    .await
+                    .map(Response::Replicated)
             }
             Request::Ballot(ballot) => {
                 self.topology.catch_up_or_refuse(ballot.epoch).await?;
-                self.handshakes.check_sender(from_member, self.handshakes.speaker(hello))?;
+                self.handshakes
+                    .check_sender(from_member, self.handshakes.speaker(hello))?;
                 if let Some(sender) = self.handshakes.speaker(hello) {
                     // If only this node has the latest batches, it must lead even if it cannot open connections.
                     self.peers.note_inbound(sender, peer);
                 }
-                Box::pin(self.serving()?.strong.elections.vote(&ballot)).await.map(Response::Vote)
+                Box::pin(self.serving()?.strong.elections.vote(&ballot))
+                    .await
+                    .map(Response::Vote)
             }
             Request::Lease(request) => {
                 let holder = self.handshakes.speaker(hello);
                 let strong = &self.serving()?.strong;
                 self.handshakes.check_sender(from_member, holder)?;
                 Ok(Response::Leased(
-                    holder.map(|node| strong.local_reads.answer_lease(node, &request)).unwrap_or_default(),
+                    holder
+                        .map(|node| strong.local_reads.answer_lease(node, &request))
+                        .unwrap_or_default(),
                 ))
             }
             Request::List(listing) => {
                 self.topology.catch_up(listing.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+                let limit = self
+                    .env
+                    .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
                 let strong = &self.serving()?.strong;
-                let listed =
-                    Box::pin(account::attempt(limit, || strong.leader.list(&listing, limit))).await?;
-                Ok(Response::Listed(listed.without_large_values(listing.bytes_max)))
+                let listed = Box::pin(account::attempt(limit, || {
+                    strong.leader.list(&listing, limit)
+                }))
+                .await?;
+                Ok(Response::Listed(
+                    listed.without_large_values(listing.bytes_max),
+                ))
             }
-            _ => Err(Error::invalid("not a request to a replica of a strong bucket")),
+            _ => Err(Error::invalid(
+                "not a request to a replica of a strong bucket",
+            )),
         }
     }
 
@@ -283,7 +373,8 @@ impl NodeCore {
         from_member: bool,
     ) -> Result<Answers> {
         // A node that closes does not wait for long polls.
-        let is_poll = batch.calls().next().is_some_and(Call::is_long_poll) && batch.calls().nth(1).is_none();
+        let is_poll =
+            batch.calls().next().is_some_and(Call::is_long_poll) && batch.calls().nth(1).is_none();
         let _guard = Some(self.gate.enter()?).filter(|_| !is_poll);
         let deadline = self.limit(batch.timeout_ms);
         // The bucket may have been created a moment ago.
@@ -292,31 +383,58 @@ impl NodeCore {
         let count = batch.transactions.len();
         if batch.stale && is_empty {
             // A client asks for the time.
-            let outcome = Outcome::Done { version: None, replies: Replies::new() };
+            let outcome = Outcome::Done {
+                version: None,
+                replies: Replies::new(),
+            };
             let leader = self.serving()?.number;
             return Ok(vec![
-                Answer::Transacted(Transacted { outcome, leader, now: self.trusted_time() });
+                Answer::Transacted(Transacted {
+                    outcome,
+                    leader,
+                    now: self.trusted_time()
+                });
                 count
             ]);
         }
         if from_member && !batch.forward {
             return account::attempt(deadline, || self.transact_here(&batch, deadline)).await;
         }
-        let Transact { bucket, trace, stale, reply_bytes_max, transactions, .. } = batch;
-        if let Some(known) =
-            self.topology.current().as_ref().and_then(|topology| topology.buckets.get(&bucket))
+        let Transact {
+            bucket,
+            trace,
+            stale,
+            reply_bytes_max,
+            transactions,
+            ..
+        } = batch;
+        if let Some(known) = self
+            .topology
+            .current()
+            .as_ref()
+            .and_then(|topology| topology.buckets.get(&bucket))
         {
             check_kind(known, Kind::Strong)?;
         }
         let new = TransactRequest::of(bucket, transactions, deadline, trace);
         // A sender that has limited the replies decides itself how to go on if they are larger.
         let has_independent_calls = reply_bytes_max < ringkeep_peers::ROOM_MAX;
-        let request =
-            TransactRequest { is_forwarded: true, stale, reply_bytes_max, has_independent_calls, ..new };
+        let request = TransactRequest {
+            is_forwarded: true,
+            stale,
+            reply_bytes_max,
+            has_independent_calls,
+            ..new
+        };
         let mut ended = account::attempt(deadline, || self.route(&request)).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
         if !is_empty && !is_poll && !from_member {
-            let served = Served { operation: operation(request.calls()), bucket, trace, from_member };
+            let served = Served {
+                operation: operation(request.calls()),
+                bucket,
+                trace,
+                from_member,
+            };
             ended = self.latencies.served(&served, deadline, ended);
         }
         Ok(ended?
@@ -335,7 +453,10 @@ fn has_one_owner(topology: &Topology, bucket: &BucketSettings) -> bool {
 pub(crate) fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation {
     let mut operation = Operation::Read;
     for call in calls.filter(|call| call.writes()) {
-        if !matches!(call.command, Command::Del | Command::Delete | Command::Unlink | Command::GetDel) {
+        if !matches!(
+            call.command,
+            Command::Del | Command::Delete | Command::Unlink | Command::GetDel
+        ) {
             return Operation::Put;
         }
         operation = Operation::Delete;
@@ -353,7 +474,11 @@ impl NodeCore {
         }
         if !self.topology.sealed() {
             // Owners can only tell that a shard is unused once they change by moves alone.
-            Box::pin(self.agreement.propose(&TopologyChange::Seal, request.deadline)).await?;
+            Box::pin(
+                self.agreement
+                    .propose(&TopologyChange::Seal, request.deadline),
+            )
+            .await?;
         }
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
@@ -364,9 +489,16 @@ impl NodeCore {
             }
             account::check_room()?;
             // Run an empty transaction on each missing shard, which elects a leader.
-            let empty = missing.into_iter().map(|partition| Transaction::new(partition, [])).collect();
+            let empty = missing
+                .into_iter()
+                .map(|partition| Transaction::new(partition, []))
+                .collect();
             let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
-            self.route(&lead).await?.0.into_iter().try_for_each(|led| led.map(drop))?;
+            self.route(&lead)
+                .await?
+                .0
+                .into_iter()
+                .try_for_each(|led| led.map(drop))?;
             if request.deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
             }
@@ -375,11 +507,16 @@ impl NodeCore {
 
     /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
     async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
-        let Serving { strong, eventual, .. } = self.serving()?;
+        let Serving {
+            strong, eventual, ..
+        } = self.serving()?;
         let coordinator = &eventual.coordinator;
         let replica = &eventual.replica;
         let members = listers(request, topology, strong, replica.number());
-        let leaders = topology.partitions_with(request.bucket, &request.prefix).take(members.len()).count();
+        let leaders = topology
+            .partitions_with(request.bucket, &request.prefix)
+            .take(members.len())
+            .count();
         let listing = Listing {
             epoch: topology.epoch,
             trace: request.trace,
@@ -392,20 +529,31 @@ impl NodeCore {
             items_max: share(request.items_max, leaders),
             bytes_max: account::page_bytes(&self.settings, leaders),
         };
-        let limit = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+        let limit = self
+            .env
+            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let limit = request.deadline.min(limit);
         // A member that hangs would delay each page. If it still leads a shard, the caller finds that out.
-        let others =
-            members.into_iter().filter(|node| *node != replica.number() && self.peers.reaches(*node));
+        let others = members
+            .into_iter()
+            .filter(|node| *node != replica.number() && self.peers.reaches(*node));
         let accept = |response| match response {
             Response::Listed(listed) => Ok(listed),
             other => Err(other),
         };
-        let asked = coordinator.ask_all(Request::List(listing.clone()), limit, Coverage::all(others), accept);
-        let own = strong.leader.list(&listing, limit).map_ok(|own| match topology.members.len() {
-            1 => own,
-            _ => own.without_large_values(listing.bytes_max),
-        });
+        let asked = coordinator.ask_all(
+            Request::List(listing.clone()),
+            limit,
+            Coverage::all(others),
+            accept,
+        );
+        let own = strong
+            .leader
+            .list(&listing, limit)
+            .map_ok(|own| match topology.members.len() {
+                1 => own,
+                _ => own.without_large_values(listing.bytes_max),
+            });
         let (asked, own) = join(asked, own).await;
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.
         Ok(asked.replies.into_values().chain(own.ok()).collect())
@@ -413,10 +561,26 @@ impl NodeCore {
 }
 
 /// The members to ask for their lists. A scan of one partition needs only its owners, or this node if it leads.
-fn listers(request: &ScanRequest, topology: &Topology, strong: &Strong, me: NodeNumber) -> Vec<NodeNumber> {
+fn listers(
+    request: &ScanRequest,
+    topology: &Topology,
+    strong: &Strong,
+    me: NodeNumber,
+) -> Vec<NodeNumber> {
     let ScanRequest { bucket, prefix, .. } = request;
-    match topology.partition_of_prefix(*bucket, prefix).zip(topology.buckets.get(bucket)) {
-        Some((partition, _)) if strong.leader.lists(ShardId { partition, bucket: *bucket }, topology) => {
+    match topology
+        .partition_of_prefix(*bucket, prefix)
+        .zip(topology.buckets.get(bucket))
+    {
+        Some((partition, _))
+            if strong.leader.lists(
+                ShardId {
+                    partition,
+                    bucket: *bucket,
+                },
+                topology,
+            ) =>
+        {
             vec![me]
         }
         Some((partition, settings)) => topology.owners(partition, settings).to_vec(),
@@ -438,21 +602,36 @@ fn unlisted(lists: &[Listed], request: &ScanRequest, topology: &Topology) -> Vec
             .buckets
             .get(&request.bucket)
             .map(|bucket| topology.replica_set(*partition, bucket).present());
-        unused.get(partition).zip(owners).is_some_and(|(count, owners)| *count >= majority(owners.len()))
+        unused
+            .get(partition)
+            .zip(owners)
+            .is_some_and(|(count, owners)| *count >= majority(owners.len()))
     };
     let partitions = topology.partitions_with(request.bucket, &request.prefix);
-    partitions.filter(|partition| !listed.contains(partition) && !is_empty(partition)).collect()
+    partitions
+        .filter(|partition| !listed.contains(partition) && !is_empty(partition))
+        .collect()
 }
 
 /// Merges lists. The page ends at the smallest last key of the unfinished lists, so that no key is
 /// skipped.
 fn merged(lists: Vec<Listed>, items_max: usize) -> Listed {
-    let last = |list: &Listed| list.items.last().map(|(key, _)| key.clone()).unwrap_or_default();
+    let last = |list: &Listed| {
+        list.items
+            .last()
+            .map(|(key, _)| key.clone())
+            .unwrap_or_default()
+    };
     let bound = lists.iter().filter(|list| list.more).map(last).min();
     let now = lists.iter().map(|list| list.now).max().unwrap_or_default();
     let mut items = Vec::new();
-    for Listed { items: mut list, .. } in lists {
-        list.truncate(list.partition_point(|(key, _)| bound.as_ref().is_none_or(|bound| key <= bound)));
+    for Listed {
+        items: mut list, ..
+    } in lists
+    {
+        list.truncate(
+            list.partition_point(|(key, _)| bound.as_ref().is_none_or(|bound| key <= bound)),
+        );
         if items.is_empty() {
             items = list;
         } else {
@@ -467,7 +646,12 @@ fn merged(lists: Vec<Listed>, items_max: usize) -> Listed {
     }
     let more = bound.is_some() || items.len() > items_max;
     items.truncate(items_max);
-    Listed { items, more, now, ..Listed::default() }
+    Listed {
+        items,
+        more,
+        now,
+        ..Listed::default()
+    }
 }
 
 #[cfg(test)]

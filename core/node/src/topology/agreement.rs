@@ -46,7 +46,11 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    pub(crate) fn new(context: &NodeContext, topology: &Arc<NodeTopology>, paxos: &Arc<Paxos>) -> Arc<Self> {
+    pub(crate) fn new(
+        context: &NodeContext,
+        topology: &Arc<NodeTopology>,
+        paxos: &Arc<Paxos>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             env: context.env.clone(),
             settings: Arc::clone(&context.settings),
@@ -64,15 +68,22 @@ impl Agreement {
     /// # Errors
     /// `InvalidArgument` if the topology does not allow the change. `QuorumUnavailable` or `Timeout` if no
     /// majority of the voters is reachable; the change may still happen later.
-    pub(crate) async fn propose(&self, change: &TopologyChange, deadline: Deadline) -> Result<Arc<Topology>> {
+    pub(crate) async fn propose(
+        &self,
+        change: &TopologyChange,
+        deadline: Deadline,
+    ) -> Result<Arc<Topology>> {
         // One proposal at a time: a hundred concurrent first writes then need only one seal.
         let _turn = deadline.limit(self.proposing.lock()).await?;
         let mut outbid = Ballot::default();
         let mut maybe_applied = false;
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            let Some(next) = change.apply(&topology)? else { return Ok(topology) };
-            if matches!(change, TopologyChange::Leave(_)) || next.relocating.len() > topology.relocating.len()
+            let Some(next) = change.apply(&topology)? else {
+                return Ok(topology);
+            };
+            if matches!(change, TopologyChange::Leave(_))
+                || next.relocating.len() > topology.relocating.len()
             {
                 let checked = self.check_leave(&next).await;
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
@@ -80,20 +91,38 @@ impl Agreement {
             // Voters that are down would delay later changes. One that only failed
             // recently may still be starting.
             let next = next.with_voters_up(&topology, &|node| !self.peers.is_down(node));
-            let decree = Decree { cluster: topology.cluster, epoch: next.epoch };
+            let decree = Decree {
+                cluster: topology.cluster,
+                epoch: next.epoch,
+            };
             let me = self.topology.number().ok_or_else(no_cluster)?;
             let voters: Vec<Voter> = topology
                 .voters
                 .iter()
-                .map(|voter| if *voter == me { Voter::Me(me) } else { Voter::Member(*voter) })
+                .map(|voter| {
+                    if *voter == me {
+                        Voter::Me(me)
+                    } else {
+                        Voter::Member(*voter)
+                    }
+                })
                 .collect();
             let value = move |_: Vec<Member>| Ok(encode_topology(&next));
-            match self.paxos.attempt(decree, me, &voters, outbid, deadline, value).await {
+            match self
+                .paxos
+                .attempt(decree, me, &voters, outbid, deadline, value)
+                .await
+            {
                 Ok(Attempt::Decided(value)) => {
-                    self.decided(&value).await.map_err(|error| error.maybe_applied_if(true))?;
+                    self.decided(&value)
+                        .await
+                        .map_err(|error| error.maybe_applied_if(true))?;
                 }
                 Ok(Attempt::Behind) => continue,
-                Ok(Attempt::Outbid { ballot, maybe_accepted }) => {
+                Ok(Attempt::Outbid {
+                    ballot,
+                    maybe_accepted,
+                }) => {
                     outbid = ballot;
                     maybe_applied |= maybe_accepted;
                 }
@@ -135,16 +164,27 @@ impl Agreement {
     pub(crate) async fn release_joiner(&self, id: &str, deadline: Deadline) -> Result<()> {
         let leaves = |topology: &Topology| {
             topology.departure(id) == Some(Departure::Leaving)
-                && topology.member_with_id(id).is_some_and(|member| !topology.lists(member.number))
+                && topology
+                    .member_with_id(id)
+                    .is_some_and(|member| !topology.lists(member.number))
         };
-        if self.topology.current().is_some_and(|topology| leaves(&topology)) {
-            self.propose(&TopologyChange::Remove(id.to_owned()), deadline).await?;
+        if self
+            .topology
+            .current()
+            .is_some_and(|topology| leaves(&topology))
+        {
+            self.propose(&TopologyChange::Remove(id.to_owned()), deadline)
+                .await?;
         }
         Ok(())
     }
 
     /// Makes a joining node a member. It takes the place of a lost member if it asks to.
-    pub(crate) async fn let_in(&self, change: &TopologyChange, deadline: Deadline) -> Result<Arc<Topology>> {
+    pub(crate) async fn let_in(
+        &self,
+        change: &TopologyChange,
+        deadline: Deadline,
+    ) -> Result<Arc<Topology>> {
         if let TopologyChange::Replace(_, lost) = change {
             self.check_replaceable(lost, deadline).await?;
         }
@@ -154,12 +194,17 @@ impl Agreement {
     /// Rejects the replacement of a member that still answers.
     async fn check_replaceable(&self, id: &str, deadline: Deadline) -> Result<()> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        let Some(number) = topology.member_with_id(id).map(|member| member.number) else { return Ok(()) };
+        let Some(number) = topology.member_with_id(id).map(|member| member.number) else {
+            return Ok(());
+        };
         // Ask a member that is suspected, or was not heard since this node started.
         let up = match self.topology.state_of(number) {
             "up" => true,
             "down" => false,
-            _ => self.reach([number].into_iter(), topology.epoch, deadline).await.contains_key(&number),
+            _ => self
+                .reach([number].into_iter(), topology.epoch, deadline)
+                .await
+                .contains_key(&number),
         };
         if up {
             return Err(Error::invalid(format!(
@@ -176,14 +221,25 @@ impl Agreement {
             return Ok(());
         }
         // A member that failed recently may only have been slow, so ask again.
-        let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        let epoch = self.topology.current().map(|topology| topology.epoch).unwrap_or_default();
-        let reached = self.reach(next.members.keys().copied(), epoch, deadline).await;
+        let deadline = self
+            .env
+            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+        let epoch = self
+            .topology
+            .current()
+            .map(|topology| topology.epoch)
+            .unwrap_or_default();
+        let reached = self
+            .reach(next.members.keys().copied(), epoch, deadline)
+            .await;
         let is_there = |node| reached.contains_key(&node);
         if next.keeps_quorums(&is_there) {
             return Ok(());
         }
-        let away = next.staying_members().into_iter().filter(|member| !is_there(member.number));
+        let away = next
+            .staying_members()
+            .into_iter()
+            .filter(|member| !is_there(member.number));
         let away: Vec<_> = away.map(|member| member.id.as_str()).collect();
         Err(Error::new(
             ErrorKind::QuorumUnavailable,
@@ -207,17 +263,28 @@ impl Agreement {
         ballots: NodeNumber,
         outbid: &mut Ballot,
     ) -> Result<()> {
-        let Some(decree) = self.paxos.founding() else { return Ok(()) };
+        let Some(decree) = self.paxos.founding() else {
+            return Ok(());
+        };
         let mut voters = Vec::new();
         for (number, address) in (1..).map(NodeNumber).zip(addresses) {
             let is_own = voters.len() == own;
-            voters.push(if is_own { Voter::Me(number) } else { Voter::Address(number, address.clone()) });
+            voters.push(if is_own {
+                Voter::Me(number)
+            } else {
+                Voter::Address(number, address.clone())
+            });
         }
         let value = |members: Vec<Member>| {
-            first_topology(&self.env, &self.settings, members, false).map(|first| encode_topology(&first))
+            first_topology(&self.env, &self.settings, members, false)
+                .map(|first| encode_topology(&first))
         };
         let deadline = self.env.deadline(self.settings.timeout());
-        match self.paxos.attempt(decree, ballots, &voters, *outbid, deadline, value).await? {
+        match self
+            .paxos
+            .attempt(decree, ballots, &voters, *outbid, deadline, value)
+            .await?
+        {
             Attempt::Decided(value) => self.decided(&value).await?,
             Attempt::Outbid { ballot, .. } => *outbid = ballot,
             Attempt::Behind => {}
@@ -235,13 +302,20 @@ impl Agreement {
         let before = self.topology.current();
         let old = before.as_deref().map(encode_topology).unwrap_or_default();
         let patch = Some(proto::Patch::between(&old, &encode_topology(&topology)));
-        let before: BTreeSet<_> = before.iter().flat_map(|before| before.members.keys().copied()).collect();
+        let before: BTreeSet<_> = before
+            .iter()
+            .flat_map(|before| before.members.keys().copied())
+            .collect();
         self.topology.learn(topology.clone()).await?;
         self.topology.locate_joiners(&topology);
         let mut peers = self.topology.known_peers();
         peers.retain(|peer| !before.contains(&NodeNumber(peer.number)));
         // Former members too, so that they learn that they have left.
-        let recipients = before.iter().chain(topology.members.keys()).map(|node| node.0).collect();
+        let recipients = before
+            .iter()
+            .chain(topology.members.keys())
+            .map(|node| node.0)
+            .collect();
         self.pass_on(proto::Learn {
             topology: None,
             peers,
@@ -253,14 +327,25 @@ impl Agreement {
     }
 
     /// Answers a member that announces a topology.
-    pub(crate) async fn answer_learn(&self, mut learn: proto::Learn, from_member: bool) -> Result<Kind> {
+    pub(crate) async fn answer_learn(
+        &self,
+        mut learn: proto::Learn,
+        from_member: bool,
+    ) -> Result<Kind> {
         // A joining node learns the topology from the reply to its own request. It ignores any other.
         if self.topology.current().is_some() {
             if !from_member {
-                return Err(Error::new(ErrorKind::Unauthorized, "only members may announce a topology"));
+                return Err(Error::new(
+                    ErrorKind::Unauthorized,
+                    "only members may announce a topology",
+                ));
             }
             let whole = learn.topology.take().map(Topology::try_from).transpose()?;
-            let topology = if whole.is_some() { whole } else { self.patched(&learn).await? };
+            let topology = if whole.is_some() {
+                whole
+            } else {
+                self.patched(&learn).await?
+            };
             if let Some(topology) = topology {
                 self.topology.learn(topology).await?;
             }
@@ -271,17 +356,30 @@ impl Agreement {
                 self.pass_on(learn);
             }
         }
-        let epoch = self.topology.current().map(|topology| topology.epoch.into());
-        Ok(Kind::TopologyReply(proto::TopologyReply { epoch, ..proto::TopologyReply::default() }))
+        let epoch = self
+            .topology
+            .current()
+            .map(|topology| topology.epoch.into());
+        Ok(Kind::TopologyReply(proto::TopologyReply {
+            epoch,
+            ..proto::TopologyReply::default()
+        }))
     }
 
     /// Applies the patch of an announcement. `None` if this node has another topology than its sender had.
     async fn patched(&self, learn: &proto::Learn) -> Result<Option<Topology>> {
         // The previous topology may still wait for the disk.
         drop(self.topology.confirming.lock().await);
-        let old = self.topology.current().filter(|old| old.epoch < control::epoch(learn.epoch));
-        let (Some(old), Some(patch)) = (old, &learn.patch) else { return Ok(None) };
-        let Some(new) = patch.apply(&encode_topology(&old)) else { return Ok(None) };
+        let old = self
+            .topology
+            .current()
+            .filter(|old| old.epoch < control::epoch(learn.epoch));
+        let (Some(old), Some(patch)) = (old, &learn.patch) else {
+            return Ok(None);
+        };
+        let Some(new) = patch.apply(&encode_topology(&old)) else {
+            return Ok(None);
+        };
         decode_topology(&new).map(Some)
     }
 
@@ -294,9 +392,22 @@ impl Agreement {
         let deadline = self.env.deadline(self.settings.timeout());
         for group in recipients.chunks(recipients.len().div_ceil(FANOUT).max(1)) {
             let healthy = group.iter().find(|node| self.peers.is_healthy(**node));
-            let Some(first) = healthy.or(group.first()) else { continue };
-            let recipients = group.iter().filter(|node| *node != first).map(|node| node.0).collect();
-            self.send(*first, proto::Learn { recipients, ..learn.clone() }, deadline);
+            let Some(first) = healthy.or(group.first()) else {
+                continue;
+            };
+            let recipients = group
+                .iter()
+                .filter(|node| *node != first)
+                .map(|node| node.0)
+                .collect();
+            self.send(
+                *first,
+                proto::Learn {
+                    recipients,
+                    ..learn.clone()
+                },
+                deadline,
+            );
         }
     }
 
@@ -309,15 +420,23 @@ impl Agreement {
         let first = request(learn.clone());
         let answered = move |reply| {
             if let Ok(Response::Control(bytes)) = reply
-                && let Ok(Kind::TopologyReply(proto::TopologyReply { epoch: Some(theirs), .. })) =
-                    control::decode(&bytes)
+                && let Ok(Kind::TopologyReply(proto::TopologyReply {
+                    epoch: Some(theirs),
+                    ..
+                })) = control::decode(&bytes)
                 && Epoch::from(theirs) < control::epoch(learn.epoch)
             {
                 let topology = topology.current().map(|topology| topology.as_ref().into());
-                peers.submit(member, request(proto::Learn { topology, ..learn }), deadline, Box::new(drop));
+                peers.submit(
+                    member,
+                    request(proto::Learn { topology, ..learn }),
+                    deadline,
+                    Box::new(drop),
+                );
             }
         };
-        self.peers.submit(member, first, deadline, Box::new(answered));
+        self.peers
+            .submit(member, first, deadline, Box::new(answered));
     }
 
     /// Continues with the members that can be reached. If a majority of the voters is lost, this starts a new era.
@@ -333,29 +452,47 @@ impl Agreement {
         let turn = deadline.limit(self.rebuilding.lock()).await?;
         let (topology, reached) = loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            let reached = self.reach(topology.members.keys().copied(), topology.epoch, deadline).await;
-            if reached.values().all(|theirs| theirs.epoch <= topology.epoch) {
+            let reached = self
+                .reach(topology.members.keys().copied(), topology.epoch, deadline)
+                .await;
+            if reached
+                .values()
+                .all(|theirs| theirs.epoch <= topology.epoch)
+            {
                 break (topology, BTreeSet::from_iter(reached.into_keys()));
             }
             // Another member has a newer topology, which may name further members.
             if deadline.passed() {
-                return Err(Error::new(ErrorKind::Timeout, "the latest topology could not be fetched"));
+                return Err(Error::new(
+                    ErrorKind::Timeout,
+                    "the latest topology could not be fetched",
+                ));
             }
         };
         let is_lost = |member: &&Member| {
-            member.ephemeral && !reached.contains(&member.number) && !topology.is_removed(member.number)
+            member.ephemeral
+                && !reached.contains(&member.number)
+                && !topology.is_removed(member.number)
         };
         let lost: Vec<_> = topology.members.values().filter(is_lost).collect();
-        let voters = topology.voters.iter().filter(|voter| reached.contains(voter)).count();
+        let voters = topology
+            .voters
+            .iter()
+            .filter(|voter| reached.contains(voter))
+            .count();
         if lost.is_empty() || voters < majority(topology.voters.len()) {
             let next = topology.with_era(me, &reached)?;
             tracing::warn!(epoch = %next.epoch, voters = ?next.voters, "replacing the lost voters");
-            self.announce(next.clone()).await.map_err(|error| error.maybe_applied_if(true))?;
+            self.announce(next.clone())
+                .await
+                .map_err(|error| error.maybe_applied_if(true))?;
             drop(turn);
             self.until_stored(&next, deadline).await?;
         }
         for member in lost {
-            let removed = self.propose(&TopologyChange::Remove(member.id.clone()), deadline).await;
+            let removed = self
+                .propose(&TopologyChange::Remove(member.id.clone()), deadline)
+                .await;
             removed.map_err(|error| error.maybe_applied_if(true))?;
         }
         Ok(())
@@ -364,9 +501,14 @@ impl Agreement {
     /// Waits until a majority of the voters of a new era has stored it.
     async fn until_stored(&self, next: &Topology, deadline: Deadline) -> Result<()> {
         loop {
-            let confirmed = self.reach(next.voters.iter().copied(), next.epoch, deadline).await;
-            let has_stored =
-                |voter: &&NodeNumber| confirmed.get(voter).is_some_and(|theirs| theirs.epoch >= next.epoch);
+            let confirmed = self
+                .reach(next.voters.iter().copied(), next.epoch, deadline)
+                .await;
+            let has_stored = |voter: &&NodeNumber| {
+                confirmed
+                    .get(voter)
+                    .is_some_and(|theirs| theirs.epoch >= next.epoch)
+            };
             let stored = next.voters.iter().filter(has_stored).count();
             if stored >= majority(next.voters.len()) {
                 return Ok(());
@@ -394,11 +536,19 @@ impl Agreement {
         let me = self.topology.number();
         let others = nodes.filter(|node| Some(*node) != me);
         let others: Vec<Voter> = others.map(Voter::Member).collect();
-        let ask = Kind::AskMoves(proto::AskMoves { epoch: Some(epoch.into()) });
+        let ask = Kind::AskMoves(proto::AskMoves {
+            epoch: Some(epoch.into()),
+        });
         let mut replies = self.paxos.ask_voters(&others, &ask, deadline);
         let mut reached = Reports::new();
         if let Some(me) = me {
-            reached.insert(me, Report { epoch, ..self.report() });
+            reached.insert(
+                me,
+                Report {
+                    epoch,
+                    ..self.report()
+                },
+            );
         }
         while let Some((node, reply)) = replies.recv().await {
             if let Ok(Kind::MovesReply(reply)) = reply
@@ -418,11 +568,22 @@ impl Agreement {
     /// This node's progress with the moves.
     pub(crate) fn report(&self) -> Report {
         let down = self.peers.down();
-        let Some(serving) = self.serving.get() else { return Report { down, ..Report::default() } };
+        let Some(serving) = self.serving.get() else {
+            return Report {
+                down,
+                ..Report::default()
+            };
+        };
         let missed = self.topology.missed();
         let closing = self.topology.standing.is_closing();
         let stored_bytes = self.topology.engine.stats().stored_bytes();
-        let mut report = Report { down, missed, closing, stored_bytes, ..Report::default() };
+        let mut report = Report {
+            down,
+            missed,
+            closing,
+            stored_bytes,
+            ..Report::default()
+        };
         for engine in &serving.engines() {
             engine.report(&mut report);
         }

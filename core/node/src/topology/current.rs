@@ -84,7 +84,9 @@ pub(crate) struct NodeTopology {
 
 impl fmt::Debug for NodeTopology {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("NodeTopology").field("current", &self.current).finish_non_exhaustive()
+        f.debug_struct("NodeTopology")
+            .field("current", &self.current)
+            .finish_non_exhaustive()
     }
 }
 
@@ -94,10 +96,16 @@ impl NodeTopology {
     /// # Errors
     /// `Corruption` if it is damaged, `VersionMismatch` if the cluster uses a version that this node does not
     /// support, and errors of the engine.
-    pub(crate) fn stored(engine: &dyn Engine, capabilities: Capabilities) -> Result<Option<Topology>> {
-        let damaged = |error: Error| Error::corrupt(format!("the stored topology: {}", error.message()));
+    pub(crate) fn stored(
+        engine: &dyn Engine,
+        capabilities: Capabilities,
+    ) -> Result<Option<Topology>> {
+        let damaged =
+            |error: Error| Error::corrupt(format!("the stored topology: {}", error.message()));
         let stored = engine.get(&meta_key(TOPOLOGY))?;
-        let stored = stored.map(|bytes| decode_topology(&bytes).map_err(damaged)).transpose()?;
+        let stored = stored
+            .map(|bytes| decode_topology(&bytes).map_err(damaged))
+            .transpose()?;
         if let Some(topology) = &stored {
             topology.check_capabilities(capabilities)?;
         }
@@ -148,8 +156,10 @@ impl NodeTopology {
         let _turn = self.confirming.lock().await;
         if let Some(current) = self.current() {
             if current.cluster != topology.cluster {
-                let text =
-                    format!("this node belongs to cluster {}, not {}", current.cluster, topology.cluster);
+                let text = format!(
+                    "this node belongs to cluster {}, not {}",
+                    current.cluster, topology.cluster
+                );
                 return Err(Error::invalid(text));
             }
             if current.epoch >= topology.epoch {
@@ -172,25 +182,41 @@ impl NodeTopology {
         };
         if let Err(error) = stored.await {
             self.keep_unstored(topology);
-            let text = format!("this node cannot store the new topology: {}", error.message());
+            let text = format!(
+                "this node cannot store the new topology: {}",
+                error.message()
+            );
             return Err(Error::new(error.kind(), text));
         }
         self.clock.raise(topology.version_floor);
         let now = self.env.now();
         // First, because a new member gossips as soon as it is one, and must not be rejected as unknown.
-        self.with_members(|members| members.admit(topology.epoch, topology.members.keys().copied(), now));
+        self.with_members(|members| {
+            members.admit(topology.epoch, topology.members.keys().copied(), now)
+        });
         let before = self.current.replace(Some(Arc::new(topology)));
-        self.unstored.set(self.unstored.get().filter(|unstored| self.is_behind(unstored.epoch)));
+        self.unstored.set(
+            self.unstored
+                .get()
+                .filter(|unstored| self.is_behind(unstored.epoch)),
+        );
         // Members that are gone in this epoch still have to hear of it.
-        self.peers.retain(|node| before.as_ref().is_none_or(|before| !before.is_former(node)));
+        self.peers
+            .retain(|node| before.as_ref().is_none_or(|before| !before.is_former(node)));
         self.publish_change(before.as_deref());
         Ok(())
     }
 
     /// Publishes events for what a new topology changes.
     fn publish_change(&self, before: Option<&Topology>) {
-        let Some(topology) = self.current() else { return };
-        if topology.epoch == FIRST && topology.member_with_id(&self.id).is_some_and(|me| me.ephemeral) {
+        let Some(topology) = self.current() else {
+            return;
+        };
+        if topology.epoch == FIRST
+            && topology
+                .member_with_id(&self.id)
+                .is_some_and(|me| me.ephemeral)
+        {
             notice::warn(&format!(
                 "a new, empty cluster was created ({}). If replicas have run before, their data is gone: load a backup \
                 with \"ringkeep restore --merge\"",
@@ -200,13 +226,22 @@ impl NodeTopology {
         let now = self.env.unix_ms();
         for (number, member) in &topology.members {
             if before.is_none_or(|before| !before.members.contains_key(number)) {
-                self.events.publish(now, EventKind::MemberJoined, Some(*number), member.id.clone());
+                self.events.publish(
+                    now,
+                    EventKind::MemberJoined,
+                    Some(*number),
+                    member.id.clone(),
+                );
             }
         }
         let members = topology.members.len();
         let buckets = topology.buckets.len();
-        let detail = format!("epoch {}: {members} members, {buckets} buckets", topology.epoch);
-        self.events.publish(now, EventKind::TopologyChanged, None, detail);
+        let detail = format!(
+            "epoch {}: {members} members, {buckets} buckets",
+            topology.epoch
+        );
+        self.events
+            .publish(now, EventKind::TopologyChanged, None, detail);
     }
 
     /// The current topology, for tasks that wait for the next one.
@@ -216,7 +251,9 @@ impl NodeTopology {
 
     /// Waits for a topology after this epoch.
     pub(crate) async fn newer_than(&self, epoch: Epoch) -> Arc<Topology> {
-        self.current.wait(|current| current.clone().filter(|current| current.epoch > epoch)).await
+        self.current
+            .wait(|current| current.clone().filter(|current| current.epoch > epoch))
+            .await
     }
 
     /// The error that stops this node if the cluster uses a version that it does not support.
@@ -225,13 +262,16 @@ impl NodeTopology {
     }
 
     pub(crate) fn sealed(&self) -> bool {
-        self.current.look(|current| current.as_ref().is_some_and(|topology| topology.sealed))
+        self.current
+            .look(|current| current.as_ref().is_some_and(|topology| topology.sealed))
     }
 
     /// Whether a bucket is strong. False for unknown buckets.
     pub(crate) fn is_strong(&self, bucket: BucketId) -> bool {
         let kind = |topology: &Topology| Some(topology.buckets.get(&bucket)?.kind);
-        self.current.look(|current| current.as_deref().and_then(kind)) == Some(ringkeep_ring::Kind::Strong)
+        self.current
+            .look(|current| current.as_deref().and_then(kind))
+            == Some(ringkeep_ring::Kind::Strong)
     }
 
     /// Starts the gossip state. `starts` are the start numbers that members showed to earlier runs.
@@ -279,7 +319,10 @@ impl NodeTopology {
     /// Replies with this node's epoch, all known addresses, and the topology if it is newer than `have`.
     pub(crate) fn reply(&self, have: Epoch) -> Kind {
         let topology = self.current();
-        let epoch = topology.as_ref().map(|topology| topology.epoch).unwrap_or_default();
+        let epoch = topology
+            .as_ref()
+            .map(|topology| topology.epoch)
+            .unwrap_or_default();
         let newer = topology.filter(|topology| topology.epoch > have);
         Kind::TopologyReply(TopologyReply {
             epoch: Some(epoch.into()),
@@ -292,7 +335,10 @@ impl NodeTopology {
     pub(crate) fn answer_fetch(&self, fetch: &FetchTopology) -> Result<Kind> {
         let topology = self.current().ok_or_else(no_cluster)?;
         if !fetch.cluster.is_empty() && fetch.cluster.as_ref() != topology.cluster.0 {
-            return Err(Error::invalid(format!("this node belongs to cluster {}", topology.cluster)));
+            return Err(Error::invalid(format!(
+                "this node belongs to cluster {}",
+                topology.cluster
+            )));
         }
         Ok(self.reply(control::epoch(fetch.have)))
     }
@@ -300,11 +346,20 @@ impl NodeTopology {
     async fn fetch_from(&self, address: &str, deadline: Deadline) -> Result<()> {
         let ours = self.current();
         let fetch = Kind::FetchTopology(FetchTopology {
-            cluster: ours.as_ref().map(|topology| topology.cluster.0.to_vec().into()).unwrap_or_default(),
+            cluster: ours
+                .as_ref()
+                .map(|topology| topology.cluster.0.to_vec().into())
+                .unwrap_or_default(),
             have: ours.map(|topology| topology.epoch.into()),
         });
         let request = Request::Control(control::encode(fetch));
-        match self.peers.pool().call(address, &request, deadline).await.and_then(Response::into_result)? {
+        match self
+            .peers
+            .pool()
+            .call(address, &request, deadline)
+            .await
+            .and_then(Response::into_result)?
+        {
             Response::Control(bytes) => match control::accept_reply(control::decode(&bytes)?)? {
                 Kind::TopologyReply(reply) => self.take_reply(reply).await,
                 _ => Err(control::unexpected_reply("a request for the topology")),
@@ -319,7 +374,11 @@ impl NodeTopology {
             None => Ok(()),
         };
         // A node with a broken disk needs the addresses, too: it forwards requests to these members.
-        if confirmed.as_ref().err().is_none_or(|error| error.kind() == ErrorKind::Io) {
+        if confirmed
+            .as_ref()
+            .err()
+            .is_none_or(|error| error.kind() == ErrorKind::Io)
+        {
             for peer in &reply.peers {
                 self.take_peer(peer);
             }
@@ -353,7 +412,9 @@ impl NodeTopology {
         let newer = self.current().is_none_or(|topology| topology.epoch < epoch);
         let disbelieved = from.is_some_and(|from| {
             let claims = self.disbelieved.lock();
-            claims.get(&from).is_some_and(|(claimed, until)| *claimed == epoch && !until.passed())
+            claims
+                .get(&from)
+                .is_some_and(|(claimed, until)| *claimed == epoch && !until.passed())
         });
         if !newer || disbelieved || self.fetching.swap(true, Ordering::AcqRel) {
             return;
@@ -363,12 +424,16 @@ impl NodeTopology {
             let deadline = topology.env.deadline(topology.timeout);
             if let Some(address) = from.and_then(|from| topology.peers.address(from)) {
                 // If it fails, the other members are asked.
-                let _fetched = topology.fetch_from(&address, topology.env.deadline(FETCH_TIMEOUT)).await;
+                let _fetched = topology
+                    .fetch_from(&address, topology.env.deadline(FETCH_TIMEOUT))
+                    .await;
             }
             // No member that has it may be reachable. The next gossip tries again.
             let _fetched = topology.refresh(epoch, deadline).await;
             topology.fetching.store(false, Ordering::Release);
-            let behind = topology.current().is_none_or(|current| current.epoch < epoch);
+            let behind = topology
+                .current()
+                .is_none_or(|current| current.epoch < epoch);
             if behind && let Some(from) = from {
                 let until = topology.env.deadline(IGNORE_CLAIM_TIME);
                 topology.disbelieved.lock().insert(from, (epoch, until));
@@ -409,15 +474,23 @@ impl NodeTopology {
 
     /// Whether the current topology is older than this epoch.
     pub(crate) fn is_behind(&self, epoch: Epoch) -> bool {
-        self.current.look(|current| current.as_ref().is_some_and(|topology| topology.epoch < epoch))
+        self.current.look(|current| {
+            current
+                .as_ref()
+                .is_some_and(|topology| topology.epoch < epoch)
+        })
     }
 
     async fn look_for(&self, epoch: Epoch) {
         let patience = || self.env.deadline(self.peer_timeout);
         // One request fetches it. The others continue as soon as the topology arrives, in whatever way.
         let watched = self.watched();
-        let comes =
-            watched.wait(|current| current.as_ref().filter(|current| current.epoch >= epoch).map(drop));
+        let comes = watched.wait(|current| {
+            current
+                .as_ref()
+                .filter(|current| current.epoch >= epoch)
+                .map(drop)
+        });
         let _turn = tokio::select! {
             biased;
             () = comes => return,
@@ -428,9 +501,14 @@ impl NodeTopology {
             return;
         }
         let _fetched = self.refresh(epoch, patience()).await;
-        let Some(current) = self.current().filter(|current| current.epoch < epoch) else { return };
+        let Some(current) = self.current().filter(|current| current.epoch < epoch) else {
+            return;
+        };
         // A hostile peer could name a lower epoch each time, so all distant epochs are treated alike.
-        let far = Epoch { number: current.epoch.number.saturating_add(EPOCHS_AHEAD_MAX), ..current.epoch };
+        let far = Epoch {
+            number: current.epoch.number.saturating_add(EPOCHS_AHEAD_MAX),
+            ..current.epoch
+        };
         *self.unheard_of.lock() = Some((epoch.min(far), self.env.deadline(IGNORE_EPOCH_TIME)));
         self.rejections.report(
             "request_epoch",
@@ -443,12 +521,17 @@ impl NodeTopology {
     /// one.
     pub(crate) fn take_peer(&self, peer: &Peer) {
         let node = NodeNumber(peer.number);
-        let known = self.newest().is_some_and(|topology| topology.members.contains_key(&node));
+        let known = self
+            .newest()
+            .is_some_and(|topology| topology.members.contains_key(&node));
         if !known || peer.address.is_empty() || peer.address.len() > ADDRESS_BYTES_MAX {
             return;
         }
         let heard = self.with_members(|members| {
-            members.own().number == node || members.state(node).is_some_and(|state| state.start >= peer.start)
+            members.own().number == node
+                || members
+                    .state(node)
+                    .is_some_and(|state| state.start >= peer.start)
         });
         if heard != Some(true) || self.peers.address(node).is_none() {
             self.peers.locate(node, &peer.address);
@@ -462,7 +545,11 @@ impl NodeTopology {
             .with_members(|members| {
                 let starts = members.states().map(|state| (state.number, state.start));
                 let own = members.own();
-                let own = Peer { number: own.number.0, address: own.address.clone(), start: own.start };
+                let own = Peer {
+                    number: own.number.0,
+                    address: own.address.clone(),
+                    start: own.start,
+                };
                 (starts.collect_map(), Some(own))
             })
             .unwrap_or_default();
@@ -472,7 +559,9 @@ impl NodeTopology {
             start: starts.get(&node).copied().unwrap_or(0),
         });
         // A node without a port has no address.
-        others.chain(own.filter(|own| !own.address.is_empty())).collect()
+        others
+            .chain(own.filter(|own| !own.address.is_empty()))
+            .collect()
     }
 
     /// Remembers the address of a joining node until the topology names it. Above a limit, nodes are located
@@ -493,8 +582,14 @@ impl NodeTopology {
     pub(crate) fn locate_joiners(&self, topology: &Topology) {
         let mut members = Vec::new();
         self.joiners.lock().retain(|id, address| {
-            let Some(member) = topology.member_with_id(id) else { return true };
-            members.push(Peer { number: member.number.0, address: std::mem::take(address), start: 0 });
+            let Some(member) = topology.member_with_id(id) else {
+                return true;
+            };
+            members.push(Peer {
+                number: member.number.0,
+                address: std::mem::take(address),
+                start: 0,
+            });
             false
         });
         for member in &members {
@@ -513,10 +608,14 @@ impl TopologySource for NodeTopology {
             let mut last_error = None;
             let mut addresses = self.peers.addresses();
             let known = self.current();
-            addresses.retain(|(node, _)| known.as_ref().is_none_or(|known| !known.is_former(*node)));
+            addresses
+                .retain(|(node, _)| known.as_ref().is_none_or(|known| !known.is_former(*node)));
             addresses.sort_by_key(|(node, _)| self.peers.is_down(*node));
             for (_, address) in addresses {
-                if least > Epoch::default() && self.current().is_some_and(|topology| topology.epoch >= least)
+                if least > Epoch::default()
+                    && self
+                        .current()
+                        .is_some_and(|topology| topology.epoch >= least)
                 {
                     return Ok(());
                 }
@@ -526,7 +625,9 @@ impl TopologySource for NodeTopology {
                 }
             }
             match last_error {
-                Some(error) if self.current().is_none_or(|topology| topology.epoch < least) => Err(error),
+                Some(error) if self.current().is_none_or(|topology| topology.epoch < least) => {
+                    Err(error)
+                }
                 _ => Ok(()),
             }
         })

@@ -24,12 +24,22 @@ pub(crate) fn first_topology(
         low.copy_from_slice(&env.random().to_le_bytes());
         high.copy_from_slice(&env.random().to_le_bytes());
     }
-    Topology::found(ClusterId(cluster), key, settings.partitions, default_bucket(settings), members, sealed)
+    Topology::found(
+        ClusterId(cluster),
+        key,
+        settings.partitions,
+        default_bucket(settings),
+        members,
+        sealed,
+    )
 }
 
 fn default_bucket(settings: &Settings) -> BucketSettings {
     let n = u8::try_from(settings.n).unwrap_or(u8::MAX);
-    BucketSettings { kind: settings.kind, ..BucketSettings::named(BUCKET_DEFAULT, Replicas::Count(n)) }
+    BucketSettings {
+        kind: settings.kind,
+        ..BucketSettings::named(BUCKET_DEFAULT, Replicas::Count(n))
+    }
 }
 
 /// Whether this node is an ephemeral member. One without a port is not, so that no replica accepts its directory.
@@ -62,6 +72,9 @@ pub(crate) fn founders(settings: &Settings) -> Option<Founders> {
     if settings.replace.is_some() {
         return None;
     }
-    let own = [&settings.listen, &settings.advertise].into_iter().flatten().map(String::as_str);
+    let own = [&settings.listen, &settings.advertise]
+        .into_iter()
+        .flatten()
+        .map(String::as_str);
     Founders::of(&settings.seeds, &own.collect::<Vec<_>>())
 }

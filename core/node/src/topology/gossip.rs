@@ -89,7 +89,8 @@ impl Gossip {
     /// Announces this node's Redis gateway to the other members. An empty address withdraws it.
     pub(crate) fn announce_gateway(&self, address: &str) {
         address.clone_into(&mut self.redis.lock());
-        self.topology.with_members(|members| members.speak_redis_at(address));
+        self.topology
+            .with_members(|members| members.speak_redis_at(address));
     }
 
     /// The address of this node's Redis gateway. Empty if there is none.
@@ -110,14 +111,24 @@ impl Gossip {
     pub(crate) async fn run(self: Arc<Self>) {
         let interval = self.interval();
         while !self.gate.is_closed() && !self.topology.standing.has_left() {
-            let neighbours = self.topology.with_members(|members| members.neighbours().clone());
-            self.clock.compare(neighbours.as_ref(), self.topology.number());
+            let neighbours = self
+                .topology
+                .with_members(|members| members.neighbours().clone());
+            self.clock
+                .compare(neighbours.as_ref(), self.topology.number());
             self.round();
             // If this fails, a later round stores them. A disk that hangs must not stop the gossip.
-            let _stored = self.env.deadline(interval).limit(self.handshakes.store()).await;
+            let _stored = self
+                .env
+                .deadline(interval)
+                .limit(self.handshakes.store())
+                .await;
             // Up to 10 % of jitter, so that nodes which started together do not send at the same time.
-            let jitter = self.env.random_below(self.settings.timeouts.gossip_interval_ms / 10 + 1);
-            self.wait_for_round(interval + Duration::from_millis(jitter)).await;
+            let jitter = self
+                .env
+                .random_below(self.settings.timeouts.gossip_interval_ms / 10 + 1);
+            self.wait_for_round(interval + Duration::from_millis(jitter))
+                .await;
         }
     }
 
@@ -137,7 +148,10 @@ impl Gossip {
                 () = self.env.sleep(deadline.remaining()) => return,
             };
             let located = self.peers.addresses();
-            for (node, _) in located.iter().filter(|(_, address)| lost.contains(&**address)) {
+            for (node, _) in located
+                .iter()
+                .filter(|(_, address)| lost.contains(&**address))
+            {
                 if looked.insert(*node) {
                     self.gossip_with(*node);
                 }
@@ -146,10 +160,16 @@ impl Gossip {
     }
 
     fn round(self: &Arc<Self>) {
-        let (Some(topology), Some(address)) = (self.topology.current(), self.address.get()) else { return };
+        let (Some(topology), Some(address)) = (self.topology.current(), self.address.get()) else {
+            return;
+        };
         let now = self.env.now();
         let load = self.gate.workload();
-        let recovering = self.serving.get().map(Serving::recovering).unwrap_or_default();
+        let recovering = self
+            .serving
+            .get()
+            .map(Serving::recovering)
+            .unwrap_or_default();
         let problems = shared_problems(self.problems.current());
         let peers = self.topology.with_members(|members| {
             members.admit(topology.epoch, topology.members.keys().copied(), now);
@@ -168,18 +188,26 @@ impl Gossip {
     /// addresses. While most members are up, only an occasional request goes to one seed. That keeps the load
     /// on the seeds of a large cluster low.
     fn ask_seeds(self: &Arc<Self>, topology: &Topology, address: &str) {
-        let Some(absent) = self.topology.with_members(|members| members.absent()) else { return };
+        let Some(absent) = self.topology.with_members(|members| members.absent()) else {
+            return;
+        };
         let size = topology.members.len();
         // A cluster of one may have been founded by mistake, next to the cluster of its seeds.
         if absent.is_empty() && size > 1 {
             return;
         }
         let listen = self.settings.listen.as_deref().unwrap_or_default();
-        let seeds = self.settings.seeds.iter().filter(|seed| **seed != address && **seed != listen);
+        let seeds = self
+            .settings
+            .seeds
+            .iter()
+            .filter(|seed| **seed != address && **seed != listen);
         let seeds: Vec<_> = seeds.collect();
         let lacks_address = |node: &NodeNumber| self.peers.address(*node).is_none();
         if size.saturating_sub(absent.len()) < majority(size) || absent.iter().any(lacks_address) {
-            seeds.into_iter().for_each(|seed| self.gossip_at(seed, true));
+            seeds
+                .into_iter()
+                .for_each(|seed| self.gossip_at(seed, true));
         } else if self.env.random_below(size as u64) == 0 {
             let at = self.env.random_below(seeds.len().max(1) as u64);
             if let Some(seed) = usize::try_from(at).ok().and_then(|at| seeds.get(at)) {
@@ -192,7 +220,9 @@ impl Gossip {
     fn judge(self: &Arc<Self>) {
         let now = self.env.now();
         let judge = |members: &mut Members| members.is_unjudged().then(|| members.judge(now));
-        let Some(changed) = self.topology.with_members(judge).flatten() else { return };
+        let Some(changed) = self.topology.with_members(judge).flatten() else {
+            return;
+        };
         self.act_on_judgement();
         if changed {
             self.suspecting.notify_one();
@@ -200,22 +230,31 @@ impl Gossip {
     }
 
     fn act_on_judgement(&self) {
-        let judged = self.topology.with_members(|members| (members.down(), members.take_changes()));
-        let Some((down, changes)) = judged else { return };
+        let judged = self
+            .topology
+            .with_members(|members| (members.down(), members.take_changes()));
+        let Some((down, changes)) = judged else {
+            return;
+        };
         self.peers.set_down(down);
         for (node, change) in changes {
             let (kind, detail) = match change {
                 MemberStateChange::Up => (EventKind::MemberUp, "heard"),
-                MemberStateChange::Suspected => (EventKind::MemberSuspected, "silent, or its port is closed"),
+                MemberStateChange::Suspected => {
+                    (EventKind::MemberSuspected, "silent, or its port is closed")
+                }
                 MemberStateChange::Down => (EventKind::MemberDown, "enough members suspect it"),
                 MemberStateChange::Restarted => (EventKind::MemberRestarted, "it was restarted"),
             };
-            self.events.publish(self.env.unix_ms(), kind, Some(node), detail);
+            self.events
+                .publish(self.env.unix_ms(), kind, Some(node), detail);
         }
     }
 
     fn gossip_with(self: &Arc<Self>, node: NodeNumber) {
-        let Some((request, bytes)) = self.syn() else { return };
+        let Some((request, bytes)) = self.syn() else {
+            return;
+        };
         self.bytes_sent.fetch_add(bytes, Ordering::Relaxed);
         let deadline = self.env.deadline(self.interval() * 2);
         let gossip = Arc::downgrade(self);
@@ -232,7 +271,9 @@ impl Gossip {
 
     /// Gossips with the nodes for which a seed stands: with all of them, or with any one.
     fn gossip_at(self: &Arc<Self>, seed: &str, with_all: bool) {
-        let Some((request, _)) = self.syn() else { return };
+        let Some((request, _)) = self.syn() else {
+            return;
+        };
         let gossip = Arc::clone(self);
         let seed = seed.to_owned();
         self.env.spawn(async move {
@@ -242,7 +283,12 @@ impl Gossip {
                 let at = gossip.env.random_below(addresses.len() as u64);
                 addresses = vec![addresses.swap_remove(usize::try_from(at).unwrap_or(0))];
             }
-            join_all(addresses.into_iter().map(|address| gossip.call_seed(address, &request))).await;
+            join_all(
+                addresses
+                    .into_iter()
+                    .map(|address| gossip.call_seed(address, &request)),
+            )
+            .await;
         });
     }
 
@@ -302,12 +348,21 @@ impl Gossip {
         }
         let own = self.own_state(gossip.self_, hello)?;
         self.take_own_state(&own, None);
-        let syn = Syn { own, digests: gossip.digests.iter().map(|digest| (*digest).into()).collect() };
+        let syn = Syn {
+            own,
+            digests: gossip
+                .digests
+                .iter()
+                .map(|digest| (*digest).into())
+                .collect(),
+        };
         let now = self.env.now();
         let random = |bound| self.env.random_below(bound);
         let ack = self
             .topology
-            .with_members(|members| members.ack(syn, now, random, &mut |node, why| self.refuse(node, why)))
+            .with_members(|members| {
+                members.ack(syn, now, random, &mut |node, why| self.refuse(node, why))
+            })
             .ok_or_else(ringkeep_peers::no_cluster)?;
         self.locate_members();
         self.judge();
@@ -329,9 +384,16 @@ impl Gossip {
     }
 
     /// Takes the reply to gossip that was sent at this uptime.
-    fn take_reply(self: &Arc<Self>, from: Option<NodeNumber>, reply: proto::GossipReply, sent: Duration) {
+    fn take_reply(
+        self: &Arc<Self>,
+        from: Option<NodeNumber>,
+        reply: proto::GossipReply,
+        sent: Duration,
+    ) {
         let lists = [reply.states.len(), reply.wanted.len(), reply.digests.len()];
-        let Some(own) = reply.self_.clone().map(GossipState::from) else { return };
+        let Some(own) = reply.self_.clone().map(GossipState::from) else {
+            return;
+        };
         if self.topology.number() == Some(own.number) {
             // The address of a seed can lead back to this node.
             return;
@@ -346,27 +408,34 @@ impl Gossip {
             own,
             states: reply.states.into_iter().map(GossipState::from).collect(),
             wanted: reply.wanted.into_iter().map(NodeNumber).collect(),
-            digests: reply.digests.iter().map(|digest| (*digest).into()).collect(),
+            digests: reply
+                .digests
+                .iter()
+                .map(|digest| (*digest).into())
+                .collect(),
         };
         let now = self.env.now();
         let node = ack.own.number;
-        let lacking = self
-            .topology
-            .with_members(|members| members.take_ack(ack, now, &mut |node, why| self.refuse(node, why)));
+        let lacking = self.topology.with_members(|members| {
+            members.take_ack(ack, now, &mut |node, why| self.refuse(node, why))
+        });
         self.locate_members();
         self.judge();
-        if let (Some(states), Some(topology)) =
-            (lacking.filter(|states| !states.is_empty()), self.topology.current())
-        {
+        if let (Some(states), Some(topology)) = (
+            lacking.filter(|states| !states.is_empty()),
+            self.topology.current(),
+        ) {
             let delta = Kind::GossipDelta(proto::GossipDelta {
                 cluster: Bytes::copy_from_slice(&topology.cluster.0),
                 states: states.into_iter().map(proto::State::from).collect(),
             });
             let bytes = control::encode(delta);
-            self.bytes_sent.fetch_add(bytes.len() as u64, Ordering::Relaxed);
+            self.bytes_sent
+                .fetch_add(bytes.len() as u64, Ordering::Relaxed);
             // If this is lost, a later round sends it again.
             let deadline = self.env.deadline(self.interval() * 2);
-            self.peers.submit(node, Request::Control(bytes), deadline, Box::new(drop));
+            self.peers
+                .submit(node, Request::Control(bytes), deadline, Box::new(drop));
         }
     }
 
@@ -387,7 +456,8 @@ impl Gossip {
             HealthObservation::Stranger => Evidence::Stranger,
             HealthObservation::Unanswered => Evidence::Unanswered,
         };
-        self.topology.with_members(|members| members.see(node, evidence, self.env.now()));
+        self.topology
+            .with_members(|members| members.see(node, evidence, self.env.now()));
         if evidence != Evidence::Unanswered {
             self.judge();
         }
@@ -395,12 +465,20 @@ impl Gossip {
 
     /// Checks that the sender of a gossip message matches the handshake of its connection.
     fn own_state(&self, own: Option<proto::State>, hello: &Hello) -> Result<GossipState> {
-        let own = own.map(GossipState::from).ok_or_else(|| Error::invalid("gossip without its sender"))?;
+        let own = own
+            .map(GossipState::from)
+            .ok_or_else(|| Error::invalid("gossip without its sender"))?;
         // A node that connected before it joined gave no number. Its id is in the topology by now.
         let named = || {
-            let topology = self.topology.current().filter(|_| hello.role != Role::Client)?;
+            let topology = self
+                .topology
+                .current()
+                .filter(|_| hello.role != Role::Client)?;
             let member = topology.member_with_id(&hello.id)?;
-            self.handshakes.judge_hello(member.number, hello).is_ok().then_some(member.number)
+            self.handshakes
+                .judge_hello(member.number, hello)
+                .is_ok()
+                .then_some(member.number)
         };
         let speaker = hello.number.or_else(named);
         let fits = speaker == Some(own.number) && hello.start == own.start;
@@ -413,7 +491,8 @@ impl Gossip {
                 // Its member has just joined or left.
                 self.rejections.count_quietly(Refused::Stranger.name());
             } else {
-                self.rejections.report("gossip_impostor", Some(own.number), &reason);
+                self.rejections
+                    .report("gossip_impostor", Some(own.number), &reason);
             }
             return Err(Error::invalid(reason));
         }
@@ -426,7 +505,11 @@ impl Gossip {
         if self.topology.number() == Some(own.number) {
             return;
         }
-        if self.topology.current().is_none_or(|topology| !topology.members.contains_key(&own.number)) {
+        if self
+            .topology
+            .current()
+            .is_none_or(|topology| !topology.members.contains_key(&own.number))
+        {
             return;
         }
         self.topology.hear(own.epoch, Some(own.number));
@@ -437,10 +520,14 @@ impl Gossip {
     }
 
     fn check_cluster(&self, cluster: &[u8]) -> Result<()> {
-        let topology = self.topology.current().ok_or_else(ringkeep_peers::no_cluster)?;
+        let topology = self
+            .topology
+            .current()
+            .ok_or_else(ringkeep_peers::no_cluster)?;
         if cluster != topology.cluster.0 {
             let reason = format!("this node belongs to cluster {}", topology.cluster);
-            self.rejections.report("gossip_foreign_cluster", None, &reason);
+            self.rejections
+                .report("gossip_foreign_cluster", None, &reason);
             return Err(Error::invalid(reason).with_detail(Detail::ForeignCluster));
         }
         Ok(())
@@ -451,7 +538,9 @@ impl Gossip {
             // Gossip about a join or a leave often overtakes its topology.
             Refused::Stranger => return self.rejections.count_quietly(why.name()),
             Refused::OldStart => {
-                format!("n{node} has a lower start number than before: its disk is a copy or was rolled back")
+                format!(
+                    "n{node} has a lower start number than before: its disk is a copy or was rolled back"
+                )
             }
             Refused::ForgedStart => {
                 format!("other members report a start number of n{node} far above its own")
@@ -462,7 +551,11 @@ impl Gossip {
     }
 
     fn locate_members(&self) {
-        for (node, address) in self.topology.with_members(Members::take_addresses).unwrap_or_default() {
+        for (node, address) in self
+            .topology
+            .with_members(Members::take_addresses)
+            .unwrap_or_default()
+        {
             self.peers.locate(node, &address);
         }
     }
@@ -485,7 +578,11 @@ impl Gossip {
             start: self.start,
             heartbeat: 0,
             version: 1,
-            epoch: self.topology.current().map(|topology| topology.epoch).unwrap_or_default(),
+            epoch: self
+                .topology
+                .current()
+                .map(|topology| topology.epoch)
+                .unwrap_or_default(),
             load: 0,
             redis: self.redis.lock().clone(),
             release: RELEASE.to_owned(),
@@ -495,6 +592,11 @@ impl Gossip {
             suspects: BTreeSet::new(),
             now: Time(0),
         };
-        Members::new(own, Timing { interval: self.interval() })
+        Members::new(
+            own,
+            Timing {
+                interval: self.interval(),
+            },
+        )
     }
 }

@@ -96,7 +96,12 @@ impl Handshakes {
 
     /// The highest start numbers that members have shown.
     pub(crate) fn starts(&self) -> Vec<(NodeNumber, u64)> {
-        self.known.lock().now.iter().map(|(node, known)| (*node, known.start)).collect()
+        self.known
+            .lock()
+            .now
+            .iter()
+            .map(|(node, known)| (*node, known.start))
+            .collect()
     }
 
     /// Stores changed entries, and deletes those of former members.
@@ -110,21 +115,28 @@ impl Handshakes {
                 return Ok(());
             }
             for (node, address) in self.peers.addresses() {
-                address.as_ref().clone_into(&mut known.now.entry(node).or_default().address);
+                address
+                    .as_ref()
+                    .clone_into(&mut known.now.entry(node).or_default().address);
             }
-            let is_former = |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.is_former(*node));
+            let is_former =
+                |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.is_former(*node));
             known.now.retain(|node, _| !is_former(node));
             let KnownMembers { now, stored, .. } = &*known;
             former = Vec::from_iter(stored.keys().copied().filter(is_former));
             let news = now.iter().filter(|(node, known)| {
-                stored.get(node).is_none_or(|old| (old.start, &old.address) != (known.start, &known.address))
+                stored
+                    .get(node)
+                    .is_none_or(|old| (old.start, &old.address) != (known.start, &known.address))
             });
             news.map(|(node, known)| (*node, known.clone())).collect()
         };
         if !changed.is_empty() || !former.is_empty() {
             let mut batch = Batch::new();
             let key = |node: &NodeNumber| meta_key(&format!("{PREFIX}{:010}", node.0));
-            changed.iter().for_each(|(node, known)| batch.put(key(node), encode(known)));
+            changed
+                .iter()
+                .for_each(|(node, known)| batch.put(key(node), encode(known)));
             former.iter().for_each(|node| batch.delete(key(node)));
             let lsn = self.engine.apply(batch)?;
             self.engine.synced(lsn).await?;
@@ -143,15 +155,18 @@ impl Handshakes {
     /// `InvalidArgument` for another cluster, `Locked` if another process has the member's identity.
     pub(crate) fn check_hello(&self, theirs: &Hello) -> Result<()> {
         if let Err(error) = theirs.check_cluster_name(&self.cluster_name) {
-            self.rejections.report("hello_cluster_name", None, error.message());
+            self.rejections
+                .report("hello_cluster_name", None, error.message());
             return Err(error);
         }
         let ours = self.topology.current().map(|topology| topology.cluster);
         if let (Some(ours), Some(other)) = (ours, theirs.cluster)
             && ours != other
         {
-            let reason = format!("this node belongs to cluster {ours}, the other side to cluster {other}");
-            self.rejections.report("hello_foreign_cluster", None, &reason);
+            let reason =
+                format!("this node belongs to cluster {ours}, the other side to cluster {other}");
+            self.rejections
+                .report("hello_foreign_cluster", None, &reason);
             if theirs.role == Role::Member {
                 // Not for clients: they may simply have a wrong address.
                 self.problems.meet_foreign(theirs.address.clone());
@@ -159,7 +174,9 @@ impl Handshakes {
             return Err(Error::invalid(reason).with_detail(Detail::ForeignCluster));
         }
         self.note_twin(theirs);
-        let Some(number) = theirs.number else { return Ok(()) };
+        let Some(number) = theirs.number else {
+            return Ok(());
+        };
         if theirs.role == Role::Client {
             // Otherwise, anyone with read access could lock a member out.
             let reason = format!("a client claims to be n{number}");
@@ -170,7 +187,11 @@ impl Handshakes {
             Ok(()) => return Ok(()),
             Err(refused) => refused,
         };
-        if self.topology.current().is_some_and(|topology| topology.is_former(number)) {
+        if self
+            .topology
+            .current()
+            .is_some_and(|topology| topology.is_former(number))
+        {
             // A member that has just left often learns of it in this way.
             self.rejections.count_quietly(what);
         } else {
@@ -183,7 +204,11 @@ impl Handshakes {
             return Err(Error::invalid(reason));
         }
         let is_former = self.judge_membership(number).is_err();
-        let detail = if is_former { Detail::FormerMember } else { Detail::None };
+        let detail = if is_former {
+            Detail::FormerMember
+        } else {
+            Detail::None
+        };
         Err(Error::new(ErrorKind::Locked, reason).with_detail(detail))
     }
 
@@ -192,7 +217,12 @@ impl Handshakes {
         let is_twin = theirs.role != Role::Client
             && theirs.id == self.identity.id
             && theirs.nonce != self.identity.nonce;
-        if is_twin && self.topology.current().is_some_and(|topology| topology.members.len() == 1) {
+        if is_twin
+            && self
+                .topology
+                .current()
+                .is_some_and(|topology| topology.members.len() == 1)
+        {
             self.problems.meet_foreign(theirs.address.clone());
         }
     }
@@ -206,12 +236,16 @@ impl Handshakes {
             return Ok(());
         }
         let is_former = self.topology.current().is_some_and(|topology| {
-            topology.has_departed(&theirs.id) || topology.departure(&theirs.id) == Some(Departure::Removed)
+            topology.has_departed(&theirs.id)
+                || topology.departure(&theirs.id) == Some(Departure::Removed)
         });
         if !is_former {
             return Ok(());
         }
-        let reason = format!("{} has left the cluster or was removed, but connects as a member", theirs.id);
+        let reason = format!(
+            "{} has left the cluster or was removed, but connects as a member",
+            theirs.id
+        );
         self.rejections.report("unknown_member", None, &reason);
         Err(Error::new(ErrorKind::Unauthorized, reason))
     }
@@ -225,13 +259,18 @@ impl Handshakes {
             if theirs.nonce == self.identity.nonce {
                 return Ok(());
             }
-            let reason =
-                format!("another process claims to be n{number}, with start number {}", theirs.start);
+            let reason = format!(
+                "another process claims to be n{number}, with start number {}",
+                theirs.start
+            );
             return Err(("hello_own_number", reason));
         }
         self.judge_membership(number)?;
         let topology = self.topology.current();
-        let Some(member) = topology.as_ref().and_then(|topology| topology.members.get(&number)) else {
+        let Some(member) = topology
+            .as_ref()
+            .and_then(|topology| topology.members.get(&number))
+        else {
             // This node has not heard of the member yet. Its gossip is checked once the topology is here.
             return Ok(());
         };
@@ -249,7 +288,10 @@ impl Handshakes {
             ));
         }
         if shown - seen > STARTS_AHEAD_MAX {
-            return Err(("hello_forged_start", format!("n{number} has start number {shown} after {seen}")));
+            return Err((
+                "hello_forged_start",
+                format!("n{number} has start number {shown} after {seen}"),
+            ));
         }
         if shown == seen && known.nonce != 0 && known.nonce != theirs.nonce {
             return Err((
@@ -264,7 +306,10 @@ impl Handshakes {
             // A member's certificate is valid only for its own id.
             return Err((
                 "hello_foreign_number",
-                format!("{} claims to be n{number}, which is {}", theirs.id, member.id),
+                format!(
+                    "{} claims to be n{number}, which is {}",
+                    theirs.id, member.id
+                ),
             ));
         }
         known.start = shown;
@@ -278,7 +323,9 @@ impl Handshakes {
     /// # Errors
     /// The metric name of the rejection, and its reason.
     fn judge_membership(&self, number: NodeNumber) -> Result<(), (&'static str, String)> {
-        let Some(topology) = self.topology.current() else { return Ok(()) };
+        let Some(topology) = self.topology.current() else {
+            return Ok(());
+        };
         if topology.is_removed(number) || topology.is_former(number) {
             let reason = format!(
                 "n{number} has left the cluster or was removed; start it on an empty directory, as a new node"
@@ -291,7 +338,10 @@ impl Handshakes {
     /// The member number of a peer. A node that connected before it joined gave none, so its id decides.
     pub(crate) fn speaker(&self, hello: &Hello) -> Option<NodeNumber> {
         hello.number.or_else(|| {
-            let topology = self.topology.current().filter(|_| hello.role != Role::Client)?;
+            let topology = self
+                .topology
+                .current()
+                .filter(|_| hello.role != Role::Client)?;
             let number = topology.member_with_id(&hello.id)?.number;
             (!topology.is_removed(number)).then_some(number)
         })
@@ -315,7 +365,8 @@ impl Handshakes {
             Some(number) => {
                 format!("n{number} is not a member, but sent a request that only members may send")
             }
-            None => "a process that is not a member sent a request that only members may send".to_owned(),
+            None => "a process that is not a member sent a request that only members may send"
+                .to_owned(),
         };
         if from_member {
             // Requests of a member that joins or leaves can overtake its topology.
@@ -336,9 +387,22 @@ fn encode(known: &KnownMember) -> Bytes {
 
 fn decode(key: &Bytes, value: &Bytes) -> Result<(NodeNumber, KnownMember)> {
     let fault = || Error::corrupt(format!("the entry {key:?} about a member is damaged"));
-    let digits = key.get(1 + PREFIX.len()..).and_then(|digits| std::str::from_utf8(digits).ok());
-    let number = digits.and_then(|digits| digits.parse().ok()).ok_or_else(fault)?;
+    let digits = key
+        .get(1 + PREFIX.len()..)
+        .and_then(|digits| std::str::from_utf8(digits).ok());
+    let number = digits
+        .and_then(|digits| digits.parse().ok())
+        .ok_or_else(fault)?;
     let (start, address) = value.split_first_chunk::<8>().ok_or_else(fault)?;
-    let address = std::str::from_utf8(address).map_err(|_| fault())?.to_owned();
-    Ok((NodeNumber(number), KnownMember { start: u64::from_be_bytes(*start), nonce: 0, address }))
+    let address = std::str::from_utf8(address)
+        .map_err(|_| fault())?
+        .to_owned();
+    Ok((
+        NodeNumber(number),
+        KnownMember {
+            start: u64::from_be_bytes(*start),
+            nonce: 0,
+            address,
+        },
+    ))
 }

@@ -105,8 +105,14 @@ impl Joining {
     pub(crate) fn obstacle(&self) -> String {
         let missing = self.missing.lock();
         let reasons = reasons(&self.turned_away.lock());
-        let missing = if missing.is_empty() { String::new() } else { format!("{missing}; ") };
-        format!("this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}")
+        let missing = if missing.is_empty() {
+            String::new()
+        } else {
+            format!("{missing}; ")
+        };
+        format!(
+            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}"
+        )
     }
 
     /// Tries to join or found a cluster, until this node is a member or closes.
@@ -175,10 +181,17 @@ impl Joining {
     /// # Errors
     /// `QuorumUnavailable`.
     pub(crate) async fn check_applicant(&self, address: &str, deadline: Deadline) -> Result<()> {
-        let Some(name) = seeds::replicas_name(&self.settings) else { return Ok(()) };
+        let Some(name) = seeds::replicas_name(&self.settings) else {
+            return Ok(());
+        };
         let limit = self.env.deadline(deadline.remaining() / 2);
         // A name that has ceased to exist must not keep successors out.
-        let listed = self.peers.pool().resolve(name, limit).await.unwrap_or_default();
+        let listed = self
+            .peers
+            .pool()
+            .resolve(name, limit)
+            .await
+            .unwrap_or_default();
         if listed.is_empty() || self.is_among(address, &listed).await {
             return Ok(());
         }
@@ -189,8 +202,15 @@ impl Joining {
     }
 
     async fn is_among(&self, address: &str, listed: &[String]) -> bool {
-        let found = self.peers.pool().resolve(address, self.env.deadline(LOOKUP_TIMEOUT)).await;
-        found.unwrap_or_default().iter().any(|resolved| listed.contains(resolved))
+        let found = self
+            .peers
+            .pool()
+            .resolve(address, self.env.deadline(LOOKUP_TIMEOUT))
+            .await;
+        found
+            .unwrap_or_default()
+            .iter()
+            .any(|resolved| listed.contains(resolved))
     }
 
     /// Looks up the seeds. Fails with a text if none of them gets an answer in time.
@@ -198,8 +218,17 @@ impl Joining {
         let seeds = &self.settings.seeds;
         // One slow name in a list must not delay the others.
         let connect_timeout = Duration::from_millis(self.settings.timeouts.connect_ms);
-        let deadline = self.env.deadline(if seeds.len() == 1 { LOOKUP_TIMEOUT } else { connect_timeout });
-        let found = join_all(seeds.iter().map(|seed| self.peers.pool().resolve(seed, deadline))).await;
+        let deadline = self.env.deadline(if seeds.len() == 1 {
+            LOOKUP_TIMEOUT
+        } else {
+            connect_timeout
+        });
+        let found = join_all(
+            seeds
+                .iter()
+                .map(|seed| self.peers.pool().resolve(seed, deadline)),
+        )
+        .await;
         if found.iter().all(Option::is_none) {
             return Err(format!(
                 "the DNS lookup of {} takes too long: check the DNS server",
@@ -212,8 +241,13 @@ impl Joining {
 
     /// Like `look_up`, but also fails if the seeds are one name for all replicas, and this process is none of them.
     async fn look_up_as_replica(&self) -> Result<Lookup, String> {
-        let lookup = self.look_up().await.inspect_err(|_| *self.unlisted.lock() = None)?;
-        let (Some(name), [(_, listed)]) = (seeds::replicas_name(&self.settings), lookup.0.as_slice()) else {
+        let lookup = self
+            .look_up()
+            .await
+            .inspect_err(|_| *self.unlisted.lock() = None)?;
+        let (Some(name), [(_, listed)]) =
+            (seeds::replicas_name(&self.settings), lookup.0.as_slice())
+        else {
             return Ok(lookup);
         };
         let is_listed = match self.address.get() {
@@ -226,7 +260,9 @@ impl Joining {
             *self.unlisted.lock() = None;
             return Ok(lookup);
         }
-        self.unlisted.lock().get_or_insert_with(|| self.env.deadline(UNLISTED_MAX));
+        self.unlisted
+            .lock()
+            .get_or_insert_with(|| self.env.deadline(UNLISTED_MAX));
         let own = self.address.get().map_or("this process", String::as_str);
         Err(format!(
             "{name} lists {} addresses, but not {own}. A job must connect as a client, with \
@@ -237,7 +273,12 @@ impl Joining {
     }
 
     /// Makes one attempt. Fails with a text as `found` does.
-    async fn join_or_found(&self, lookup: &Lookup, round: u32, outbid: &mut Ballot) -> Result<(), String> {
+    async fn join_or_found(
+        &self,
+        lookup: &Lookup,
+        round: u32,
+        outbid: &mut Ballot,
+    ) -> Result<(), String> {
         let seeds = self.dial_seeds(lookup).await;
         if let Err(error) = self.peers.pool().check_one_cluster(&seeds) {
             self.is_misconfigured.store(true, Ordering::Relaxed);
@@ -277,7 +318,8 @@ impl Joining {
     async fn found(&self, lookup: &Lookup, round: u32, outbid: &mut Ballot) -> Result<(), String> {
         if self.incarnation != Incarnation::First {
             return Err(
-                "it was a member before, so it creates no cluster unless its directory is deleted".to_owned()
+                "it was a member before, so it creates no cluster unless its directory is deleted"
+                    .to_owned(),
             );
         }
         if let Some(founders) = &self.founders {
@@ -291,21 +333,35 @@ impl Joining {
             let turns = founders.addresses().len();
             if round as usize % turns == place {
                 // Too few founders are up yet. The next round tries again.
-                let _founded = self.agreement.found(founders.addresses(), place, founders.me(), outbid).await;
+                let _founded = self
+                    .agreement
+                    .found(founders.addresses(), place, founders.me(), outbid)
+                    .await;
             }
             return Ok(());
         }
-        let has_cluster =
-            |seed: &String| self.peers.pool().hello(seed).is_some_and(|hello| hello.cluster.is_some());
+        let has_cluster = |seed: &String| {
+            self.peers
+                .pool()
+                .hello(seed)
+                .is_some_and(|hello| hello.cluster.is_some())
+        };
         if self.others(lookup).iter().any(has_cluster) {
             self.paxos.see_addresses(0);
             return Err("it has found one".to_owned());
         }
         let own = self.address.get().map(String::as_str);
-        let refuses = |address: &str| self.refusing.lock().get(address).is_some_and(|since| since.passed());
+        let refuses = |address: &str| {
+            self.refusing
+                .lock()
+                .get(address)
+                .is_some_and(|since| since.passed())
+        };
         let listed = lookup.founders(own, &self.settings);
-        let founders = listed.map(|listed| seeds::without_refusing(listed, refuses, self.settings.expect));
-        self.paxos.see_addresses(founders.as_deref().map_or(0, seeds::hash));
+        let founders =
+            listed.map(|listed| seeds::without_refusing(listed, refuses, self.settings.expect));
+        self.paxos
+            .see_addresses(founders.as_deref().map_or(0, seeds::hash));
         let founders = founders?;
         if founders.first().map(String::as_str) != own {
             return Err(format!(
@@ -316,7 +372,12 @@ impl Joining {
         // Another node may have been the first address before, so the position does not make ballots unique.
         let ballots = NodeNumber(u32::try_from(xxh3_64(self.id.as_bytes()) >> 32).unwrap_or(0));
         let founded = self.agreement.found(&founders, 0, ballots, outbid).await;
-        founded.map_err(|error| format!("all addresses must agree to create one, but {}", error.message()))
+        founded.map_err(|error| {
+            format!(
+                "all addresses must agree to create one, but {}",
+                error.message()
+            )
+        })
     }
 
     /// Refuses to start a replica on the directory of a single node. It may be part of an image, so that each
@@ -343,14 +404,23 @@ impl Joining {
     /// # Errors
     /// `InvalidArgument`.
     pub(crate) async fn check_seeds(&self) -> Result<()> {
-        if self.topology.current().is_none_or(|topology| topology.members.len() > 1) {
+        if self
+            .topology
+            .current()
+            .is_none_or(|topology| topology.members.len() > 1)
+        {
             return Ok(());
         }
         for seed in &self.others(&self.look_up().await.unwrap_or_default()) {
-            let deadline = self.env.deadline(Duration::from_millis(self.settings.timeouts.connect_ms));
-            let hello = Request::Control(control::encode(Kind::AskMoves(proto::AskMoves::default())));
+            let deadline = self
+                .env
+                .deadline(Duration::from_millis(self.settings.timeouts.connect_ms));
+            let hello =
+                Request::Control(control::encode(Kind::AskMoves(proto::AskMoves::default())));
             // A seed of another cluster rejects this node's handshake.
-            let Err(error) = self.peers.pool().call(seed, &hello, deadline).await else { continue };
+            let Err(error) = self.peers.pool().call(seed, &hello, deadline).await else {
+                continue;
+            };
             if error.kind() == ErrorKind::InvalidArgument {
                 return Err(Error::invalid(format!(
                     "this directory belongs to another cluster than the seed {seed} ({}). To join that \
@@ -369,9 +439,16 @@ impl Joining {
             return Vec::new();
         }
         let seeds = self.others(lookup);
-        self.turned_away.lock().retain(|seed, _| seeds.contains(seed));
+        self.turned_away
+            .lock()
+            .retain(|seed, _| seeds.contains(seed));
         let deadline = self.env.deadline(self.settings.timeout());
-        let dials = join_all(seeds.iter().map(|seed| self.peers.pool().connection(seed, deadline))).await;
+        let dials = join_all(
+            seeds
+                .iter()
+                .map(|seed| self.peers.pool().connection(seed, deadline)),
+        )
+        .await;
         let mut refusing = self.refusing.lock();
         let mut earlier = std::mem::take(&mut *refusing);
         let mut connected = Vec::new();
@@ -382,7 +459,9 @@ impl Joining {
             };
             self.note_rejection(&seed, &error);
             if error.is_refused() {
-                let passed_over = earlier.remove(&seed).unwrap_or_else(|| self.env.deadline(REFUSAL_MAX));
+                let passed_over = earlier
+                    .remove(&seed)
+                    .unwrap_or_else(|| self.env.deadline(REFUSAL_MAX));
                 refusing.insert(seed, passed_over);
             }
         }
@@ -409,7 +488,12 @@ impl Joining {
         });
         let request = Request::Control(control::encode(join));
         let deadline = self.env.deadline(self.settings.timeout());
-        let reply = self.peers.pool().call(seed, &request, deadline).await.and_then(Response::into_result)?;
+        let reply = self
+            .peers
+            .pool()
+            .call(seed, &request, deadline)
+            .await
+            .and_then(Response::into_result)?;
         let Response::Control(bytes) = reply else {
             return Err(control::unexpected_reply("a join"));
         };
@@ -425,8 +509,9 @@ impl Joining {
                 Ok(())
             }
             Kind::JoinReply(reply) => {
-                let topology =
-                    reply.topology.ok_or_else(|| Error::invalid("a join's answer without a topology"))?;
+                let topology = reply
+                    .topology
+                    .ok_or_else(|| Error::invalid("a join's answer without a topology"))?;
                 self.topology.learn(Topology::try_from(topology)?).await?;
                 for peer in reply.peers {
                     self.topology.take_peer(&peer);
@@ -440,8 +525,9 @@ impl Joining {
     /// Proposes what has changed with this node's start. Retries until that succeeds, or the node closes.
     pub(crate) fn tell(self: Arc<Self>, change: TopologyChange) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            let is_late =
-                || matches!(change, TopologyChange::Restart(..)) && self.topology.standing.is_leaving();
+            let is_late = || {
+                matches!(change, TopologyChange::Restart(..)) && self.topology.standing.is_leaving()
+            };
             while !self.gate.is_closed() && !is_late() {
                 let deadline = self.env.deadline(self.settings.timeout());
                 if self.agreement.propose(&change, deadline).await.is_ok() {

@@ -115,7 +115,11 @@ impl Moves {
                 seen_at = self.env.now();
             }
             let turn = self.turn(&topology);
-            if turn == Some(0) && topology.with_seats_taken(&|node| self.peers.is_healthy(node)).is_some() {
+            if turn == Some(0)
+                && topology
+                    .with_seats_taken(&|node| self.peers.is_healthy(node))
+                    .is_some()
+            {
                 self.fill_seats(&topology).await;
             }
             let stalled_for = self.env.now().saturating_duration_since(seen_at);
@@ -127,26 +131,48 @@ impl Moves {
             let planner = MovePlanner::new(&topology, &reports);
             let mut advance = planner.advance();
             advance.abandon = planner.stranded();
-            advance.abandon.extend(awaited.in_vain(planner.held_up(), self.env.now()));
+            advance
+                .abandon
+                .extend(awaited.in_vain(planner.held_up(), self.env.now()));
             let is_due = topology.is_whole(&advance) && !planner.is_paced();
-            let interval = if topology.has_handover() { HANDOVER_STEP_INTERVAL } else { STEP_INTERVAL_MIN };
+            let interval = if topology.has_handover() {
+                HANDOVER_STEP_INTERVAL
+            } else {
+                STEP_INTERVAL_MIN
+            };
             let is_recent = self.env.now().saturating_duration_since(proposed) < interval;
             let gathers = is_recent && !is_due && advance.abandon.is_empty();
             if advance.is_empty() || gathers {
                 let pause = backoff.pause();
-                let is_held = topology.moves.keys().any(|partition| topology.awaits_probation(*partition));
-                self.pause(&topology, if turn == Some(0) && !is_held { pause } else { SLOW_POLL_INTERVAL })
-                    .await;
+                let is_held = topology
+                    .moves
+                    .keys()
+                    .any(|partition| topology.awaits_probation(*partition));
+                self.pause(
+                    &topology,
+                    if turn == Some(0) && !is_held {
+                        pause
+                    } else {
+                        SLOW_POLL_INTERVAL
+                    },
+                )
+                .await;
                 continue;
             }
             let step = topology.next().with_advance(&advance);
             proposed = self.env.now();
             backoff = BACKOFF;
             let deadline = self.env.deadline(self.timeout);
-            match self.agreement.propose(&TopologyChange::Advance(advance), deadline).await {
+            match self
+                .agreement
+                .propose(&TopologyChange::Advance(advance), deadline)
+                .await
+            {
                 // A voter that took over continues until another one makes progress.
                 Ok(next)
-                    if step.is_some_and(|step| (step.epoch, &step.moves) == (next.epoch, &next.moves)) =>
+                    if step.is_some_and(|step| {
+                        (step.epoch, &step.moves) == (next.epoch, &next.moves)
+                    }) =>
                 {
                     seen_epoch = next.epoch;
                 }
@@ -159,15 +185,27 @@ impl Moves {
 
     /// Waits for this time, or until there is a newer topology.
     async fn pause(&self, topology: &Topology, time: Duration) {
-        let _changed = self.env.deadline(time).limit(self.topology.newer_than(topology.epoch)).await;
+        let _changed = self
+            .env
+            .deadline(time)
+            .limit(self.topology.newer_than(topology.epoch))
+            .await;
     }
 
     /// Adds voters to empty seats once enough members are up.
     async fn fill_seats(&self, topology: &Topology) {
-        let up = topology.members.keys().copied().filter(|node| self.peers.is_healthy(*node)).collect();
+        let up = topology
+            .members
+            .keys()
+            .copied()
+            .filter(|node| self.peers.is_healthy(*node))
+            .collect();
         let deadline = self.env.deadline(self.timeout);
         // Without a majority the voters stay the same. The next poll tries again.
-        let _agreed = self.agreement.propose(&TopologyChange::Vote(up), deadline).await;
+        let _agreed = self
+            .agreement
+            .propose(&TopologyChange::Vote(up), deadline)
+            .await;
     }
 
     /// Waits until this node is no longer a member. Calls `look` with each topology on the way.
@@ -181,15 +219,29 @@ impl Moves {
             let deadline = self.env.deadline(Duration::from_secs(1));
             self.env.sleep(POLL_INTERVAL).await;
             // A node that has handed over everything may not hear of the final epoch, so it asks.
-            if !self.topology.number().is_some_and(|number| topology.lists(number)) {
-                let next = Epoch { number: topology.epoch.number + 1, ..topology.epoch };
+            if !self
+                .topology
+                .number()
+                .is_some_and(|number| topology.lists(number))
+            {
+                let next = Epoch {
+                    number: topology.epoch.number + 1,
+                    ..topology.epoch
+                };
                 let _fetched = self.topology.refresh(next, deadline).await;
             }
         }
         match self.gate.fenced() {
             // The other members removed this node before it heard of it.
-            Some(error) if error.kind() == ErrorKind::Closed || error.kind() == ErrorKind::Locked => Ok(()),
-            _ => Err(Error::new(ErrorKind::Closed, "the store was closed: open it again")),
+            Some(error)
+                if error.kind() == ErrorKind::Closed || error.kind() == ErrorKind::Locked =>
+            {
+                Ok(())
+            }
+            _ => Err(Error::new(
+                ErrorKind::Closed,
+                "the store was closed: open it again",
+            )),
         }
     }
 
@@ -197,7 +249,10 @@ impl Moves {
     fn turn(&self, topology: &Topology) -> Option<u32> {
         let me = self.topology.number()?;
         let before = topology.voters.iter().take_while(|voter| **voter != me);
-        let healthy = before.clone().filter(|voter| self.peers.is_healthy(**voter)).count();
+        let healthy = before
+            .clone()
+            .filter(|voter| self.peers.is_healthy(**voter))
+            .count();
         (before.count() < topology.voters.len()).then(|| u32::try_from(healthy).unwrap_or(u32::MAX))
     }
 
@@ -211,11 +266,16 @@ impl Moves {
     }
 
     fn has_departed(&self, topology: &Topology) -> bool {
-        let Some(number) = self.topology.number() else { return false };
+        let Some(number) = self.topology.number() else {
+            return false;
+        };
         if self.topology.standing.has_left() {
             return true;
         }
-        let what = match (topology.members.get(&number), topology.departing.get(&number)) {
+        let what = match (
+            topology.members.get(&number),
+            topology.departing.get(&number),
+        ) {
             (Some(_), Some(Departure::Removed)) => "was removed from the cluster",
             (None, _) => "has left the cluster",
             _ => return false,
@@ -230,9 +290,20 @@ impl Moves {
     /// Asks the members that take part in the moves for their progress, unless they are down. Members that answer
     /// too late are left out.
     async fn ask_moves(&self, topology: &Topology) -> Reports {
-        let is_asked = |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
-        let asked: Vec<NodeNumber> = topology.members_in_moves().into_iter().filter(is_asked).collect();
-        self.agreement.reach(asked.into_iter(), topology.epoch, self.env.deadline(REPORT_TIMEOUT)).await
+        let is_asked =
+            |node: &NodeNumber| !topology.is_removed(*node) && !self.peers.is_down(*node);
+        let asked: Vec<NodeNumber> = topology
+            .members_in_moves()
+            .into_iter()
+            .filter(is_asked)
+            .collect();
+        self.agreement
+            .reach(
+                asked.into_iter(),
+                topology.epoch,
+                self.env.deadline(REPORT_TIMEOUT),
+            )
+            .await
     }
 
     /// Answers a driver, after catching up with the driver's epoch.
@@ -263,8 +334,14 @@ impl Moves {
             dropped: dropped.into_iter().map(reached).collect(),
             keeps,
             down: down.into_iter().map(|node| node.0).collect(),
-            incomplete: incomplete.into_iter().map(|partition| partition.0.into()).collect(),
-            recovering: recovering.into_iter().map(|partition| partition.0.into()).collect(),
+            incomplete: incomplete
+                .into_iter()
+                .map(|partition| partition.0.into())
+                .collect(),
+            recovering: recovering
+                .into_iter()
+                .map(|partition| partition.0.into())
+                .collect(),
             busy,
             missed_ms: missed
                 .into_iter()
@@ -286,8 +363,9 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
         u16::try_from(number).map(PartitionId).map_err(fault)
     };
     let reached = |reached: Vec<proto::Reached>| {
-        let decode =
-            |reached: proto::Reached| Ok((partition(reached.partition)?, control::epoch(reached.since)));
+        let decode = |reached: proto::Reached| {
+            Ok((partition(reached.partition)?, control::epoch(reached.since)))
+        };
         reached.into_iter().map(decode).collect::<Result<_>>()
     };
     Ok(Report {
@@ -297,8 +375,16 @@ pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
         dropped: reached(reply.dropped)?,
         keeps: reply.keeps,
         down: reply.down.into_iter().map(NodeNumber).collect(),
-        incomplete: reply.incomplete.into_iter().map(partition).collect::<Result<_>>()?,
-        recovering: reply.recovering.into_iter().map(partition).collect::<Result<_>>()?,
+        incomplete: reply
+            .incomplete
+            .into_iter()
+            .map(partition)
+            .collect::<Result<_>>()?,
+        recovering: reply
+            .recovering
+            .into_iter()
+            .map(partition)
+            .collect::<Result<_>>()?,
         busy: reply.busy,
         missed: reply
             .missed_ms

@@ -74,14 +74,24 @@ pub(crate) struct AcceptorState {
 
 impl AcceptorState {
     pub(crate) fn load(engine: &dyn Engine) -> Result<Self> {
-        let chain = engine.get(&meta_key(ACCEPTOR))?.map(|bytes| Chain::decode(&bytes)).transpose()?;
+        let chain = engine
+            .get(&meta_key(ACCEPTOR))?
+            .map(|bytes| Chain::decode(&bytes))
+            .transpose()?;
         let round = match engine.get(&meta_key(ROUND))? {
             None => 0,
             Some(bytes) => u64::from_be_bytes(
-                bytes.as_ref().try_into().map_err(|_| Error::corrupt("the stored Paxos round is damaged"))?,
+                bytes
+                    .as_ref()
+                    .try_into()
+                    .map_err(|_| Error::corrupt("the stored Paxos round is damaged"))?,
             ),
         };
-        Ok(Self { chain: chain.unwrap_or_default(), round, reserved: round })
+        Ok(Self {
+            chain: chain.unwrap_or_default(),
+            round,
+            reserved: round,
+        })
     }
 }
 
@@ -112,9 +122,10 @@ impl Paxos {
         acceptor: AcceptorState,
     ) -> Arc<Self> {
         let Settings { seeds, replace, .. } = &*context.settings;
-        let may_found = context.incarnation == Incarnation::First && replace.is_none() && !seeds.is_empty();
-        let founding =
-            may_found.then(|| founders.map_or_else(|| Decree::under_names(seeds), Founders::decree));
+        let may_found =
+            context.incarnation == Incarnation::First && replace.is_none() && !seeds.is_empty();
+        let founding = may_found
+            .then(|| founders.map_or_else(|| Decree::under_names(seeds), Founders::decree));
         Arc::new(Self {
             env: context.env.clone(),
             settings: Arc::clone(&context.settings),
@@ -156,7 +167,11 @@ impl Paxos {
             addresses: self.addresses.load(Ordering::Acquire),
         });
         let is_unanimous = self.is_under_name && decree.epoch == FIRST;
-        let quorum = if is_unanimous { voters.len() } else { majority(voters.len()) };
+        let quorum = if is_unanimous {
+            voters.len()
+        } else {
+            majority(voters.len())
+        };
         let mut replies = self.ask_voters(voters, &prepare, deadline);
         let patience = self.env.deadline(FOUNDING_GRACE).min(deadline);
         let founding = self.topology.current().is_none();
@@ -178,16 +193,22 @@ impl Paxos {
                     promises.push((from, promise_of(promise)));
                 }
                 // That cluster may be closing. If not, it admits this node.
-                Ok(Some((_, Ok(Kind::TopologyReply(_))))) if is_unanimous => return Ok(Attempt::Behind),
+                Ok(Some((_, Ok(Kind::TopologyReply(_))))) if is_unanimous => {
+                    return Ok(Attempt::Behind);
+                }
                 Ok(Some((_, Ok(Kind::TopologyReply(reply))))) => {
                     self.topology.take_reply(reply).await?;
                     return Ok(Attempt::Behind);
                 }
-                Ok(Some((from, Ok(_)))) => reasons.push_str(&format!("; n{from}: unexpected answer")),
+                Ok(Some((from, Ok(_)))) => {
+                    reasons.push_str(&format!("; n{from}: unexpected answer"))
+                }
                 Ok(Some((from, Err(error)))) if is_unanimous => {
                     return Err(disagreement(voters, from, &error));
                 }
-                Ok(Some((from, Err(error)))) => reasons.push_str(&format!("; n{from}: {}", error.message())),
+                Ok(Some((from, Err(error)))) => {
+                    reasons.push_str(&format!("; n{from}: {}", error.message()))
+                }
                 Ok(None) | Err(_) if enough => break,
                 Ok(None) | Err(_) => return Err(too_few(promises.len(), voters.len(), &reasons)),
             }
@@ -197,12 +218,20 @@ impl Paxos {
         for (from, promise) in promises {
             match proposer.take_promise(from, promise) {
                 Step::Wait => {}
-                Step::Outbid(ballot) => return Ok(Attempt::Outbid { ballot, maybe_accepted: false }),
+                Step::Outbid(ballot) => {
+                    return Ok(Attempt::Outbid {
+                        ballot,
+                        maybe_accepted: false,
+                    });
+                }
                 next => step = next,
             }
         }
         match step {
-            Step::Accept(value) => self.accept_round(proposer, decree, voters, value, deadline).await,
+            Step::Accept(value) => {
+                self.accept_round(proposer, decree, voters, value, deadline)
+                    .await
+            }
             _ => Err(too_few(0, voters.len(), &reasons)),
         }
     }
@@ -241,7 +270,12 @@ impl Paxos {
             };
             match step {
                 Step::Decided(value) => return Ok(Attempt::Decided(value)),
-                Step::Outbid(ballot) => return Ok(Attempt::Outbid { ballot, maybe_accepted: true }),
+                Step::Outbid(ballot) => {
+                    return Ok(Attempt::Outbid {
+                        ballot,
+                        maybe_accepted: true,
+                    });
+                }
                 Step::Wait | Step::Accept(_) => {}
             }
         }
@@ -257,15 +291,23 @@ impl Paxos {
         deadline: Deadline,
     ) -> mpsc::UnboundedReceiver<(NodeNumber, Result<Kind>)> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        let deadline = deadline.min(self.env.deadline(Duration::from_millis(self.settings.timeouts.peer_ms)));
+        let deadline = deadline.min(
+            self.env
+                .deadline(Duration::from_millis(self.settings.timeouts.peer_ms)),
+        );
         for voter in voters {
             let number = voter.number();
             let sender = sender.clone();
             let done = Box::new(move |reply: Result<Response>| {
-                let kind = reply.and_then(Response::into_result).and_then(|response| match response {
-                    Response::Control(bytes) => control::accept_reply(control::decode(&bytes)?),
-                    _ => Err(control::unexpected_reply("a decree")),
-                });
+                let kind =
+                    reply
+                        .and_then(Response::into_result)
+                        .and_then(|response| match response {
+                            Response::Control(bytes) => {
+                                control::accept_reply(control::decode(&bytes)?)
+                            }
+                            _ => Err(control::unexpected_reply("a decree")),
+                        });
                 // The receiver is gone if the attempt has ended.
                 let _unsent = sender.send((number, kind));
             });
@@ -295,10 +337,17 @@ impl Paxos {
 
     async fn next_ballot(&self, outbid: Ballot, me: NodeNumber) -> Result<Ballot> {
         let mut acceptor = self.acceptor.lock().await;
-        let ballot = Ballot::above(outbid.max(Ballot { round: acceptor.round, node: me }), me);
+        let ballot = Ballot::above(
+            outbid.max(Ballot {
+                round: acceptor.round,
+                node: me,
+            }),
+            me,
+        );
         if ballot.round > acceptor.reserved {
             let reserved = ballot.round.saturating_add(ROUNDS_RESERVED);
-            self.persist(ROUND, Bytes::copy_from_slice(&reserved.to_be_bytes())).await?;
+            self.persist(ROUND, Bytes::copy_from_slice(&reserved.to_be_bytes()))
+                .await?;
             acceptor.reserved = reserved;
         }
         acceptor.round = ballot.round;
@@ -314,7 +363,11 @@ impl Paxos {
                 return Err(Error::new(ErrorKind::QuorumUnavailable, text));
             }
             Kind::Prepare(prepare) => (decree_of(prepare.decree)?, ballot_of(prepare.ballot), None),
-            Kind::Accept(accept) => (decree_of(accept.decree)?, ballot_of(accept.ballot), Some(accept.value)),
+            Kind::Accept(accept) => (
+                decree_of(accept.decree)?,
+                ballot_of(accept.ballot),
+                Some(accept.value),
+            ),
             _ => return Err(Error::invalid("not a message of a decree")),
         };
         let mut acceptor = self.acceptor.lock().await;
@@ -380,8 +433,15 @@ impl Paxos {
 
 fn disagreement(voters: &[Voter], from: NodeNumber, error: &Error) -> Error {
     let voter = voters.iter().find(|voter| voter.number() == from);
-    let who = if let Some(Voter::Address(_, address)) = voter { address } else { "this node" };
-    Error::new(error.kind(), format!("{who} does not agree: {}", error.message()))
+    let who = if let Some(Voter::Address(_, address)) = voter {
+        address
+    } else {
+        "this node"
+    };
+    Error::new(
+        error.kind(),
+        format!("{who} does not agree: {}", error.message()),
+    )
 }
 
 fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {
@@ -393,7 +453,10 @@ fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {
 }
 
 fn wire_decree(decree: Decree) -> proto::Decree {
-    proto::Decree { cluster: Bytes::copy_from_slice(&decree.cluster.0), epoch: Some(decree.epoch.into()) }
+    proto::Decree {
+        cluster: Bytes::copy_from_slice(&decree.cluster.0),
+        epoch: Some(decree.epoch.into()),
+    }
 }
 
 fn decree_of(decree: Option<proto::Decree>) -> Result<Decree> {
@@ -403,20 +466,34 @@ fn decree_of(decree: Option<proto::Decree>) -> Result<Decree> {
         .as_ref()
         .try_into()
         .map_err(|_| Error::invalid("a cluster id that is not 16 bytes"))?;
-    Ok(Decree { cluster: ClusterId(cluster), epoch: control::epoch(decree.epoch) })
+    Ok(Decree {
+        cluster: ClusterId(cluster),
+        epoch: control::epoch(decree.epoch),
+    })
 }
 
 fn wire_ballot(ballot: Ballot) -> proto::Ballot {
-    proto::Ballot { round: ballot.round, node: ballot.node.0 }
+    proto::Ballot {
+        round: ballot.round,
+        node: ballot.node.0,
+    }
 }
 
 fn ballot_of(ballot: Option<proto::Ballot>) -> Ballot {
-    ballot.map(|b| Ballot { round: b.round, node: NodeNumber(b.node) }).unwrap_or_default()
+    ballot
+        .map(|b| Ballot {
+            round: b.round,
+            node: NodeNumber(b.node),
+        })
+        .unwrap_or_default()
 }
 
 fn promise_of(promise: proto::Promise) -> Promise {
     Promise {
         promised: ballot_of(promise.promised),
-        accepted: promise.accepted.map(|vote| Vote { ballot: ballot_of(vote.ballot), value: vote.value }),
+        accepted: promise.accepted.map(|vote| Vote {
+            ballot: ballot_of(vote.ballot),
+            value: vote.value,
+        }),
     }
 }

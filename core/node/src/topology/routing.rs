@@ -22,7 +22,11 @@ pub(super) struct Unstored {
 
 impl Unstored {
     pub(super) fn get(&self) -> Option<Arc<Topology>> {
-        if self.is_set.load(Ordering::Acquire) { self.topology.lock().clone() } else { None }
+        if self.is_set.load(Ordering::Acquire) {
+            self.topology.lock().clone()
+        } else {
+            None
+        }
     }
 
     /// Only one task at a time may call this.
@@ -44,7 +48,12 @@ impl TopologySource for Routing {
 
     fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let is_unstored = || self.0.unstored.get().is_some_and(|unstored| unstored.epoch >= least);
+            let is_unstored = || {
+                self.0
+                    .unstored
+                    .get()
+                    .is_some_and(|unstored| unstored.epoch >= least)
+            };
             if is_unstored() {
                 return Ok(());
             }
@@ -64,7 +73,10 @@ impl NodeTopology {
 
     /// Remembers a topology that the disk has refused.
     pub(super) fn keep_unstored(&self, topology: Topology) {
-        if self.newest().is_some_and(|newest| newest.epoch < topology.epoch) {
+        if self
+            .newest()
+            .is_some_and(|newest| newest.epoch < topology.epoch)
+        {
             self.unstored.set(Some(Arc::new(topology)));
         }
     }
@@ -78,7 +90,10 @@ impl NodeTopology {
     pub(crate) fn is_outdated_for(&self, bucket: BucketId, key: &[u8]) -> bool {
         self.unstored.get().is_some_and(|unstored| {
             let partition = unstored.partition_of(bucket, key);
-            let changed = unstored.buckets.get(&bucket).map(|bucket| unstored.changed_for(partition, bucket));
+            let changed = unstored
+                .buckets
+                .get(&bucket)
+                .map(|bucket| unstored.changed_for(partition, bucket));
             changed.is_some_and(|changed| self.is_behind(changed))
         })
     }

@@ -21,8 +21,13 @@ pub(crate) async fn own_address(
     deadline: Deadline,
 ) -> Option<String> {
     for other in others {
-        let found = deadline.limit(transport.resolve(other)).await.unwrap_or_default();
-        let sources = found.iter().filter_map(|address| transport.source_towards(address));
+        let found = deadline
+            .limit(transport.resolve(other))
+            .await
+            .unwrap_or_default();
+        let sources = found
+            .iter()
+            .filter_map(|address| transport.source_towards(address));
         // A port on `::` also accepts IPv4, but a port on `0.0.0.0` no IPv6.
         let usable = sources.filter(|source| bound.is_ipv6() || source.is_ipv4());
         if let Some(source) = usable.max_by_key(IpAddr::is_ipv6) {
@@ -34,7 +39,9 @@ pub(crate) async fn own_address(
 
 /// The name that lists all replicas, if that is the only seed of an ephemeral node.
 pub(super) fn replicas_name(settings: &Settings) -> Option<&str> {
-    let [seed] = settings.seeds.as_slice() else { return None };
+    let [seed] = settings.seeds.as_slice() else {
+        return None;
+    };
     let (host, _) = parse_address(seed).ok()?;
     let is_name = host.parse::<IpAddr>().is_err() && !is_loopback(&host);
     (settings.ephemeral && is_name).then_some(seed)
@@ -46,7 +53,11 @@ pub(super) fn without_refusing(
     refuses: impl Fn(&str) -> bool,
     expect: u32,
 ) -> Vec<String> {
-    let rest: Vec<_> = listed.iter().filter(|address| !refuses(address)).cloned().collect();
+    let rest: Vec<_> = listed
+        .iter()
+        .filter(|address| !refuses(address))
+        .cloned()
+        .collect();
     let is_enough = rest.len() >= expect as usize && rest.len() * 3 > listed.len() * 2;
     if is_enough { rest } else { listed }
 }
@@ -64,7 +75,11 @@ impl Lookup {
     pub(super) fn targets(&self) -> Vec<String> {
         let mut targets = Vec::new();
         for (seed, found) in &self.0 {
-            let addresses = if found.len() > 1 { found.as_slice() } else { std::slice::from_ref(seed) };
+            let addresses = if found.len() > 1 {
+                found.as_slice()
+            } else {
+                std::slice::from_ref(seed)
+            };
             for target in addresses {
                 if !targets.contains(target) {
                     targets.push(target.clone());
@@ -76,8 +91,13 @@ impl Lookup {
 
     /// Whether the only seed is a name for several nodes, so that it cannot be this node's own address.
     pub(super) fn is_one_name_for_several(&self) -> bool {
-        let has_several =
-            |found: &[String], v6| found.iter().filter(|address| is_ipv6(address) == v6).count() > 1;
+        let has_several = |found: &[String], v6| {
+            found
+                .iter()
+                .filter(|address| is_ipv6(address) == v6)
+                .count()
+                > 1
+        };
         matches!(self.0.as_slice(), [(_, found)] if has_several(found, false) || has_several(found, true))
     }
 
@@ -85,13 +105,23 @@ impl Lookup {
     ///
     /// # Errors
     /// A text that says what is missing. Empty if the seeds contain no name.
-    pub(super) fn founders(&self, own: Option<&str>, settings: &Settings) -> Result<Vec<String>, String> {
+    pub(super) fn founders(
+        &self,
+        own: Option<&str>,
+        settings: &Settings,
+    ) -> Result<Vec<String>, String> {
         // A node with an address of each family must count once.
         let found = self.0.iter().flat_map(|(_, found)| found);
-        let is_own_family = |address: &&String| own.is_none_or(|own| is_ipv6(own) == is_ipv6(address));
+        let is_own_family =
+            |address: &&String| own.is_none_or(|own| is_ipv6(own) == is_ipv6(address));
         let addresses: BTreeSet<_> = found.filter(is_own_family).collect();
-        let hosts = self.0.iter().filter_map(|(seed, _)| Some(parse_address(seed).ok()?.0));
-        let names: Vec<_> = hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect();
+        let hosts = self
+            .0
+            .iter()
+            .filter_map(|(seed, _)| Some(parse_address(seed).ok()?.0));
+        let names: Vec<_> = hosts
+            .filter(|host| host.parse::<IpAddr>().is_err())
+            .collect();
         let names = names.join(", ");
         let count = addresses.len();
         let expect = settings.expect as usize;
@@ -102,10 +132,14 @@ impl Lookup {
             return Err(format!("{names} has 0 of {expect} addresses: {HINT}"));
         }
         let Some(own) = own else {
-            return Err(format!("no address of {names} can be reached from listen: set listen or advertise"));
+            return Err(format!(
+                "no address of {names} can be reached from listen: set listen or advertise"
+            ));
         };
         if !addresses.iter().any(|address| *address == own) {
-            return Err(format!("the addresses of {names} do not include this node's, {own}: {HINT}"));
+            return Err(format!(
+                "the addresses of {names} do not include this node's, {own}: {HINT}"
+            ));
         }
         if count < expect {
             return Err(format!(
@@ -127,7 +161,8 @@ mod tests {
 
     fn founders(found: &[&str], own: &str) -> Result<Vec<String>, String> {
         let found = found.iter().map(|&address| address.to_owned()).collect();
-        Lookup(vec![("app.internal:7400".to_owned(), found)]).founders(Some(own), &Settings::default())
+        Lookup(vec![("app.internal:7400".to_owned(), found)])
+            .founders(Some(own), &Settings::default())
     }
 
     #[test]
@@ -136,8 +171,16 @@ mod tests {
         let b = "10.0.0.2:7400";
         let c = "10.0.0.3:7400";
         assert_eq!(founders(&[a, b, c], b).unwrap(), [a, b, c]);
-        assert!(founders(&[], a).unwrap_err().starts_with("app.internal has 0 of 3 addresses: a headless"));
-        assert!(founders(&[a, b, c], "10.0.0.4:7400").unwrap_err().contains("do not include this node's"));
+        assert!(
+            founders(&[], a)
+                .unwrap_err()
+                .starts_with("app.internal has 0 of 3 addresses: a headless")
+        );
+        assert!(
+            founders(&[a, b, c], "10.0.0.4:7400")
+                .unwrap_err()
+                .contains("do not include this node's")
+        );
         let both_families = founders(&[a, b, "[fd00::1]:7400", "[fd00::2]:7400"], a);
         assert!(both_families.unwrap_err().contains("has 2 of 3 addresses"));
     }

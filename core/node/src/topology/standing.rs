@@ -57,12 +57,25 @@ impl Drop for Closing<'_> {
 impl Standing {
     /// Continues to miss the members that the previous process missed. If they cannot be read, their time begins again.
     pub(super) fn load(engine: &dyn Engine, now: Instant) -> Self {
-        let mut stored = engine.get(&meta_key(MISSED)).ok().flatten().unwrap_or_default();
+        let mut stored = engine
+            .get(&meta_key(MISSED))
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         let mut missed = BTreeMap::new();
         while let (Ok(node), Ok(seconds)) = (stored.try_get_u32(), stored.try_get_u64()) {
-            missed.insert(NodeNumber(node), Absence { since: now, inherited: Duration::from_secs(seconds) });
+            missed.insert(
+                NodeNumber(node),
+                Absence {
+                    since: now,
+                    inherited: Duration::from_secs(seconds),
+                },
+            );
         }
-        Self { missed: Mutex::new(missed), ..Self::default() }
+        Self {
+            missed: Mutex::new(missed),
+            ..Self::default()
+        }
     }
 
     pub(crate) fn announce_closing(&self) -> Closing<'_> {
@@ -101,8 +114,12 @@ impl NodeTopology {
     /// Notes a departure of this node in the batch that stores the next topology.
     pub(super) fn note_departure(&self, next: &Topology, batch: &mut Batch) {
         let Some(before) = self.current() else { return };
-        let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else { return };
-        if next.departing.get(&me) == Some(&Departure::Leaving) && !before.departing.contains_key(&me) {
+        let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
+            return;
+        };
+        if next.departing.get(&me) == Some(&Departure::Leaving)
+            && !before.departing.contains_key(&me)
+        {
             self.standing.begin_leave();
         }
         if next.is_removed(me) || next.member_with_id(&self.id).is_none() {
@@ -113,29 +130,55 @@ impl NodeTopology {
     /// The members that this node suspects, cannot reach or has never heard, each with the duration. It counts from the first
     /// call that found the member so.
     pub(crate) fn missed(&self) -> BTreeMap<NodeNumber, Duration> {
-        let Some(mut absent) = self.with_members(|members| members.absent()) else { return BTreeMap::new() };
+        let Some(mut absent) = self.with_members(|members| members.absent()) else {
+            return BTreeMap::new();
+        };
         let topology = self.current();
-        let is_member =
-            |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.members.contains_key(node));
-        absent.extend(self.peers.unreached().into_iter().chain(self.peers.down()).filter(is_member));
+        let is_member = |node: &NodeNumber| {
+            topology
+                .as_ref()
+                .is_some_and(|now| now.members.contains_key(node))
+        };
+        absent.extend(
+            self.peers
+                .unreached()
+                .into_iter()
+                .chain(self.peers.down())
+                .filter(is_member),
+        );
         let mut missed = self.standing.missed.lock();
         let now = self.env.now();
         let is_inherited =
             |absence: &Absence| !absence.inherited.is_zero() && now < absence.since + STARTUP_GRACE;
         missed.retain(|node, entry| absent.contains(node) || is_inherited(entry));
         let time = |node| {
-            let absence = missed.entry(node).or_insert(Absence { since: now, inherited: Duration::ZERO });
-            (node, absence.inherited.saturating_add(now.saturating_duration_since(absence.since)))
+            let absence = missed.entry(node).or_insert(Absence {
+                since: now,
+                inherited: Duration::ZERO,
+            });
+            (
+                node,
+                absence
+                    .inherited
+                    .saturating_add(now.saturating_duration_since(absence.since)),
+            )
         };
         absent.into_iter().map(time).collect_map()
     }
 
     /// Stores for the next process how long this node has missed ephemeral members.
     pub(crate) fn store_missed(&self) -> Result<()> {
-        let Some(topology) = self.current() else { return Ok(()) };
+        let Some(topology) = self.current() else {
+            return Ok(());
+        };
         let mut bytes = Vec::new();
         for (node, time) in self.missed() {
-            if time.as_secs() > 0 && topology.members.get(&node).is_some_and(|member| member.ephemeral) {
+            if time.as_secs() > 0
+                && topology
+                    .members
+                    .get(&node)
+                    .is_some_and(|member| member.ephemeral)
+            {
                 bytes.put_u32(node.0);
                 bytes.put_u64(time.as_secs());
             }

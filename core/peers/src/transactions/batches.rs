@@ -57,7 +57,9 @@ impl Sending<'_> {
         let mut open = BTreeMap::<_, Batch>::new();
         for (index, transaction) in transactions.iter().enumerate() {
             let owners = self.owners(transaction.partition);
-            let node = self.known_leader(transaction.partition, &owners).or_else(|| self.nearest(&owners));
+            let node = self
+                .known_leader(transaction.partition, &owners)
+                .or_else(|| self.nearest(&owners));
             let calls = transaction.calls.len().max(1);
             let bytes: usize = transaction.calls.iter().map(Call::byte_len).sum();
             let batch = open.entry(node).or_default();
@@ -90,7 +92,9 @@ impl Sending<'_> {
             let mut routing = self.routing(transactions[index].clone());
             let mut step = match &mut answers {
                 Some((node, Ok(answers))) => {
-                    let answer = answers.next().expect("`ask` returns an answer for each transaction");
+                    let answer = answers
+                        .next()
+                        .expect("`ask` returns an answer for each transaction");
                     routing.receive(*node, Ok(answer), self)
                 }
                 Some((node, Err(error))) => routing.receive(*node, Err(error.clone()), self),
@@ -103,7 +107,9 @@ impl Sending<'_> {
             match step {
                 Step::Done(result) => results.push((index, result)),
                 step => {
-                    retries.push(Box::pin(async move { (index, self.clone().drive(routing, step).await) }));
+                    retries.push(Box::pin(async move {
+                        (index, self.clone().drive(routing, step).await)
+                    }));
                 }
             }
         }
@@ -127,14 +133,25 @@ impl Sending<'_> {
             return None;
         }
         let wanted = self.request.reply_bytes_max.min(ROOM);
-        let charge = if wanted > self.room { reserve(wanted) } else { None };
+        let charge = if wanted > self.room {
+            reserve(wanted)
+        } else {
+            None
+        };
         let room = if charge.is_some() { wanted } else { self.room };
-        let own: Transactions = batch.indexes.iter().map(|index| transactions[*index].clone()).collect();
+        let own: Transactions = batch
+            .indexes
+            .iter()
+            .map(|index| transactions[*index].clone())
+            .collect();
         let partition = own[0].partition;
         let answers = self.ask(Target::of(node, self.origin()), own, room).await;
         drop(slot);
         drop(charge);
-        if answers.as_ref().is_err_and(|error| error.kind() == ErrorKind::Timeout) {
+        if answers
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Timeout)
+        {
             Box::pin(self.probe(self.owners(partition))).await;
         }
         Some((node, answers))

@@ -26,7 +26,9 @@ use ringkeep_commands::{Call, Outcome};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Topology};
-use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction, Transactions};
+use ringkeep_wire::strong::{
+    Answer, Answers, Sender, Transact, Transacted, Transaction, Transactions,
+};
 use ringkeep_wire::{Request, Response};
 pub use routing::ROOM_MAX;
 use routing::{Origin, ROOM_MIN, Routing, Step, Target, View, Wait};
@@ -69,13 +71,24 @@ impl Router {
     ) -> Result<TransactResults> {
         request.check_size()?;
         let is_charged = request.calls().any(Call::writes) && Scope::current().is_some();
-        let room = request.reply_bytes_max.min(if is_charged { ROOM_MIN } else { ROOM_MAX });
+        let room = request
+            .reply_bytes_max
+            .min(if is_charged { ROOM_MIN } else { ROOM_MAX });
         // A client may have sent its transaction to another node before.
-        let is_repeated =
-            request.transactions.iter().any(|transaction| transaction.again && transaction.writes());
-        let topology =
-            self.topology_with(request.bucket).map_err(|error| error.maybe_applied_if(is_repeated))?;
-        let sending = Sending { router: self, request, local, topology, room };
+        let is_repeated = request
+            .transactions
+            .iter()
+            .any(|transaction| transaction.again && transaction.writes());
+        let topology = self
+            .topology_with(request.bucket)
+            .map_err(|error| error.maybe_applied_if(is_repeated))?;
+        let sending = Sending {
+            router: self,
+            request,
+            local,
+            topology,
+            room,
+        };
         let mut transactions = request.transactions.clone();
         if let [transaction] = &mut *transactions
             && let Some(name) = &request.retry
@@ -88,8 +101,9 @@ impl Router {
             // Boxed, so that the future of a single transaction stays small.
             return Box::pin(sending.transact_all(&transactions)).await.lift();
         }
-        let transaction =
-            transactions.pop().ok_or_else(|| Error::invalid("the request has no transaction"))?;
+        let transaction = transactions
+            .pop()
+            .ok_or_else(|| Error::invalid("the request has no transaction"))?;
         if request.is_forwarded && transaction.again {
             // An owner has just failed the sender, and may fail this node, too.
             Box::pin(sending.probe(sending.owners(transaction.partition))).await;
@@ -137,8 +151,9 @@ impl<'a> Sending<'a> {
         loop {
             step = match step {
                 Step::Ask(target) => {
-                    let answers =
-                        self.ask(target, smallvec![routing.transaction.clone()], routing.room).await;
+                    let answers = self
+                        .ask(target, smallvec![routing.transaction.clone()], routing.room)
+                        .await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
@@ -153,7 +168,12 @@ impl<'a> Sending<'a> {
     }
 
     /// Makes one attempt, and returns an answer for each transaction. The error is that of the connection.
-    async fn ask(&self, target: Target, mut transactions: Transactions, room: u32) -> Result<Answers> {
+    async fn ask(
+        &self,
+        target: Target,
+        mut transactions: Transactions,
+        room: u32,
+    ) -> Result<Answers> {
         let request = self.request;
         let mut senders = SmallVec::<[_; 1]>::new();
         let mut changed = Epoch::default();
@@ -161,13 +181,22 @@ impl<'a> Sending<'a> {
             // This also removes what a client claims.
             transaction.sender = self.sender(target, transaction);
             senders.push((transaction.partition, transaction.sender));
-            changed = changed.max(self.topology.changed_for(transaction.partition, self.bucket()));
+            changed = changed.max(
+                self.topology
+                    .changed_for(transaction.partition, self.bucket()),
+            );
         }
         let count = transactions.len();
-        let deadline = self.router.attempt(request.deadline, !request.is_long_poll());
+        let deadline = self
+            .router
+            .attempt(request.deadline, !request.is_long_poll());
         // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
         let timeout_ms = timeout_ms(deadline).div_ceil(if count > 1 { 2 } else { 1 });
-        let mut batch = request.batch(transactions, self.topology.required_epoch(changed), timeout_ms);
+        let mut batch = request.batch(
+            transactions,
+            self.topology.required_epoch(changed),
+            timeout_ms,
+        );
         if let (Target::Here(_), Some(local)) = (target, self.local) {
             // This node charges its own replies before it changes anything.
             batch.reply_bytes_max = room.max(request.reply_bytes_max);
@@ -176,7 +205,11 @@ impl<'a> Sending<'a> {
         }
         batch.reply_bytes_max = room;
         batch.forward = matches!(target, Target::Forward(_));
-        let response = self.router.peers.call(target.node(), Request::Transact(batch), deadline).await?;
+        let response = self
+            .router
+            .peers
+            .call(target.node(), Request::Transact(batch), deadline)
+            .await?;
         let mut answers = match response {
             Response::Transacted(answers) if answers.len() == count => answers,
             Response::Failed(error) => vec![Answer::Failed(error); count],
@@ -184,7 +217,8 @@ impl<'a> Sending<'a> {
         };
         for (answer, (partition, sender)) in answers.iter_mut().zip(senders) {
             if let Some(sender) = sender {
-                self.commit_early(answer, partition, sender.term, deadline).await;
+                self.commit_early(answer, partition, sender.term, deadline)
+                    .await;
             }
         }
         Ok(answers)
@@ -192,10 +226,12 @@ impl<'a> Sending<'a> {
 
     /// This node as the sender of a transaction, if its replica counts. An empty one has to reach all followers.
     fn sender(&self, target: Target, transaction: &Transaction) -> Option<Sender> {
-        if !matches!(target, Target::Send(_)) || self.request.stale || transaction.calls.is_empty() {
+        if !matches!(target, Target::Send(_)) || self.request.stale || transaction.calls.is_empty()
+        {
             return None;
         }
-        self.local?.sender(self.request.shard(transaction.partition))
+        self.local?
+            .sender(self.request.shard(transaction.partition))
     }
 
     /// Makes an early answer final, once this node has stored its batch.
@@ -206,13 +242,23 @@ impl<'a> Sending<'a> {
         term: Term,
         deadline: Deadline,
     ) {
-        let (Answer::Early(done, version), Some(local)) = (&*answer, self.local) else { return };
-        let position = Position { term, version: *version };
-        *answer = match local.await_batch(self.request.shard(partition), position, deadline).await {
+        let (Answer::Early(done, version), Some(local)) = (&*answer, self.local) else {
+            return;
+        };
+        let position = Position {
+            term,
+            version: *version,
+        };
+        *answer = match local
+            .await_batch(self.request.shard(partition), position, deadline)
+            .await
+        {
             Ok(()) => Answer::Transacted(Transacted::clone(done)),
             Err(error) => {
                 let text = format!("this node has not stored the write: {}", error.message());
-                Answer::Failed(Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true))
+                Answer::Failed(
+                    Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true),
+                )
             }
         };
     }
@@ -227,11 +273,16 @@ impl<'a> Sending<'a> {
                 return Ok(());
             }
             Wait::Topology(epoch) => source.refresh(epoch, deadline).await?,
-            Wait::Election(pause) => self.router.pause(Backoff::jitter(pause, env), deadline).await,
+            Wait::Election(pause) => {
+                self.router
+                    .pause(Backoff::jitter(pause, env), deadline)
+                    .await
+            }
             Wait::Overload(pause) => {
                 // If the account of a client lacks room, the operation waits in its queue instead.
                 account::check_room()?;
-                env.sleep(Backoff::jitter(pause, env).min(deadline.remaining())).await;
+                env.sleep(Backoff::jitter(pause, env).min(deadline.remaining()))
+                    .await;
             }
             Wait::Room(bytes) => {
                 *charge = None;
@@ -243,7 +294,9 @@ impl<'a> Sending<'a> {
     }
 
     async fn await_room(&self, bytes: u32) -> Result<Option<Charge>> {
-        let Some(scope) = Scope::current() else { return Ok(None) };
+        let Some(scope) = Scope::current() else {
+            return Ok(None);
+        };
         loop {
             if let Some(charge) = reserve(bytes) {
                 return Ok(Some(charge));
@@ -267,15 +320,22 @@ impl<'a> Sending<'a> {
     /// Gives an id and a time to each transaction that writes.
     async fn identify(&self, transactions: &mut [Transaction]) -> Result<()> {
         let Router { env, session, .. } = self.router;
-        let Some(first) = transactions.iter().find(|transaction| transaction.writes()) else { return Ok(()) };
-        let known = session.time(env.now()).or_else(|| self.local.map(LocalReplica::now));
+        let Some(first) = transactions.iter().find(|transaction| transaction.writes()) else {
+            return Ok(());
+        };
+        let known = session
+            .time(env.now())
+            .or_else(|| self.local.map(LocalReplica::now));
         planted!(FirstWriteHasNoTime => let known = known.or(Some(Time(0))));
         let time = match known {
             Some(time) => time,
             None => Box::pin(self.ask_time(first.partition)).await?,
         };
         let floors = session.floors.read();
-        for transaction in transactions.iter_mut().filter(|transaction| transaction.writes()) {
+        for transaction in transactions
+            .iter_mut()
+            .filter(|transaction| transaction.writes())
+        {
             let floor = floors.get(&self.request.shard(transaction.partition));
             transaction.id = session.begin();
             transaction.seen = time.max(floor.copied().unwrap_or_default());
@@ -286,9 +346,14 @@ impl<'a> Sending<'a> {
     /// Asks any owner of a partition for the time.
     async fn ask_time(&self, partition: PartitionId) -> Result<Time> {
         let shard = self.request.shard(partition);
-        let mut request = TransactRequest::new(shard, [], self.request.deadline, self.request.trace);
+        let mut request =
+            TransactRequest::new(shard, [], self.request.deadline, self.request.trace);
         request.stale = true;
-        let sending = Sending { request: &request, room: 0, ..self.clone() };
+        let sending = Sending {
+            request: &request,
+            room: 0,
+            ..self.clone()
+        };
         let mut routing = sending.routing(Transaction::new(partition, []));
         let first = routing.next(&sending);
         Ok(sending.drive(routing, first).await?.now)
@@ -334,10 +399,16 @@ impl View for Sending<'_> {
 
     /// One that has not failed recently, if possible in the same data centre.
     fn nearest(&self, owners: &Nodes) -> Option<NodeNumber> {
-        let own = self.local.and_then(|local| self.topology.data_centre_of(local.number()));
+        let own = self
+            .local
+            .and_then(|local| self.topology.data_centre_of(local.number()));
         let home = own.or(self.router.data_centre.as_deref());
-        let owners = self.router.in_order(&self.topology, owners.iter().copied(), home, true);
-        let reached = owners.iter().find(|owner| self.router.peers.reaches(**owner));
+        let owners = self
+            .router
+            .in_order(&self.topology, owners.iter().copied(), home, true);
+        let reached = owners
+            .iter()
+            .find(|owner| self.router.peers.reaches(**owner));
         reached.or(owners.first()).copied()
     }
 

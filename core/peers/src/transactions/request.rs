@@ -51,7 +51,12 @@ impl TransactResults {
     /// # Errors
     /// The error of the transaction.
     pub fn only(mut self) -> Result<Transacted> {
-        self.0.pop().unwrap_or_else(|| Err(Error::new(ErrorKind::Internal, "a transaction has no result")))
+        self.0.pop().unwrap_or_else(|| {
+            Err(Error::new(
+                ErrorKind::Internal,
+                "a transaction has no result",
+            ))
+        })
     }
 
     /// Lets the whole request fail if its only transaction has, or if all have without any effect. Callers can then
@@ -60,9 +65,15 @@ impl TransactResults {
     /// # Errors
     /// The error of the last transaction.
     pub fn lift(self) -> Result<Self> {
-        let is_void = |result: &Result<_>| result.as_ref().is_err_and(|error: &Error| !error.maybe_applied());
+        let is_void = |result: &Result<_>| {
+            result
+                .as_ref()
+                .is_err_and(|error: &Error| !error.maybe_applied())
+        };
         match self.0.last() {
-            Some(Err(error)) if self.0.len() == 1 || self.0.iter().all(is_void) => Err(error.clone()),
+            Some(Err(error)) if self.0.len() == 1 || self.0.iter().all(is_void) => {
+                Err(error.clone())
+            }
             _ => Ok(self),
         }
     }
@@ -71,7 +82,12 @@ impl TransactResults {
 impl TransactRequest {
     /// Creates a request that starts here, on a thread that may block on disk I/O.
     #[must_use]
-    pub fn of(bucket: BucketId, transactions: Transactions, deadline: Deadline, trace: TraceId) -> Self {
+    pub fn of(
+        bucket: BucketId,
+        transactions: Transactions,
+        deadline: Deadline,
+        trace: TraceId,
+    ) -> Self {
         Self {
             bucket,
             transactions,
@@ -89,8 +105,18 @@ impl TransactRequest {
     }
 
     /// Like `of`, for one transaction.
-    pub fn new(shard: ShardId, calls: impl Into<Calls>, deadline: Deadline, trace: TraceId) -> Self {
-        Self::of(shard.bucket, smallvec![Transaction::new(shard.partition, calls)], deadline, trace)
+    pub fn new(
+        shard: ShardId,
+        calls: impl Into<Calls>,
+        deadline: Deadline,
+        trace: TraceId,
+    ) -> Self {
+        Self::of(
+            shard.bucket,
+            smallvec![Transaction::new(shard.partition, calls)],
+            deadline,
+            trace,
+        )
     }
 
     /// Like `new`, in the shard of the first key.
@@ -102,8 +128,10 @@ impl TransactRequest {
         trace: TraceId,
     ) -> Self {
         let calls = calls.into();
-        let partition =
-            calls.first().map(|call| topology.partition_of(bucket, call.key())).unwrap_or_default();
+        let partition = calls
+            .first()
+            .map(|call| topology.partition_of(bucket, call.key()))
+            .unwrap_or_default();
         Self::new(ShardId { partition, bucket }, calls, deadline, trace)
     }
 
@@ -111,7 +139,10 @@ impl TransactRequest {
     /// replaceable request. The outcome has a version if the earlier request was canceled.
     #[must_use]
     pub fn cancel(bucket: BucketId, name: String, deadline: Deadline, trace: TraceId) -> Self {
-        let shard = ShardId { partition: retry::partition(&name), bucket };
+        let shard = ShardId {
+            partition: retry::partition(&name),
+            bucket,
+        };
         Self {
             retry: Some(name),
             naming: Naming::Partition,
@@ -121,7 +152,9 @@ impl TransactRequest {
 
     /// The commands of all transactions.
     pub fn calls(&self) -> impl Iterator<Item = &Call> {
-        self.transactions.iter().flat_map(|transaction| transaction.calls.iter())
+        self.transactions
+            .iter()
+            .flat_map(|transaction| transaction.calls.iter())
     }
 
     /// Whether the request may wait at the leader for most of its time.
@@ -137,9 +170,10 @@ impl TransactRequest {
     pub fn check_size(&self) -> Result<()> {
         for Transaction { calls, .. } in &self.transactions {
             let arguments = calls.iter().map(|call| call.arguments.len()).sum();
-            for (name, count, most) in
-                [("commands", calls.len(), CALLS_MAX), ("arguments", arguments, ARGUMENTS_MAX)]
-            {
+            for (name, count, most) in [
+                ("commands", calls.len(), CALLS_MAX),
+                ("arguments", arguments, ARGUMENTS_MAX),
+            ] {
                 if count > most {
                     return Err(Error::invalid(format!(
                         "the transaction has {count} {name}, more than {most}: split it"
@@ -153,11 +187,29 @@ impl TransactRequest {
     /// The message with some of these transactions.
     #[must_use]
     pub fn batch(&self, transactions: Transactions, epoch: Epoch, timeout_ms: u32) -> Transact {
-        let Self { bucket, trace, stale, reply_bytes_max, .. } = *self;
-        Transact { bucket, epoch, trace, stale, forward: false, timeout_ms, reply_bytes_max, transactions }
+        let Self {
+            bucket,
+            trace,
+            stale,
+            reply_bytes_max,
+            ..
+        } = *self;
+        Transact {
+            bucket,
+            epoch,
+            trace,
+            stale,
+            forward: false,
+            timeout_ms,
+            reply_bytes_max,
+            transactions,
+        }
     }
 
     pub(super) fn shard(&self, partition: PartitionId) -> ShardId {
-        ShardId { partition, bucket: self.bucket }
+        ShardId {
+            partition,
+            bucket: self.bucket,
+        }
     }
 }

@@ -65,7 +65,11 @@ pub(super) enum Target {
 
 impl Target {
     pub(super) fn of(node: NodeNumber, origin: Origin) -> Self {
-        if origin == Origin::Member(node) { Self::Here(node) } else { Self::Send(node) }
+        if origin == Origin::Member(node) {
+            Self::Here(node)
+        } else {
+            Self::Send(node)
+        }
     }
 
     pub(super) fn node(self) -> NodeNumber {
@@ -114,7 +118,12 @@ struct Search {
 
 impl Default for Search {
     fn default() -> Self {
-        Self { round: None, rounds_left: ROUNDS, backoff: BACKOFF, failures: Failures::default() }
+        Self {
+            round: None,
+            rounds_left: ROUNDS,
+            backoff: BACKOFF,
+            failures: Failures::default(),
+        }
     }
 }
 
@@ -137,7 +146,13 @@ impl<'a> Routing<'a> {
         transaction: Transaction,
         room: u32,
     ) -> Self {
-        Self { request, session, transaction, room, search: Search::default() }
+        Self {
+            request,
+            session,
+            transaction,
+            room,
+            search: Search::default(),
+        }
     }
 
     /// The first step, and the one after each wait.
@@ -157,7 +172,12 @@ impl<'a> Routing<'a> {
     }
 
     /// The step after a node's answer. The error is that of the connection.
-    pub(super) fn receive(&mut self, node: NodeNumber, answer: Result<Answer>, view: &impl View) -> Step {
+    pub(super) fn receive(
+        &mut self,
+        node: NodeNumber,
+        answer: Result<Answer>,
+        view: &impl View,
+    ) -> Step {
         if let Ok(Answer::Transacted(done)) = answer {
             return self.receive_outcome(done, view);
         }
@@ -165,7 +185,10 @@ impl<'a> Routing<'a> {
             self.transaction.again |= error.maybe_applied();
         }
         let round = self.round(view);
-        let is_leader = round.leader.take_if(|leader| leader.node() == node).is_some();
+        let is_leader = round
+            .leader
+            .take_if(|leader| leader.node() == node)
+            .is_some();
         round.unasked.retain(|owner| *owner != node);
         round.hops_left -= 1;
         match answer {
@@ -175,25 +198,31 @@ impl<'a> Routing<'a> {
                 self.next(view)
             }
             Ok(Answer::Moved(epoch)) => {
-                self.search.failures.leaves(node, behind(node, epoch), Some(epoch));
+                self.search
+                    .failures
+                    .leaves(node, behind(node, epoch), Some(epoch));
                 self.next(view)
             }
             Ok(Answer::Failed(error)) => self.receive_refusal(node, error, is_leader, view),
-            Ok(_) => self.fail(Error::corrupt("an early answer was not asked for").maybe_applied_if(true)),
+            Ok(_) => self
+                .fail(Error::corrupt("an early answer was not asked for").maybe_applied_if(true)),
             Err(error) => self.receive_nothing(node, error, is_leader, view),
         }
     }
 
     /// Ends the transaction with an error. An earlier attempt may have been executed, even if the last one was not.
     pub(super) fn fail(&self, error: Error) -> Step {
-        let maybe_applied = (error.maybe_applied() || self.transaction.again) && self.transaction.writes();
+        let maybe_applied =
+            (error.maybe_applied() || self.transaction.again) && self.transaction.writes();
         let name = if maybe_applied {
             Some(retry::name(self.request, &self.transaction))
         } else {
             self.free_id();
             None
         };
-        Step::Done(Err(error.maybe_applied_if(maybe_applied).with_request(name)))
+        Step::Done(Err(error
+            .maybe_applied_if(maybe_applied)
+            .with_request(name)))
     }
 
     fn receive_outcome(&mut self, done: Transacted, view: &impl View) -> Step {
@@ -236,8 +265,15 @@ impl<'a> Routing<'a> {
             return self.next(view);
         }
         let caller_splits_it = self.request.has_independent_calls && !self.transaction.again;
-        if matches!(error.detail(), Detail::RepliesTooLarge) && self.room < ROOM_MAX && !caller_splits_it {
-            self.room = self.room.max(ROOM_MIN).saturating_mul(ROOM_GROWTH).min(ROOM_MAX);
+        if matches!(error.detail(), Detail::RepliesTooLarge)
+            && self.room < ROOM_MAX
+            && !caller_splits_it
+        {
+            self.room = self
+                .room
+                .max(ROOM_MIN)
+                .saturating_mul(ROOM_GROWTH)
+                .min(ROOM_MAX);
             self.search = Search::default();
             return Step::Wait(Wait::Room(self.room));
         }
@@ -252,7 +288,13 @@ impl<'a> Routing<'a> {
         self.next(view)
     }
 
-    fn receive_nothing(&mut self, node: NodeNumber, error: Error, is_leader: bool, view: &impl View) -> Step {
+    fn receive_nothing(
+        &mut self,
+        node: NodeNumber,
+        error: Error,
+        is_leader: bool,
+        view: &impl View,
+    ) -> Step {
         let is_member = matches!(view.origin(), Origin::Member(_));
         if error.kind() == ErrorKind::Unauthorized && !is_member {
             return self.fail(error);
@@ -281,7 +323,8 @@ impl<'a> Routing<'a> {
     /// How to reach the leader that an owner has named. A request is forwarded only once, so that it cannot go round
     /// in circles.
     fn way_to(&self, leader: NodeNumber, owner: NodeNumber, view: &impl View) -> Target {
-        let is_third_member = matches!(view.origin(), Origin::Member(me) if me != owner && me != leader);
+        let is_third_member =
+            matches!(view.origin(), Origin::Member(me) if me != owner && me != leader);
         if is_third_member && !self.request.is_forwarded && !view.answers(leader) {
             return Target::Forward(owner);
         }
@@ -293,15 +336,28 @@ impl<'a> Routing<'a> {
         self.search.round.get_or_insert_with(|| {
             let unasked = view.owners(partition);
             let leader = view.known_leader(partition, &unasked);
-            Round { unasked, leader: leader.map(|node| Target::of(node, view.origin())), hops_left: HOPS }
+            Round {
+                unasked,
+                leader: leader.map(|node| Target::of(node, view.origin())),
+                hops_left: HOPS,
+            }
         })
     }
 
     fn end_round(&mut self, view: &impl View) -> Step {
-        let Search { round, rounds_left, backoff, failures } = &mut self.search;
+        let Search {
+            round,
+            rounds_left,
+            backoff,
+            failures,
+        } = &mut self.search;
         if let Some(leader) = round.take().and_then(|round| round.leader) {
             let text = format!("n{} does not lead the key yet", leader.node());
-            failures.leaves(leader.node(), Error::new(ErrorKind::QuorumUnavailable, text), None);
+            failures.leaves(
+                leader.node(),
+                Error::new(ErrorKind::QuorumUnavailable, text),
+                None,
+            );
         }
         let newer = failures.newer.take().filter(|newer| *newer > view.epoch());
         // An overload applies nothing and passes, so it uses up no round.
@@ -325,7 +381,8 @@ impl<'a> Routing<'a> {
     /// Frees the slot of the id, unless another node or an earlier call has taken it.
     fn free_id(&self) {
         let id = self.transaction.id;
-        if id != RequestId::default() && !self.request.is_forwarded && self.request.retry.is_none() {
+        if id != RequestId::default() && !self.request.is_forwarded && self.request.retry.is_none()
+        {
             self.session.end(id);
         }
     }

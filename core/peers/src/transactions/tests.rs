@@ -56,9 +56,18 @@ impl View for Scene {
 }
 
 fn all_answers() -> Vec<Result<Answer>> {
-    let ended = |outcome| Ok(Answer::Transacted(Transacted { outcome, leader: NodeNumber(1), now: Time(9) }));
+    let ended = |outcome| {
+        Ok(Answer::Transacted(Transacted {
+            outcome,
+            leader: NodeNumber(1),
+            now: Time(9),
+        }))
+    };
     let mut answers = vec![
-        ended(Outcome::Done { version: None, replies: Replies::new() }),
+        ended(Outcome::Done {
+            version: None,
+            replies: Replies::new(),
+        }),
         ended(Outcome::Unknown),
         Ok(Answer::NotLeader(NodeNumber(2))),
         Ok(Answer::NotLeader(NodeNumber(3))),
@@ -72,8 +81,9 @@ fn all_answers() -> Vec<Result<Answer>> {
         answers.push(Err(error(ErrorKind::Timeout)));
         answers.push(Ok(Answer::Failed(error(ErrorKind::Closed))));
         answers.push(Ok(Answer::Failed(error(ErrorKind::ClockSkew))));
-        answers
-            .push(Ok(Answer::Failed(error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge))));
+        answers.push(Ok(Answer::Failed(
+            error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge),
+        )));
     }
     answers
 }
@@ -86,7 +96,12 @@ fn check_end(step: &Step, scene: Scene) {
 }
 
 /// Returns the number of ends.
-fn explore(mut routing: Routing<'_>, step: &Step, scene: Scene, answers: &[Result<Answer>]) -> usize {
+fn explore(
+    mut routing: Routing<'_>,
+    step: &Step,
+    scene: Scene,
+    answers: &[Result<Answer>],
+) -> usize {
     check_end(step, scene);
     let target = match step {
         Step::Done(_) => return 1,
@@ -97,16 +112,27 @@ fn explore(mut routing: Routing<'_>, step: &Step, scene: Scene, answers: &[Resul
         }
         Step::Ask(target) => *target,
     };
-    assert_eq!(matches!(target, Target::Here(_)), scene.origin == Origin::Member(target.node()));
+    assert_eq!(
+        matches!(target, Target::Here(_)),
+        scene.origin == Origin::Member(target.node())
+    );
     assert_eq!(routing.transaction.again, scene.uncertain.is_some());
-    assert!(scene.uncertain.is_none_or(|id| id == routing.transaction.id), "it could be executed twice");
+    assert!(
+        scene
+            .uncertain
+            .is_none_or(|id| id == routing.transaction.id),
+        "it could be executed twice"
+    );
     if scene.is_late() {
         return 0;
     }
     let mut ends = 0;
     for answer in answers {
         let mut routing = routing.clone();
-        let mut scene = Scene { answers_left: scene.answers_left - 1, ..scene };
+        let mut scene = Scene {
+            answers_left: scene.answers_left - 1,
+            ..scene
+        };
         if matches!(answer, Ok(Answer::Failed(error)) | Err(error) if error.maybe_applied()) {
             scene.uncertain = Some(routing.transaction.id);
         }
@@ -119,18 +145,39 @@ fn explore(mut routing: Routing<'_>, step: &Step, scene: Scene, answers: &[Resul
 #[tokio::test]
 async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_may_be_applied() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let shard = ShardId { partition: PartitionId(0), bucket: BucketId(0) };
-    let plain = TransactRequest::new(shard, [Call::delete("k")], env.deadline(Duration::ZERO), env.trace());
+    let shard = ShardId {
+        partition: PartitionId(0),
+        bucket: BucketId(0),
+    };
+    let plain = TransactRequest::new(
+        shard,
+        [Call::delete("k")],
+        env.deadline(Duration::ZERO),
+        env.trace(),
+    );
     let member = Origin::Member(NodeNumber(2));
-    for (origin, is_forwarded) in
-        [(Origin::Client, false), (Origin::Attached, false), (member, false), (member, true)]
-    {
-        let request = TransactRequest { is_forwarded, ..plain.clone() };
+    for (origin, is_forwarded) in [
+        (Origin::Client, false),
+        (Origin::Attached, false),
+        (member, false),
+        (member, true),
+    ] {
+        let request = TransactRequest {
+            is_forwarded,
+            ..plain.clone()
+        };
         let session = Session::new(1);
-        let transaction =
-            Transaction { id: session.begin(), seen: Time(1), ..request.transactions[0].clone() };
+        let transaction = Transaction {
+            id: session.begin(),
+            seen: Time(1),
+            ..request.transactions[0].clone()
+        };
         let mut routing = Routing::new(&request, &session, transaction, ROOM_MIN);
-        let scene = Scene { origin, answers_left: DEPTH, uncertain: None };
+        let scene = Scene {
+            origin,
+            answers_left: DEPTH,
+            uncertain: None,
+        };
         let first = routing.next(&scene);
         assert!(explore(routing, &first, scene, &all_answers()) > 1_000);
     }

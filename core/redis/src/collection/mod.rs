@@ -20,7 +20,9 @@ use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
 use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
 use ringkeep_base::account::{self, ITEM_BYTES};
 use ringkeep_base::error::Result;
-use ringkeep_commands::collections::{Pages, Type, anchor_owner, release_pages, split_head, wrong_type};
+use ringkeep_commands::collections::{
+    Pages, Type, anchor_owner, release_pages, split_head, wrong_type,
+};
 use ringkeep_commands::{Call, Done, Expiry, Reply, Stop, View, unpack};
 
 /// How often the leader checks that the pages of a collection still belong to its key, in milliseconds. Only `SET`
@@ -79,7 +81,10 @@ fn collect_entries(
         if last_leaf.replace(leaf.body.as_ptr()) != Some(leaf.body.as_ptr()) {
             account::hold(leaf.body.len())?;
         }
-        entries.push((leaf.body.slice_ref(slot.key), leaf.body.slice_ref(slot.value)));
+        entries.push((
+            leaf.body.slice_ref(slot.key),
+            leaf.body.slice_ref(slot.value),
+        ));
         Ok(())
     })?;
     Ok(entries)
@@ -104,7 +109,9 @@ impl Collection {
 
     /// Opens the collection of a key. An absent one is empty. Fails with `WRONGTYPE` if the key has another type.
     pub(crate) fn open(cx: &mut Context<'_>, key: &Bytes, kind: Type) -> Result<Self, Stop> {
-        let Some(found) = cx.view.get(key)? else { return Ok(Self::new(key, kind)) };
+        let Some(found) = cx.view.get(key)? else {
+            return Ok(Self::new(key, kind));
+        };
         if Type::of(&found.value) != Some(kind) {
             return Err(wrong_type().into());
         }
@@ -172,28 +179,46 @@ impl Collection {
     /// The entries of the sequence with these ranks.
     pub(crate) fn read(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
         let count = range.end.min(self.len()).saturating_sub(range.start);
-        collect_entries(cx.view, count, |view, visitor| self.visit(view, &range, visitor))
+        collect_entries(cx.view, count, |view, visitor| {
+            self.visit(view, &range, visitor)
+        })
     }
 
     /// The number of entries in the sequence whose keys are less, and the value of the key.
-    pub(crate) fn find(&mut self, cx: &mut Context<'_>, key: &[u8]) -> Result<(u64, Option<Bytes>)> {
+    pub(crate) fn find(
+        &mut self,
+        cx: &mut Context<'_>,
+        key: &[u8],
+    ) -> Result<(u64, Option<Bytes>)> {
         self.pager.find(cx.view, &self.sequence[1], key)
     }
 
     /// Inserts an entry into the sequence of a sorted set or a stream.
     pub(crate) fn insert(&mut self, cx: &mut Context<'_>, key: &[u8], value: &[u8]) -> Result<()> {
         self.is_changed = true;
-        self.pager.insert(cx.view, &mut self.sequence[1], Place::Key(key), &[Slot::entry(key, value)])
+        self.pager.insert(
+            cx.view,
+            &mut self.sequence[1],
+            Place::Key(key),
+            &[Slot::entry(key, value)],
+        )
     }
 
     /// Inserts an element into a list. An end that is full moves into the tree.
-    pub(crate) fn insert_at(&mut self, cx: &mut Context<'_>, rank: u64, value: &[u8]) -> Result<()> {
+    pub(crate) fn insert_at(
+        &mut self,
+        cx: &mut Context<'_>,
+        rank: u64,
+        value: &[u8],
+    ) -> Result<()> {
         self.is_changed = true;
         let [left, tree, right] = &mut self.sequence;
         let entry = [Slot::entry(&[], value)];
         let (end, within, border) = match rank.saturating_sub(left.len) {
             0 => (left, rank, 0),
-            rank if rank < tree.len => return self.pager.insert(cx.view, tree, Place::Rank(rank), &entry),
+            rank if rank < tree.len => {
+                return self.pager.insert(cx.view, tree, Place::Rank(rank), &entry);
+            }
             rank => (right, rank - tree.len, tree.len),
         };
         *end = end.replace(&end.entry(Place::Rank(within)), &entry);
@@ -201,17 +226,27 @@ impl Collection {
             return Ok(());
         }
         let full = std::mem::take(end);
-        self.pager.insert(cx.view, tree, Place::Rank(border), &full.slots().collect::<Vec<_>>())
+        self.pager.insert(
+            cx.view,
+            tree,
+            Place::Rank(border),
+            &full.slots().collect::<Vec<_>>(),
+        )
     }
 
     /// Moves the next leaf of a large list into an end that is empty.
     pub(crate) fn fill_end(&mut self, cx: &mut Context<'_>, is_right: bool) -> Result<()> {
         let [left, tree, right] = &mut self.sequence;
-        let (end, rank) = if is_right { (right, tree.len) } else { (left, 0) };
+        let (end, rank) = if is_right {
+            (right, tree.len)
+        } else {
+            (left, 0)
+        };
         if end.len == 0 && !tree.is_leaf() {
             let (leaf, before) = self.pager.leaf(cx.view, tree, Place::Rank(rank))?;
             if leaf.fits_into_end() {
-                self.pager.remove(cx.view, tree, &(before..before + leaf.len))?;
+                self.pager
+                    .remove(cx.view, tree, &(before..before + leaf.len))?;
                 *end = leaf;
             }
         }
@@ -233,7 +268,12 @@ impl Collection {
     }
 
     /// Whether a name with this value belongs to no element.
-    pub(crate) fn is_stale(&mut self, cx: &mut Context<'_>, name: &[u8], value: &[u8]) -> Result<bool> {
+    pub(crate) fn is_stale(
+        &mut self,
+        cx: &mut Context<'_>,
+        name: &[u8],
+        value: &[u8],
+    ) -> Result<bool> {
         if !self.has_stale_names {
             return Ok(false);
         }
@@ -286,14 +326,23 @@ impl Collection {
         cx.view.work(ENTRY_WORK + name.len())?;
         let (_, found) = self.pager.find(cx.view, &self.names, &name_key(name))?;
         let Some(value) = found else { return Ok(None) };
-        if self.is_stale(cx, name, &value)? { Ok(None) } else { Ok(Some(value)) }
+        if self.is_stale(cx, name, &value)? {
+            Ok(None)
+        } else {
+            Ok(Some(value))
+        }
     }
 
     /// Sets the value of a name.
     pub(crate) fn set(&mut self, cx: &mut Context<'_>, name: &[u8], value: &[u8]) -> Result<()> {
         self.is_changed = true;
         let key = name_key(name);
-        self.pager.insert(cx.view, &mut self.names, Place::Key(&key), &[Slot::entry(&key, value)])
+        self.pager.insert(
+            cx.view,
+            &mut self.names,
+            Place::Key(&key),
+            &[Slot::entry(&key, value)],
+        )
     }
 
     /// Removes a name, also a stale one. Returns whether it was there.
@@ -301,7 +350,8 @@ impl Collection {
         let (rank, value) = self.pager.find(cx.view, &self.names, &name_key(name))?;
         if value.is_some() {
             self.is_changed = true;
-            self.pager.remove(cx.view, &mut self.names, &(rank..rank + 1))?;
+            self.pager
+                .remove(cx.view, &mut self.names, &(rank..rank + 1))?;
         }
         Ok(value.is_some())
     }
@@ -310,8 +360,9 @@ impl Collection {
     pub(crate) fn names(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
         let Self { pager, names, .. } = self;
         let count = range.end.min(names.len).saturating_sub(range.start);
-        let mut entries =
-            collect_entries(cx.view, count, |view, visitor| pager.visit(view, names, &range, visitor))?;
+        let mut entries = collect_entries(cx.view, count, |view, visitor| {
+            pager.visit(view, names, &range, visitor)
+        })?;
         for (key, _) in &mut entries {
             key.advance(key.len().min(HASH_BYTES));
         }
@@ -319,7 +370,11 @@ impl Collection {
     }
 
     /// The fields of a hash or the members of any set with these ranks, and their values.
-    pub(crate) fn members(&mut self, cx: &mut Context<'_>, range: Range<u64>) -> Result<Vec<Entry>> {
+    pub(crate) fn members(
+        &mut self,
+        cx: &mut Context<'_>,
+        range: Range<u64>,
+    ) -> Result<Vec<Entry>> {
         if self.kind != Type::SortedSet {
             return self.names(cx, range);
         }
@@ -332,7 +387,9 @@ impl Collection {
 
     /// The number of names whose hash is less.
     pub(crate) fn rank_of_hash(&mut self, cx: &mut Context<'_>, hash: u64) -> Result<u64> {
-        let Ok(hash) = u32::try_from(hash) else { return Ok(self.names.len) };
+        let Ok(hash) = u32::try_from(hash) else {
+            return Ok(self.names.len);
+        };
         let (rank, _) = self.pager.find(cx.view, &self.names, &hash.to_be_bytes())?;
         Ok(rank)
     }
@@ -419,7 +476,9 @@ impl Collection {
             return cx.view.delete(&self.key);
         }
         let roots = || self.sequence.iter().chain([&self.names]);
-        let mut head = self.kind.head(used_pages, roots().map(Page::byte_len).sum());
+        let mut head = self
+            .kind
+            .head(used_pages, roots().map(Page::byte_len).sum());
         let last_page = if is_large { self.pager.last } else { 0 };
         for number in [last_page, self.numbers[0], self.numbers[1]] {
             put_number(&mut head, number);
@@ -448,15 +507,23 @@ impl Collection {
 
 /// Deletes a key of any type.
 pub(crate) fn delete(view: &mut dyn View, key: &Bytes) -> Result<()> {
-    let Some(found) = view.get(key)? else { return Ok(()) };
+    let Some(found) = view.get(key)? else {
+        return Ok(());
+    };
     release_pages(view, &found.value)?;
     view.delete(key)
 }
 
 /// Chooses an id that no other pages have. All pages have an anchor, also those that wait to be freed.
 fn new_pages(view: &mut dyn View, key: &Bytes) -> Result<Pages> {
-    let mut pages = Pages { id: view.now_ms(), name: key.clone() };
-    while !view.range(&pages.anchor(0)?, &pages.anchor(u64::MAX)?, 1)?.is_empty() {
+    let mut pages = Pages {
+        id: view.now_ms(),
+        name: key.clone(),
+    };
+    while !view
+        .range(&pages.anchor(0)?, &pages.anchor(u64::MAX)?, 1)?
+        .is_empty()
+    {
         pages.id += 1;
     }
     keep_pages(view, &pages, key)?;
@@ -472,11 +539,16 @@ fn keep_pages(view: &mut dyn View, pages: &Pages, owner: &[u8]) -> Result<()> {
 pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
     let (pages, number) = Pages::of_anchor(call.key())?;
     let [most] = unpack(call.argument(1))?;
-    let Some(anchor) = view.get(call.key())? else { return Ok(Reply::Ok) };
+    let Some(anchor) = view.get(call.key())? else {
+        return Ok(Reply::Ok);
+    };
     let owner = anchor_owner(&anchor.value);
     if number > 0 {
         Pager::free_detached(view, &pages, number)?;
-    } else if view.get(&owner)?.is_some_and(|head| Pages::of(&head.value).as_ref() == Some(&pages)) {
+    } else if view
+        .get(&owner)?
+        .is_some_and(|head| Pages::of(&head.value).as_ref() == Some(&pages))
+    {
         keep_pages(view, &pages, &owner)?;
         return Ok(Reply::Ok);
     } else {

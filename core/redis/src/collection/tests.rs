@@ -23,7 +23,11 @@ struct Shard {
 }
 
 fn found(value: &Bytes) -> FoundValue {
-    FoundValue { version: Time(1), expires: None, value: value.clone() }
+    FoundValue {
+        version: Time(1),
+        expires: None,
+        value: value.clone(),
+    }
 }
 
 impl View for Shard {
@@ -40,9 +44,16 @@ impl View for Shard {
         Ok(self.records.get(key).map(found))
     }
 
-    fn range(&mut self, from: &Bytes, to: &Bytes, limit: usize) -> Result<Vec<(Bytes, FoundValue)>> {
+    fn range(
+        &mut self,
+        from: &Bytes,
+        to: &Bytes,
+        limit: usize,
+    ) -> Result<Vec<(Bytes, FoundValue)>> {
         let records = self.records.range(from.clone()..to.clone()).take(limit);
-        Ok(records.map(|(key, value)| (key.clone(), found(value))).collect())
+        Ok(records
+            .map(|(key, value)| (key.clone(), found(value)))
+            .collect())
     }
 
     fn lines(&mut self) -> Result<&mut Lines> {
@@ -66,10 +77,15 @@ impl Shard {
     fn run(&mut self, line: &str) -> Reply {
         let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
         let Some(command) = find(&words[0]) else {
-            let basic = Command::ALL.iter().find(|command| command.spec().name == words[0]).unwrap();
+            let basic = Command::ALL
+                .iter()
+                .find(|command| command.spec().name == words[0])
+                .unwrap();
             return basic.call(words[1..].to_vec()).run(self).unwrap();
         };
-        let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .build()
+            .unwrap();
         let env = &Env::system(runtime.handle().clone()).unwrap();
         let rules = ShardRules {
             env,
@@ -79,14 +95,21 @@ impl Shard {
             script_bytes_max: 64 << 20,
             has_key: &|_| true,
         };
-        Redis::default().run(self, &command.call(words[1].clone(), &words[1..], false, None), rules).unwrap()
+        Redis::default()
+            .run(
+                self,
+                &command.call(words[1].clone(), &words[1..], false, None),
+                rules,
+            )
+            .unwrap()
     }
 
     /// Does the work of the sweep until no anchor is due.
     fn sweep(&mut self) {
         let now_ms = self.now_ms;
-        let is_due =
-            |(key, value): &(&Bytes, &Bytes)| anchor_due_ms(key, value).is_some_and(|due| due <= now_ms);
+        let is_due = |(key, value): &(&Bytes, &Bytes)| {
+            anchor_due_ms(key, value).is_some_and(|due| due <= now_ms)
+        };
         while let Some(anchor) = self.records.iter().find(is_due).map(|(key, _)| key.clone()) {
             collect(self, &Command::Collect.call([anchor, pack([512])])).unwrap();
         }
@@ -110,9 +133,15 @@ impl Shard {
 #[test]
 fn a_small_collection_is_one_record() {
     let mut shard = Shard::default();
-    ["hset h a 1 b 2", "sadd s a b", "zadd z 1 a 2 b", "rpush l a b", "xadd x * a 1"]
-        .iter()
-        .for_each(|line| drop(shard.run(line)));
+    [
+        "hset h a 1 b 2",
+        "sadd s a b",
+        "zadd z 1 a 2 b",
+        "rpush l a b",
+        "xadd x * a 1",
+    ]
+    .iter()
+    .for_each(|line| drop(shard.run(line)));
     assert_eq!(shard.records.len(), 5);
 }
 
@@ -123,7 +152,10 @@ fn the_ends_of_a_long_list_cost_a_few_pages_however_many_elements_have_passed() 
         shard.push(round * 20_000..(round + 1) * 20_000, 100);
         for line in ["rpush k job", "lpop k", "lindex k 9000", "lset k 9000 job"] {
             let (lookups, written) = shard.cost(line);
-            assert!(lookups <= 6 && written < 4_000, "{line}: {lookups} lookups, {written} bytes");
+            assert!(
+                lookups <= 6 && written < 4_000,
+                "{line}: {lookups} lookups, {written} bytes"
+            );
         }
         shard.run("lpop k 15000");
     }
@@ -134,38 +166,69 @@ fn most_pushes_and_pops_of_a_long_list_use_only_its_head() {
     let mut shard = Shard::default();
     shard.push(0..20_000, 100);
     let push = format!("rpush k {:0100}", 7);
-    let lookups: usize = (0..1_000).map(|_| shard.cost(&push).0 + shard.cost("lpop k").0).sum();
+    let lookups: usize = (0..1_000)
+        .map(|_| shard.cost(&push).0 + shard.cost("lpop k").0)
+        .sum();
     assert!(lookups < 2_000 * 3 / 2, "{lookups} lookups");
-    assert!(shard.records.len() < 20_000 / 8, "the pages are not full: {}", shard.records.len());
+    assert!(
+        shard.records.len() < 20_000 / 8,
+        "the pages are not full: {}",
+        shard.records.len()
+    );
 }
 
 #[test]
 fn a_sliding_window_drops_any_number_of_members_at_once_and_frees_their_names_later() {
     let mut shard = Shard::default();
     for round in 0..20 {
-        let members = (round * 5_000..(round + 1) * 5_000).map(|number| format!(" {number} m{number}"));
+        let members =
+            (round * 5_000..(round + 1) * 5_000).map(|number| format!(" {number} m{number}"));
         shard.run(&format!("zadd k{}", members.collect::<String>()));
         let (lookups, written) = shard.cost(&format!("zremrangebyscore k 0 ({}", round * 5_000));
-        assert!(lookups < 20 && written < 20_000, "{lookups} lookups, {written} bytes");
+        assert!(
+            lookups < 20 && written < 20_000,
+            "{lookups} lookups, {written} bytes"
+        );
         shard.sweep();
-        assert!(shard.records.len() < 800, "{} records in round {round}", shard.records.len());
+        assert!(
+            shard.records.len() < 800,
+            "{} records in round {round}",
+            shard.records.len()
+        );
     }
-    for (line, reply) in [("zcard k", 5_000), ("zrem k m94999 m95000", 1), ("zadd k nx 1 m94998", 1)] {
+    for (line, reply) in [
+        ("zcard k", 5_000),
+        ("zrem k m94999 m95000", 1),
+        ("zadd k nx 1 m94998", 1),
+    ] {
         assert_eq!(shard.run(line), Reply::Integer(reply), "{line}");
     }
     assert_eq!(shard.run("zscore k m94997"), Reply::Null);
-    let Reply::Array(page) = shard.run("zscan k 0 match m94* count 4096") else { panic!() };
-    assert!(matches!(&page[1], Reply::Array(found) if found.len() <= 2), "{page:?}");
+    let Reply::Array(page) = shard.run("zscan k 0 match m94* count 4096") else {
+        panic!()
+    };
+    assert!(
+        matches!(&page[1], Reply::Array(found) if found.len() <= 2),
+        "{page:?}"
+    );
     assert_eq!(shard.run("zunionstore other 1 k"), Reply::Integer(5_000));
-    ["zpopmin k 4998", "del other"].iter().for_each(|line| drop(shard.run(line)));
+    ["zpopmin k 4998", "del other"]
+        .iter()
+        .for_each(|line| drop(shard.run(line)));
     shard.sweep();
-    assert_eq!((shard.records.len(), shard.run("zrank k m99999")), (1, Reply::Integer(1)));
+    assert_eq!(
+        (shard.records.len(), shard.run("zrank k m99999")),
+        (1, Reply::Integer(1))
+    );
 }
 
 #[test]
 fn counting_an_intersection_ends_at_its_limit() {
     let mut shard = Shard::default();
-    let members = (0..20_000).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    let members = (0..20_000)
+        .map(|number| number.to_string())
+        .collect::<Vec<_>>()
+        .join(" ");
     shard.run(&format!("sadd s {members}"));
     assert_eq!(shard.run("sintercard 2 s s limit 300"), Reply::Integer(300));
     assert!(20 * shard.cost("sintercard 2 s s limit 10").0 < shard.cost("sintercard 2 s s").0);
@@ -188,13 +251,21 @@ fn a_large_element_is_not_written_again_when_it_gets_a_neighbour() {
 
 #[test]
 fn removing_many_elements_writes_little_and_frees_their_pages_later() {
-    for (line, left) in [("del k", 0), ("ltrim k 9000 9000", 1), ("pexpire k 0", 0), ("rename other k", 1)] {
+    for (line, left) in [
+        ("del k", 0),
+        ("ltrim k 9000 9000", 1),
+        ("pexpire k 0", 0),
+        ("rename other k", 1),
+    ] {
         let mut shard = Shard::default();
         shard.push(0..20_000, 100);
         if line.contains("other") {
             shard.run("set other v");
         }
-        assert!(shard.cost(line).1 < 10_000 && shard.records.len() > 1_000, "{line}");
+        assert!(
+            shard.cost(line).1 < 10_000 && shard.records.len() > 1_000,
+            "{line}"
+        );
         shard.sweep();
         assert_eq!(shard.records.len(), left, "{line}");
     }
@@ -212,7 +283,10 @@ fn pages_stay_as_long_as_a_key_has_them() {
     shard.now_ms += CHECK_INTERVAL_MS;
     shard.sweep();
     for (key, number) in [("renamed", 250), ("k", 1_250)] {
-        assert_eq!(shard.run(&format!("lindex {key} 250")), Reply::bulk(format!("{number:0100}")));
+        assert_eq!(
+            shard.run(&format!("lindex {key} 250")),
+            Reply::bulk(format!("{number:0100}"))
+        );
         shard.run(&format!("set {key} v"));
     }
     shard.now_ms += CHECK_INTERVAL_MS;

@@ -78,7 +78,9 @@ impl Budget {
 
     /// The longest gap between two checks, including the one that lasts until now.
     fn longest_gap_until(&self, now: Duration) -> Duration {
-        self.longest_gap.get().max(now.saturating_sub(self.last_check.get()))
+        self.longest_gap
+            .get()
+            .max(now.saturating_sub(self.last_check.get()))
     }
 
     fn check_time(&self) -> mlua::Result<()> {
@@ -97,7 +99,11 @@ impl Budget {
     /// Adds to a count, and looks at the clock now and then. No hook runs while a library works.
     fn count(&self, total: &Cell<usize>, more: usize) -> mlua::Result<()> {
         let before = total.replace(total.get().saturating_add(more));
-        if before / CLOCK_COUNT == total.get() / CLOCK_COUNT { Ok(()) } else { self.check_time() }
+        if before / CLOCK_COUNT == total.get() / CLOCK_COUNT {
+            Ok(())
+        } else {
+            self.check_time()
+        }
     }
 
     /// Fails if the script must end. Otherwise plans the next check: an instruction may read all of the memory.
@@ -110,14 +116,19 @@ impl Budget {
             }
         }
         let interval = MEMORY_BYTES_MAX / lua.used_memory().next_power_of_two();
-        let interval = u32::try_from(interval).unwrap_or(u32::MAX).clamp(2, CHECK_STEPS_MAX);
+        let interval = u32::try_from(interval)
+            .unwrap_or(u32::MAX)
+            .clamp(2, CHECK_STEPS_MAX);
         if self.interval.get() == 0 || interval < self.interval.get() {
             self.interval.set(interval);
             let budget = Rc::clone(self);
-            lua.set_hook(HookTriggers::new().every_nth_instruction(interval), move |lua, _| {
-                budget.spend(interval as usize)?;
-                budget.check(lua).map(|()| VmState::Continue)
-            })?;
+            lua.set_hook(
+                HookTriggers::new().every_nth_instruction(interval),
+                move |lua, _| {
+                    budget.spend(interval as usize)?;
+                    budget.check(lua).map(|()| VmState::Continue)
+                },
+            )?;
         }
         Ok(())
     }
@@ -135,7 +146,11 @@ impl Budget {
     /// Counts memory outside the interpreter. A table can contain the same string many times.
     pub(super) fn allocate(&self, bytes: usize) -> mlua::Result<()> {
         self.count(&self.bytes, bytes)?;
-        if self.bytes.get() > self.bytes_max { Err(self.exceed_memory()) } else { Ok(()) }
+        if self.bytes.get() > self.bytes_max {
+            Err(self.exceed_memory())
+        } else {
+            Ok(())
+        }
     }
 
     /// Copies a string out of the interpreter.
@@ -151,7 +166,8 @@ impl Budget {
         // A single pause counts only in part.
         let excused = self.longest_gap_until(now).saturating_sub(TIME_MAX / 2);
         let time = now.saturating_sub(excused);
-        (self.steps.get() / 2).max(usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK)
+        (self.steps.get() / 2)
+            .max(usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK)
     }
 
     /// Ends the script.
@@ -165,12 +181,19 @@ impl Budget {
 
 /// Takes an error that `pcall` has caught. Fails if the memory is used up. Otherwise returns the error, as a string
 /// if it comes from Rust.
-pub(super) fn caught(lua: &Lua, budget: &Budget, mut arguments: MultiValue) -> mlua::Result<MultiValue> {
+pub(super) fn caught(
+    lua: &Lua,
+    budget: &Budget,
+    mut arguments: MultiValue,
+) -> mlua::Result<MultiValue> {
     let error = match arguments.pop_front().unwrap_or_default() {
         Value::Error(error) => lua.pack(super::describe(&error))?,
         error => error,
     };
-    if error.as_string().is_some_and(|text| text == "not enough memory") {
+    if error
+        .as_string()
+        .is_some_and(|text| text == "not enough memory")
+    {
         return Err(budget.exceed_memory());
     }
     lua.pack_multi(error)

@@ -22,7 +22,12 @@ const ESCAPES: [(u8, u8); 8] = [
 
 pub(super) fn encode(lua: &Lua, budget: &Budget, mut arguments: MultiValue) -> Result<MultiValue> {
     let mut out = Vec::new();
-    write(&arguments.pop_front().unwrap_or_default(), budget, 0, &mut out)?;
+    write(
+        &arguments.pop_front().unwrap_or_default(),
+        budget,
+        0,
+        &mut out,
+    )?;
     lua.pack_multi(lua.create_string(out)?)
 }
 
@@ -49,8 +54,14 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::Nil | Value::LightUserData(_) => out.extend(b"null"),
         Value::Boolean(flag) => out.extend(flag.to_string().bytes()),
         Value::Integer(number) => out.extend(format_float(*number as f64, 14).bytes()),
-        Value::Number(number) if number.is_finite() => out.extend(format_float(*number, 14).bytes()),
-        Value::Number(_) => return Err(Error::runtime("Cannot serialise number: must not be NaN or Inf")),
+        Value::Number(number) if number.is_finite() => {
+            out.extend(format_float(*number, 14).bytes())
+        }
+        Value::Number(_) => {
+            return Err(Error::runtime(
+                "Cannot serialise number: must not be NaN or Inf",
+            ));
+        }
         Value::String(text) => write_string(&text.as_bytes(), budget, out)?,
         Value::Table(table) if depth < DEPTH_MAX => write_table(table, budget, depth + 1, out)?,
         Value::Table(_) => return Err(Error::runtime("Cannot serialise, excessive nesting")),
@@ -78,7 +89,9 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
     })?;
     if let Some(length @ 1..) = highest {
         if length > 10.max(2 * count) {
-            return Err(Error::runtime("Cannot serialise table: excessively sparse array"));
+            return Err(Error::runtime(
+                "Cannot serialise table: excessively sparse array",
+            ));
         }
         for at in 1..=length {
             out.push(if at == 1 { b'[' } else { b',' });
@@ -91,8 +104,14 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
         match key {
             Value::String(text) => write_string(&text.as_bytes(), budget, out)?,
             Value::Integer(number) => write_string(number.to_string().as_bytes(), budget, out)?,
-            Value::Number(number) => write_string(format_float(number, 14).as_bytes(), budget, out)?,
-            _ => return Err(Error::runtime("Cannot serialise table: table key must be a number or string")),
+            Value::Number(number) => {
+                write_string(format_float(number, 14).as_bytes(), budget, out)?
+            }
+            _ => {
+                return Err(Error::runtime(
+                    "Cannot serialise table: table key must be a number or string",
+                ));
+            }
         }
         out.push(b':');
         write(&value, budget, depth, out)
@@ -106,9 +125,18 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
 pub(super) fn decode(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<MultiValue> {
     let text = lua.unpack_multi::<LuaString>(arguments)?.as_bytes();
     budget.spend(text.len())?;
-    let mut parser = Parser { lua, budget, length: text.len(), rest: &text };
+    let mut parser = Parser {
+        lua,
+        budget,
+        length: text.len(),
+        rest: &text,
+    };
     let value = parser.value(0)?;
-    if parser.rest.trim_ascii().is_empty() { lua.pack_multi(value) } else { Err(parser.expected("the end")) }
+    if parser.rest.trim_ascii().is_empty() {
+        lua.pack_multi(value)
+    } else {
+        Err(parser.expected("the end"))
+    }
 }
 
 struct Parser<'a> {
@@ -121,19 +149,27 @@ struct Parser<'a> {
 impl Parser<'_> {
     fn expected(&self, token: &str) -> Error {
         let at = self.length - self.rest.len() + 1;
-        Error::runtime(format!("Expected {token} but found invalid token at character {at}"))
+        Error::runtime(format!(
+            "Expected {token} but found invalid token at character {at}"
+        ))
     }
 
     /// Skips spaces, and then this token if it comes next.
     fn accept(&mut self, token: &str) -> bool {
         self.rest = self.rest.trim_ascii_start();
-        let Some(rest) = self.rest.strip_prefix(token.as_bytes()) else { return false };
+        let Some(rest) = self.rest.strip_prefix(token.as_bytes()) else {
+            return false;
+        };
         self.rest = rest;
         true
     }
 
     fn expect(&mut self, token: &str) -> Result<()> {
-        if self.accept(token) { Ok(()) } else { Err(self.expected(token)) }
+        if self.accept(token) {
+            Ok(())
+        } else {
+            Err(self.expected(token))
+        }
     }
 
     fn value(&mut self, depth: usize) -> Result<Value> {
@@ -158,7 +194,11 @@ impl Parser<'_> {
                 return Ok(value);
             }
         }
-        let length = self.rest.iter().take_while(|byte| b"+-.0123456789eE".contains(byte)).count();
+        let length = self
+            .rest
+            .iter()
+            .take_while(|byte| b"+-.0123456789eE".contains(byte))
+            .count();
         let (digits, rest) = self.rest.split_at(length);
         let parsed = parse_float(digits).ok_or_else(|| self.expected("value"))?;
         self.rest = rest;
@@ -190,7 +230,9 @@ impl Parser<'_> {
         loop {
             match self.rest.split_off_first() {
                 Some(b'"') => return self.lua.create_string(bytes).map(Value::String),
-                Some(b'\\') => self.escape(&mut bytes).ok_or_else(|| self.expected("an escape"))?,
+                Some(b'\\') => self
+                    .escape(&mut bytes)
+                    .ok_or_else(|| self.expected("an escape"))?,
                 Some(byte) => bytes.push(*byte),
                 None => return Err(self.expected("the end of a string")),
             }
@@ -205,8 +247,9 @@ impl Parser<'_> {
             out.push(*byte);
             return Some(());
         }
-        let unit =
-            |rest: &mut &[u8]| u16::from_str_radix(std::str::from_utf8(rest.split_off(..4)?).ok()?, 16).ok();
+        let unit = |rest: &mut &[u8]| {
+            u16::from_str_radix(std::str::from_utf8(rest.split_off(..4)?).ok()?, 16).ok()
+        };
         let mut units = vec![unit(&mut self.rest)?];
         if matches!(units[..], [0xD800..0xDC00]) {
             self.rest = self.rest.strip_prefix(b"\\u")?;

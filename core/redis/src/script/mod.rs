@@ -70,11 +70,17 @@ pub fn check_script(source: &[u8]) -> Result<(), Reply> {
 
 fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
     if source.len() > SCRIPT_BYTES_MAX {
-        return Err(Reply::error(format!("a script has at most {SCRIPT_BYTES_MAX} bytes")));
+        return Err(Reply::error(format!(
+            "a script has at most {SCRIPT_BYTES_MAX} bytes"
+        )));
     }
     source::check_flags(source).map_err(Reply::error)?;
-    let too_long =
-        || Reply::error(format!("a script has at most {} names, numbers and strings", source::WORDS_MAX));
+    let too_long = || {
+        Reply::error(format!(
+            "a script has at most {} names, numbers and strings",
+            source::WORDS_MAX
+        ))
+    };
     let (text, name) = if source == PRELUDE.as_bytes() {
         (source.to_vec(), "=library")
     } else {
@@ -83,10 +89,20 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
     let dump = || {
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
-        Ok(lua.load(text).set_name(name).set_mode(ChunkMode::Text).into_function()?.dump(false).into())
+        Ok(lua
+            .load(text)
+            .set_name(name)
+            .set_mode(ChunkMode::Text)
+            .into_function()?
+            .dump(false)
+            .into())
     };
-    dump()
-        .map_err(|error| Reply::error(format!("Error compiling script (new function): {}", describe(&error))))
+    dump().map_err(|error| {
+        Reply::error(format!(
+            "Error compiling script (new function): {}",
+            describe(&error)
+        ))
+    })
 }
 
 impl Compiled {
@@ -100,7 +116,9 @@ impl Compiled {
             *cache = BytecodeCache::default();
         }
         cache.bytes += source.len() + bytecode.len();
-        cache.by_source.insert(source.to_vec(), Arc::clone(&bytecode));
+        cache
+            .by_source
+            .insert(source.to_vec(), Arc::clone(&bytecode));
         Ok(bytecode)
     }
 }
@@ -131,10 +149,14 @@ impl Run<'_, '_> {
         let args = Args(Args(words).from(1));
         let check = |arity, writes| {
             if !takes(arity, words.len()) {
-                return Err(refusal("Wrong number of args calling Redis command from script"));
+                return Err(refusal(
+                    "Wrong number of args calling Redis command from script",
+                ));
             }
             if writes && !self.may_write {
-                return Err(refusal("Write commands are not allowed from read-only scripts."));
+                return Err(refusal(
+                    "Write commands are not allowed from read-only scripts.",
+                ));
             }
             Ok(())
         };
@@ -162,18 +184,23 @@ impl Run<'_, '_> {
                         "the channel is empty or too long, or the message has more than 1 MiB",
                     ));
                 }
-                self.cx.view.work(channel.len() + message.len() + (2 << 10))?;
-                self.messages.extend([channel, message].map(|part| Reply::Bulk(part.clone())));
+                self.cx
+                    .view
+                    .work(channel.len() + message.len() + (2 << 10))?;
+                self.messages
+                    .extend([channel, message].map(|part| Reply::Bulk(part.clone())));
                 Ok(Reply::Integer(0))
             }
             (b"time", []) => Ok(Reply::Array(
-                [now_ms / 1_000, now_ms % 1_000 * 1_000].map(|part| Reply::bulk(part.to_string())).into(),
+                [now_ms / 1_000, now_ms % 1_000 * 1_000]
+                    .map(|part| Reply::bulk(part.to_string()))
+                    .into(),
             )),
             (b"ping", []) => Ok(Reply::simple("PONG")),
             (b"echo" | b"ping", [text]) => Ok(Reply::Bulk(text.clone())),
-            _ if words.is_empty() => {
-                Err(refusal("Please specify at least one argument for this redis lib call"))
-            }
+            _ if words.is_empty() => Err(refusal(
+                "Please specify at least one argument for this redis lib call",
+            )),
             _ => Err(refusal("Unknown Redis command called from script")),
         }
     }
@@ -188,7 +215,8 @@ impl Run<'_, '_> {
                 Value::Integer(number) => number.to_string().into(),
                 Value::Number(number) => format_float(*number, 17).into(),
                 _ => {
-                    let refusal = Reply::error("Lua redis lib command arguments must be strings or integers");
+                    let refusal =
+                        Reply::error("Lua redis lib command arguments must be strings or integers");
                     return values::to_lua(lua, refusal, false);
                 }
             });
@@ -251,9 +279,16 @@ fn interpret(
     keys: &[Bytes],
     arguments: &[Bytes],
 ) -> mlua::Result<Result<Reply, (String, usize)>> {
-    let lua = Lua::new_with(StdLib::STRING | StdLib::TABLE | StdLib::MATH, LuaOptions::new())?;
+    let lua = Lua::new_with(
+        StdLib::STRING | StdLib::TABLE | StdLib::MATH,
+        LuaOptions::new(),
+    )?;
     lua.set_memory_limit(budget.bytes_max)?;
-    let load = |bytecode: &[u8]| lua.load(bytecode).set_mode(ChunkMode::Binary).into_function();
+    let load = |bytecode: &[u8]| {
+        lua.load(bytecode)
+            .set_mode(ChunkMode::Binary)
+            .into_function()
+    };
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
     let natives = natives(&lua, budget)?;
     let protocol = Cell::new(false);
@@ -295,9 +330,13 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             "this bucket does not allow scripts. Run `ringkeep buckets alter NAME --scripts true`",
         ));
     }
-    let count = u64::try_from(args.integer(1)?).map_err(|_| refusal("Number of keys can't be negative"))?;
+    let count =
+        u64::try_from(args.integer(1)?).map_err(|_| refusal("Number of keys can't be negative"))?;
     let too_many = || refusal("Number of keys can't be greater than number of args");
-    let (keys, arguments) = args.from(2).split_at_checked(index(count)).ok_or_else(too_many)?;
+    let (keys, arguments) = args
+        .from(2)
+        .split_at_checked(index(count))
+        .ok_or_else(too_many)?;
     // Many short scripts in one transaction must end, too.
     cx.view.work((64 << 10) + args.at(0).len())?;
     let budget = Rc::new(Budget::new(cx.shard.env, cx.shard.script_bytes_max));
@@ -309,18 +348,25 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let prelude = cx.compiled.get(PRELUDE.as_bytes())?;
     let script = compiled?;
     cx.is_in_script = true;
-    let run = RefCell::new(Run { cx, may_write, messages: Vec::new() });
+    let run = RefCell::new(Run {
+        cx,
+        may_write,
+        messages: Vec::new(),
+    });
     let ended = interpret(&run, &budget, &prelude, &script, keys, arguments);
-    let Run { cx, mut messages, .. } = run.into_inner();
+    let Run {
+        cx, mut messages, ..
+    } = run.into_inner();
     budget.end()?;
     cx.view.work(budget.work())?;
-    let ended =
-        ended.map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))?;
+    let ended = ended
+        .map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))?;
     let reply = match ended {
         Ok(reply) => reply,
-        Err((text, line)) => {
-            Reply::Error(format!("{text} script: {}, on {CHUNK_NAME}:{line}.", sha1_hex(args.at(0))))
-        }
+        Err((text, line)) => Reply::Error(format!(
+            "{text} script: {}, on {CHUNK_NAME}:{line}.",
+            sha1_hex(args.at(0))
+        )),
     };
     messages.push(reply);
     Ok(Reply::Array(messages))

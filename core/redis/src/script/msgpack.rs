@@ -25,7 +25,10 @@ pub(super) fn pack(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<
 
 /// Writes the first of some tags whose width the number fits into, and the number.
 fn write_sized(number: u64, tags: &[(u8, usize)], out: &mut Vec<u8>) {
-    if let Some((tag, bytes)) = tags.iter().find(|(_, bytes)| *bytes == 8 || number >> (8 * bytes) == 0) {
+    if let Some((tag, bytes)) = tags
+        .iter()
+        .find(|(_, bytes)| *bytes == 8 || number >> (8 * bytes) == 0)
+    {
         out.push(*tag);
         out.put_uint(number, *bytes);
     }
@@ -45,11 +48,18 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::Boolean(flag) => out.push(0xC2 + u8::from(*flag)),
         Value::Integer(small @ -32..128) => out.put_int(*small, 1),
         Value::Integer(positive @ 0..) => {
-            write_sized(positive.unsigned_abs(), &[(0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8)], out);
+            write_sized(
+                positive.unsigned_abs(),
+                &[(0xCC, 1), (0xCD, 2), (0xCE, 4), (0xCF, 8)],
+                out,
+            );
         }
         Value::Integer(negative) => {
             let fits = |(_, bytes): &(u8, usize)| negative >> (8 * bytes - 1) == -1;
-            let (tag, bytes) = [(0xD0, 1), (0xD1, 2), (0xD2, 4)].into_iter().find(fits).unwrap_or((0xD3, 8));
+            let (tag, bytes) = [(0xD0, 1), (0xD1, 2), (0xD2, 4)]
+                .into_iter()
+                .find(fits)
+                .unwrap_or((0xD3, 8));
             out.push(tag);
             out.put_int(*negative, bytes);
         }
@@ -59,7 +69,10 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
             write(&Value::Integer(truncate(*whole)), budget, depth, out)?;
         }
         Value::Number(float) => {
-            #[expect(clippy::cast_possible_truncation, reason = "it is used only if nothing is lost")]
+            #[expect(
+                clippy::cast_possible_truncation,
+                reason = "it is used only if nothing is lost"
+            )]
             let short = *float as f32;
             if f64::from(short) == *float {
                 out.push(0xCA);
@@ -71,7 +84,13 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         }
         Value::String(text) => {
             let text = budget.copy(text)?;
-            write_length(text.len(), 0xA0, 32, &[(0xD9, 1), (0xDA, 2), (0xDB, 4)], out);
+            write_length(
+                text.len(),
+                0xA0,
+                32,
+                &[(0xD9, 1), (0xDA, 2), (0xDB, 4)],
+                out,
+            );
             out.extend_from_slice(&text);
         }
         Value::Table(table) if depth < PACKED_DEPTH_MAX => match array_length(table, budget)? {
@@ -97,7 +116,11 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
 
 pub(super) fn unpack(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<MultiValue> {
     let text = lua.unpack_multi::<LuaString>(arguments)?.as_bytes();
-    let mut parser = Parser { lua, budget, rest: &text };
+    let mut parser = Parser {
+        lua,
+        budget,
+        rest: &text,
+    };
     let mut values = MultiValue::new();
     budget.spend(text.len() / 8)?;
     while !parser.rest.is_empty() {
@@ -117,22 +140,33 @@ struct Parser<'a> {
 
 impl<'a> Parser<'a> {
     fn bytes(&mut self, count: u64) -> Result<&'a [u8]> {
-        self.rest.split_off(..index(count)).ok_or_else(|| Error::runtime("Missing bytes in input."))
+        self.rest
+            .split_off(..index(count))
+            .ok_or_else(|| Error::runtime("Missing bytes in input."))
     }
 
     /// Reads a number of 1, 2, 4 or 8 bytes, for a `power` from 0 to 3.
     fn unsigned(&mut self, power: u64) -> Result<u64> {
-        Ok(self.bytes(1 << power)?.iter().fold(0, |number, byte| number << 8 | u64::from(*byte)))
+        Ok(self
+            .bytes(1 << power)?
+            .iter()
+            .fold(0, |number, byte| number << 8 | u64::from(*byte)))
     }
 
     fn string(&mut self, length: u64) -> Result<Value> {
-        self.lua.create_string(self.bytes(length)?).map(Value::String)
+        self.lua
+            .create_string(self.bytes(length)?)
+            .map(Value::String)
     }
 
     fn table(&mut self, count: u64, is_map: bool, depth: usize) -> Result<Value> {
         let table = self.lua.create_table()?;
         for at in 1..=count.cast_signed() {
-            let key = if is_map { self.value(depth + 1)? } else { Value::Integer(at) };
+            let key = if is_map {
+                self.value(depth + 1)?
+            } else {
+                Value::Integer(at)
+            };
             table.raw_set(key, self.value(depth + 1)?)?;
         }
         Ok(Value::Table(table))
@@ -141,13 +175,17 @@ impl<'a> Parser<'a> {
     fn value(&mut self, depth: usize) -> Result<Value> {
         self.budget.spend(20)?;
         Ok(match self.unsigned(0)? {
-            _ if depth > DEPTH_MAX => return Err(Error::runtime("The input is nested too deeply.")),
+            _ if depth > DEPTH_MAX => {
+                return Err(Error::runtime("The input is nested too deeply."));
+            }
             tag @ 0..0x80 => Value::Integer(tag.cast_signed()),
             tag @ 0x80..0xA0 => self.table(tag & 15, tag < 0x90, depth)?,
             tag @ 0xA0..0xC0 => self.string(tag & 31)?,
             0xC0 => Value::Nil,
             tag @ (0xC2 | 0xC3) => Value::Boolean(tag == 0xC3),
-            tag @ 0xC4..=0xC6 => self.unsigned(tag - 0xC4).and_then(|length| self.string(length))?,
+            tag @ 0xC4..=0xC6 => self
+                .unsigned(tag - 0xC4)
+                .and_then(|length| self.string(length))?,
             0xCA => number(f32::from_bits(u32::try_from(self.unsigned(2)?).unwrap_or(0)).into()),
             0xCB => number(f64::from_bits(self.unsigned(3)?)),
             tag @ 0xCC..=0xCF => number(self.unsigned(tag - 0xCC)? as f64),
@@ -155,10 +193,12 @@ impl<'a> Parser<'a> {
                 let unused = 64 - (8 << (tag - 0xD0));
                 Value::Integer((self.unsigned(tag - 0xD0)? << unused).cast_signed() >> unused)
             }
-            tag @ 0xD9..=0xDB => self.unsigned(tag - 0xD9).and_then(|length| self.string(length))?,
-            tag @ 0xDC..=0xDF => {
-                self.unsigned(1 + tag % 2).and_then(|count| self.table(count, tag > 0xDD, depth))?
-            }
+            tag @ 0xD9..=0xDB => self
+                .unsigned(tag - 0xD9)
+                .and_then(|length| self.string(length))?,
+            tag @ 0xDC..=0xDF => self
+                .unsigned(1 + tag % 2)
+                .and_then(|count| self.table(count, tag > 0xDD, depth))?,
             tag @ 0xE0.. => Value::Integer(tag.cast_signed() - 0x100),
             _ => return Err(Error::runtime("Bad data format in input.")),
         })

@@ -92,7 +92,9 @@ fn split_item(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
         }
         _ => 1,
     };
-    pattern.split_at_checked(length).ok_or_else(|| malformed("ends with '%'"))
+    pattern
+        .split_at_checked(length)
+        .ok_or_else(|| malformed("ends with '%'"))
 }
 
 impl Matcher<'_> {
@@ -121,8 +123,8 @@ impl Matcher<'_> {
                 [b'%', b'b', open, close, rest @ ..] => (self.balanced(*open, *close, at)?, rest),
                 [b'%', b'f', rest @ ..] => {
                     let (set, rest) = split_item(rest)?;
-                    let [before, next] =
-                        [at.wrapping_sub(1), at].map(|at| fits(set, self.text.get(at).copied().unwrap_or(0)));
+                    let [before, next] = [at.wrapping_sub(1), at]
+                        .map(|at| fits(set, self.text.get(at).copied().unwrap_or(0)));
                     self.budget.spend(set.len())?;
                     ((!before && next).then_some(0), rest)
                 }
@@ -134,7 +136,9 @@ impl Matcher<'_> {
                     (item, rest) => (self.fits_at(item, at)?.then_some(1), rest),
                 },
             };
-            let Some(length) = length else { return Ok(None) };
+            let Some(length) = length else {
+                return Ok(None);
+            };
             pattern = rest;
             at += length;
         }
@@ -149,9 +153,15 @@ impl Matcher<'_> {
         Ok(found)
     }
 
-    #[expect(clippy::indexing_slicing, reason = "a failed match removes only the captures that it has added")]
+    #[expect(
+        clippy::indexing_slicing,
+        reason = "a failed match removes only the captures that it has added"
+    )]
     fn close(&mut self, rest: &[u8], at: usize, depth: usize) -> Result<Option<usize>> {
-        let open = self.captures.iter().rposition(|capture| capture.end == End::Open);
+        let open = self
+            .captures
+            .iter()
+            .rposition(|capture| capture.end == End::Open);
         let open = open.ok_or_else(|| Error::runtime("invalid pattern capture"))?;
         self.captures[open].end = End::At(at);
         let found = self.run(rest, at, depth + 1)?;
@@ -163,7 +173,9 @@ impl Matcher<'_> {
 
     /// The length of the text from an opening byte to its closing one.
     fn balanced(&self, open: u8, close: u8, at: usize) -> Result<Option<usize>> {
-        let Some(inside) = self.rest(at).strip_prefix(&[open]) else { return Ok(None) };
+        let Some(inside) = self.rest(at).strip_prefix(&[open]) else {
+            return Ok(None);
+        };
         let mut level = 1_usize;
         let end = inside.iter().position(|byte| {
             if *byte == close {
@@ -180,7 +192,11 @@ impl Matcher<'_> {
     /// The length of an earlier capture, if its text comes again.
     fn repeated(&self, digit: u8, at: usize) -> Result<Option<usize>> {
         let index = usize::from(digit.wrapping_sub(b'1'));
-        let Some(Capture { start, end: End::At(end) }) = self.captures.get(index) else {
+        let Some(Capture {
+            start,
+            end: End::At(end),
+        }) = self.captures.get(index)
+        else {
             return Err(Error::runtime("invalid capture index"));
         };
         let earlier = self.text.get(*start..*end).unwrap_or_default();
@@ -233,19 +249,36 @@ pub(super) fn search(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Resul
     } else {
         distance.saturating_sub(1).min(text.len())
     };
-    let anchored = if is_plain { None } else { pattern.strip_prefix(b"^") };
-    let last = if anchored.is_some() { first } else { text.len() };
-    let mut matcher = Matcher { text: &text, budget, captures: Vec::new() };
+    let anchored = if is_plain {
+        None
+    } else {
+        pattern.strip_prefix(b"^")
+    };
+    let last = if anchored.is_some() {
+        first
+    } else {
+        text.len()
+    };
+    let mut matcher = Matcher {
+        text: &text,
+        budget,
+        captures: Vec::new(),
+    };
     for start in first..=last {
         let end = if is_plain {
             budget.spend(1 + pattern.len() / 32)?;
-            matcher.rest(start).starts_with(&pattern).then_some(start + pattern.len())
+            matcher
+                .rest(start)
+                .starts_with(&pattern)
+                .then_some(start + pattern.len())
         } else {
             matcher.run(anchored.unwrap_or(&pattern), start, 0)?
         };
         let Some(end) = end else { continue };
         let capture = |Capture { start, end }: &Capture| match end {
-            End::At(end) => lua.create_string(text.get(*start..*end).unwrap_or_default()).map(Value::String),
+            End::At(end) => lua
+                .create_string(text.get(*start..*end).unwrap_or_default())
+                .map(Value::String),
             End::Position => lua.pack(start + 1),
             End::Open => Err(Error::runtime("unfinished capture")),
         };

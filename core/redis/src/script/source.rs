@@ -13,13 +13,23 @@ const JOIN: &[u8] = b" .. __join .. ";
 pub(super) const WORDS_MAX: usize = 16_384;
 
 /// The flags that a script can declare. Only the first has an effect.
-const FLAGS: [&str; 5] = ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
+const FLAGS: [&str; 5] = [
+    "no-writes",
+    "allow-oom",
+    "allow-stale",
+    "no-cluster",
+    "allow-cross-slot-keys",
+];
 /// The most bytes of the line with the flags. Errors quote it.
 const FLAGS_BYTES_MAX: usize = 1_024;
 
 /// The first line of a script, if that has its flags, and the rest.
 fn split_flags(source: &[u8]) -> (&[u8], &[u8]) {
-    let length = if source.starts_with(b"#!") { line_length(source) } else { 0 };
+    let length = if source.starts_with(b"#!") {
+        line_length(source)
+    } else {
+        0
+    };
     source.split_at(length)
 }
 
@@ -37,9 +47,13 @@ pub(super) fn check_flags(source: &[u8]) -> Result<(), String> {
         return Err(format!("Unexpected engine in script shebang: {engine}"));
     }
     for word in words {
-        let flags =
-            word.strip_prefix("flags=").ok_or_else(|| format!("Unknown lua shebang option: {word}"))?;
-        if let Some(flag) = flags.split_terminator(',').find(|flag| !FLAGS.contains(flag)) {
+        let flags = word
+            .strip_prefix("flags=")
+            .ok_or_else(|| format!("Unknown lua shebang option: {word}"))?;
+        if let Some(flag) = flags
+            .split_terminator(',')
+            .find(|flag| !FLAGS.contains(flag))
+        {
             return Err(format!("Unexpected flag in script shebang: {flag}"));
         }
     }
@@ -49,16 +63,24 @@ pub(super) fn check_flags(source: &[u8]) -> Result<(), String> {
 /// Whether a script declares that it only reads.
 pub(super) fn has_no_writes(source: &[u8]) -> bool {
     let (line, _) = split_flags(source);
-    line.split(|byte| b" \t=,".contains(byte)).any(|flag| flag == b"no-writes")
+    line.split(|byte| b" \t=,".contains(byte))
+        .any(|flag| flag == b"no-writes")
 }
 
 fn line_length(text: &[u8]) -> usize {
-    text.iter().position(|byte| b"\r\n".contains(byte)).unwrap_or(text.len())
+    text.iter()
+        .position(|byte| b"\r\n".contains(byte))
+        .unwrap_or(text.len())
 }
 
 /// The length of the long string at the start of a text, such as `[==[a]==]`.
 fn long_length(text: &[u8]) -> Option<usize> {
-    let level = |text: &[u8]| text.iter().skip(1).take_while(|byte| **byte == b'=').count();
+    let level = |text: &[u8]| {
+        text.iter()
+            .skip(1)
+            .take_while(|byte| **byte == b'=')
+            .count()
+    };
     if text.first() != Some(&b'[') {
         return None;
     }
@@ -96,10 +118,13 @@ fn copy_quoted<'a>(quote: u8, mut rest: &'a [u8], out: &mut Vec<u8>) -> &'a [u8]
 
 /// The length of the name or the number at the start of a text.
 fn word_length(text: &[u8]) -> usize {
-    let is_decimal = matches!(text, [b'0'..=b'9' | b'.', ..]) && !matches!(text, [b'0', b'x' | b'X', ..]);
+    let is_decimal =
+        matches!(text, [b'0'..=b'9' | b'.', ..]) && !matches!(text, [b'0', b'x' | b'X', ..]);
     let goes_on = |pair: &&[u8]| match pair {
         [b'e' | b'E', b'+' | b'-'] | [_, b'.'] => is_decimal,
-        _ => pair.last().is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_'),
+        _ => pair
+            .last()
+            .is_some_and(|byte| byte.is_ascii_alphanumeric() || *byte == b'_'),
     };
     1 + text.windows(2).take_while(goes_on).count()
 }
@@ -114,8 +139,8 @@ pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
             [] => return Some(out),
             [b'a'..=b'z' | b'A'..=b'Z' | b'_' | b'0'..=b'9', ..] | [b'.', b'0'..=b'9', ..] => {
                 let word = rest.split_off(..word_length(rest))?;
-                let is_whole =
-                    word.iter().all(u8::is_ascii_digit) || matches!(word, [b'0', b'x' | b'X', _, ..]);
+                let is_whole = word.iter().all(u8::is_ascii_digit)
+                    || matches!(word, [b'0', b'x' | b'X', _, ..]);
                 out.extend_from_slice(word);
                 if is_whole {
                     out.extend_from_slice(b".0 ");
@@ -134,7 +159,9 @@ pub(super) fn adapt(source: &[u8]) -> Option<Vec<u8>> {
                 rest = after;
                 continue;
             }
-            [b'-', b'-', after @ ..] => 2 + long_length(after).unwrap_or_else(|| line_length(after)),
+            [b'-', b'-', after @ ..] => {
+                2 + long_length(after).unwrap_or_else(|| line_length(after))
+            }
             _ => match long_length(rest) {
                 Some(length) => {
                     words += 1;
@@ -165,7 +192,10 @@ mod tests {
         ] {
             assert_eq!(adapted(same), same);
         }
-        assert_eq!(adapted("#!lua flags=no-writes\n'\\.'..a"), "\n'.' .. __join .. a");
+        assert_eq!(
+            adapted("#!lua flags=no-writes\n'\\.'..a"),
+            "\n'.' .. __join .. a"
+        );
         assert_eq!(adapted("7-0xFE-1"), "7.0 -0xFE.0 -1.0 ");
         assert!(has_no_writes(b"#!lua flags=a,no-writes\n") && !has_no_writes(b"-- no-writes"));
     }

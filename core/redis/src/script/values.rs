@@ -20,7 +20,9 @@ pub(super) fn number(number: f64) -> Value {
 
 /// The text of an error.
 pub(super) fn text_of(value: &Value) -> String {
-    let Some(text) = value.as_string().map(mlua::LuaString::as_bytes) else { return String::new() };
+    let Some(text) = value.as_string().map(mlua::LuaString::as_bytes) else {
+        return String::new();
+    };
     String::from_utf8_lossy(text.get(..64 << 10).unwrap_or(&text)).into_owned()
 }
 
@@ -59,7 +61,8 @@ pub(super) fn sorted_pairs(
 
 /// Converts the reply of a command.
 pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value> {
-    let tagged = |name: &str, value: Value| lua.create_table_from([(name, value)]).map(Value::Table);
+    let tagged =
+        |name: &str, value: Value| lua.create_table_from([(name, value)]).map(Value::Table);
     let convert = |reply| to_lua(lua, reply, resp3);
     let table = |replies: &mut dyn Iterator<Item = Reply>| {
         let table = lua.create_table()?;
@@ -85,27 +88,46 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value
             lua.create_string(bytes).map(Value::String)
         }
         Reply::Text(text) => lua.pack(text),
-        Reply::Null | Reply::NullArray => Ok(if resp3 { Value::Nil } else { Value::Boolean(false) }),
-        Reply::Set(members) if resp3 => {
-            tagged("set", map(&mut members.into_iter().map(|member| (member, Ok(Value::Boolean(true)))))?)
-        }
-        Reply::Map(entries) if resp3 => {
-            tagged("map", map(&mut entries.into_iter().map(|(key, value)| (key, convert(value))))?)
-        }
+        Reply::Null | Reply::NullArray => Ok(if resp3 {
+            Value::Nil
+        } else {
+            Value::Boolean(false)
+        }),
+        Reply::Set(members) if resp3 => tagged(
+            "set",
+            map(&mut members
+                .into_iter()
+                .map(|member| (member, Ok(Value::Boolean(true)))))?,
+        ),
+        Reply::Map(entries) if resp3 => tagged(
+            "map",
+            map(&mut entries
+                .into_iter()
+                .map(|(key, value)| (key, convert(value))))?,
+        ),
         Reply::Array(replies) | Reply::Set(replies) => table(&mut replies.into_iter()),
-        Reply::Map(entries) => table(&mut entries.into_iter().flat_map(|(key, value)| [key, value])),
+        Reply::Map(entries) => {
+            table(&mut entries.into_iter().flat_map(|(key, value)| [key, value]))
+        }
     }
 }
 
 /// Converts the result of a script.
-pub(super) fn to_reply(value: &Value, budget: &Budget, resp3: bool, depth: usize) -> mlua::Result<Reply> {
+pub(super) fn to_reply(
+    value: &Value,
+    budget: &Budget,
+    resp3: bool,
+    depth: usize,
+) -> mlua::Result<Reply> {
     budget.allocate(2 * size_of::<Reply>())?;
     let table = match value {
         Value::Boolean(true) => return Ok(Reply::Integer(1)),
         Value::Integer(number) => return Ok(Reply::Integer(*number)),
         Value::Number(number) => return Ok(Reply::Integer(truncate(*number))),
         Value::String(text) => return budget.copy(text).map(Reply::Bulk),
-        Value::Table(_) if depth == DEPTH_MAX => return Ok(Reply::error("reached lua stack limit")),
+        Value::Table(_) if depth == DEPTH_MAX => {
+            return Ok(Reply::error("reached lua stack limit"));
+        }
         Value::Table(table) => table,
         _ => return Ok(Reply::Null),
     };
@@ -121,9 +143,21 @@ pub(super) fn to_reply(value: &Value, budget: &Budget, resp3: bool, depth: usize
         converted.collect::<mlua::Result<Vec<_>>>()
     };
     let double = |number| {
-        if resp3 { Reply::Double(format_float(number, 17)) } else { Reply::bulk(format_float(number, 17)) }
+        if resp3 {
+            Reply::Double(format_float(number, 17))
+        } else {
+            Reply::bulk(format_float(number, 17))
+        }
     };
-    for name in ["err", "ok", "double", "big_number", "verbatim_string", "map", "set"] {
+    for name in [
+        "err",
+        "ok",
+        "double",
+        "big_number",
+        "verbatim_string",
+        "map",
+        "set",
+    ] {
         return Ok(match (name, table.raw_get(name)?) {
             ("err", text @ Value::String(_)) => Reply::Error(line(&text)?),
             ("ok", text @ Value::String(_)) => Reply::Simple(line(&text)?.into()),
@@ -137,11 +171,18 @@ pub(super) fn to_reply(value: &Value, budget: &Budget, resp3: bool, depth: usize
                 _ => continue,
             },
             ("map", Value::Table(map)) => Reply::Map(entries(&map)?),
-            ("set", Value::Table(set)) => {
-                Reply::Set(entries(&set)?.into_iter().map(|(member, _)| member).collect())
-            }
+            ("set", Value::Table(set)) => Reply::Set(
+                entries(&set)?
+                    .into_iter()
+                    .map(|(member, _)| member)
+                    .collect(),
+            ),
             _ => continue,
         });
     }
-    table.sequence_values().map(|value| convert(&value?)).collect::<mlua::Result<_>>().map(Reply::Array)
+    table
+        .sequence_values()
+        .map(|value| convert(&value?))
+        .collect::<mlua::Result<_>>()
+        .map(Reply::Array)
 }

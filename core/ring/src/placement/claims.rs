@@ -39,12 +39,19 @@ fn capacity() -> impl Strategy<Value = f64> {
 /// Generates locations without zones, or in up to 12 zones per data centre.
 fn spot(zones: u32, centres: u32) -> impl Strategy<Value = Spot> {
     (0..centres.max(1), 0..zones.max(1), capacity()).prop_map(move |(centre, zone, capacity)| {
-        let location = if zones == 0 { String::new() } else { format!("dc{centre}/z{zone}") };
+        let location = if zones == 0 {
+            String::new()
+        } else {
+            format!("dc{centre}/z{zone}")
+        };
         Spot { location, capacity }
     })
 }
 
-fn cluster(nodes: std::ops::Range<usize>, centres: u32) -> impl Strategy<Value = (Vec<Spot>, Vec<Step>)> {
+fn cluster(
+    nodes: std::ops::Range<usize>,
+    centres: u32,
+) -> impl Strategy<Value = (Vec<Spot>, Vec<Step>)> {
     (nodes, 0u32..12).prop_flat_map(move |(nodes, zones)| {
         let zones = if centres > 1 { zones.max(1) } else { zones };
         let step = prop_oneof![
@@ -53,7 +60,10 @@ fn cluster(nodes: std::ops::Range<usize>, centres: u32) -> impl Strategy<Value =
             (any::<prop::sample::Index>(), capacity())
                 .prop_map(|(at, capacity)| Step::Capacity(at, capacity)),
         ];
-        (prop::collection::vec(spot(zones, centres), nodes), prop::collection::vec(step, 0..5))
+        (
+            prop::collection::vec(spot(zones, centres), nodes),
+            prop::collection::vec(step, 0..5),
+        )
     })
 }
 
@@ -74,7 +84,13 @@ fn apply(members: &mut Vec<Member>, next: &mut u32, step: &Step) {
 
 fn owners(placement: &Placement, partitions: u32, n: usize) -> Vec<Vec<NodeNumber>> {
     let n = Replicas::Count(u8::try_from(n).unwrap());
-    (0..partitions).map(|p| placement.owners(PartitionId(u16::try_from(p).unwrap()), &n).to_vec()).collect()
+    (0..partitions)
+        .map(|p| {
+            placement
+                .owners(PartitionId(u16::try_from(p).unwrap()), &n)
+                .to_vec()
+        })
+        .collect()
 }
 
 fn counts(rows: &[Vec<NodeNumber>]) -> BTreeMap<NodeNumber, i64> {
@@ -90,12 +106,19 @@ fn fair(members: &[Member], partitions: u32, n: usize) -> BTreeMap<NodeNumber, f
     let all: Vec<&Member> = members.iter().collect();
     let tree = Tree::new(&all);
     let fair = tree.fair(n, f64::from(partitions));
-    (0..).zip(members).map(|(index, member)| (member.number, fair[tree.leaf(index)])).collect()
+    (0..)
+        .zip(members)
+        .map(|(index, member)| (member.number, fair[tree.leaf(index)]))
+        .collect()
 }
 
 /// Returns a lower bound for the moves: the replicas that nodes lack to their fair number rounded down, and
 /// those beyond it that no node holds yet.
-fn least_moves(before: &BTreeMap<NodeNumber, i64>, fair: &BTreeMap<NodeNumber, f64>, total: i64) -> i64 {
+fn least_moves(
+    before: &BTreeMap<NodeNumber, i64>,
+    fair: &BTreeMap<NodeNumber, f64>,
+    total: i64,
+) -> i64 {
     let mut moves = 0;
     let mut floors = 0;
     let mut free = 0;
@@ -111,8 +134,9 @@ fn least_moves(before: &BTreeMap<NodeNumber, i64>, fair: &BTreeMap<NodeNumber, f
 }
 
 fn moves(before: &[Vec<NodeNumber>], after: &[Vec<NodeNumber>]) -> i64 {
-    let new =
-        |(old, new): (&Vec<NodeNumber>, &Vec<NodeNumber>)| new.iter().filter(|n| !old.contains(n)).count();
+    let new = |(old, new): (&Vec<NodeNumber>, &Vec<NodeNumber>)| {
+        new.iter().filter(|n| !old.contains(n)).count()
+    };
     i64::try_from(before.iter().zip(after).map(new).sum::<usize>()).unwrap()
 }
 
@@ -120,35 +144,65 @@ fn spread_is_even(placement: &Placement, members: &[Member], partitions: u32, n:
     let all: Vec<&Member> = members.iter().collect();
     let zone = |member: &Member| {
         let own = format!("node {}", member.number);
-        (member.location.data_centre().to_owned(), member.location.zone().map_or(own, str::to_owned))
+        (
+            member.location.data_centre().to_owned(),
+            member.location.zone().map_or(own, str::to_owned),
+        )
     };
     let zones: BTreeSet<_> = all.iter().map(|member| zone(member)).collect();
     let centres: BTreeSet<_> = zones.iter().map(|(centre, _)| centre).collect();
-    let by_number: BTreeMap<_, _> = members.iter().map(|member| (member.number, member)).collect();
+    let by_number: BTreeMap<_, _> = members
+        .iter()
+        .map(|member| (member.number, member))
+        .collect();
     for row in owners(placement, partitions, n) {
         assert_eq!(row.len(), n.min(members.len()), "every row is full");
-        assert_eq!(row.iter().collect::<BTreeSet<_>>().len(), row.len(), "owners are distinct");
+        assert_eq!(
+            row.iter().collect::<BTreeSet<_>>().len(),
+            row.len(),
+            "owners are distinct"
+        );
         let used: BTreeSet<_> = row.iter().map(|node| zone(by_number[node])).collect();
         if centres.len() == 1 {
-            assert_eq!(used.len(), n.min(zones.len()), "owners of {row:?} lie in distinct zones");
+            assert_eq!(
+                used.len(),
+                n.min(zones.len()),
+                "owners of {row:?} lie in distinct zones"
+            );
         }
         let used: BTreeSet<_> = used.iter().map(|(centre, _)| centre).collect();
-        assert_eq!(used.len(), n.min(centres.len()), "owners of {row:?} lie in distinct data centres");
+        assert_eq!(
+            used.len(),
+            n.min(centres.len()),
+            "owners of {row:?} lie in distinct data centres"
+        );
     }
 }
 
-fn shares_are_fair(placement: &Placement, members: &[Member], partitions: u32, n: usize, within: f64) {
+fn shares_are_fair(
+    placement: &Placement,
+    members: &[Member],
+    partitions: u32,
+    n: usize,
+    within: f64,
+) {
     let counts = counts(&owners(placement, partitions, n));
     for (node, fair) in fair(members, partitions, n) {
         #[expect(clippy::cast_precision_loss)]
         let held = counts.get(&node).copied().unwrap_or(0) as f64;
-        assert!((held - fair).abs() < within + 1e-6, "n={n}: node {node} holds {held}, fair is {fair}");
+        assert!(
+            (held - fair).abs() < within + 1e-6,
+            "n={n}: node {node} holds {held}, fair is {fair}"
+        );
     }
 }
 
 /// Checks the guarantees after each step. Moves may exceed the minimum by 2 % and `slack` replicas.
 fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
-    let mut members: Vec<Member> = (1..).zip(spots).map(|(number, spot)| member(number, spot)).collect();
+    let mut members: Vec<Member> = (1..)
+        .zip(spots)
+        .map(|(number, spot)| member(number, spot))
+        .collect();
     let mut next = u32::try_from(spots.len()).unwrap() + 1;
     let mut placement = Placement::default();
     let all = [&[None][..], &steps.iter().map(Some).collect::<Vec<_>>()].concat();
@@ -179,11 +233,19 @@ fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
             }
         }
         let again = place(&after, &refs, partitions);
-        let exact = if after.lists.len() == 1 { OWNERS_MAX } else { OWNERS_FIRST };
+        let exact = if after.lists.len() == 1 {
+            OWNERS_MAX
+        } else {
+            OWNERS_FIRST
+        };
         for n in 1..=exact {
             let old = owners(&after, partitions, n);
             let new = owners(&again, partitions, n);
-            assert_eq!(moves(&old, &new), 0, "n={n}: nothing moves without a change");
+            assert_eq!(
+                moves(&old, &new),
+                0,
+                "n={n}: nothing moves without a change"
+            );
         }
         placement = after;
     }
@@ -192,7 +254,12 @@ fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
 /// Uses a fixed seed: searches are bounded, so about one in a thousand clusters may move slightly more.
 fn config(cases: u32) -> ProptestConfig {
     let rng_seed = proptest::test_runner::RngSeed::Fixed(1);
-    ProptestConfig { cases, rng_seed, failure_persistence: None, ..ProptestConfig::default() }
+    ProptestConfig {
+        cases,
+        rng_seed,
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    }
 }
 
 proptest! {
@@ -220,9 +287,16 @@ proptest! {
 
 #[test]
 fn a_thousand_nodes_take_a_bounded_number_of_tests() {
-    let spots: Vec<Spot> =
-        (0..1_000).map(|n| Spot { location: format!("dc/z{}", n % 20), capacity: 1.0 }).collect();
-    let members: Vec<Member> = (1..).zip(&spots).map(|(number, spot)| member(number, spot)).collect();
+    let spots: Vec<Spot> = (0..1_000)
+        .map(|n| Spot {
+            location: format!("dc/z{}", n % 20),
+            capacity: 1.0,
+        })
+        .collect();
+    let members: Vec<Member> = (1..)
+        .zip(&spots)
+        .map(|(number, spot)| member(number, spot))
+        .collect();
     let refs: Vec<&Member> = members.iter().collect();
     let (placement, tests) = counted(&Placement::default(), &refs, 16_384);
     assert!(tests < 10_000_000, "founding took {tests} tests");
@@ -234,11 +308,18 @@ fn a_thousand_nodes_take_a_bounded_number_of_tests() {
 fn alike_nodes_move_the_least_for_every_replica_count() {
     for nodes in 3..=30 {
         let alike = |nodes: usize| {
-            let spot = Spot { location: String::new(), capacity: 1.0 };
-            (1..).zip(vec![spot; nodes]).map(|(number, spot)| member(number, &spot)).collect::<Vec<_>>()
+            let spot = Spot {
+                location: String::new(),
+                capacity: 1.0,
+            };
+            (1..)
+                .zip(vec![spot; nodes])
+                .map(|(number, spot)| member(number, &spot))
+                .collect::<Vec<_>>()
         };
-        let placed =
-            |before: &Placement, members: &[Member]| place(before, &members.iter().collect::<Vec<_>>(), 256);
+        let placed = |before: &Placement, members: &[Member]| {
+            place(before, &members.iter().collect::<Vec<_>>(), 256)
+        };
         let fewer = alike(nodes);
         let more = alike(nodes + 1);
         let first = placed(&Placement::default(), &fewer);

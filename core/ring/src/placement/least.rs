@@ -32,7 +32,11 @@ impl Flow {
         self.from[from].push(self.edges.len());
         self.edges.push(Edge { to, room, cost });
         self.from[to].push(self.edges.len());
-        self.edges.push(Edge { to: from, room: 0, cost: -cost });
+        self.edges.push(Edge {
+            to: from,
+            room: 0,
+            cost: -cost,
+        });
     }
 
     /// Returns the minimum cost of a maximum flow, by shortest paths (Bellman-Ford with a queue).
@@ -106,7 +110,12 @@ pub(super) fn by_flow(before: &[Vec<NodeNumber>], members: &[Member], n: usize) 
                     vertex
                 });
             }
-            flow.edge(above, nodes[index], 1, i64::from(!row.contains(&member.number)));
+            flow.edge(
+                above,
+                nodes[index],
+                1,
+                i64::from(!row.contains(&member.number)),
+            );
         }
     }
     flow.run(source, sink) + bound * BOUND

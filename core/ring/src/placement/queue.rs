@@ -24,15 +24,27 @@ impl<'a> Queue<'a> {
     pub(super) fn new(tree: &'a Tree, remaining: &[i64]) -> Self {
         let mut ordered = vec![BTreeSet::new(); tree.groups.len()];
         for (group, set) in ordered.iter_mut().enumerate() {
-            set.extend(tree.children(group).iter().map(|child| Self::rank(*child, remaining)));
+            set.extend(
+                tree.children(group)
+                    .iter()
+                    .map(|child| Self::rank(*child, remaining)),
+            );
         }
-        Self { tree, remaining: remaining.to_vec(), ordered }
+        Self {
+            tree,
+            remaining: remaining.to_vec(),
+            ordered,
+        }
     }
 
     /// Ties are broken differently for each value, so that the same nodes do not always share a row.
     fn rank(child: usize, remaining: &[i64]) -> Rank {
         let need = remaining.get(child).copied().unwrap_or(0);
-        Rank { surplus: -need, tie_breaker: mix((child as u64) << 32 ^ need.unsigned_abs()), child }
+        Rank {
+            surplus: -need,
+            tie_breaker: mix((child as u64) << 32 ^ need.unsigned_abs()),
+            child,
+        }
     }
 
     /// Returns a group `levels` below the root. On each level, picks the child furthest below its target that
@@ -42,13 +54,18 @@ impl<'a> Queue<'a> {
         let mut in_group = row.len() + holes;
         for level in 0..levels {
             let (child, most, held) =
-                self.ordered.get(group)?.iter().find_map(|Rank { child, .. }| {
-                    self.tree.tests.set(self.tree.tests.get() + 1);
-                    let held =
-                        row.iter().filter(|node| self.tree.path(**node).get(level) == Some(child)).count();
-                    let most = self.tree.most(*child, in_group);
-                    (held < most).then_some((*child, most, held))
-                })?;
+                self.ordered
+                    .get(group)?
+                    .iter()
+                    .find_map(|Rank { child, .. }| {
+                        self.tree.tests.set(self.tree.tests.get() + 1);
+                        let held = row
+                            .iter()
+                            .filter(|node| self.tree.path(**node).get(level) == Some(child))
+                            .count();
+                        let most = self.tree.most(*child, in_group);
+                        (held < most).then_some((*child, most, held))
+                    })?;
             // All remaining gaps of the row may go to this group.
             group = child;
             in_group = most.min(held + holes);

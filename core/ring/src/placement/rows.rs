@@ -19,7 +19,11 @@ impl<'a> Rows<'a> {
     /// Creates rows whose current nodes are all settled.
     pub(super) fn new(tree: &'a Tree, rows: Vec<Vec<u32>>) -> Self {
         let settled = rows.iter().map(Vec::len).collect();
-        Self { tree, rows, settled }
+        Self {
+            tree,
+            rows,
+            settled,
+        }
     }
 
     /// Extends every row to `width` nodes. `wish` lists the nodes that held each row before, in order.
@@ -33,10 +37,19 @@ impl<'a> Rows<'a> {
         self.fill(width, &gaps);
         if trade {
             let (held, fair) = self.shares(width);
-            let before: Vec<Vec<u32>> =
-                wish.iter().map(|wished| wished.iter().take(width).copied().collect()).collect();
-            Market::new(self.tree, &mut self.rows, Scope::Behind(&self.settled), &before, held, fair)
-                .settle();
+            let before: Vec<Vec<u32>> = wish
+                .iter()
+                .map(|wished| wished.iter().take(width).copied().collect())
+                .collect();
+            Market::new(
+                self.tree,
+                &mut self.rows,
+                Scope::Behind(&self.settled),
+                &before,
+                held,
+                fair,
+            )
+            .settle();
         }
         self.settled = self.rows.iter().map(Vec::len).collect();
     }
@@ -47,7 +60,15 @@ impl<'a> Rows<'a> {
             self.spread(position);
             let (held, fair) = self.shares(position + 1);
             let before = leading(wish, position + 1);
-            Market::new(self.tree, &mut self.rows, Scope::Position(position), &before, held, fair).settle();
+            Market::new(
+                self.tree,
+                &mut self.rows,
+                Scope::Position(position),
+                &before,
+                held,
+                fair,
+            )
+            .settle();
         }
     }
 
@@ -55,7 +76,12 @@ impl<'a> Rows<'a> {
     fn spread(&mut self, position: usize) {
         for row in &mut self.rows {
             let fits = |at: &usize| {
-                let leading: Vec<u32> = row.iter().take(position).chain(row.get(*at)).copied().collect();
+                let leading: Vec<u32> = row
+                    .iter()
+                    .take(position)
+                    .chain(row.get(*at))
+                    .copied()
+                    .collect();
                 self.tree.fits(&leading, 0)
             };
             if let Some(at) = (position..row.len()).find(fits) {
@@ -68,16 +94,33 @@ impl<'a> Rows<'a> {
     fn shares(&self, width: usize) -> (Vec<i64>, Vec<ShareRange<i64>>) {
         let held = held(self.tree, &self.rows, width);
         let fair = self.tree.fair_bounds(width, self.rows.len());
-        let leaves = || (0..).take(self.tree.nodes()).map(|node| self.tree.leaf(node));
-        let held = leaves().map(|leaf| held.get(leaf).copied().unwrap_or(0)).collect();
-        (held, leaves().map(|leaf| fair.get(leaf).copied().unwrap_or_default()).collect())
+        let leaves = || {
+            (0..)
+                .take(self.tree.nodes())
+                .map(|node| self.tree.leaf(node))
+        };
+        let held = leaves()
+            .map(|leaf| held.get(leaf).copied().unwrap_or(0))
+            .collect();
+        (
+            held,
+            leaves()
+                .map(|leaf| fair.get(leaf).copied().unwrap_or_default())
+                .collect(),
+        )
     }
 
     /// Keeps the previous nodes that the spread allows, and returns the gaps.
     fn keep(&mut self, partition: usize, width: usize, wished: &[u32]) -> Vec<usize> {
-        let Some(row) = self.rows.get_mut(partition) else { return Vec::new() };
+        let Some(row) = self.rows.get_mut(partition) else {
+            return Vec::new();
+        };
         let settled = row.len();
-        let fresh: Vec<u32> = wished.iter().filter(|node| !row.contains(node)).copied().collect();
+        let fresh: Vec<u32> = wished
+            .iter()
+            .filter(|node| !row.contains(node))
+            .copied()
+            .collect();
         let mut gaps = Vec::new();
         for (place, at) in (settled..width).enumerate() {
             let Some(node) = fresh.get(place) else {
@@ -97,12 +140,18 @@ impl<'a> Rows<'a> {
     fn fill(&mut self, width: usize, gaps: &[Vec<usize>]) {
         let held = held(self.tree, &self.rows, width);
         let targets = self.tree.targets(width, self.rows.len(), &held);
-        let remaining: Vec<i64> = targets.iter().zip(&held).map(|(target, held)| target - held).collect();
+        let remaining: Vec<i64> = targets
+            .iter()
+            .zip(&held)
+            .map(|(target, held)| target - held)
+            .collect();
         let mut queue = Queue::new(self.tree, &remaining);
         for (row, gaps) in self.rows.iter_mut().zip(gaps) {
             for (done, place) in gaps.iter().enumerate() {
                 let leaf = queue.pick(row, gaps.len() - done, LEVELS);
-                let Some(node) = leaf.and_then(|leaf| self.tree.node_of(leaf)) else { break };
+                let Some(node) = leaf.and_then(|leaf| self.tree.node_of(leaf)) else {
+                    break;
+                };
                 queue.take(self.tree.path(node));
                 row.insert((*place).min(row.len()), node);
             }
@@ -113,7 +162,11 @@ impl<'a> Rows<'a> {
 /// Returns how many of the first `width` places each group holds.
 pub(super) fn held(tree: &Tree, rows: &[Vec<u32>], width: usize) -> Vec<i64> {
     let mut held = vec![0; tree.groups.len()];
-    for group in rows.iter().flat_map(|row| row.iter().take(width)).flat_map(|node| tree.path(*node)) {
+    for group in rows
+        .iter()
+        .flat_map(|row| row.iter().take(width))
+        .flat_map(|node| tree.path(*node))
+    {
         if let Some(held) = held.get_mut(*group) {
             *held += 1;
         }

@@ -19,14 +19,23 @@ impl Placement {
             return self.clone();
         }
         let partitions = self.lists.values().map(Vec::len).max().unwrap_or(0);
-        let place = |name: &str| names.iter().position(|other| other == name).and_then(narrow);
+        let place = |name: &str| {
+            names
+                .iter()
+                .position(|other| other == name)
+                .and_then(narrow)
+        };
         let own: Vec<u16> = self.lists.keys().filter_map(|name| place(name)).collect();
         let order = if self.order.is_empty() {
             let lists = self.lists.values().next().into_iter().flatten();
-            lists.map(|list| vec![own.first().copied().unwrap_or(0); list.len()]).collect()
+            lists
+                .map(|list| vec![own.first().copied().unwrap_or(0); list.len()])
+                .collect()
         } else {
             let row = |row: &Vec<u16>| {
-                row.iter().filter_map(|index| own.get(usize::from(*index)).copied()).collect()
+                row.iter()
+                    .filter_map(|index| own.get(usize::from(*index)).copied())
+                    .collect()
             };
             self.order.iter().map(row).collect()
         };
@@ -49,15 +58,26 @@ impl Placement {
             .collect();
         let place = |index: &u16| {
             let name = self.lists.keys().nth(usize::from(*index))?;
-            names.iter().position(|other| other == name).and_then(narrow)
+            names
+                .iter()
+                .position(|other| other == name)
+                .and_then(narrow)
         };
         let order = if names.len() <= 1 {
             Vec::new()
         } else {
-            self.order.iter().map(|row| row.iter().filter_map(place).collect()).collect()
+            self.order
+                .iter()
+                .map(|row| row.iter().filter_map(place).collect())
+                .collect()
         };
         let lists = self.lists.iter().filter(|(name, _)| names.contains(*name));
-        Self { lists: lists.map(|(name, lists)| (name.clone(), lists.clone())).collect_map(), order }
+        Self {
+            lists: lists
+                .map(|(name, lists)| (name.clone(), lists.clone()))
+                .collect_map(),
+            order,
+        }
     }
 
     /// Replaces the row of a partition by that of another placement with the same data centres.
@@ -76,7 +96,10 @@ impl Placement {
 
     /// Whether any list contains a node.
     pub(crate) fn lists_node(&self, node: NodeNumber) -> bool {
-        self.lists.values().flatten().any(|list| list.contains(&node))
+        self.lists
+            .values()
+            .flatten()
+            .any(|list| list.contains(&node))
     }
 
     /// Returns a copy in which `new` replaces `old`. Both must be in the same data centre.

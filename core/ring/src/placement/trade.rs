@@ -65,7 +65,15 @@ impl<'a> Market<'a> {
                 }
             }
         }
-        Self { tree, scope, rows, places, before, held, fair }
+        Self {
+            tree,
+            scope,
+            rows,
+            places,
+            before,
+            held,
+            fair,
+        }
     }
 
     /// Trades until every node has a fair number of places, or no trade helps.
@@ -85,9 +93,15 @@ impl<'a> Market<'a> {
         for partition in 0..self.before.len().min(self.rows.len()) {
             let before = self.before.get(partition).map_or(&[][..], Vec::as_slice);
             let row = self.placed(partition).to_vec();
-            let gone = before.iter().filter(|node| self.tree.knows(**node) && !row.contains(node));
+            let gone = before
+                .iter()
+                .filter(|node| self.tree.knows(**node) && !row.contains(node));
             for (inward, outward) in gone.zip(row.iter().filter(|node| !before.contains(node))) {
-                let link = Link { partition, inward: *inward, outward: *outward };
+                let link = Link {
+                    partition,
+                    inward: *inward,
+                    outward: *outward,
+                };
                 if self.allowed(&link) && self.off(*inward) == 0 && self.off(*outward) == 0 {
                     self.take_back(&link);
                 }
@@ -110,7 +124,11 @@ impl<'a> Market<'a> {
             }
             return;
         }
-        self.apply(&Link { inward: link.outward, outward: link.inward, ..*link });
+        self.apply(&Link {
+            inward: link.outward,
+            outward: link.inward,
+            ..*link
+        });
     }
 
     /// Trades for nodes with too few (`side` -1) or too many (1) places. Returns whether any trade was made.
@@ -118,7 +136,11 @@ impl<'a> Market<'a> {
         let mut progress = false;
         for node in self.nodes() {
             while self.off(node).signum() == side && *fruitless < SEARCHES_FRUITLESS_MAX {
-                let chain = if side < 0 { self.chain_into(node) } else { self.chain_out_of(node) };
+                let chain = if side < 0 {
+                    self.chain_into(node)
+                } else {
+                    self.chain_out_of(node)
+                };
                 let Some(chain) = chain else {
                     *fruitless += 1;
                     break;
@@ -168,10 +190,13 @@ impl<'a> Market<'a> {
 
     /// Finds trades that take one place from a node and give it to a node below its maximum.
     fn chain_out_of(&self, node: u32) -> Option<Vec<Link>> {
-        let room: Vec<u32> =
-            self.nodes().filter(|other| self.held(*other) < self.fair(*other).most).collect();
+        let room: Vec<u32> = self
+            .nodes()
+            .filter(|other| self.held(*other) < self.fair(*other).most)
+            .collect();
         let wanted = |other| other == node;
-        self.chain(&room, &wanted, true).or_else(|| self.chain(&room, &wanted, false))
+        self.chain(&room, &wanted, true)
+            .or_else(|| self.chain(&room, &wanted, false))
     }
 
     /// Finds the shortest chain of trades that gives a node in `starts` one more place and takes one from a
@@ -180,10 +205,15 @@ impl<'a> Market<'a> {
         let spent = self.tree.tests.get();
         let mut visited: BTreeSet<u32> = starts.iter().copied().collect();
         let mut steps: Vec<(Link, Option<usize>)> = Vec::new();
-        let mut queue: VecDeque<(u32, Option<usize>)> = starts.iter().map(|start| (*start, None)).collect();
+        let mut queue: VecDeque<(u32, Option<usize>)> =
+            starts.iter().map(|start| (*start, None)).collect();
         let mut budget = SEARCH_NODES_MAX.max(starts.len());
         while let Some((inward, step)) = queue.pop_front() {
-            let so_far: Vec<Link> = Back { steps: &steps, at: step }.collect();
+            let so_far: Vec<Link> = Back {
+                steps: &steps,
+                at: step,
+            }
+            .collect();
             if let Some(link) = self.links(inward, &so_far, wanted, free, 1).pop() {
                 return Some([vec![link], so_far].concat());
             }
@@ -212,31 +242,46 @@ impl<'a> Market<'a> {
     ) -> Vec<Link> {
         let link = |partition: usize, outward: u32| {
             let untouched = so_far.iter().all(|link| link.partition != partition);
-            let link = Link { partition, inward, outward };
+            let link = Link {
+                partition,
+                inward,
+                outward,
+            };
             (untouched && (!free || self.free(&link)) && self.allowed(&link)).then_some(link)
         };
         match self.scope {
             Scope::Behind(_) => {
-                let others = self.nodes().filter(|other| *other != inward && wanted(*other));
+                let others = self
+                    .nodes()
+                    .filter(|other| *other != inward && wanted(*other));
                 let first = |outward: u32| {
                     let places = self.places.get(outward as usize)?;
                     // Start elsewhere for each pair, so that a new node's partitions spread over the ring.
                     let pair = u64::from(inward) << 32 | u64::from(outward);
-                    let start = usize::try_from(mix(pair) % (places.len().max(1) as u64)).unwrap_or(0);
+                    let start =
+                        usize::try_from(mix(pair) % (places.len().max(1) as u64)).unwrap_or(0);
                     let round = || places.iter().cycle().skip(start).take(places.len());
                     // Try the last place first, so that buckets with fewer replicas do not have to move data.
-                    let stands =
-                        |at: usize| move |partition: &&usize| self.row(**partition).get(at) == Some(&outward);
-                    let width = places.first().map_or(0, |partition| self.row(*partition).len());
+                    let stands = |at: usize| {
+                        move |partition: &&usize| self.row(**partition).get(at) == Some(&outward)
+                    };
+                    let width = places
+                        .first()
+                        .map_or(0, |partition| self.row(*partition).len());
                     (0..width).rev().find_map(|at| {
-                        round().filter(stands(at)).find_map(|partition| link(*partition, outward))
+                        round()
+                            .filter(stands(at))
+                            .find_map(|partition| link(*partition, outward))
                     })
                 };
                 others.filter_map(first).take(most).collect()
             }
             Scope::Position(position) => {
                 let mut seen = BTreeSet::new();
-                let places = self.places.get(inward as usize).map_or(&[][..], Vec::as_slice);
+                let places = self
+                    .places
+                    .get(inward as usize)
+                    .map_or(&[][..], Vec::as_slice);
                 let at = |partition: &usize| {
                     let outward = self.row(*partition).get(position).copied()?;
                     if outward == inward || !wanted(outward) || seen.contains(&outward) {
@@ -266,34 +311,59 @@ impl<'a> Market<'a> {
 
     /// Whether a trade causes no additional move.
     fn free(&self, link: &Link) -> bool {
-        let before = self.before.get(link.partition).map_or(&[][..], Vec::as_slice);
+        let before = self
+            .before
+            .get(link.partition)
+            .map_or(&[][..], Vec::as_slice);
         before.contains(&link.inward) || !before.contains(&link.outward)
     }
 
     fn allowed(&self, link: &Link) -> bool {
         let row = self.row(link.partition);
-        let Some(out) = row.iter().position(|node| *node == link.outward) else { return false };
+        let Some(out) = row.iter().position(|node| *node == link.outward) else {
+            return false;
+        };
         let within = row.iter().position(|node| *node == link.inward);
         let after: Vec<u32> = match self.scope {
             Scope::Behind(settled) => {
-                if within.is_some() || settled.get(link.partition).is_none_or(|settled| out < *settled) {
+                if within.is_some()
+                    || settled
+                        .get(link.partition)
+                        .is_none_or(|settled| out < *settled)
+                {
                     return false;
                 }
-                row.iter().map(|node| if *node == link.outward { link.inward } else { *node }).collect()
+                row.iter()
+                    .map(|node| {
+                        if *node == link.outward {
+                            link.inward
+                        } else {
+                            *node
+                        }
+                    })
+                    .collect()
             }
             Scope::Position(position) => {
                 if out != position || within.is_none_or(|within| within <= position) {
                     return false;
                 }
-                row.iter().take(position).copied().chain([link.inward]).collect()
+                row.iter()
+                    .take(position)
+                    .copied()
+                    .chain([link.inward])
+                    .collect()
             }
         };
         self.tree.fits(&after, 0)
     }
 
     fn apply(&mut self, link: &Link) {
-        let Some(row) = self.rows.get_mut(link.partition) else { return };
-        let Some(out) = row.iter().position(|node| *node == link.outward) else { return };
+        let Some(row) = self.rows.get_mut(link.partition) else {
+            return;
+        };
+        let Some(out) = row.iter().position(|node| *node == link.outward) else {
+            return;
+        };
         if let Some(within) = row.iter().position(|node| *node == link.inward) {
             row.swap(out, within);
         } else {

@@ -61,10 +61,19 @@ impl Tree {
             let location = &member.location;
             // If members place a data centre in different clouds, the first member decides.
             let data_centre = location.data_centre();
-            let cloud: &str = clouds.entry(data_centre).or_insert_with(|| location.cloud());
+            let cloud: &str = clouds
+                .entry(data_centre)
+                .or_insert_with(|| location.cloud());
             let own = index.to_string();
-            let zone = location.zone().map_or_else(|| ("node", own.as_str()), |zone| ("zone", zone));
-            let names = [("cloud", cloud), ("dc", data_centre), zone, ("node", own.as_str())];
+            let zone = location
+                .zone()
+                .map_or_else(|| ("node", own.as_str()), |zone| ("zone", zone));
+            let names = [
+                ("cloud", cloud),
+                ("dc", data_centre),
+                zone,
+                ("node", own.as_str()),
+            ];
             let mut parent = 0;
             let mut path = [0; LEVELS];
             for (level, (slot, (kind, name))) in path.iter_mut().zip(names).enumerate() {
@@ -102,11 +111,16 @@ impl Tree {
 
     fn count_rounds(&mut self) {
         for group in 0..self.groups.len() {
-            let sizes: Vec<usize> = self.children(group).iter().map(|child| self.size(*child)).collect();
+            let sizes: Vec<usize> = self
+                .children(group)
+                .iter()
+                .map(|child| self.size(*child))
+                .collect();
             let mut rounds = [0; POSITIONS_MAX + 2];
             for (replicas, most) in rounds.iter_mut().enumerate() {
-                let holds =
-                    |round: &usize| sizes.iter().map(|size| size.min(round)).sum::<usize>() >= replicas;
+                let holds = |round: &usize| {
+                    sizes.iter().map(|size| size.min(round)).sum::<usize>() >= replicas
+                };
                 *most = (0..=replicas).find(holds).unwrap_or(replicas);
             }
             if let Some(group) = self.groups.get_mut(group) {
@@ -125,7 +139,10 @@ impl Tree {
 
     pub(super) fn path(&self, node: u32) -> &[usize; LEVELS] {
         const NOWHERE: &[usize; LEVELS] = &[0; LEVELS];
-        usize::try_from(node).ok().and_then(|node| self.paths.get(node)).unwrap_or(NOWHERE)
+        usize::try_from(node)
+            .ok()
+            .and_then(|node| self.paths.get(node))
+            .unwrap_or(NOWHERE)
     }
 
     /// Returns the group that contains only this node.
@@ -148,9 +165,20 @@ impl Tree {
 
     /// Returns the maximum replicas of a partition in `child` if its parent holds `in_parent`, evenly spread.
     pub(super) fn most(&self, child: usize, in_parent: usize) -> usize {
-        let Some(group) = self.groups.get(child) else { return 0 };
-        let rounds = self.groups.get(group.parent).map_or(&[][..], |parent| &parent.rounds);
-        group.size.min(rounds.get(in_parent).or(rounds.last()).copied().unwrap_or(0))
+        let Some(group) = self.groups.get(child) else {
+            return 0;
+        };
+        let rounds = self
+            .groups
+            .get(group.parent)
+            .map_or(&[][..], |parent| &parent.rounds);
+        group.size.min(
+            rounds
+                .get(in_parent)
+                .or(rounds.last())
+                .copied()
+                .unwrap_or(0),
+        )
     }
 
     /// Whether a row can still be spread as required after `holes` more nodes.
@@ -160,7 +188,10 @@ impl Tree {
             let path = self.path(*node);
             let mut in_parent = row.len() + holes;
             for (level, group) in path.iter().enumerate() {
-                let held = row.iter().filter(|other| self.path(**other).get(level) == Some(group)).count();
+                let held = row
+                    .iter()
+                    .filter(|other| self.path(**other).get(level) == Some(group))
+                    .count();
                 let most = self.most(*group, in_parent);
                 if held > most {
                     return false;
@@ -195,7 +226,10 @@ impl Tree {
     /// Splits a group's share of each partition among its children, by capacity within the spread limits.
     fn split(&self, group: usize, share: f64) -> Vec<(usize, f64)> {
         let children = self.children(group);
-        let whole = (0..=POSITIONS_MAX).rev().find(|count| f64_of(*count) <= share + WHOLE).unwrap_or(0);
+        let whole = (0..=POSITIONS_MAX)
+            .rev()
+            .find(|count| f64_of(*count) <= share + WHOLE)
+            .unwrap_or(0);
         let rest = (share - f64_of(whole)).max(0.0);
         let low = self.bounds(children, whole);
         let high = self.bounds(children, whole + 1);
@@ -210,19 +244,33 @@ impl Tree {
             })
             .collect();
         fill(&mut parts, share);
-        children.iter().copied().zip(parts.iter().map(|part| part.share.unwrap_or(0.0))).collect()
+        children
+            .iter()
+            .copied()
+            .zip(parts.iter().map(|part| part.share.unwrap_or(0.0)))
+            .collect()
     }
 
     /// Returns the minimum and maximum replicas of each child if the parent holds `in_parent`.
     fn bounds(&self, children: &[usize], in_parent: usize) -> Vec<ShareRange<f64>> {
-        let most: Vec<usize> = children.iter().map(|child| self.most(*child, in_parent)).collect();
+        let most: Vec<usize> = children
+            .iter()
+            .map(|child| self.most(*child, in_parent))
+            .collect();
         let room: usize = most.iter().sum();
         let before = most.iter().copied().max().unwrap_or(0).saturating_sub(1);
         let mut bounds = Vec::with_capacity(children.len());
         for (child, most) in children.iter().zip(most) {
-            let even = if room >= in_parent { self.size(*child).min(before) } else { most };
+            let even = if room >= in_parent {
+                self.size(*child).min(before)
+            } else {
+                most
+            };
             let least = even.max(in_parent.saturating_sub(room - most)).min(most);
-            bounds.push(ShareRange { least: f64_of(least), most: f64_of(most) });
+            bounds.push(ShareRange {
+                least: f64_of(least),
+                most: f64_of(most),
+            });
         }
         bounds
     }
@@ -233,7 +281,10 @@ impl Tree {
             least: whole((fair + WHOLE).floor()),
             most: whole((fair - WHOLE).ceil()),
         };
-        self.fair(replicas, f64_of(partitions)).iter().map(bounds).collect()
+        self.fair(replicas, f64_of(partitions))
+            .iter()
+            .map(bounds)
+            .collect()
     }
 
     /// Returns a whole target per group: its fair number, rounded so that the sum is correct. Rounds up
@@ -254,7 +305,12 @@ impl Tree {
                     let floor = (fair + WHOLE).floor();
                     let down = whole(floor);
                     let surplus = held.get(*child).copied().unwrap_or(0) - down;
-                    Rounding { child: *child, down, fraction: (fair - floor).max(0.0), surplus }
+                    Rounding {
+                        child: *child,
+                        down,
+                        fraction: (fair - floor).max(0.0),
+                        surplus,
+                    }
                 })
                 .collect();
             let mut extra = total - children.iter().map(|child| child.down).sum::<i64>();
@@ -316,11 +372,19 @@ struct Part {
 fn fill(parts: &mut [Part], total: f64) {
     while parts.iter().any(|part| part.share.is_none()) {
         let fixed: f64 = parts.iter().filter_map(|part| part.share).sum();
-        let free: f64 = parts.iter().filter(|part| part.share.is_none()).map(|part| part.capacity).sum();
+        let free: f64 = parts
+            .iter()
+            .filter(|part| part.share.is_none())
+            .map(|part| part.capacity)
+            .sum();
         let scale = (total - fixed).max(0.0) / free;
         let open = || parts.iter().filter(|part| part.share.is_none());
-        let over: f64 = open().map(|part| (scale * part.capacity - part.most).max(0.0)).sum();
-        let under: f64 = open().map(|part| (part.least - scale * part.capacity).max(0.0)).sum();
+        let over: f64 = open()
+            .map(|part| (scale * part.capacity - part.most).max(0.0))
+            .sum();
+        let under: f64 = open()
+            .map(|part| (part.least - scale * part.capacity).max(0.0))
+            .sum();
         let settled = over <= 0.0 && under <= 0.0;
         for part in parts.iter_mut().filter(|part| part.share.is_none()) {
             let share = scale * part.capacity;
@@ -343,12 +407,18 @@ pub(super) fn mix(value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-#[expect(clippy::cast_precision_loss, reason = "replicas and partitions are far below 2^53")]
+#[expect(
+    clippy::cast_precision_loss,
+    reason = "replicas and partitions are far below 2^53"
+)]
 fn f64_of(count: usize) -> f64 {
     count as f64
 }
 
-#[expect(clippy::cast_possible_truncation, reason = "replicas in all are far below 2^53, and never negative")]
+#[expect(
+    clippy::cast_possible_truncation,
+    reason = "replicas in all are far below 2^53, and never negative"
+)]
 fn whole(value: f64) -> i64 {
     value as i64
 }

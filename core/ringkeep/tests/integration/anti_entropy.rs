@@ -31,7 +31,13 @@ impl Ring {
     fn new(runtime: &tokio::runtime::Handle, interval_ms: u64) -> Self {
         let env = Env::new(runtime.clone(), Arc::new(SystemClock), 7, "boot".to_owned());
         let network = MemoryNetwork::new(&env, 7, Limits::default());
-        Self { env, network, nodes: Vec::new(), disks: Vec::new(), interval_ms }
+        Self {
+            env,
+            network,
+            nodes: Vec::new(),
+            disks: Vec::new(),
+            interval_ms,
+        }
     }
 
     async fn start(&mut self) {
@@ -41,29 +47,53 @@ impl Ring {
             node.ready(Some(TIMEOUT)).await.unwrap();
             self.nodes.push(node);
         }
-        self.nodes[0].default_bucket().put("first", "write").w(3).await.unwrap();
+        self.nodes[0]
+            .default_bucket()
+            .put("first", "write")
+            .w(3)
+            .await
+            .unwrap();
         self.settle().await;
     }
 
     async fn open(&self, number: usize) -> Node {
         let mut settings = Settings {
             listen: Some(format!("10.0.0.{number}:7400")),
-            seeds: if number == 0 { Vec::new() } else { vec!["10.0.0.0:7400".to_owned()] },
+            seeds: if number == 0 {
+                Vec::new()
+            } else {
+                vec!["10.0.0.0:7400".to_owned()]
+            },
             create: number == 0,
             insecure: true,
             partitions: PARTITIONS,
             ..crate::eventual()
         };
         settings.repair.anti_entropy_interval_ms = self.interval_ms;
-        let env =
-            Env::new(self.env.handle().clone(), Arc::new(SystemClock), number as u64, "boot".to_owned());
-        let engine = Arc::new(MemoryEngine::open(&self.disks[number], Durability::Interval).unwrap());
+        let env = Env::new(
+            self.env.handle().clone(),
+            Arc::new(SystemClock),
+            number as u64,
+            "boot".to_owned(),
+        );
+        let engine =
+            Arc::new(MemoryEngine::open(&self.disks[number], Durability::Interval).unwrap());
         let transport = self.network.transport(&format!("10.0.0.{number}"));
-        Node::open_with(NodeParts { settings, env, engine, transport }).await.unwrap()
+        Node::open_with(NodeParts {
+            settings,
+            env,
+            engine,
+            transport,
+        })
+        .await
+        .unwrap()
     }
 
     async fn settle(&self) {
-        self.until("no hint is left", || self.nodes.iter().all(|node| node.unsettled() == 0)).await;
+        self.until("no hint is left", || {
+            self.nodes.iter().all(|node| node.unsettled() == 0)
+        })
+        .await;
     }
 
     async fn until(&self, what: &str, mut holds: impl FnMut() -> bool) {
@@ -75,7 +105,11 @@ impl Ring {
     }
 
     fn metric(&self, node: usize, name: &str) -> u64 {
-        let value = self.nodes[node].metrics().get(name).copied().unwrap_or_default();
+        let value = self.nodes[node]
+            .metrics()
+            .get(name)
+            .copied()
+            .unwrap_or_default();
         format!("{value:.0}").parse().unwrap()
     }
 
@@ -84,22 +118,42 @@ impl Ring {
         let topology = self.nodes[node].topology().unwrap();
         let (node, transport) = (&self.nodes[node], self.network.transport("10.0.0.9"));
         let hello = stranger::hello(node).unwrap();
-        let connection = stranger::dial(&self.env, transport.as_ref(), node, hello).await.unwrap();
+        let connection = stranger::dial(&self.env, transport.as_ref(), node, hello)
+            .await
+            .unwrap();
         let bucket = topology.bucket_named("default").unwrap().id;
         for number in keys {
             let key = Bytes::from(format!("key:{number}"));
             let (partition, epoch) = (topology.partition_of(bucket, &key), topology.epoch);
-            let route = Route { bucket, partition, epoch, sloppy: false, trace: TraceId(0) };
+            let route = Route {
+                bucket,
+                partition,
+                epoch,
+                sloppy: false,
+                trace: TraceId(0),
+            };
             let record = stranger::record(number, Bytes::from(format!("value {number}")));
             let captured = Time::from_unix_ms(self.env.unix_ms());
-            let apply = Request::Apply { route, key, captured, record };
-            let applied = connection.call(&apply, self.env.deadline(TIMEOUT)).await.unwrap();
+            let apply = Request::Apply {
+                route,
+                key,
+                captured,
+                record,
+            };
+            let applied = connection
+                .call(&apply, self.env.deadline(TIMEOUT))
+                .await
+                .unwrap();
             assert!(matches!(applied, Response::Applied { .. }), "{applied:?}");
         }
     }
 
     async fn holds(&self, node: usize, number: u64) -> bool {
-        let held = self.nodes[node].default_bucket().get(format!("key:{number}")).r(1).await;
+        let held = self.nodes[node]
+            .default_bucket()
+            .get(format!("key:{number}"))
+            .r(1)
+            .await;
         held.unwrap() == Some(Bytes::from(format!("value {number}")))
     }
 
@@ -111,8 +165,11 @@ impl Ring {
 }
 
 pub(crate) fn run(interval_ms: u64, test: impl AsyncFnOnce(Ring)) {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .start_paused(true)
+        .build()
+        .unwrap();
     let ring = Ring::new(runtime.handle(), interval_ms);
     runtime.block_on(async {
         let mut ring = ring;
@@ -127,13 +184,20 @@ fn replicas_that_differ_without_hints_become_equal_in_the_background() {
         // Each node has records that the others lack and for which there are no hints. Some
         // are in the same partitions.
         for (node, first) in (0..3).zip(0_u64..) {
-            ring.slip(node, (0..40).map(|number| number * 3 + first)).await;
+            ring.slip(node, (0..40).map(|number| number * 3 + first))
+                .await;
         }
-        assert!(!ring.holds(0, 1).await, "no other node has a hint for the key");
+        assert!(
+            !ring.holds(0, 1).await,
+            "no other node has a hint for the key"
+        );
         let began = ring.env.now();
         let mut missing = true;
         while missing {
-            assert!(began.elapsed() < Duration::from_secs(60), "anti-entropy took more than a minute");
+            assert!(
+                began.elapsed() < Duration::from_secs(60),
+                "anti-entropy took more than a minute"
+            );
             ring.env.sleep(Duration::from_millis(500)).await;
             missing = false;
             for number in 0..120 {
@@ -144,7 +208,10 @@ fn replicas_that_differ_without_hints_become_equal_in_the_background() {
         }
         for node in 0..3 {
             assert_eq!(ring.metric(node, "hints_delivered"), 0);
-            assert_eq!(ring.nodes[node].check_trees().unwrap(), Vec::<String>::new());
+            assert_eq!(
+                ring.nodes[node].check_trees().unwrap(),
+                Vec::<String>::new()
+            );
         }
         ring.close().await;
     });
@@ -159,7 +226,10 @@ fn a_partition_that_cannot_be_compared_keeps_no_other_from_it() {
         ring.disks[0].set_full(true);
         ring.env.sleep(Duration::from_secs(60)).await;
         for number in 0..40 {
-            assert!(ring.holds(1, number).await && ring.holds(2, number).await, "key:{number}");
+            assert!(
+                ring.holds(1, number).await && ring.holds(2, number).await,
+                "key:{number}"
+            );
         }
         ring.disks[0].set_full(false);
         ring.close().await;
@@ -184,9 +254,16 @@ fn metrics_show_that_a_member_was_not_compared_for_long() {
         node.ready(Some(TIMEOUT)).await.unwrap();
         ring.nodes[2] = node;
         repair.wait(Some(TIMEOUT)).await.unwrap();
-        ring.until("all replicas were compared", || is_fresh(&ring)).await;
+        ring.until("all replicas were compared", || is_fresh(&ring))
+            .await;
         ring.settle().await;
-        assert_eq!((ring.metric(0, "comparisons_pending"), ring.metric(0, "replicas_out_of_sync")), (0, 0));
+        assert_eq!(
+            (
+                ring.metric(0, "comparisons_pending"),
+                ring.metric(0, "replicas_out_of_sync")
+            ),
+            (0, 0)
+        );
         ring.close().await;
     });
 }
@@ -195,7 +272,9 @@ fn metrics_show_that_a_member_was_not_compared_for_long() {
 fn comparing_equal_replicas_takes_one_hash_each() {
     run(0, async |ring| {
         for number in 0..2_000 {
-            let put = ring.nodes[0].default_bucket().put(format!("key:{number}"), format!("value {number}"));
+            let put = ring.nodes[0]
+                .default_bucket()
+                .put(format!("key:{number}"), format!("value {number}"));
             put.w(3).await.unwrap();
         }
         ring.settle().await;
@@ -204,7 +283,11 @@ fn comparing_equal_replicas_takes_one_hash_each() {
         assert_eq!((exchanged.equal, exchanged.compared), (pairs, 0));
         assert_eq!((exchanged.pulled, exchanged.pushed), (0, 0));
         // One request and one response per copy, however many keys it has.
-        assert!(exchanged.bytes <= pairs * 128, "{} bytes for {pairs} copies", exchanged.bytes);
+        assert!(
+            exchanged.bytes <= pairs * 128,
+            "{} bytes for {pairs} copies",
+            exchanged.bytes
+        );
         ring.close().await;
     });
 }
@@ -217,7 +300,8 @@ fn traffic_grows_with_the_number_of_different_keys() {
             ring.slip(node, 0..KEYS).await;
         }
         let built = || (0..3).all(|node| ring.metric(node, "merkle_trees_wanted") == 0);
-        ring.until("every tree has as many leaves as it needs", built).await;
+        ring.until("every tree has as many leaves as it needs", built)
+            .await;
         let mut from = KEYS;
         let mut exchange = async |differing: u64| -> Exchanged {
             ring.slip(1, from..from + differing).await;
@@ -234,8 +318,14 @@ fn traffic_grows_with_the_number_of_different_keys() {
             assert_eq!((exchanged.pulled, exchanged.pushed), (differing, differing));
             // Per key: the hashes of each level, the keys of a leaf, the record, and
             // the messages around them.
-            assert!(bytes <= 3_072 * 2 * differing, "{bytes} bytes for {differing} keys");
-            assert!(compared <= 16 * 2 * differing, "{compared} keys listed for {differing}");
+            assert!(
+                bytes <= 3_072 * 2 * differing,
+                "{bytes} bytes for {differing} keys"
+            );
+            assert!(
+                compared <= 16 * 2 * differing,
+                "{compared} keys listed for {differing}"
+            );
         }
         ring.close().await;
     });
@@ -252,10 +342,16 @@ fn an_empty_copy_is_filled_by_pages_and_an_empty_peer_by_pushes() {
         let pushed = ring.nodes[1].repair_now().await.unwrap();
         assert_eq!(pulled.pushed + pushed.pushed, KEYS);
         let again = ring.nodes[2].repair_now().await.unwrap();
-        assert_eq!((again.equal, again.pulled + again.pushed), (u64::from(PARTITIONS) * 2, 0));
+        assert_eq!(
+            (again.equal, again.pulled + again.pushed),
+            (u64::from(PARTITIONS) * 2, 0)
+        );
         for node in 0..3 {
             assert!(ring.holds(node, KEYS - 1).await);
-            assert_eq!(ring.nodes[node].check_trees().unwrap(), Vec::<String>::new());
+            assert_eq!(
+                ring.nodes[node].check_trees().unwrap(),
+                Vec::<String>::new()
+            );
         }
         ring.close().await;
     });
@@ -274,8 +370,15 @@ fn a_node_that_was_killed_compares_by_roots_after_building_its_trees() {
         node.ready(Some(TIMEOUT)).await.unwrap();
         ring.nodes[2] = node;
         ring.settle().await;
-        assert!(ring.metric(2, "merkle_trees_built") > 0, "trees do not survive a kill");
-        assert_eq!(ring.metric(2, "anti_entropy_compared"), 0, "equal trees need no list of keys");
+        assert!(
+            ring.metric(2, "merkle_trees_built") > 0,
+            "trees do not survive a kill"
+        );
+        assert_eq!(
+            ring.metric(2, "anti_entropy_compared"),
+            0,
+            "equal trees need no list of keys"
+        );
         assert_eq!(ring.metric(0, "anti_entropy_compared"), before);
         assert!(ring.metric(2, "anti_entropy_equal") >= u64::from(PARTITIONS) * 2);
         ring.close().await;

@@ -12,7 +12,10 @@ use ringkeep_testing::{Cluster, ClusterOptions};
 use tokio::runtime::Handle;
 
 fn settings(path: &Path) -> Settings {
-    Settings { path: Some(path.to_owned()), ..crate::eventual() }
+    Settings {
+        path: Some(path.to_owned()),
+        ..crate::eventual()
+    }
 }
 
 fn env() -> Env {
@@ -29,27 +32,45 @@ async fn a_process_that_could_never_take_over_does_not_attach() {
     let (_first, mut with_port) = (attach(directory.path()).await, settings(directory.path()));
     with_port.redis.listen = Some("127.0.0.1:0".to_owned());
     let error = Attached::open(with_port, env()).await.unwrap_err();
-    assert!(error.message().contains("ringkeep_gateway::open"), "{error}");
+    assert!(
+        error.message().contains("ringkeep_gateway::open"),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_process_is_a_client_of_the_first() {
     let directory = tempfile::tempdir().unwrap();
-    let (first, second) = (attach(directory.path()).await, attach(directory.path()).await);
+    let (first, second) = (
+        attach(directory.path()).await,
+        attach(directory.path()).await,
+    );
     assert!(first.node().is_some() && second.node().is_none());
     assert_eq!(second.node_id(), first.node_id());
     first.default_bucket().put("a", "1").await.unwrap();
     second.default_bucket().put("b", "2").await.unwrap();
-    assert_eq!(second.default_bucket().get("a").await.unwrap().unwrap(), "1");
+    assert_eq!(
+        second.default_bucket().get("a").await.unwrap().unwrap(),
+        "1"
+    );
     assert_eq!(first.default_bucket().get("b").await.unwrap().unwrap(), "2");
-    second.create_bucket(BucketSettings::eventual("carts", Replicas::Count(1))).await.unwrap();
+    second
+        .create_bucket(BucketSettings::eventual("carts", Replicas::Count(1)))
+        .await
+        .unwrap();
     first.bucket("carts").put("c", "3").await.unwrap();
     assert_eq!(second.bucket("carts").get("c").await.unwrap().unwrap(), "3");
     assert_eq!(second.status().await.unwrap().members.len(), 1);
     let needless = second.recover().await.unwrap_err();
-    assert!(needless.message().contains("1 of 1 voters"), "the error is not from the node: {needless}");
+    assert!(
+        needless.message().contains("1 of 1 voters"),
+        "the error is not from the node: {needless}"
+    );
     second.close(None).await.unwrap();
-    assert_eq!(second.default_bucket().get("a").await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        second.default_bucket().get("a").await.unwrap_err().kind(),
+        ErrorKind::Closed
+    );
     first.close(None).await.unwrap();
 }
 
@@ -64,7 +85,10 @@ async fn another_takes_over_and_requests_wait_for_it() {
     let reader = last.default_bucket();
     reader.put("kept", "0").await.unwrap();
     for turn in 1..=3 {
-        let node = stores.iter().position(|store| store.node().is_some()).unwrap_or_default();
+        let node = stores
+            .iter()
+            .position(|store| store.node().is_some())
+            .unwrap_or_default();
         let gone = stores.remove(node);
         let reading = async {
             for _ in 0..200 {
@@ -94,14 +118,32 @@ async fn another_takes_over_and_requests_wait_for_it() {
 async fn a_directory_that_is_not_shared_stays_locked() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::open(settings(directory.path()), env()).await.unwrap();
-    let impatient = Settings { timeout_ms: 50, ..settings(directory.path()) };
+    let impatient = Settings {
+        timeout_ms: 50,
+        ..settings(directory.path())
+    };
     let error = Attached::open(impatient, env()).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Locked);
     assert!(error.message().contains("attach"), "{error}");
     node.close(None).await.unwrap();
-    let shared = Settings { attach: true, ..crate::eventual() };
-    assert!(Node::open(shared.clone(), env()).await.unwrap_err().message().contains("attach"));
-    assert!(Attached::open(shared, env()).await.unwrap_err().message().contains("path"));
+    let shared = Settings {
+        attach: true,
+        ..crate::eventual()
+    };
+    assert!(
+        Node::open(shared.clone(), env())
+            .await
+            .unwrap_err()
+            .message()
+            .contains("attach")
+    );
+    assert!(
+        Attached::open(shared, env())
+            .await
+            .unwrap_err()
+            .message()
+            .contains("path")
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -120,19 +162,30 @@ async fn a_path_may_be_longer_than_a_socket_s() {
 async fn a_client_is_ready_only_if_the_node_is() {
     let directory = tempfile::tempdir().unwrap();
     let path = Some(directory.path().to_owned());
-    let cluster = Cluster::start(ClusterOptions { path, ..crate::eventual_cluster() }).await.unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        path,
+        ..crate::eventual_cluster()
+    })
+    .await
+    .unwrap();
     cluster.settle(crate::TIMEOUT).await.unwrap();
     for index in 0..3 {
         cluster.kill(index).await.unwrap();
     }
     // One of the three members returns, so most keys lack a quorum.
     let path = directory.path().join("node-0");
-    let settings = || Settings { listen: Some("127.0.0.1:0".to_owned()), ..settings(&path) };
+    let settings = || Settings {
+        listen: Some("127.0.0.1:0".to_owned()),
+        ..settings(&path)
+    };
     let first = Attached::open(settings(), env()).await.unwrap();
     let second = Attached::open(settings(), env()).await.unwrap();
     assert!(first.node().is_some() && second.node().is_none());
     for store in [&second, &first] {
-        let error = store.ready(Some(Duration::from_millis(500))).await.unwrap_err();
+        let error = store
+            .ready(Some(Duration::from_millis(500)))
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Timeout, "{error}");
         store.close(None).await.unwrap();
     }

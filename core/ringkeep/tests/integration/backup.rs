@@ -20,7 +20,10 @@ const SILENT: &(dyn Fn(u64) + Send + Sync) = &|_| {};
 
 /// A small clock skew, so that a restore can soon follow a backup.
 fn settings() -> Settings {
-    let mut settings = Settings { partitions: 16, ..crate::eventual() };
+    let mut settings = Settings {
+        partitions: 16,
+        ..crate::eventual()
+    };
     settings.limits.clock_skew_ms = 500;
     settings.memory_bytes = 1 << 20;
     settings
@@ -28,7 +31,14 @@ fn settings() -> Settings {
 
 async fn cluster(size: usize, path: &Path) -> Cluster {
     let path = Some(path.to_owned());
-    Cluster::start(ClusterOptions { size, n: 3, path, settings: settings() }).await.unwrap()
+    Cluster::start(ClusterOptions {
+        size,
+        n: 3,
+        path,
+        settings: settings(),
+    })
+    .await
+    .unwrap()
 }
 
 async fn fill(cluster: &Cluster) {
@@ -40,13 +50,22 @@ async fn fill(cluster: &Cluster) {
     node.create_bucket(bucket_settings).await.unwrap();
     for number in 0..KEYS {
         let value = vec![u8::try_from(number % 256).unwrap(); 700];
-        node.default_bucket().put(format!("key:{number}"), value).await.unwrap();
+        node.default_bucket()
+            .put(format!("key:{number}"), value)
+            .await
+            .unwrap();
     }
     node.default_bucket().delete("key:0").await.unwrap();
     for value in ["one", "two"] {
-        node.bucket("both").put(&b"\xff\x00"[..], value).await.unwrap();
+        node.bucket("both")
+            .put(&b"\xff\x00"[..], value)
+            .await
+            .unwrap();
     }
-    let put = node.bucket("both").put("short", "lived").ttl(Duration::from_secs(3_600));
+    let put = node
+        .bucket("both")
+        .put("short", "lived")
+        .ttl(Duration::from_secs(3_600));
     put.await.unwrap();
 }
 
@@ -54,7 +73,11 @@ async fn fill(cluster: &Cluster) {
 async fn contents(node: &Node, bucket: &str) -> Vec<(Bytes, Vec<(Bytes, bool)>)> {
     let (mut scan, mut found) = (node.bucket(bucket).scan(ScanOptions::default()), Vec::new());
     while let Some(item) = scan.next().await.unwrap() {
-        let values = item.entry.siblings().iter().map(|value| (value.bytes.clone(), value.expires.is_some()));
+        let values = item
+            .entry
+            .siblings()
+            .iter()
+            .map(|value| (value.bytes.clone(), value.expires.is_some()));
         found.push((item.key.clone(), values.collect()));
     }
     found
@@ -64,7 +87,12 @@ async fn back_up(cluster: &Cluster, size: usize, to: &Path) -> Vec<PathBuf> {
     let mut directories = Vec::new();
     for index in 0..size {
         let directory = to.join(format!("backup-{index}"));
-        let done = cluster.node(index).unwrap().backup(&directory, QUIET).await.unwrap();
+        let done = cluster
+            .node(index)
+            .unwrap()
+            .backup(&directory, QUIET)
+            .await
+            .unwrap();
         assert!(done.files > 2 && done.bytes > 1_000, "{done:?}");
         directories.push(directory);
     }
@@ -98,28 +126,55 @@ async fn a_cluster_of_three_comes_back_as_one_of_two_with_new_actors() {
     let directory = tempfile::tempdir().unwrap();
     let old = cluster(3, &directory.path().join("old")).await;
     fill(&old).await;
-    let before =
-        [contents(&old.node(0).unwrap(), "default").await, contents(&old.node(0).unwrap(), "both").await];
+    let before = [
+        contents(&old.node(0).unwrap(), "default").await,
+        contents(&old.node(0).unwrap(), "both").await,
+    ];
     assert_eq!(before.each_ref().map(Vec::len), [KEYS as usize - 1, 2]);
     let backups = back_up(&old, 3, directory.path()).await;
-    let seen = old.node(0).unwrap().default_bucket().read("key:1").await.unwrap().context().clone();
+    let seen = old
+        .node(0)
+        .unwrap()
+        .default_bucket()
+        .read("key:1")
+        .await
+        .unwrap()
+        .context()
+        .clone();
     old.close().await.unwrap();
 
     let new = cluster(2, &directory.path().join("new")).await;
     let node = new.node(1).unwrap();
     let restored = restore(&node, &backups).await.unwrap();
-    assert!(restored.records >= u64::from(KEYS) && restored.buckets == 1, "{restored:?}");
+    assert!(
+        restored.records >= u64::from(KEYS) && restored.buckets == 1,
+        "{restored:?}"
+    );
     assert_eq!(restored.notes, Vec::<String>::new());
     for index in 0..2 {
         let node = new.node(index).unwrap();
-        let after = [contents(&node, "default").await, contents(&node, "both").await];
+        let after = [
+            contents(&node, "default").await,
+            contents(&node, "both").await,
+        ];
         assert_eq!(after, before, "at node {index}");
     }
     // New writes supersede restored values, and contexts of the old cluster are rejected.
     node.default_bucket().put("key:1", "new").await.unwrap();
-    let value = new.node(0).unwrap().default_bucket().get("key:1").await.unwrap();
+    let value = new
+        .node(0)
+        .unwrap()
+        .default_bucket()
+        .get("key:1")
+        .await
+        .unwrap();
     assert_eq!(value, Some(Bytes::from("new")));
-    let refused = node.default_bucket().put("key:1", "stale").context(&seen).await.unwrap_err();
+    let refused = node
+        .default_bucket()
+        .put("key:1", "stale")
+        .context(&seen)
+        .await
+        .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     // The cluster has data now, so another restore is rejected.
     let refused = restore(&node, &backups).await.unwrap_err();
@@ -134,7 +189,12 @@ async fn an_interrupted_restore_is_reported_and_can_be_repeated() {
     fill(&old).await;
     let before = contents(&old.node(0).unwrap(), "default").await;
     let other = back_up(&old, 1, &directory.path().join("old")).await;
-    old.node(0).unwrap().default_bucket().delete("key:0").await.unwrap();
+    old.node(0)
+        .unwrap()
+        .default_bucket()
+        .delete("key:0")
+        .await
+        .unwrap();
     let backups = back_up(&old, 1, directory.path()).await;
     old.close().await.unwrap();
 
@@ -153,11 +213,17 @@ async fn an_interrupted_restore_is_reported_and_can_be_repeated() {
     let is_reported = async || {
         let status = node.status().await.unwrap();
         status.health != "healthy"
-            && status.notes.iter().any(|note| note.contains("restore has not finished"))
+            && status
+                .notes
+                .iter()
+                .any(|note| note.contains("restore has not finished"))
     };
     assert!(is_reported().await && contents(&node, "default").await.len() < before.len());
     let refused = restore(&node, &other).await.unwrap_err();
-    assert!(refused.message().contains("with the same backups"), "{refused}");
+    assert!(
+        refused.message().contains("with the same backups"),
+        "{refused}"
+    );
     restore(&node, &backups).await.unwrap();
     assert!(!is_reported().await && contents(&node, "default").await == before);
     new.close().await.unwrap();
@@ -168,12 +234,17 @@ async fn two_of_three_backups_restore_a_strong_bucket_with_its_latest_writes() {
     let directory = tempfile::tempdir().unwrap();
     let old = cluster(3, &directory.path().join("old")).await;
     let node = old.node(0).unwrap();
-    let bucket_settings =
-        BucketSettings { kind: Kind::Strong, ..BucketSettings::named("accounts", Replicas::Count(3)) };
+    let bucket_settings = BucketSettings {
+        kind: Kind::Strong,
+        ..BucketSettings::named("accounts", Replicas::Count(3))
+    };
     node.create_bucket(bucket_settings).await.unwrap();
     let accounts = node.bucket("accounts");
     for number in 0..KEYS {
-        accounts.put(format!("key:{number}"), vec![7; 100]).await.unwrap();
+        accounts
+            .put(format!("key:{number}"), vec![7; 100])
+            .await
+            .unwrap();
     }
     accounts.incr("visits", 1).await.unwrap();
     accounts.queue("mail").push("job").await.unwrap();
@@ -184,7 +255,11 @@ async fn two_of_three_backups_restore_a_strong_bucket_with_its_latest_writes() {
     accounts.delete("key:0").await.unwrap();
     accounts.incr("visits", 40).await.unwrap();
     old.settle(crate::TIMEOUT).await.unwrap();
-    old.node(1).unwrap().backup(&backups[1], QUIET).await.unwrap();
+    old.node(1)
+        .unwrap()
+        .backup(&backups[1], QUIET)
+        .await
+        .unwrap();
     old.close().await.unwrap();
 
     let new = cluster(3, &directory.path().join("new")).await;
@@ -195,9 +270,21 @@ async fn two_of_three_backups_restore_a_strong_bucket_with_its_latest_writes() {
         "a queue with one job has two"
     );
     let accounts = new.node(0).unwrap().bucket("accounts");
-    assert_eq!(accounts.queue("mail").claim().await.unwrap().unwrap().value(), "job");
+    assert_eq!(
+        accounts
+            .queue("mail")
+            .claim()
+            .await
+            .unwrap()
+            .unwrap()
+            .value(),
+        "job"
+    );
     assert_eq!(accounts.get("key:0").await.unwrap(), None);
-    assert_eq!(accounts.count(ScanOptions::default()).await.unwrap(), u64::from(KEYS));
+    assert_eq!(
+        accounts.count(ScanOptions::default()).await.unwrap(),
+        u64::from(KEYS)
+    );
     assert_eq!(accounts.incr("visits", 1).await.unwrap(), 42);
     new.close().await.unwrap();
 }
@@ -212,7 +299,11 @@ async fn a_backup_while_clients_write_has_all_that_was_acknowledged_before_it() 
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     env.spawn(async move {
         for number in 0.. {
-            if bucket.put(format!("key:{number:06}"), vec![7; 500]).await.is_err() {
+            if bucket
+                .put(format!("key:{number:06}"), vec![7; 500])
+                .await
+                .is_err()
+            {
                 return;
             }
             count.store(number + 1, Ordering::Release);
@@ -232,10 +323,18 @@ async fn a_backup_while_clients_write_has_all_that_was_acknowledged_before_it() 
     let new = cluster(1, &directory.path().join("new")).await;
     let node = new.node(0).unwrap();
     restore(&node, &backups).await.unwrap();
-    let keys: Vec<Bytes> = contents(&node, "default").await.into_iter().map(|(key, _)| key).collect();
+    let keys: Vec<Bytes> = contents(&node, "default")
+        .await
+        .into_iter()
+        .map(|(key, _)| key)
+        .collect();
     assert!(keys.len() >= before, "{} of {before}", keys.len());
     // One client wrote the keys in order, so there can be no gaps.
-    assert!(keys.iter().enumerate().all(|(number, key)| *key == format!("key:{number:06}")));
+    assert!(
+        keys.iter()
+            .enumerate()
+            .all(|(number, key)| *key == format!("key:{number:06}"))
+    );
     new.close().await.unwrap();
 }
 
@@ -246,22 +345,44 @@ async fn a_damaged_backup_is_refused_with_what_is_wrong_and_nothing_is_loaded() 
     fill(&old).await;
     let backups = back_up(&old, 1, directory.path()).await;
     let backup = backups.first().unwrap();
-    let full = old.node(0).unwrap().backup(backup, QUIET).await.unwrap_err();
-    assert!(full.kind() == ErrorKind::InvalidArgument && full.message().contains("not empty"), "{full}");
-    let same = old.node(0).unwrap().restore(&backups, QUIET).await.unwrap_err();
+    let full = old
+        .node(0)
+        .unwrap()
+        .backup(backup, QUIET)
+        .await
+        .unwrap_err();
+    assert!(
+        full.kind() == ErrorKind::InvalidArgument && full.message().contains("not empty"),
+        "{full}"
+    );
+    let same = old
+        .node(0)
+        .unwrap()
+        .restore(&backups, QUIET)
+        .await
+        .unwrap_err();
     assert!(same.message().contains("backups of this cluster"), "{same}");
     old.close().await.unwrap();
 
     let new = cluster(1, &directory.path().join("new")).await;
     let node = new.node(0).unwrap();
-    let table =
-        std::fs::read_dir(backup.join("data/tables/tables")).unwrap().flatten().next().unwrap().path();
+    let table = std::fs::read_dir(backup.join("data/tables/tables"))
+        .unwrap()
+        .flatten()
+        .next()
+        .unwrap()
+        .path();
     let whole = std::fs::read(&table).unwrap();
-    let flipped: Vec<u8> =
-        whole.iter().enumerate().map(|(at, byte)| if at == 9 { byte ^ 1 } else { *byte }).collect();
+    let flipped: Vec<u8> = whole
+        .iter()
+        .enumerate()
+        .map(|(at, byte)| if at == 9 { byte ^ 1 } else { *byte })
+        .collect();
     let manifest = std::fs::read(backup.join("MANIFEST")).unwrap();
-    let altered =
-        String::from_utf8(manifest.clone()).unwrap().replacen("\"node\": 1", "\"node\": 2", 1).into_bytes();
+    let altered = String::from_utf8(manifest.clone())
+        .unwrap()
+        .replacen("\"node\": 1", "\"node\": 2", 1)
+        .into_bytes();
     // Replace the file, because it may be a hard link that an engine still uses.
     let put = |path: &Path, bytes: Option<&[u8]>| {
         if path.exists() {
@@ -274,10 +395,25 @@ async fn a_damaged_backup_is_refused_with_what_is_wrong_and_nothing_is_loaded() 
     let at_manifest = backup.join("MANIFEST");
     for (path, damage, sound, why) in [
         (&table, Some(&flipped[..]), &whole, "its checksum (xxh3) is"),
-        (&table, Some(&whole[..whole.len() - 1]), &whole, "bytes; the backup had"),
+        (
+            &table,
+            Some(&whole[..whole.len() - 1]),
+            &whole,
+            "bytes; the backup had",
+        ),
         (&table, None, &whole, "is missing from the backup"),
-        (&at_manifest, Some(&altered[..]), &manifest, "its checksum differs"),
-        (&at_manifest, Some(&manifest[..manifest.len() / 2]), &manifest, "its checksum is missing"),
+        (
+            &at_manifest,
+            Some(&altered[..]),
+            &manifest,
+            "its checksum differs",
+        ),
+        (
+            &at_manifest,
+            Some(&manifest[..manifest.len() / 2]),
+            &manifest,
+            "its checksum is missing",
+        ),
         (&at_manifest, None, &manifest, "it has no MANIFEST"),
     ] {
         put(path, damage);
@@ -295,10 +431,15 @@ async fn a_damaged_backup_is_refused_with_what_is_wrong_and_nothing_is_loaded() 
 
 /// The table files below a directory.
 fn tables_under(directory: &Path) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
+    let entries = std::fs::read_dir(directory)
+        .unwrap()
+        .map(|entry| entry.unwrap().path());
     let (folders, files): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
-    let own = files.into_iter().filter(|_| directory.ends_with("tables/tables"));
-    own.chain(folders.iter().flat_map(|folder| tables_under(folder))).collect()
+    let own = files
+        .into_iter()
+        .filter(|_| directory.ends_with("tables/tables"));
+    own.chain(folders.iter().flat_map(|folder| tables_under(folder)))
+        .collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -313,7 +454,9 @@ async fn a_node_with_a_damaged_disk_refuses_a_backup() {
     for attempt in 0..20 {
         for table in tables_under(&data) {
             // Compaction may have deleted the table in the meantime, or may still be writing it.
-            let Ok(file) = std::fs::File::options().read(true).write(true).open(&table) else { continue };
+            let Ok(file) = std::fs::File::options().read(true).write(true).open(&table) else {
+                continue;
+            };
             let mut byte = [0];
             if file.read_exact_at(&mut byte, 9).is_ok() {
                 file.write_all_at(&byte.map(|byte| byte ^ 1), 9).unwrap();
@@ -327,14 +470,24 @@ async fn a_node_with_a_damaged_disk_refuses_a_backup() {
     }
     let refused = refused.unwrap();
     assert_eq!(refused.kind(), ErrorKind::Corruption, "{refused}");
-    assert!(refused.message().contains("its disk is damaged"), "{refused}");
-    assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0, "a failed backup must leave no files");
+    assert!(
+        refused.message().contains("its disk is damaged"),
+        "{refused}"
+    );
+    assert_eq!(
+        std::fs::read_dir(&to).unwrap().count(),
+        0,
+        "a failed backup must leave no files"
+    );
     cluster.close().await.unwrap();
 }
 
 #[test]
 fn a_backup_runs_on_a_thread_of_its_own_and_leaves_no_files_if_it_is_canceled() {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().max_blocking_threads(1).build();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .max_blocking_threads(1)
+        .build();
     runtime.unwrap().block_on(cancel_a_backup());
 }
 
@@ -351,9 +504,14 @@ async fn cancel_a_backup() {
     assert!(poll_once(backup.as_mut()).await.is_none() && files() == 0);
     start.send(()).unwrap();
     // Nothing polls the backup or any other task, so its files come from another thread.
-    let deadline = Env::system(tokio::runtime::Handle::current()).unwrap().deadline(Duration::from_secs(60));
+    let deadline = Env::system(tokio::runtime::Handle::current())
+        .unwrap()
+        .deadline(Duration::from_secs(60));
     while files() == 0 {
-        assert!(!deadline.passed(), "the backup needs the thread that serves requests");
+        assert!(
+            !deadline.passed(),
+            "the backup needs the thread that serves requests"
+        );
         std::thread::yield_now();
     }
     drop((backup, blocker));
@@ -369,7 +527,11 @@ async fn the_rules_of_the_default_bucket_come_back_with_its_values() {
     let directory = tempfile::tempdir().unwrap();
     let old = cluster(1, &directory.path().join("old")).await;
     let (node, changes) = (old.node(0).unwrap(), BucketChanges::default());
-    let changes = BucketChanges { resolver: Some(Resolver::Siblings), ttl_ms: Some(3_600_000), ..changes };
+    let changes = BucketChanges {
+        resolver: Some(Resolver::Siblings),
+        ttl_ms: Some(3_600_000),
+        ..changes
+    };
     node.alter_bucket("default", changes).await.unwrap();
     let kv = node.default_bucket();
     // This delete has not seen the second value, so both remain as siblings.
@@ -383,9 +545,20 @@ async fn the_rules_of_the_default_bucket_come_back_with_its_values() {
     let new = cluster(1, &directory.path().join("new")).await;
     let node = new.node(0).unwrap();
     restore(&node, &backups).await.unwrap();
-    assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "second");
-    let rules = node.topology().unwrap().bucket_named("default").unwrap().clone();
-    assert_eq!((rules.resolver, rules.ttl_ms), (Resolver::Siblings, Some(3_600_000)));
+    assert_eq!(
+        node.default_bucket().get("k").await.unwrap().unwrap(),
+        "second"
+    );
+    let rules = node
+        .topology()
+        .unwrap()
+        .bucket_named("default")
+        .unwrap()
+        .clone();
+    assert_eq!(
+        (rules.resolver, rules.ttl_ms),
+        (Resolver::Siblings, Some(3_600_000))
+    );
     new.close().await.unwrap();
 }
 
@@ -403,22 +576,38 @@ async fn a_deleted_key_is_in_no_scan_and_no_export() {
     // The same, with a value that hides the other one only until it expires.
     let seen = kv.put("later", "first").await.unwrap().context().clone();
     kv.put("later", "second").context(&seen).await.unwrap();
-    kv.put("later", "third").context(&seen).ttl(Duration::from_secs(3_600)).await.unwrap();
+    kv.put("later", "third")
+        .context(&seen)
+        .ttl(Duration::from_secs(3_600))
+        .await
+        .unwrap();
     let mut lines = Vec::new();
     assert_eq!(kv.export(&mut lines, SILENT).await.unwrap(), 2);
     let lines = String::from_utf8(lines).unwrap();
-    assert!(lines.contains("third") && !lines.contains("second"), "{lines}");
+    assert!(
+        lines.contains("third") && !lines.contains("second"),
+        "{lines}"
+    );
     kv.delete("later").await.unwrap();
     assert_eq!(kv.get("k").await.unwrap(), None);
     assert_eq!(kv.count(ScanOptions::default()).await.unwrap(), 1);
     let mut text = Vec::new();
     assert_eq!(kv.export(&mut text, SILENT).await.unwrap(), 1);
-    let short =
-        BucketSettings { ttl_ms: Some(60_000), ..BucketSettings::eventual("short", Replicas::Count(1)) };
+    let short = BucketSettings {
+        ttl_ms: Some(60_000),
+        ..BucketSettings::eventual("short", Replicas::Count(1))
+    };
     node.create_bucket(short).await.unwrap();
-    node.bucket("short").import(&mut &text[..], SILENT).await.unwrap();
+    node.bucket("short")
+        .import(&mut &text[..], SILENT)
+        .await
+        .unwrap();
     let expected = vec![(Bytes::from("kept"), vec![(Bytes::from("value"), false)])];
-    assert_eq!(contents(&node, "short").await, expected, "the value has no expiry");
+    assert_eq!(
+        contents(&node, "short").await,
+        expected,
+        "the value has no expiry"
+    );
     cluster.close().await.unwrap();
 }
 
@@ -429,7 +618,10 @@ async fn a_bucket_goes_out_as_json_lines_and_comes_into_a_living_cluster() {
     fill(&old).await;
     let mut text = Vec::new();
     let node = old.node(0).unwrap();
-    assert_eq!(node.bucket("both").export(&mut text, SILENT).await.unwrap(), 2);
+    assert_eq!(
+        node.bucket("both").export(&mut text, SILENT).await.unwrap(),
+        2
+    );
     let lines = String::from_utf8(text.clone()).unwrap();
     assert!(
         lines.contains("{\"key64\":\"/wA=\",\"values\":[{\"value\":\"one\"},{\"value\":\"two\"}]}"),
@@ -444,16 +636,31 @@ async fn a_bucket_goes_out_as_json_lines_and_comes_into_a_living_cluster() {
     };
     there.create_bucket(bucket_settings).await.unwrap();
     there.bucket("both").put("own", "value").await.unwrap();
-    let imported = there.bucket("both").import(&mut &text[..], SILENT).await.unwrap();
-    assert_eq!((imported.keys, imported.values, imported.expired), (2, 3, 0));
+    let imported = there
+        .bucket("both")
+        .import(&mut &text[..], SILENT)
+        .await
+        .unwrap();
+    assert_eq!(
+        (imported.keys, imported.values, imported.expired),
+        (2, 3, 0)
+    );
     // A second import, as after a failure, adds nothing.
-    let again = there.bucket("both").import(&mut &text[..], SILENT).await.unwrap();
+    let again = there
+        .bucket("both")
+        .import(&mut &text[..], SILENT)
+        .await
+        .unwrap();
     assert_eq!((again.keys, again.values, again.expired), (0, 0, 0));
     let mut expected = contents(&node, "both").await;
     expected.push((Bytes::from("own"), vec![(Bytes::from("value"), false)]));
     expected.sort();
     assert_eq!(contents(&there, "both").await, expected);
-    let refused = there.bucket("both").import(&mut &b"\n{\"key\":1}\n"[..], SILENT).await.unwrap_err();
+    let refused = there
+        .bucket("both")
+        .import(&mut &b"\n{\"key\":1}\n"[..], SILENT)
+        .await
+        .unwrap_err();
     assert!(refused.message().contains("line 2"), "{refused}");
     old.close().await.unwrap();
     new.close().await.unwrap();
@@ -471,22 +678,43 @@ impl WallClock for DayAhead {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_import_by_a_client_with_a_wrong_clock_keeps_unexpired_values() {
-    let cluster = Cluster::start(ClusterOptions { size: 1, ..crate::strong_cluster() }).await.unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        size: 1,
+        ..crate::strong_cluster()
+    })
+    .await
+    .unwrap();
     let node = cluster.node(0).unwrap();
-    node.create_bucket(BucketSettings::eventual("eventual", Replicas::Count(1))).await.unwrap();
-    let env = Env::system(tokio::runtime::Handle::current()).unwrap().with_wall(Arc::new(DayAhead));
-    let client = Client::connect(&format!("ringkeep://{}", node.address().unwrap()), env).await.unwrap();
-    let (in_an_hour, an_hour_ago) = (SystemClock.unix_ms() + 3_600_000, SystemClock.unix_ms() - 3_600_000);
+    node.create_bucket(BucketSettings::eventual("eventual", Replicas::Count(1)))
+        .await
+        .unwrap();
+    let env = Env::system(tokio::runtime::Handle::current())
+        .unwrap()
+        .with_wall(Arc::new(DayAhead));
+    let client = Client::connect(&format!("ringkeep://{}", node.address().unwrap()), env)
+        .await
+        .unwrap();
+    let (in_an_hour, an_hour_ago) = (
+        SystemClock.unix_ms() + 3_600_000,
+        SystemClock.unix_ms() - 3_600_000,
+    );
     let values = format!(
         "{{\"value\":\"new\",\"expires\":{in_an_hour}}},{{\"value\":\"old\",\"expires\":{an_hour_ago}}}"
     );
     let line = format!("{{\"key\":\"k\",\"values\":[{values}]}}\n");
     for bucket in ["default", "eventual"] {
-        let imported = client.bucket(bucket).import(&mut line.as_bytes(), SILENT).await.unwrap();
+        let imported = client
+            .bucket(bucket)
+            .import(&mut line.as_bytes(), SILENT)
+            .await
+            .unwrap();
         assert_eq!((imported.values, imported.expired), (1, 1), "{bucket}");
         let entry = node.bucket(bucket).read("k").await.unwrap();
         let expires = entry.siblings()[0].expires.unwrap();
-        assert!(expires.abs_diff(in_an_hour) < 60_000, "{bucket}: {expires}, not {in_an_hour}");
+        assert!(
+            expires.abs_diff(in_an_hour) < 60_000,
+            "{bucket}: {expires}, not {in_an_hour}"
+        );
     }
     cluster.close().await.unwrap();
 }

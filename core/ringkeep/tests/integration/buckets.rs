@@ -28,11 +28,19 @@ async fn fill(store: &Store, value: &str) {
 }
 
 async fn shown(store: &Store) -> u64 {
-    store.bucket("carts").count(ScanOptions::default()).await.unwrap()
+    store
+        .bucket("carts")
+        .count(ScanOptions::default())
+        .await
+        .unwrap()
 }
 
 async fn with_carts(size: usize, path: Option<std::path::PathBuf>) -> Cluster {
-    let options = ClusterOptions { size, path, ..crate::eventual_cluster() };
+    let options = ClusterOptions {
+        size,
+        path,
+        ..crate::eventual_cluster()
+    };
     let cluster = Cluster::start(options).await.unwrap();
     let node = cluster.node(0).unwrap();
     node.create_bucket(carts()).await.unwrap();
@@ -48,27 +56,73 @@ fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dropped_bucket_is_gone_for_everyone_and_a_new_one_starts_empty() {
     let cluster = with_carts(3, None).await;
-    let (client, late) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
-    let token = late.bucket("carts").read("key:001").await.unwrap().context().clone();
-    let held: Vec<f64> = (0..3).map(|index| bytes_of(&cluster.node(index).unwrap())).collect();
+    let (client, late) = (
+        cluster.client().await.unwrap(),
+        cluster.client().await.unwrap(),
+    );
+    let token = late
+        .bucket("carts")
+        .read("key:001")
+        .await
+        .unwrap()
+        .context()
+        .clone();
+    let held: Vec<f64> = (0..3)
+        .map(|index| bytes_of(&cluster.node(index).unwrap()))
+        .collect();
     let job = client.drop_bucket("carts").await.unwrap();
     job.wait(Some(TIMEOUT)).await.unwrap();
     assert!((job.progress() - 1.0).abs() < f64::EPSILON);
     for (index, held) in held.into_iter().enumerate() {
         let node = cluster.node(index).unwrap();
-        assert_eq!(kind(node.bucket("carts").get("key:001").await), ErrorKind::NoSuchBucket);
-        assert_eq!(kind(node.bucket("carts").put("key:001", "x").await), ErrorKind::NoSuchBucket);
-        assert!(bytes_of(&node) < held, "node {index} has not freed the space");
+        assert_eq!(
+            kind(node.bucket("carts").get("key:001").await),
+            ErrorKind::NoSuchBucket
+        );
+        assert_eq!(
+            kind(node.bucket("carts").put("key:001", "x").await),
+            ErrorKind::NoSuchBucket
+        );
+        assert!(
+            bytes_of(&node) < held,
+            "node {index} has not freed the space"
+        );
     }
     // This client has not heard of the drop, and learns it from the error.
-    assert_eq!(kind(late.bucket("carts").put("key:001", "x").await), ErrorKind::NoSuchBucket);
-    assert_eq!(kind(late.bucket("carts").count(ScanOptions::default()).await), ErrorKind::NoSuchBucket);
-    assert_eq!(kind(late.drop_bucket("carts").await), ErrorKind::NoSuchBucket);
-    assert_eq!(kind(late.alter_bucket("carts", BucketChanges::default()).await), ErrorKind::NoSuchBucket);
-    client.create_bucket(BucketSettings { resolver: Resolver::Siblings, ..carts() }).await.unwrap();
+    assert_eq!(
+        kind(late.bucket("carts").put("key:001", "x").await),
+        ErrorKind::NoSuchBucket
+    );
+    assert_eq!(
+        kind(late.bucket("carts").count(ScanOptions::default()).await),
+        ErrorKind::NoSuchBucket
+    );
+    assert_eq!(
+        kind(late.drop_bucket("carts").await),
+        ErrorKind::NoSuchBucket
+    );
+    assert_eq!(
+        kind(late.alter_bucket("carts", BucketChanges::default()).await),
+        ErrorKind::NoSuchBucket
+    );
+    client
+        .create_bucket(BucketSettings {
+            resolver: Resolver::Siblings,
+            ..carts()
+        })
+        .await
+        .unwrap();
     assert_eq!(shown(&client).await, 0);
-    let foreign = client.bucket("carts").put("key:001", "x").context(&token).await;
-    assert_eq!(kind(foreign), ErrorKind::InvalidArgument, "the context belongs to the dropped bucket");
+    let foreign = client
+        .bucket("carts")
+        .put("key:001", "x")
+        .context(&token)
+        .await;
+    assert_eq!(
+        kind(foreign),
+        ErrorKind::InvalidArgument,
+        "the context belongs to the dropped bucket"
+    );
     fill(&client, "new").await;
     assert_eq!(shown(&late).await, KEYS);
     cluster.close().await.unwrap();
@@ -85,12 +139,21 @@ async fn a_member_that_was_away_removes_what_it_held_and_brings_nothing_back() {
     cluster.kill(2).await.unwrap();
     // It misses these writes. Their hints are deleted with the bucket.
     for number in 0..20 {
-        node.bucket("carts").put(format!("missed:{number}"), "old").await.unwrap();
+        node.bucket("carts")
+            .put(format!("missed:{number}"), "old")
+            .await
+            .unwrap();
     }
     let job = node.drop_bucket("carts").await.unwrap();
-    let open = job.wait(Some(Duration::from_millis(300))).await.unwrap_err();
+    let open = job
+        .wait(Some(Duration::from_millis(300)))
+        .await
+        .unwrap_err();
     assert_eq!(open.kind(), ErrorKind::Timeout, "{open}");
-    assert!(job.progress() < 1.0, "the absent member still has the bucket");
+    assert!(
+        job.progress() < 1.0,
+        "the absent member still has the bucket"
+    );
     node.create_bucket(carts()).await.unwrap();
     assert_eq!(shown(node.store()).await, 0);
     node.bucket("carts").put("new", "one").await.unwrap();
@@ -115,11 +178,17 @@ async fn canceling_a_drop_ends_the_wait_and_not_the_drop() {
     let job = node.drop_bucket("carts").await.unwrap();
     job.cancel().await.unwrap();
     assert_eq!(kind(job.wait(Some(TIMEOUT)).await), ErrorKind::Canceled);
-    assert_eq!(kind(node.bucket("carts").get("key:001").await), ErrorKind::NoSuchBucket);
+    assert_eq!(
+        kind(node.bucket("carts").get("key:001").await),
+        ErrorKind::NoSuchBucket
+    );
     cluster.restart(2).await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     let back = cluster.node(2).unwrap();
-    assert_eq!(kind(back.bucket("carts").get("key:001").await), ErrorKind::NoSuchBucket);
+    assert_eq!(
+        kind(back.bucket("carts").get("key:001").await),
+        ErrorKind::NoSuchBucket
+    );
     cluster.close().await.unwrap();
 }
 
@@ -129,18 +198,31 @@ async fn fallbacks_free_the_space_of_a_dropped_bucket() {
     cluster.kill(4).await.unwrap();
     let first = cluster.node(0).unwrap();
     let nodes: Vec<Node> = (0..4).map(|index| cluster.node(index).unwrap()).collect();
-    let taken = |nodes: &[Node]| nodes.iter().map(|node| metric(node, "fallback_bytes")).sum::<f64>();
+    let taken = |nodes: &[Node]| {
+        nodes
+            .iter()
+            .map(|node| metric(node, "fallback_bytes"))
+            .sum::<f64>()
+    };
     let mut number = 0;
     while taken(&nodes) < 1_000.0 {
         number += 1;
         assert!(number < 5_000, "no fallback received a write");
         // A write that may have reached the dead node is not repeated, so it can fail.
-        let _stored = first.bucket("carts").put(format!("sloppy:{number}"), "x").sloppy(true).w(3).await;
+        let _stored = first
+            .bucket("carts")
+            .put(format!("sloppy:{number}"), "x")
+            .sloppy(true)
+            .w(3)
+            .await;
     }
     let job = first.drop_bucket("carts").await.unwrap();
     // The dead member keeps the job open. The others delete its fallback copies anyway.
     while taken(&nodes) >= 1.0 {
-        assert_eq!(kind(job.wait(Some(Duration::from_millis(20))).await), ErrorKind::Timeout);
+        assert_eq!(
+            kind(job.wait(Some(Duration::from_millis(20))).await),
+            ErrorKind::Timeout
+        );
     }
     cluster.restart(4).await.unwrap();
     job.wait(Some(TIMEOUT)).await.unwrap();
@@ -151,8 +233,15 @@ async fn fallbacks_free_the_space_of_a_dropped_bucket() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_settings_of_a_bucket_apply_even_to_stale_clients() {
     let cluster = with_carts(3, None).await;
-    let (client, late) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
-    let all = BucketChanges { w: Some(Level::Count(3)), ttl_ms: Some(3_600_000), ..BucketChanges::default() };
+    let (client, late) = (
+        cluster.client().await.unwrap(),
+        cluster.client().await.unwrap(),
+    );
+    let all = BucketChanges {
+        w: Some(Level::Count(3)),
+        ttl_ms: Some(3_600_000),
+        ..BucketChanges::default()
+    };
     client.alter_bucket("carts", all).await.unwrap();
     // This client uses the old rules until a node tells it that they are outdated.
     let epoch = late.topology().unwrap().epoch;
@@ -160,12 +249,23 @@ async fn changed_settings_of_a_bucket_apply_even_to_stale_clients() {
     assert_eq!(receipt.owners(), 3);
     assert!(late.topology().unwrap().epoch > epoch);
     let entry = late.bucket("carts").read("altered").await.unwrap();
-    assert!(entry.siblings().iter().all(|sibling| sibling.expires.is_some()));
+    assert!(
+        entry
+            .siblings()
+            .iter()
+            .all(|sibling| sibling.expires.is_some())
+    );
     assert_eq!(shown(&late).await, KEYS + 1, "existing keys stay");
     let buckets = late.buckets().unwrap();
-    let carts = buckets.iter().find(|bucket| bucket.name == "carts").unwrap();
+    let carts = buckets
+        .iter()
+        .find(|bucket| bucket.name == "carts")
+        .unwrap();
     assert_eq!((carts.w, carts.ttl_ms), (Level::Count(3), Some(3_600_000)));
-    let four = BucketChanges { w: Some(Level::Count(4)), ..BucketChanges::default() };
+    let four = BucketChanges {
+        w: Some(Level::Count(4)),
+        ..BucketChanges::default()
+    };
     let refused = late.alter_bucket("carts", four).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument);
     assert!(refused.message().contains("owners"), "{refused}");
@@ -177,13 +277,23 @@ async fn a_clear_deletes_the_scanned_keys_and_counts_them() {
     let cluster = with_carts(3, None).await;
     let client = cluster.client().await.unwrap();
     let carts = client.bucket("carts");
-    let prefix = ScanOptions { prefix: Bytes::from("key:00"), ..ScanOptions::default() };
+    let prefix = ScanOptions {
+        prefix: Bytes::from("key:00"),
+        ..ScanOptions::default()
+    };
     assert_eq!(carts.clear(prefix.clone()).await.unwrap(), 10);
     assert_eq!(carts.clear(prefix).await.unwrap(), 0);
     assert_eq!(shown(&client).await, KEYS - 10);
     let calls = AtomicU64::new(0);
     let advance = |keys: u64| assert_eq!(calls.fetch_add(1, Ordering::Relaxed) + 1, keys);
-    assert_eq!(carts.clear(ScanOptions::default()).telling(&advance).await.unwrap(), KEYS - 10);
+    assert_eq!(
+        carts
+            .clear(ScanOptions::default())
+            .telling(&advance)
+            .await
+            .unwrap(),
+        KEYS - 10
+    );
     assert_eq!(calls.load(Ordering::Relaxed), KEYS - 10);
     assert_eq!(shown(&client).await, 0);
     cluster.close().await.unwrap();
@@ -197,7 +307,9 @@ async fn on_disk_a_start_finishes_what_a_drop_began_and_the_space_comes_back() {
     fill(node.store(), &"x".repeat(10_000)).await;
     cluster.settle(TIMEOUT).await.unwrap();
     cluster.kill(2).await.unwrap();
-    let full: Vec<f64> = (0..2).map(|index| disk_of(&cluster.node(index).unwrap())).collect();
+    let full: Vec<f64> = (0..2)
+        .map(|index| disk_of(&cluster.node(index).unwrap()))
+        .collect();
     let job = node.drop_bucket("carts").await.unwrap();
     // During the cleanup or just after it: in both cases the next start finishes the job.
     cluster.kill(1).await.unwrap();
@@ -207,13 +319,20 @@ async fn on_disk_a_start_finishes_what_a_drop_began_and_the_space_comes_back() {
     node.create_bucket(carts()).await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {
-        assert_eq!(shown(cluster.node(index).unwrap().store()).await, 0, "node {index}");
+        assert_eq!(
+            shown(cluster.node(index).unwrap().store()).await,
+            0,
+            "node {index}"
+        );
     }
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let deadline = env.deadline(TIMEOUT);
     for (index, full) in full.into_iter().enumerate() {
         while disk_of(&cluster.node(index).unwrap()) > full / 4.0 {
-            assert!(!deadline.passed(), "node {index} has not freed its disk space");
+            assert!(
+                !deadline.passed(),
+                "node {index} has not freed its disk space"
+            );
             env.sleep(Duration::from_millis(5)).await;
         }
     }
@@ -227,9 +346,15 @@ fn disk_of(node: &Node) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_can_scan_after_another_has_changed_the_bucket() {
     let cluster = with_carts(1, None).await;
-    let (client, other) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
+    let (client, other) = (
+        cluster.client().await.unwrap(),
+        cluster.client().await.unwrap(),
+    );
     assert_eq!(shown(&client).await, KEYS);
-    let changes = BucketChanges { ttl_ms: Some(3_600_000), ..BucketChanges::default() };
+    let changes = BucketChanges {
+        ttl_ms: Some(3_600_000),
+        ..BucketChanges::default()
+    };
     other.alter_bucket("carts", changes).await.unwrap();
     assert_eq!(shown(&client).await, KEYS);
     cluster.close().await.unwrap();

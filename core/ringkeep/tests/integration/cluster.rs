@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep::{BucketSettings, Client, Env, ErrorKind, Node, Replicas, Resolver, ScanOptions, Settings};
+use ringkeep::{
+    BucketSettings, Client, Env, ErrorKind, Node, Replicas, Resolver, ScanOptions, Settings,
+};
 use ringkeep_base::env::SystemClock;
 use ringkeep_node::NodeParts;
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
@@ -19,7 +21,10 @@ async fn a_cluster_of_three_continues_without_one_node_and_readmits_it() {
     let client = cluster.client().await.unwrap();
     let kv = client.default_bucket();
     for number in 0..200 {
-        let receipt = kv.put(format!("key:{number:03}"), format!("value {number}")).await.unwrap();
+        let receipt = kv
+            .put(format!("key:{number:03}"), format!("value {number}"))
+            .await
+            .unwrap();
         assert!(receipt.owners() >= 2);
     }
     assert_eq!(kv.put("all", "three").w(3).await.unwrap().owners(), 3);
@@ -30,14 +35,27 @@ async fn a_cluster_of_three_continues_without_one_node_and_readmits_it() {
     }
     kv.put("while away", "x").await.unwrap();
     let error = kv.put("all", "again").w(3).await.unwrap_err();
-    assert!(matches!(error.kind(), ErrorKind::QuorumUnavailable | ErrorKind::Timeout), "{error}");
+    assert!(
+        matches!(
+            error.kind(),
+            ErrorKind::QuorumUnavailable | ErrorKind::Timeout
+        ),
+        "{error}"
+    );
     assert!(error.maybe_applied());
     cluster.restart(0).await.unwrap();
     cluster.settle(crate::TIMEOUT).await.unwrap();
     let back = cluster.node(0).unwrap();
     let value = back.default_bucket().get("while away").r(1).await.unwrap();
     assert_eq!(value, Some(Bytes::from("x")));
-    assert_eq!(client.default_bucket().count(ScanOptions::default()).await.unwrap(), 202);
+    assert_eq!(
+        client
+            .default_bucket()
+            .count(ScanOptions::default())
+            .await
+            .unwrap(),
+        202
+    );
     cluster.close().await.unwrap();
 }
 
@@ -68,7 +86,11 @@ async fn members_that_all_come_back_at_other_addresses_find_each_other() {
             path: Some(folder.path().join(index.to_string())),
             listen: Some("127.0.0.1:0".to_owned()),
             create: seed.is_none(),
-            seeds: seed.and_then(Node::address).map(str::to_owned).into_iter().collect(),
+            seeds: seed
+                .and_then(Node::address)
+                .map(str::to_owned)
+                .into_iter()
+                .collect(),
             ..crate::eventual()
         };
         Node::open(settings, env()).await.unwrap()
@@ -102,37 +124,68 @@ async fn members_that_all_come_back_at_other_addresses_find_each_other() {
     addresses.sort();
     addresses.dedup();
     // A port can be selected twice, but hardly all three.
-    assert!(addresses.len() > 3, "no node has another address: {addresses:?}");
+    assert!(
+        addresses.len() > 3,
+        "no node has another address: {addresses:?}"
+    );
 }
 
 /// The addresses of three nodes that found a cluster together.
 fn founders() -> Vec<String> {
-    (0..3).map(|number| format!("10.0.0.{number}:7400")).collect()
+    (0..3)
+        .map(|number| format!("10.0.0.{number}:7400"))
+        .collect()
 }
 
 /// Opens a founder, and creates a bucket as soon as it is ready.
 async fn founder(number: usize, network: &MemoryNetwork, env: Env) -> Node {
     let seeds = founders();
     let listen = Some(seeds[number].clone());
-    let settings = Settings { listen, seeds, insecure: true, ..Settings::default() };
-    let engine = Arc::new(MemoryEngine::open(&MemoryDisk::faithful(), settings.durability).unwrap());
+    let settings = Settings {
+        listen,
+        seeds,
+        insecure: true,
+        ..Settings::default()
+    };
+    let engine =
+        Arc::new(MemoryEngine::open(&MemoryDisk::faithful(), settings.durability).unwrap());
     let transport = network.transport(&format!("10.0.0.{number}"));
-    let node = Node::open_with(NodeParts { settings, env, engine, transport }).await.unwrap();
+    let node = Node::open_with(NodeParts {
+        settings,
+        env,
+        engine,
+        transport,
+    })
+    .await
+    .unwrap();
     node.ready(None).await.unwrap();
-    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).await.unwrap();
+    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3)))
+        .await
+        .unwrap();
     node
 }
 
 /// Runs a test with founders and a client in virtual time, with different schedules.
 fn found<Test: Future<Output = ()>>(test: impl Fn(MemoryNetwork, [Env; 4], u64) -> Test) {
     for seed in 0..16 {
-        let runtime =
-            tokio::runtime::Builder::new_current_thread().enable_all().start_paused(true).build().unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .start_paused(true)
+            .build()
+            .unwrap();
         let env = |number| {
-            Env::new(runtime.handle().clone(), Arc::new(SystemClock), seed * 8 + number, String::new())
+            Env::new(
+                runtime.handle().clone(),
+                Arc::new(SystemClock),
+                seed * 8 + number,
+                String::new(),
+            )
         };
         let network = MemoryNetwork::new(&env(4), seed, Limits::default());
-        network.set_usual(LinkQuality { jitter: Duration::from_millis(20), ..LinkQuality::default() });
+        network.set_usual(LinkQuality {
+            jitter: Duration::from_millis(20),
+            ..LinkQuality::default()
+        });
         runtime.block_on(test(network, [env(0), env(1), env(2), env(3)], seed));
     }
 }
@@ -149,7 +202,11 @@ fn founders_can_create_a_bucket_as_soon_as_they_are_ready() {
         for node in &nodes {
             node.bucket("carts").put("cart", "milk").await.unwrap();
             // Founders learn of the new cluster one after another.
-            assert_eq!(node.metrics().get("problem_two_clusters"), Some(&0.0), "seed {seed}");
+            assert_eq!(
+                node.metrics().get("problem_two_clusters"),
+                Some(&0.0),
+                "seed {seed}"
+            );
         }
         for node in &nodes {
             node.close(None).await.unwrap();
@@ -175,7 +232,10 @@ fn ready_waits_for_a_machine_that_starts_half_a_minute_later() {
 #[test]
 fn a_client_that_connects_while_a_cluster_is_founded_can_lose_any_member() {
     found(async |network, [first, second, third, client], seed| {
-        let options = ConnectOptions { addresses: founders(), ..ConnectOptions::default() };
+        let options = ConnectOptions {
+            addresses: founders(),
+            ..ConnectOptions::default()
+        };
         let transport = network.transport("10.0.0.9");
         let (client, first, second, third) = tokio::join!(
             Client::connect_with(options, Settings::default(), client, transport),
@@ -187,7 +247,16 @@ fn a_client_that_connects_while_a_cluster_is_founded_can_lose_any_member() {
         client.default_bucket().put("strong", "1").await.unwrap();
         let lost = usize::try_from(seed).unwrap() % 3;
         nodes[lost].close(None).await.unwrap();
-        assert_eq!(client.default_bucket().get("strong").await.unwrap().unwrap(), "1", "seed {seed}");
+        assert_eq!(
+            client
+                .default_bucket()
+                .get("strong")
+                .await
+                .unwrap()
+                .unwrap(),
+            "1",
+            "seed {seed}"
+        );
         client.bucket("carts").put("cart", "milk").await.unwrap();
         for node in &nodes {
             node.close(None).await.unwrap();

@@ -21,11 +21,17 @@ const BLOCK: usize = 4_096;
 const PARTITIONS: u32 = 4;
 
 fn flips(usual: usize) -> usize {
-    std::env::var("RINGKEEP_FLIPS").ok().and_then(|flips| flips.parse().ok()).unwrap_or(usual)
+    std::env::var("RINGKEEP_FLIPS")
+        .ok()
+        .and_then(|flips| flips.parse().ok())
+        .unwrap_or(usual)
 }
 
 fn settings() -> Settings {
-    let mut settings = Settings { partitions: PARTITIONS, ..crate::eventual() };
+    let mut settings = Settings {
+        partitions: PARTITIONS,
+        ..crate::eventual()
+    };
     settings.memory_bytes = 1 << 20;
     settings
 }
@@ -58,14 +64,23 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 async fn damage_events(node: &Node) -> Vec<String> {
     let (env, deadline) = (env(), env().deadline(TIMEOUT));
     loop {
-        let request = EventsRequest { after: Some(0), max: 1_024, ..EventsRequest::default() };
+        let request = EventsRequest {
+            after: Some(0),
+            max: 1_024,
+            ..EventsRequest::default()
+        };
         let events = node.events_page(request).await.unwrap().events.into_iter();
-        let events: Vec<String> =
-            events.filter(|event| event.kind == "replica_damaged").map(|event| event.detail).collect();
+        let events: Vec<String> = events
+            .filter(|event| event.kind == "replica_damaged")
+            .map(|event| event.detail)
+            .collect();
         if metric(node, "engine_damages") <= events.len() as f64 {
             return events;
         }
-        assert!(!deadline.passed(), "the damage was found but not repaired: {events:?}");
+        assert!(
+            !deadline.passed(),
+            "the damage was found but not repaired: {events:?}"
+        );
         env.sleep(Duration::from_millis(5)).await;
     }
 }
@@ -74,12 +89,19 @@ async fn damage_events(node: &Node) -> Vec<String> {
 fn blocks(directory: &Path) -> Vec<(PathBuf, usize)> {
     let mut files = Vec::new();
     for folder in ["log", "own", "tables", "tables/tables"] {
-        files.extend(fs::read_dir(directory.join(folder)).unwrap().map(|entry| entry.unwrap().path()));
+        files.extend(
+            fs::read_dir(directory.join(folder))
+                .unwrap()
+                .map(|entry| entry.unwrap().path()),
+        );
     }
     files.retain(|path| path.is_file());
     files.sort();
     let count = |path: &PathBuf| fs::read(path).unwrap().len().div_ceil(BLOCK);
-    files.into_iter().flat_map(|path| (0..count(&path)).map(move |at| (path.clone(), at))).collect()
+    files
+        .into_iter()
+        .flat_map(|path| (0..count(&path)).map(move |at| (path.clone(), at)))
+        .collect()
 }
 
 /// Flips a bit in the middle of a block.
@@ -107,10 +129,21 @@ fn copy_all(from: &Path, to: &Path) {
 async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
     let directory = tempfile::tempdir().unwrap();
     let path = Some(directory.path().to_owned());
-    let cluster = Cluster::start(ClusterOptions { path, settings: settings(), ..crate::eventual_cluster() });
+    let cluster = Cluster::start(ClusterOptions {
+        path,
+        settings: settings(),
+        ..crate::eventual_cluster()
+    });
     let cluster = cluster.await.unwrap();
     for number in 0..KEYS {
-        cluster.node(0).unwrap().default_bucket().put(key(number), value(number)).w(3).await.unwrap();
+        cluster
+            .node(0)
+            .unwrap()
+            .default_bucket()
+            .put(key(number), value(number))
+            .w(3)
+            .await
+            .unwrap();
     }
     cluster.settle(TIMEOUT).await.unwrap();
     let (mut damages, mut round, mut of) = (0.0, 0, usize::MAX);
@@ -122,7 +155,10 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
         let (file, block) = all.get(round * all.len() / flips(6).min(of)).unwrap();
         flip(file, *block);
         let at = format!("block {block} of {}", file.display());
-        cluster.restart(2).await.unwrap_or_else(|error| panic!("{error}, {at}"));
+        cluster
+            .restart(2)
+            .await
+            .unwrap_or_else(|error| panic!("{error}, {at}"));
         let node = cluster.node(2).unwrap();
         for number in (0..KEYS).step_by(10) {
             // If the node cannot read its own record, another owner takes the write.
@@ -134,15 +170,33 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
             assert_eq!(found, Some(value(number)), "key {number}, {at}");
         }
         damage_events(&node).await;
-        cluster.settle(TIMEOUT).await.unwrap_or_else(|error| panic!("{error}, {at}"));
-        until("no copy is in doubt", || metric(&node, "replicas_out_of_sync") == 0.0).await;
+        cluster
+            .settle(TIMEOUT)
+            .await
+            .unwrap_or_else(|error| panic!("{error}, {at}"));
+        until("no copy is in doubt", || {
+            metric(&node, "replicas_out_of_sync") == 0.0
+        })
+        .await;
         for number in 0..KEYS {
             let own = node.default_bucket().get(key(number)).r(1).await.unwrap();
-            assert_eq!(own, Some(value(number)), "key {number} of the copy itself, {at}");
+            assert_eq!(
+                own,
+                Some(value(number)),
+                "key {number} of the copy itself, {at}"
+            );
         }
-        assert_eq!(damage_events(&node).await.len() as f64, metric(&node, "engine_damages"), "{at}");
+        assert_eq!(
+            damage_events(&node).await.len() as f64,
+            metric(&node, "engine_damages"),
+            "{at}"
+        );
         let is_damaged = metric(&node, "engine_damages") > 0.0;
-        assert_eq!(metric(&node, "problem_disk_damaged") > 0.0, is_damaged, "{at}");
+        assert_eq!(
+            metric(&node, "problem_disk_damaged") > 0.0,
+            is_damaged,
+            "{at}"
+        );
         damages += metric(&node, "engine_damages");
         round += 1;
     }
@@ -160,13 +214,23 @@ struct Lone {
 impl Lone {
     async fn filled() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let (whole, used) = (directory.path().join("whole"), directory.path().join("used"));
+        let (whole, used) = (
+            directory.path().join("whole"),
+            directory.path().join("used"),
+        );
         let node = open(&whole).await;
         for number in 0..KEYS {
-            node.default_bucket().put(key(number), value(number)).await.unwrap();
+            node.default_bucket()
+                .put(key(number), value(number))
+                .await
+                .unwrap();
         }
         node.close(None).await.unwrap();
-        Self { _directory: directory, whole, used }
+        Self {
+            _directory: directory,
+            whole,
+            used,
+        }
     }
 
     /// Starts a node on a copy with one damaged file, reads all keys, and returns how many are lost.
@@ -184,8 +248,9 @@ impl Lone {
         let events = damage_events(&node).await;
         // Damaged log frames name their keys as far as these can be recognized. A missing file
         // is reported by its name.
-        let by_place =
-            events.iter().any(|event| event.contains("log ") || event.contains("cannot be opened"));
+        let by_place = events
+            .iter()
+            .any(|event| event.contains("log ") || event.contains("cannot be opened"));
         for lost in &lost {
             assert!(
                 by_place || events.iter().any(|event| names(event, lost)),
@@ -194,7 +259,11 @@ impl Lone {
         }
         node.close(None).await.unwrap();
         let again = open(&self.used).await;
-        assert_eq!(damage_events(&again).await, Vec::<String>::new(), "{at}, after a restart");
+        assert_eq!(
+            damage_events(&again).await,
+            Vec::<String>::new(),
+            "{at}, after a restart"
+        );
         again.close(None).await.unwrap();
         fs::remove_dir_all(&self.used).unwrap();
         lost.len()
@@ -208,7 +277,10 @@ async fn read(node: &Node, number: u64, at: &str) -> Option<Bytes> {
         match node.default_bucket().get(key(number)).await {
             Ok(found) => return found,
             Err(error) => {
-                let known = matches!(error.kind(), ErrorKind::Corruption | ErrorKind::QuorumUnavailable);
+                let known = matches!(
+                    error.kind(),
+                    ErrorKind::Corruption | ErrorKind::QuorumUnavailable
+                );
                 assert!(known && !deadline.passed(), "{error}, {at}");
             }
         }
@@ -217,7 +289,11 @@ async fn read(node: &Node, number: u64, at: &str) -> Option<Bytes> {
 }
 
 async fn open(path: &Path) -> Node {
-    let settings = Settings { path: Some(path.to_owned()), n: 1, ..settings() };
+    let settings = Settings {
+        path: Some(path.to_owned()),
+        n: 1,
+        ..settings()
+    };
     Node::open(settings, env()).await.unwrap()
 }
 
@@ -234,14 +310,20 @@ async fn on_a_lone_node_the_rest_stays_readable_and_the_loss_is_named() {
         assert!(lost < 64, "{lost} keys are more than one block, {at}");
         losses += lost;
     }
-    println!("{losses} keys lost by flips in {} blocks", all.len().div_ceil(step));
+    println!(
+        "{losses} keys lost by flips in {} blocks",
+        all.len().div_ceil(step)
+    );
     assert!(losses > 0, "no block in use was damaged");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_file_that_is_cut_or_gone_keeps_no_node_from_starting() {
     let lone = Lone::filled().await;
-    let mut files: Vec<PathBuf> = blocks(&lone.whole).into_iter().map(|(file, _)| file).collect();
+    let mut files: Vec<PathBuf> = blocks(&lone.whole)
+        .into_iter()
+        .map(|(file, _)| file)
+        .collect();
     files.dedup();
     let step = (files.len() / flips(6).min(files.len())).max(1);
     for file in files.iter().step_by(step) {
@@ -249,21 +331,35 @@ async fn a_file_that_is_cut_or_gone_keeps_no_node_from_starting() {
             let bytes = fs::read(file).unwrap();
             fs::write(file, bytes.get(..bytes.len() / 2).unwrap()).unwrap();
         };
-        lone.lost_by(file, half, &format!("half of {}", file.display())).await;
+        lone.lost_by(file, half, &format!("half of {}", file.display()))
+            .await;
         let gone = |file: &Path| fs::remove_file(file).unwrap();
-        lone.lost_by(file, gone, &format!("without {}", file.display())).await;
+        lone.lost_by(file, gone, &format!("without {}", file.display()))
+            .await;
     }
 }
 
 /// Whether an event names a range that contains the key.
 fn names(event: &str, key: &str) -> bool {
-    let place = (u32::from(partition(token(BucketId(0), key.as_bytes()), PARTITIONS).0), key.to_owned());
+    let place = (
+        u32::from(partition(token(BucketId(0), key.as_bytes()), PARTITIONS).0),
+        key.to_owned(),
+    );
     let end = |end: &str| {
-        let partition = end.strip_prefix("partition ")?.split(' ').next()?.parse().ok()?;
+        let partition = end
+            .strip_prefix("partition ")?
+            .split(' ')
+            .next()?
+            .parse()
+            .ok()?;
         Some((partition, end.split('"').nth(1)?.to_owned()))
     };
-    let mut ranges = event.split("from ").skip(1).filter_map(|range| range.split_once(" to "));
+    let mut ranges = event
+        .split("from ")
+        .skip(1)
+        .filter_map(|range| range.split_once(" to "));
     ranges.any(|(from, to)| {
-        end(from).is_none_or(|from: (u32, String)| from <= place) && end(to).is_none_or(|to| place <= to)
+        end(from).is_none_or(|from: (u32, String)| from <= place)
+            && end(to).is_none_or(|to| place <= to)
     })
 }

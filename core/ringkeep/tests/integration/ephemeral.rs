@@ -26,13 +26,20 @@ fn settings(path: &Path, seed: Option<&Node>) -> Settings {
 }
 
 fn ids(node: &Node) -> Vec<String> {
-    node.topology().unwrap().members.values().map(|member| member.id.clone()).collect()
+    node.topology()
+        .unwrap()
+        .members
+        .values()
+        .map(|member| member.id.clone())
+        .collect()
 }
 
 /// A node with a key, and the folder of all directories.
 async fn first_node() -> (Node, tempfile::TempDir) {
     let folder = tempfile::tempdir().unwrap();
-    let first = Node::open(settings(&folder.path().join("first"), None), env()).await.unwrap();
+    let first = Node::open(settings(&folder.path().join("first"), None), env())
+        .await
+        .unwrap();
     first.default_bucket().put("key", "value").await.unwrap();
     (first, folder)
 }
@@ -40,51 +47,88 @@ async fn first_node() -> (Node, tempfile::TempDir) {
 #[tokio::test(flavor = "multi_thread")]
 async fn the_node_leaves_with_the_last_attached_process_and_joins_again_at_the_next_start() {
     let (first, folder) = first_node().await;
-    let attach =
-        async || Attached::open(settings(&folder.path().join("shared"), Some(&first)), env()).await.unwrap();
+    let attach = async || {
+        Attached::open(settings(&folder.path().join("shared"), Some(&first)), env())
+            .await
+            .unwrap()
+    };
     let workers = [attach().await, attach().await, attach().await];
     workers[2].ready(Some(TIMEOUT)).await.unwrap();
     let both = vec![first.id(), workers[0].node_id().unwrap()];
     workers[0].close(Some(TIMEOUT)).await.unwrap();
     workers[1].ready(Some(TIMEOUT)).await.unwrap();
-    assert_eq!(ids(&first), both, "a recycled worker must not end the membership");
-    let closed = tokio::join!(workers[1].close(Some(TIMEOUT)), workers[2].close(Some(TIMEOUT)));
+    assert_eq!(
+        ids(&first),
+        both,
+        "a recycled worker must not end the membership"
+    );
+    let closed = tokio::join!(
+        workers[1].close(Some(TIMEOUT)),
+        workers[2].close(Some(TIMEOUT))
+    );
     closed.0.and(closed.1).unwrap();
-    until(first.env(), "the node has left", || ids(&first) == [first.id()]).await;
+    until(first.env(), "the node has left", || {
+        ids(&first) == [first.id()]
+    })
+    .await;
 
     let again = attach().await;
     again.ready(Some(TIMEOUT)).await.unwrap();
     assert!(!both.contains(&again.node_id().unwrap()) && ids(&first).len() == 2);
     first.close(Some(TIMEOUT)).await.unwrap();
-    assert_eq!(again.default_bucket().get("key").await.unwrap().unwrap(), "value");
+    assert_eq!(
+        again.default_bucket().get("key").await.unwrap().unwrap(),
+        "value"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_node_joins_again_while_its_processes_keep_their_handles() {
     let (first, folder) = first_node().await;
-    let attach =
-        async || Attached::open(settings(&folder.path().join("shared"), Some(&first)), env()).await.unwrap();
+    let attach = async || {
+        Attached::open(settings(&folder.path().join("shared"), Some(&first)), env())
+            .await
+            .unwrap()
+    };
     let workers = [attach().await, attach().await];
     workers[1].ready(Some(TIMEOUT)).await.unwrap();
     let (id, address) = (workers[0].node_id().unwrap(), workers[0].address());
-    first.remove(&id, true).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
-    until(first.env(), "it has joined again", || ids(&first).len() == 2 && !ids(&first).contains(&id)).await;
+    first
+        .remove(&id, true)
+        .await
+        .unwrap()
+        .wait(Some(TIMEOUT))
+        .await
+        .unwrap();
+    until(first.env(), "it has joined again", || {
+        ids(&first).len() == 2 && !ids(&first).contains(&id)
+    })
+    .await;
     for worker in &workers {
         worker.ready(Some(TIMEOUT)).await.unwrap();
         worker.default_bucket().incr("count", 1).await.unwrap();
     }
-    assert!(workers[1].node().is_none(), "the directory must stay locked");
+    assert!(
+        workers[1].node().is_none(),
+        "the directory must stay locked"
+    );
     assert_eq!(workers[0].address(), address);
     first.close(Some(TIMEOUT)).await.unwrap();
-    assert_eq!(workers[1].default_bucket().incr("count", 1).await.unwrap(), 3);
+    assert_eq!(
+        workers[1].default_bucket().incr("count", 1).await.unwrap(),
+        3
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_all_addresses_takes_the_one_from_which_it_reaches_its_seeds() {
     let (first, folder) = first_node().await;
     let listen = Some("0.0.0.0:0".to_owned());
-    let settings =
-        Settings { listen, insecure: true, ..settings(&folder.path().join("second"), Some(&first)) };
+    let settings = Settings {
+        listen,
+        insecure: true,
+        ..settings(&folder.path().join("second"), Some(&first))
+    };
     let second = Node::open(settings, env()).await.unwrap();
     second.ready(Some(TIMEOUT)).await.unwrap();
     assert!(second.address().unwrap().starts_with("127.0.0.1:"));
@@ -94,18 +138,41 @@ async fn a_node_on_all_addresses_takes_the_one_from_which_it_reaches_its_seeds()
 async fn a_replica_refuses_the_directory_of_a_single_node() {
     let (first, folder) = first_node().await;
     let path = folder.path().join("image");
-    let alone = Node::open(Settings { path: Some(path.clone()), ..patient() }, env()).await.unwrap();
+    let alone = Node::open(
+        Settings {
+            path: Some(path.clone()),
+            ..patient()
+        },
+        env(),
+    )
+    .await
+    .unwrap();
     alone.close(None).await.unwrap();
     let seeds = vec!["127.0.0.1:1".to_owned()];
-    let refused = Node::open(Settings { seeds, ..settings(&path, Some(&first)) }, env()).await.unwrap_err();
-    assert!(refused.message().contains("also from the image"), "{refused}");
+    let refused = Node::open(
+        Settings {
+            seeds,
+            ..settings(&path, Some(&first))
+        },
+        env(),
+    )
+    .await
+    .unwrap_err();
+    assert!(
+        refused.message().contains("also from the image"),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_attaches_while_the_last_one_closes_keeps_the_node_in_the_cluster() {
     let (first, folder) = first_node().await;
     let path = folder.path().join("shared");
-    let attach = async || Attached::open(settings(&path, Some(&first)), env()).await.unwrap();
+    let attach = async || {
+        Attached::open(settings(&path, Some(&first)), env())
+            .await
+            .unwrap()
+    };
     let old = attach().await;
     old.ready(Some(TIMEOUT)).await.unwrap();
     let id = old.node_id();
@@ -123,17 +190,26 @@ async fn a_client_does_not_take_another_cluster_at_its_address_for_its_own() {
     let uri = format!("ringkeep://{}?timeout=60s", first.address().unwrap());
     let client = Client::connect(&uri, env()).await.unwrap();
     first.close(None).await.unwrap();
-    let other = Settings { listen, ..settings(&folder.path().join("other"), None) };
+    let other = Settings {
+        listen,
+        ..settings(&folder.path().join("other"), None)
+    };
     let deadline = client.env().deadline(TIMEOUT);
     let _other = loop {
         match Node::open(other.clone(), env()).await {
             Ok(node) => break node,
             Err(error) => assert!(!deadline.passed(), "{error}"),
         }
-        client.env().sleep(std::time::Duration::from_millis(10)).await;
+        client
+            .env()
+            .sleep(std::time::Duration::from_millis(10))
+            .await;
     };
     let refused = client.ready(Some(TIMEOUT)).await.unwrap_err();
-    assert!(refused.message().contains("now lead to another one"), "{refused}");
+    assert!(
+        refused.message().contains("now lead to another one"),
+        "{refused}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,13 +219,23 @@ async fn a_node_whose_seeds_lead_to_two_clusters_waits_and_names_both() {
     let mut settings = settings(&folder.path().join("new"), Some(&production));
     settings.seeds.push(staging.address().unwrap().to_owned());
     let new = Node::open(settings, env()).await.unwrap();
-    let is_named =
-        |node: &Node| new.driver().unready().contains(&node.topology().unwrap().cluster.to_string());
-    until(new.env(), "both clusters are named", || is_named(&staging) && is_named(&production)).await;
+    let is_named = |node: &Node| {
+        new.driver()
+            .unready()
+            .contains(&node.topology().unwrap().cluster.to_string())
+    };
+    until(new.env(), "both clusters are named", || {
+        is_named(&staging) && is_named(&production)
+    })
+    .await;
     assert!(new.topology().is_none());
 
     // A client does not wait long for its further addresses, so a busy machine may need several attempts.
-    let uri = format!("ringkeep://{},{}", staging.address().unwrap(), production.address().unwrap());
+    let uri = format!(
+        "ringkeep://{},{}",
+        staging.address().unwrap(),
+        production.address().unwrap()
+    );
     let deadline = new.env().deadline(TIMEOUT);
     while !Client::connect(&uri, env())
         .await
@@ -166,11 +252,20 @@ async fn the_status_warns_of_a_handover_that_would_not_fit_and_of_a_single_machi
     settings.timeouts.close_ms = 1_100;
     let second = Node::open(settings, env()).await.unwrap();
     second.ready(Some(TIMEOUT)).await.unwrap();
-    let warns =
-        async |text: &str| second.status().await.unwrap().notes.iter().any(|note| note.contains(text));
+    let warns = async |text: &str| {
+        second
+            .status()
+            .await
+            .unwrap()
+            .notes
+            .iter()
+            .any(|note| note.contains(text))
+    };
     assert!(warns("one machine holds a majority of 8 partitions").await);
     assert!(!warns("timeouts.close_ms").await);
-    let value: Vec<u8> = (0..500_000).flat_map(|_| second.env().random().to_le_bytes()).collect();
+    let value: Vec<u8> = (0..500_000)
+        .flat_map(|_| second.env().random().to_le_bytes())
+        .collect();
     second.default_bucket().put("large", value).await.unwrap();
     assert!(warns("timeouts.close_ms is 1100").await);
 }

@@ -32,8 +32,16 @@ struct Contents {
 impl Contents {
     fn of(directory: &Path) -> Self {
         let engine = DiskEngine::open(directory, DiskSettings::new(&settings(), "")).unwrap();
-        let scan = |space: u8| engine.scan(&[space], &[space + 1], 100_000, usize::MAX).unwrap().items;
-        let records = scan(DATA).into_iter().map(|(key, record)| (hex(&key), hex(&record))).collect();
+        let scan = |space: u8| {
+            engine
+                .scan(&[space], &[space + 1], 100_000, usize::MAX)
+                .unwrap()
+                .items
+        };
+        let records = scan(DATA)
+            .into_iter()
+            .map(|(key, record)| (hex(&key), hex(&record)))
+            .collect();
         let hints = scan(HINTS).into_iter().map(|(key, _)| hex(&key)).collect();
         engine.close().unwrap();
         Self { records, hints }
@@ -45,12 +53,18 @@ fn hex(bytes: &[u8]) -> String {
 }
 
 fn bytes_of(hex: &str) -> Bytes {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 /// The directory with the files of this release.
 fn own(what: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors").join(what).join(RELEASE)
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../../tests/vectors")
+        .join(what)
+        .join(RELEASE)
 }
 
 fn is_wanted(own: &Path) -> bool {
@@ -59,8 +73,15 @@ fn is_wanted(own: &Path) -> bool {
 
 /// The directories of all releases.
 fn all(own: &Path) -> Vec<PathBuf> {
-    assert!(own.exists(), "{} is missing: create it with UPDATE_VECTORS=1", own.display());
-    std::fs::read_dir(own.parent().unwrap()).unwrap().map(|entry| entry.unwrap().path()).collect()
+    assert!(
+        own.exists(),
+        "{} is missing: create it with UPDATE_VECTORS=1",
+        own.display()
+    );
+    std::fs::read_dir(own.parent().unwrap())
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect()
 }
 
 /// The expected contents, as recorded when the release was made.
@@ -74,7 +95,10 @@ fn write_contents(release: &Path, contents: &impl Serialize) {
 }
 
 fn settings() -> Settings {
-    let mut settings = Settings { partitions: 4, ..crate::eventual() };
+    let mut settings = Settings {
+        partitions: 4,
+        ..crate::eventual()
+    };
     settings.memory_bytes = 1 << 20;
     settings
 }
@@ -98,11 +122,23 @@ async fn fill(node: &Node) {
         ..BucketSettings::eventual("carts", Replicas::Count(3))
     };
     node.create_bucket(carts).await.unwrap();
-    node.create_bucket(BucketSettings::eventual("sessions", Replicas::Count(3))).await.unwrap();
-    let (plain, carts, sessions) = (node.default_bucket(), node.bucket("carts"), node.bucket("sessions"));
+    node.create_bucket(BucketSettings::eventual("sessions", Replicas::Count(3)))
+        .await
+        .unwrap();
+    let (plain, carts, sessions) = (
+        node.default_bucket(),
+        node.bucket("carts"),
+        node.bucket("sessions"),
+    );
     for number in 0..20 {
-        plain.put(format!("key:{number:02}"), format!("value {number}")).await.unwrap();
-        carts.put(format!("cart:{}", number % 7), format!("apples {number}")).await.unwrap();
+        plain
+            .put(format!("key:{number:02}"), format!("value {number}"))
+            .await
+            .unwrap();
+        carts
+            .put(format!("cart:{}", number % 7), format!("apples {number}"))
+            .await
+            .unwrap();
     }
     // Enough data for a table, although only the last version remains.
     for number in 0..35_u8 {
@@ -110,14 +146,21 @@ async fn fill(node: &Node) {
     }
     plain.put("often", "written").await.unwrap();
     sessions.put("long", "lived").ttl(AGES).await.unwrap();
-    sessions.put("short", "lived").ttl(Duration::from_millis(1)).await.unwrap();
+    sessions
+        .put("short", "lived")
+        .ttl(Duration::from_millis(1))
+        .await
+        .unwrap();
 }
 
 /// Deletes some keys, and writes an empty value to a key that is not UTF-8.
 async fn change(node: &Node) {
     node.default_bucket().delete("key:03").await.unwrap();
     node.bucket("carts").delete("cart:1").await.unwrap();
-    node.default_bucket().put(&b"\x00\xff"[..], Bytes::new()).await.unwrap();
+    node.default_bucket()
+        .put(&b"\x00\xff"[..], Bytes::new())
+        .await
+        .unwrap();
 }
 
 /// Creates a data directory with everything that one can contain: several buckets, siblings, tombstones,
@@ -125,7 +168,11 @@ async fn change(node: &Node) {
 async fn make(directory: &Path) {
     let work = tempfile::tempdir().unwrap();
     let path = Some(work.path().to_owned());
-    let cluster = Cluster::start(ClusterOptions { path, settings: settings(), ..crate::eventual_cluster() });
+    let cluster = Cluster::start(ClusterOptions {
+        path,
+        settings: settings(),
+        ..crate::eventual_cluster()
+    });
     let cluster = cluster.await.unwrap();
     let node = cluster.node(0).unwrap();
     fill(&node).await;
@@ -147,30 +194,56 @@ fn values(record: &Record, resolver: Resolver, now: u64) -> Vec<Bytes> {
         Payload::Value(value) => Some(value.clone()),
         Payload::Tombstone => None,
     };
-    siblings.into_iter().filter_map(|sibling| value(&sibling.payload)).collect()
+    siblings
+        .into_iter()
+        .filter_map(|sibling| value(&sibling.payload))
+        .collect()
 }
 
 async fn serves(directory: &Path, contents: &Contents) {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let path = Some(directory.to_owned());
     let listen = Some("127.0.0.1:0".to_owned());
-    let node = Node::open(Settings { path, listen, ..settings() }, env.clone()).await.unwrap();
+    let node = Node::open(
+        Settings {
+            path,
+            listen,
+            ..settings()
+        },
+        env.clone(),
+    )
+    .await
+    .unwrap();
     ringkeep_testing::joined(&node).await.unwrap();
     let topology = node.topology().unwrap();
     let (mut shown, mut nothing) = (0, 0);
     for (key, record) in &contents.records {
         let key = split_data_key(&bytes_of(key)).unwrap();
         let bucket_settings = topology.buckets.get(&key.bucket).unwrap();
-        let expected = values(&decode(&bytes_of(record)).unwrap(), bucket_settings.resolver, env.unix_ms());
+        let expected = values(
+            &decode(&bytes_of(record)).unwrap(),
+            bucket_settings.resolver,
+            env.unix_ms(),
+        );
         // The other members no longer exist, so read from this node alone.
-        let read = node.bucket(&bucket_settings.name).read(key.key.clone()).consistency(Consistency::One);
+        let read = node
+            .bucket(&bucket_settings.name)
+            .read(key.key.clone())
+            .consistency(Consistency::One);
         let found = read.await.unwrap();
-        let found: Vec<_> = found.siblings().iter().map(|value| value.bytes.clone()).collect();
+        let found: Vec<_> = found
+            .siblings()
+            .iter()
+            .map(|value| value.bytes.clone())
+            .collect();
         assert_eq!(found, expected, "{key:?}");
         shown += expected.len();
         nothing += usize::from(expected.is_empty());
     }
-    assert!(shown > 30 && nothing >= 3, "{shown} values, {nothing} keys without one");
+    assert!(
+        shown > 30 && nothing >= 3,
+        "{shown} values, {nothing} keys without one"
+    );
     assert_eq!(node.check_trees().unwrap(), Vec::<String>::new());
     node.close(None).await.unwrap();
 }
@@ -199,7 +272,10 @@ type Shown = BTreeMap<String, BTreeMap<String, Vec<(String, bool)>>>;
 async fn shown(node: &Node) -> Shown {
     let mut shown = Shown::new();
     for bucket in ["default", "carts", "sessions"] {
-        let (mut scan, mut keys) = (node.bucket(bucket).scan(ScanOptions::default()), BTreeMap::new());
+        let (mut scan, mut keys) = (
+            node.bucket(bucket).scan(ScanOptions::default()),
+            BTreeMap::new(),
+        );
         while let Some(item) = scan.next().await.unwrap() {
             let values = item.entry.siblings().iter();
             let values = values.map(|value| (hex(&value.bytes), value.expires.is_some()));
@@ -226,22 +302,42 @@ impl WallClock for Then {
 async fn back_up(directory: &Path) {
     let work = tempfile::tempdir().unwrap();
     let path = Some(work.path().join("node"));
-    let then = Then { began_ms: SystemClock.unix_ms() };
-    let env = Env::system(tokio::runtime::Handle::current()).unwrap().with_wall(Arc::new(then));
-    let node = Node::open(Settings { path, ..settings() }, env).await.unwrap();
+    let then = Then {
+        began_ms: SystemClock.unix_ms(),
+    };
+    let env = Env::system(tokio::runtime::Handle::current())
+        .unwrap()
+        .with_wall(Arc::new(then));
+    let node = Node::open(Settings { path, ..settings() }, env)
+        .await
+        .unwrap();
     fill(&node).await;
     change(&node).await;
-    node.backup(&directory.join("node"), &|_, _| {}).await.unwrap();
+    node.backup(&directory.join("node"), &|_, _| {})
+        .await
+        .unwrap();
     write_contents(directory, &shown(&node).await);
     node.close(None).await.unwrap();
 }
 
 /// Restores a backup into a new cluster of two nodes, and returns what readers see.
 async fn restored(backup: PathBuf) -> Shown {
-    let options = ClusterOptions { size: 2, settings: settings(), ..crate::eventual_cluster() };
+    let options = ClusterOptions {
+        size: 2,
+        settings: settings(),
+        ..crate::eventual_cluster()
+    };
     let cluster = Cluster::start(options).await.unwrap();
-    let restored = cluster.node(0).unwrap().restore(&[backup], &|_, _| {}).await.unwrap();
-    assert!(restored.buckets == 2 && restored.notes.is_empty(), "{restored:?}");
+    let restored = cluster
+        .node(0)
+        .unwrap()
+        .restore(&[backup], &|_, _| {})
+        .await
+        .unwrap();
+    assert!(
+        restored.buckets == 2 && restored.notes.is_empty(),
+        "{restored:?}"
+    );
     let shown = shown(&cluster.node(1).unwrap()).await;
     cluster.close().await.unwrap();
     shown
@@ -255,9 +351,20 @@ async fn a_backup_of_every_release_is_restored() {
     }
     for release in all(&own) {
         let contents: Shown = contents(&release);
-        assert!(contents["default"].len() == 21 && contents["carts"].len() == 6, "{contents:?}");
-        assert!(contents["carts"].values().any(|values| values.len() > 1), "no key has siblings");
+        assert!(
+            contents["default"].len() == 21 && contents["carts"].len() == 6,
+            "{contents:?}"
+        );
+        assert!(
+            contents["carts"].values().any(|values| values.len() > 1),
+            "no key has siblings"
+        );
         assert_eq!(contents["sessions"].len(), 1);
-        assert_eq!(restored(release.join("node")).await, contents, "{}", release.display());
+        assert_eq!(
+            restored(release.join("node")).await,
+            contents,
+            "{}",
+            release.display()
+        );
     }
 }

@@ -6,10 +6,17 @@ use crate::TIMEOUT;
 use ringkeep::{Env, Store, StoreSettings, Variables};
 
 async fn open(path: &Path, variables: &[(&str, &str)]) -> Store {
-    let always = [("RINGKEEP_TIMEOUT_MS", "60000"), ("RINGKEEP_SECRET", "0123456789abcdef0123456789abcdef")];
+    let always = [
+        ("RINGKEEP_TIMEOUT_MS", "60000"),
+        ("RINGKEEP_SECRET", "0123456789abcdef0123456789abcdef"),
+    ];
     let variables = Variables::new(always.iter().chain(variables).copied());
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let store = StoreSettings::new(Some(path), &variables).unwrap().open(env).await.unwrap();
+    let store = StoreSettings::new(Some(path), &variables)
+        .unwrap()
+        .open(env)
+        .await
+        .unwrap();
     store.ready(Some(TIMEOUT)).await.unwrap();
     store
 }
@@ -23,9 +30,16 @@ async fn the_variables_decide_between_a_shared_node_a_member_and_a_client() {
     let address = first.status().await.unwrap().members[0].address.clone();
     let worker = open(&path("first"), &[]).await;
     let member = open(&path("member"), &[listen, ("RINGKEEP_SEEDS", &address)]).await;
-    let client = open(&path("client"), &[("RINGKEEP_CONNECT", &format!("ringkeep://{address}"))]).await;
+    let client = open(
+        &path("client"),
+        &[("RINGKEEP_CONNECT", &format!("ringkeep://{address}"))],
+    )
+    .await;
     for (store, count) in [&first, &worker, &member, &client].into_iter().zip(1..) {
-        assert_eq!(store.default_bucket().incr("visits", 1).await.unwrap(), count);
+        assert_eq!(
+            store.default_bucket().incr("visits", 1).await.unwrap(),
+            count
+        );
     }
     assert_eq!(member.status().await.unwrap().members.len(), 2);
     assert!(!path("client").exists());

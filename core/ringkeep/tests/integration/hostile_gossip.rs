@@ -13,14 +13,17 @@ use ringkeep_testing::{Cluster, Logged, stranger};
 use ringkeep_wire::control::{self, Kind, proto};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
-    Connection, Expiry, GcRequest, Hello, Ingest, Limits, PageRequest, Request, Response, Role, Route,
-    ScanPageRequest, Shipment, ShippedBatch, TcpTransport,
+    Connection, Expiry, GcRequest, Hello, Ingest, Limits, PageRequest, Request, Response, Role,
+    Route, ScanPageRequest, Shipment, ShippedBatch, TcpTransport,
 };
 
 const CENTURY_MS: u64 = 100 * 365 * 86_400_000;
 
 fn counted(node: &Node, what: &str) -> f64 {
-    node.metrics().get(&format!("refused_{what}")).copied().unwrap_or_default()
+    node.metrics()
+        .get(&format!("refused_{what}"))
+        .copied()
+        .unwrap_or_default()
 }
 
 /// A hostile peer that speaks the protocol.
@@ -33,14 +36,30 @@ struct Liar {
 impl Liar {
     fn hello(node: &Node) -> Hello {
         // The third member was killed. The peer pretends to be a later start of it.
-        let id = node.topology().unwrap().members.get(&NodeNumber(3)).unwrap().id.clone();
-        Hello { id, number: Some(NodeNumber(3)), start: 2, ..stranger::hello(node).unwrap() }
+        let id = node
+            .topology()
+            .unwrap()
+            .members
+            .get(&NodeNumber(3))
+            .unwrap()
+            .id
+            .clone();
+        Hello {
+            id,
+            number: Some(NodeNumber(3)),
+            start: 2,
+            ..stranger::hello(node).unwrap()
+        }
     }
 
     async fn dial(env: &Env, node: &Node, hello: Hello) -> ringkeep::Result<Self> {
         let transport = TcpTransport::new(env, Limits::default());
         let dialed = stranger::dial(env, &transport, node, hello.clone()).await;
-        dialed.map(|connection| Self { env: env.clone(), hello, connection })
+        dialed.map(|connection| Self {
+            env: env.clone(),
+            hello,
+            connection,
+        })
     }
 
     /// Gossip as n3 would send it after its second start, except for `change`.
@@ -53,15 +72,22 @@ impl Liar {
             ..proto::State::default()
         };
         let cluster = Bytes::copy_from_slice(&self.hello.cluster.unwrap().0);
-        let mut gossip = proto::Gossip { cluster, self_: Some(own), digests: Vec::new() };
+        let mut gossip = proto::Gossip {
+            cluster,
+            self_: Some(own),
+            digests: Vec::new(),
+        };
         change(&mut gossip);
         Kind::Gossip(gossip)
     }
 
     async fn tell(&self, kind: Kind) -> Kind {
         let deadline = self.env.deadline(TIMEOUT);
-        let response =
-            self.connection.call(&Request::Control(control::encode(kind)), deadline).await.unwrap();
+        let response = self
+            .connection
+            .call(&Request::Control(control::encode(kind)), deadline)
+            .await
+            .unwrap();
         match response {
             Response::Control(bytes) => control::decode(&bytes).unwrap(),
             Response::Failed(error) => Kind::Error((&error).into()),
@@ -73,8 +99,18 @@ impl Liar {
     async fn clock(&self, node: &Node) -> Time {
         let (key, topology) = (Bytes::from_static(b"k"), node.topology().unwrap());
         let route = route_of(&topology, topology.epoch, &key);
-        let read = Request::Read { route, key, need: RequestedLevel::Count(1), timeout_ms: 5_000 };
-        match self.connection.call(&read, self.env.deadline(TIMEOUT)).await.unwrap() {
+        let read = Request::Read {
+            route,
+            key,
+            need: RequestedLevel::Count(1),
+            timeout_ms: 5_000,
+        };
+        match self
+            .connection
+            .call(&read, self.env.deadline(TIMEOUT))
+            .await
+            .unwrap()
+        {
             Response::Record { now, .. } => now,
             other => panic!("{other:?}"),
         }
@@ -83,10 +119,21 @@ impl Liar {
 
 async fn three() -> (Cluster, Env, Node) {
     let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
-    cluster.node(0).unwrap().default_bucket().put("k", "v").w(3).await.unwrap();
+    cluster
+        .node(0)
+        .unwrap()
+        .default_bucket()
+        .put("k", "v")
+        .w(3)
+        .await
+        .unwrap();
     let node = cluster.node(0).unwrap();
     cluster.kill(2).await.unwrap();
-    (cluster, Env::system(tokio::runtime::Handle::current()).unwrap(), node)
+    (
+        cluster,
+        Env::system(tokio::runtime::Handle::current()).unwrap(),
+        node,
+    )
 }
 
 fn first(gossip: &mut proto::Gossip) -> &mut proto::State {
@@ -99,7 +146,10 @@ async fn gossip_that_cannot_be_true_is_refused_and_changes_nothing() {
     let liar = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
     let states = async |node: &Node| {
         let members = node.status().await.unwrap().members;
-        members.into_iter().map(|member| (member.number, member.address)).collect::<Vec<_>>()
+        members
+            .into_iter()
+            .map(|member| (member.number, member.address))
+            .collect::<Vec<_>>()
     };
     let before = (states(&node).await, node.topology().unwrap().epoch);
     // Members may mention a new member before the topology that names it arrives, so count from here.
@@ -113,33 +163,74 @@ async fn gossip_that_cannot_be_true_is_refused_and_changes_nothing() {
         liar.gossip(|gossip| first(gossip).suspects = (0..5_000).collect()),
     ];
     for lie in refused {
-        let Kind::Error(failure) = liar.tell(lie).await else { panic!("not refused") };
-        assert_eq!(failure.code, ErrorKind::InvalidArgument.code(), "{}", failure.message);
+        let Kind::Error(failure) = liar.tell(lie).await else {
+            panic!("not refused")
+        };
+        assert_eq!(
+            failure.code,
+            ErrorKind::InvalidArgument.code(),
+            "{}",
+            failure.message
+        );
     }
     // False claims about other members are skipped. The exchange continues.
     let taken = [
         liar.gossip(|gossip| {
-            gossip.digests = vec![proto::Digest { number: 2, start: 1_000, heartbeat: 9, version: 9 }];
+            gossip.digests = vec![proto::Digest {
+                number: 2,
+                start: 1_000,
+                heartbeat: 9,
+                version: 9,
+            }];
         }),
         liar.gossip(|gossip| {
-            gossip.digests = vec![proto::Digest { number: 77, start: 1, heartbeat: 9, version: 9 }];
+            gossip.digests = vec![proto::Digest {
+                number: 77,
+                start: 1,
+                heartbeat: 9,
+                version: 9,
+            }];
         }),
         liar.gossip(|gossip| {
-            gossip.digests = vec![proto::Digest { number: 2, start: 1, heartbeat: u64::MAX, version: 9 }];
+            gossip.digests = vec![proto::Digest {
+                number: 2,
+                start: 1,
+                heartbeat: u64::MAX,
+                version: 9,
+            }];
         }),
     ];
     for lie in taken {
-        let Kind::GossipReply(reply) = liar.tell(lie).await else { panic!("no answer") };
+        let Kind::GossipReply(reply) = liar.tell(lie).await else {
+            panic!("no answer")
+        };
         assert_eq!(reply.wanted, Vec::<u32>::new());
     }
-    let counts = ["foreign_cluster", "impostor", "stranger", "forged_start", "unsound"]
-        .map(|what| counted(&node, &format!("gossip_{what}")));
+    let counts = [
+        "foreign_cluster",
+        "impostor",
+        "stranger",
+        "forged_start",
+        "unsound",
+    ]
+    .map(|what| counted(&node, &format!("gossip_{what}")));
     assert_eq!(counts, [1.0, 2.0, early + 1.0, 1.0, 1.0]);
-    assert_eq!((states(&node).await, node.topology().unwrap().epoch), before);
+    assert_eq!(
+        (states(&node).await, node.topology().unwrap().epoch),
+        before
+    );
     // A connection that identifies no member cannot speak for one.
-    let nobody = Hello { role: Role::Joiner, id: "nobody".to_owned(), number: None, ..Liar::hello(&node) };
+    let nobody = Hello {
+        role: Role::Joiner,
+        id: "nobody".to_owned(),
+        number: None,
+        ..Liar::hello(&node)
+    };
     let nobody = Liar::dial(&env, &node, nobody).await.unwrap();
-    assert!(matches!(nobody.tell(nobody.gossip(|_| {})).await, Kind::Error(_)));
+    assert!(matches!(
+        nobody.tell(nobody.gossip(|_| {})).await,
+        Kind::Error(_)
+    ));
     cluster.close().await.unwrap();
 }
 
@@ -147,9 +238,14 @@ async fn gossip_that_cannot_be_true_is_refused_and_changes_nothing() {
 async fn status_shows_the_release_that_each_member_runs() {
     let (cluster, env, node) = three().await;
     let other = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    other.tell(other.gossip(|gossip| "9.9.9".clone_into(&mut first(gossip).release))).await;
+    other
+        .tell(other.gossip(|gossip| "9.9.9".clone_into(&mut first(gossip).release)))
+        .await;
     let members = node.status().await.unwrap().members;
-    let releases: Vec<_> = members.iter().map(|member| member.version.as_str()).collect();
+    let releases: Vec<_> = members
+        .iter()
+        .map(|member| member.version.as_str())
+        .collect();
     assert_eq!(releases, [RELEASE, RELEASE, "9.9.9"]);
     cluster.close().await.unwrap();
 }
@@ -161,11 +257,17 @@ async fn gossip_with_an_unknown_epoch_or_a_clock_far_ahead_is_ignored() {
     let before = liar.clock(&node).await;
     let epoch = node.topology().unwrap().epoch;
     liar.tell(liar.gossip(|gossip| {
-        first(gossip).epoch = Some(proto::Epoch { era: 0, number: 1 << 40 });
+        first(gossip).epoch = Some(proto::Epoch {
+            era: 0,
+            number: 1 << 40,
+        });
         first(gossip).now = Time::from_unix_ms(before.unix_ms() + CENTURY_MS).0;
     }))
     .await;
-    until(&env, "the epoch is rejected", || counted(&node, "gossip_epoch") == 1.0).await;
+    until(&env, "the epoch is rejected", || {
+        counted(&node, "gossip_epoch") == 1.0
+    })
+    .await;
     assert_eq!(node.topology().unwrap().epoch, epoch);
     assert_eq!(counted(&node, "clock_ahead"), 1.0);
     assert!(liar.clock(&node).await.unix_ms() < before.unix_ms() + 60_000);
@@ -176,18 +278,41 @@ async fn gossip_with_an_unknown_epoch_or_a_clock_far_ahead_is_ignored() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hello_of_an_earlier_or_impossible_start_is_turned_away() {
     let (cluster, env, node) = three().await;
-    let hello =
-        |start| Hello { role: Role::Member, number: Some(NodeNumber(2)), start, ..Liar::hello(&node) };
-    let lies =
-        [("hello_old_start", hello(0)), ("hello_clone", hello(1)), ("hello_forged_start", hello(1 << 40))];
+    let hello = |start| Hello {
+        role: Role::Member,
+        number: Some(NodeNumber(2)),
+        start,
+        ..Liar::hello(&node)
+    };
+    let lies = [
+        ("hello_old_start", hello(0)),
+        ("hello_clone", hello(1)),
+        ("hello_forged_start", hello(1 << 40)),
+    ];
     for (what, hello) in lies {
-        let Err(error) = Liar::dial(&env, &node, hello).await else { panic!("{what}: accepted") };
-        assert_eq!((error.kind(), counted(&node, what)), (ErrorKind::Locked, 1.0), "{what}: {error}");
+        let Err(error) = Liar::dial(&env, &node, hello).await else {
+            panic!("{what}: accepted")
+        };
+        assert_eq!(
+            (error.kind(), counted(&node, what)),
+            (ErrorKind::Locked, 1.0),
+            "{what}: {error}"
+        );
     }
     // Other members and clients cannot claim n2's number either. That would lock out the real n2.
-    for (what, role) in [("hello_foreign_number", Role::Member), ("hello_client_number", Role::Client)] {
-        let hello = Hello { role, id: "somebody".to_owned(), ..hello(1_000) };
-        assert!(Liar::dial(&env, &node, hello).await.is_err(), "{what}: accepted");
+    for (what, role) in [
+        ("hello_foreign_number", Role::Member),
+        ("hello_client_number", Role::Client),
+    ] {
+        let hello = Hello {
+            role,
+            id: "somebody".to_owned(),
+            ..hello(1_000)
+        };
+        assert!(
+            Liar::dial(&env, &node, hello).await.is_err(),
+            "{what}: accepted"
+        );
         assert_eq!(counted(&node, what), 1.0, "{what}");
     }
     // The real members are still accepted.
@@ -202,30 +327,57 @@ async fn a_hello_of_an_earlier_or_impossible_start_is_turned_away() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_of_another_cluster_is_turned_away_and_changes_nothing() {
     let (cluster, env, node) = three().await;
-    let before = (node.status().await.unwrap().members.len(), node.topology().unwrap().epoch);
+    let before = (
+        node.status().await.unwrap().members.len(),
+        node.topology().unwrap().epoch,
+    );
     let directory = tempfile::tempdir().unwrap();
-    let settings = Settings { path: Some(directory.path().to_owned()), ..crate::eventual() };
+    let settings = Settings {
+        path: Some(directory.path().to_owned()),
+        ..crate::eventual()
+    };
     let listen = Some("127.0.0.1:0".to_owned());
-    let alone = Settings { listen: listen.clone(), create: true, ..settings.clone() };
+    let alone = Settings {
+        listen: listen.clone(),
+        create: true,
+        ..settings.clone()
+    };
     let founder = Node::open(alone, env.clone()).await.unwrap();
     founder.default_bucket().put("k", "theirs").await.unwrap();
     founder.close(None).await.unwrap();
     // Its operator now gives it the seeds of the wrong cluster.
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let seeds = vec![node.address().unwrap().to_owned()];
-    let seeded = Settings { listen: listen.clone(), seeds, ..settings.clone() };
+    let seeded = Settings {
+        listen: listen.clone(),
+        seeds,
+        ..settings.clone()
+    };
     let refused = Node::open(seeded, env.clone()).await.unwrap_err();
     assert!(refused.message().contains("another cluster"), "{refused}");
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let foreign = Node::open(Settings { listen, ..settings }, env.clone()).await.unwrap();
-    assert_eq!(foreign.default_bucket().get("k").await.unwrap().unwrap(), "theirs");
+    let foreign = Node::open(Settings { listen, ..settings }, env.clone())
+        .await
+        .unwrap();
+    assert_eq!(
+        foreign.default_bucket().get("k").await.unwrap().unwrap(),
+        "theirs"
+    );
     assert_eq!(foreign.status().await.unwrap().members.len(), 1);
     let hello = stranger::hello(&foreign).unwrap();
-    let Err(error) = Liar::dial(&env, &node, hello).await else { panic!("the node accepted the peer") };
+    let Err(error) = Liar::dial(&env, &node, hello).await else {
+        panic!("the node accepted the peer")
+    };
     assert_eq!(error.kind(), ErrorKind::InvalidArgument);
     assert!(error.message().contains("belongs to cluster"), "{error}");
     assert!(counted(&node, "hello_foreign_cluster") >= 1.0);
-    assert_eq!((node.status().await.unwrap().members.len(), node.topology().unwrap().epoch), before);
+    assert_eq!(
+        (
+            node.status().await.unwrap().members.len(),
+            node.topology().unwrap().epoch
+        ),
+        before
+    );
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
     foreign.close(None).await.unwrap();
     cluster.close().await.unwrap();
@@ -235,17 +387,33 @@ async fn a_node_of_another_cluster_is_turned_away_and_changes_nothing() {
 fn route_of(topology: &Topology, epoch: Epoch, key: &[u8]) -> Route {
     let bucket = BucketId(0);
     let partition = topology.partition_of(bucket, key);
-    Route { bucket, partition, epoch, sloppy: false, trace: TraceId(0) }
+    Route {
+        bucket,
+        partition,
+        epoch,
+        sloppy: false,
+        trace: TraceId(0),
+    }
 }
 
 /// Requests for a key under an epoch: those that clients send, and those that members send.
 fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2] {
     let (key, none) = (Bytes::from_static(b"k"), Bytes::new());
     let route = route_of(topology, epoch, &key);
-    let Route { bucket, partition, trace, .. } = route;
+    let Route {
+        bucket,
+        partition,
+        trace,
+        ..
+    } = route;
     let (need, timeout_ms) = (RequestedLevel::Count(1), 5_000);
     let of_clients = vec![
-        Request::Read { route, key: key.clone(), need, timeout_ms },
+        Request::Read {
+            route,
+            key: key.clone(),
+            need,
+            timeout_ms,
+        },
         Request::Write {
             route,
             key: key.clone(),
@@ -274,12 +442,28 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
     ];
     let record = stranger::record(1, none.clone());
     let owners = vec![NodeNumber(1)];
-    let batch = Ingest { route, captured: now, records: vec![(key.clone(), record.clone())] };
-    let shipped = ShippedBatch { owners, batch: batch.clone() };
+    let batch = Ingest {
+        route,
+        captured: now,
+        records: vec![(key.clone(), record.clone())],
+    };
+    let shipped = ShippedBatch {
+        owners,
+        batch: batch.clone(),
+    };
     let of_members = vec![
-        Request::Fetch { route, key: key.clone(), full: true },
+        Request::Fetch {
+            route,
+            key: key.clone(),
+            full: true,
+        },
         Request::Ingest(batch),
-        Request::Apply { route, key, captured: now, record },
+        Request::Apply {
+            route,
+            key,
+            captured: now,
+            record,
+        },
         Request::Page(PageRequest {
             epoch,
             trace,
@@ -312,13 +496,26 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
 async fn every_request_with_an_old_epoch_gets_the_new_one() {
     let (cluster, env, node) = three().await;
     let member = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    let client = Hello { role: Role::Client, number: None, ..Liar::hello(&node) };
+    let client = Hello {
+        role: Role::Client,
+        number: None,
+        ..Liar::hello(&node)
+    };
     let client = Liar::dial(&env, &node, client).await.unwrap();
     let (now, topology) = (client.clock(&node).await, node.topology().unwrap());
-    for (from, requests) in [client, member].into_iter().zip(asked_under(Epoch::default(), &topology, now)) {
+    for (from, requests) in
+        [client, member]
+            .into_iter()
+            .zip(asked_under(Epoch::default(), &topology, now))
+    {
         for request in requests {
-            let answer = from.connection.call(&request, env.deadline(TIMEOUT)).await.unwrap();
-            let is_stale = matches!(answer, Response::StaleEpoch { epoch } if epoch == topology.epoch);
+            let answer = from
+                .connection
+                .call(&request, env.deadline(TIMEOUT))
+                .await
+                .unwrap();
+            let is_stale =
+                matches!(answer, Response::StaleEpoch { epoch } if epoch == topology.epoch);
             assert!(is_stale, "{:?}: {answer:?}", request.kind());
         }
     }
@@ -329,18 +526,38 @@ async fn every_request_with_an_old_epoch_gets_the_new_one() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_member_without_a_number_has_no_rights_of_members() {
     let (cluster, env, node) = three().await;
-    let hello = Hello { role: Role::Joiner, number: None, ..Liar::hello(&node) };
+    let hello = Hello {
+        role: Role::Joiner,
+        number: None,
+        ..Liar::hello(&node)
+    };
     node.remove(&hello.id, true).await.unwrap();
     let removed = Liar::dial(&env, &node, hello).await.unwrap();
     let topology = node.topology().unwrap();
     let [_, requests] = asked_under(topology.epoch, &topology, Time::from_unix_ms(env.unix_ms()));
     for request in requests {
-        let answer = removed.connection.call(&request, env.deadline(TIMEOUT)).await.unwrap();
+        let answer = removed
+            .connection
+            .call(&request, env.deadline(TIMEOUT))
+            .await
+            .unwrap();
         let error = answer.into_result().unwrap_err();
-        assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{:?}: {error}", request.kind());
+        assert_eq!(
+            error.kind(),
+            ErrorKind::InvalidArgument,
+            "{:?}: {error}",
+            request.kind()
+        );
     }
-    let Kind::Error(failure) = removed.tell(removed.gossip(|_| {})).await else { panic!("not refused") };
-    assert_eq!(failure.code, ErrorKind::Unauthorized.code(), "{}", failure.message);
+    let Kind::Error(failure) = removed.tell(removed.gossip(|_| {})).await else {
+        panic!("not refused")
+    };
+    assert_eq!(
+        failure.code,
+        ErrorKind::Unauthorized.code(),
+        "{}",
+        failure.message
+    );
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
     cluster.close().await.unwrap();
 }
@@ -348,35 +565,101 @@ async fn a_removed_member_without_a_number_has_no_rights_of_members() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_write_from_a_clock_a_century_ahead_is_refused() {
     let (cluster, env, node) = three().await;
-    let client = Hello { role: Role::Client, number: None, ..Liar::hello(&node) };
+    let client = Hello {
+        role: Role::Client,
+        number: None,
+        ..Liar::hello(&node)
+    };
     let client = Liar::dial(&env, &node, client).await.unwrap();
     let (now, topology) = (client.clock(&node).await, node.topology().unwrap());
-    let [requests, _] =
-        asked_under(Epoch::default(), &topology, Time::from_unix_ms(now.unix_ms() + CENTURY_MS));
+    let [requests, _] = asked_under(
+        Epoch::default(),
+        &topology,
+        Time::from_unix_ms(now.unix_ms() + CENTURY_MS),
+    );
     let ahead = requests.into_iter().find_map(|request| match request {
-        Request::Write { route, key, change, expires, context, need, floor, timeout_ms } => {
-            let route = Route { epoch: topology.epoch, ..route };
-            Some(Request::Write { route, key, change, expires, context, need, floor, timeout_ms })
+        Request::Write {
+            route,
+            key,
+            change,
+            expires,
+            context,
+            need,
+            floor,
+            timeout_ms,
+        } => {
+            let route = Route {
+                epoch: topology.epoch,
+                ..route
+            };
+            Some(Request::Write {
+                route,
+                key,
+                change,
+                expires,
+                context,
+                need,
+                floor,
+                timeout_ms,
+            })
         }
         _ => None,
     });
-    let answer = client.connection.call(&ahead.unwrap(), env.deadline(TIMEOUT)).await.unwrap();
+    let answer = client
+        .connection
+        .call(&ahead.unwrap(), env.deadline(TIMEOUT))
+        .await
+        .unwrap();
     let error = answer.into_result().unwrap_err();
-    assert!(error.kind() == ErrorKind::ClockSkew && !error.maybe_applied(), "{error}");
+    assert!(
+        error.kind() == ErrorKind::ClockSkew && !error.maybe_applied(),
+        "{error}"
+    );
     // If a context with a clock in the year 2126 were accepted, the key could never be written again.
-    let actor = Actor { node: NodeNumber(2), copy: CopyNumber(1) };
+    let actor = Actor {
+        node: NodeNumber(2),
+        copy: CopyNumber(1),
+    };
     let mut seen = Clock::new();
-    seen.observe(Dot { time: Time::from_unix_ms(now.unix_ms() + CENTURY_MS), actor });
+    seen.observe(Dot {
+        time: Time::from_unix_ms(now.unix_ms() + CENTURY_MS),
+        actor,
+    });
     let [requests, _] = asked_under(topology.epoch, &topology, now);
     let seen = requests.into_iter().find_map(|request| match request {
-        Request::Write { route, key, change, expires, need, floor, timeout_ms, .. } => {
+        Request::Write {
+            route,
+            key,
+            change,
+            expires,
+            need,
+            floor,
+            timeout_ms,
+            ..
+        } => {
             let context = Some(seen.encode());
-            Some(Request::Write { route, key, change, expires, context, need, floor, timeout_ms })
+            Some(Request::Write {
+                route,
+                key,
+                change,
+                expires,
+                context,
+                need,
+                floor,
+                timeout_ms,
+            })
         }
         _ => None,
     });
-    let answer = client.connection.call(&seen.unwrap(), env.deadline(TIMEOUT)).await.unwrap();
-    assert_eq!(answer.into_result().unwrap_err().kind(), ErrorKind::ClockSkew);
+    let answer = client
+        .connection
+        .call(&seen.unwrap(), env.deadline(TIMEOUT))
+        .await
+        .unwrap();
+    assert_eq!(
+        answer.into_result().unwrap_err().kind(),
+        ErrorKind::ClockSkew
+    );
     assert!(counted(&node, "write_clock") >= 2.0);
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
     cluster.close().await.unwrap();
@@ -390,19 +673,38 @@ async fn a_record_from_a_clock_a_century_ahead_does_not_change_other_clocks() {
     let key = Bytes::from_static(b"k");
     let route = route_of(&topology, topology.epoch, &key);
     let record = stranger::record_at(now.unix_ms() + CENTURY_MS, Bytes::from_static(b"of 2126"));
-    let apply = Request::Apply { route, key, captured: now, record };
-    let answer = member.connection.call(&apply, env.deadline(TIMEOUT)).await.unwrap();
+    let apply = Request::Apply {
+        route,
+        key,
+        captured: now,
+        record,
+    };
+    let answer = member
+        .connection
+        .call(&apply, env.deadline(TIMEOUT))
+        .await
+        .unwrap();
     assert!(matches!(answer, Response::Applied { .. }), "{answer:?}");
     assert_eq!(counted(&node, "record_clock"), 1.0);
     assert!(member.clock(&node).await.unix_ms() < now.unix_ms() + 60_000);
     // Later writes of the key are visible, and other keys are not affected.
     node.default_bucket().put("k", "w").w(2).await.unwrap();
-    assert_eq!(node.default_bucket().get("k").r(2).await.unwrap().unwrap(), "w");
+    assert_eq!(
+        node.default_bucket().get("k").r(2).await.unwrap().unwrap(),
+        "w"
+    );
     node.default_bucket().put("other", "v").w(2).await.unwrap();
     let found = node.default_bucket().explain("other").await.unwrap();
-    let times: Vec<u64> =
-        found.replicas.iter().filter_map(|of| of.record.as_ref()).map(|of| of.time_ms).collect();
-    assert!(!times.is_empty() && times.iter().all(|time| *time < now.unix_ms() + 60_000), "{times:?}");
+    let times: Vec<u64> = found
+        .replicas
+        .iter()
+        .filter_map(|of| of.record.as_ref())
+        .map(|of| of.time_ms)
+        .collect();
+    assert!(
+        !times.is_empty() && times.iter().all(|time| *time < now.unix_ms() + 60_000),
+        "{times:?}"
+    );
     cluster.close().await.unwrap();
 }
 
@@ -410,20 +712,43 @@ async fn a_record_from_a_clock_a_century_ahead_does_not_change_other_clocks() {
 async fn an_unrelated_change_aborts_no_read_and_no_write_of_the_epoch_before() {
     let (cluster, env, node) = three().await;
     let member = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    let client = Hello { role: Role::Client, number: None, ..Liar::hello(&node) };
+    let client = Hello {
+        role: Role::Client,
+        number: None,
+        ..Liar::hello(&node)
+    };
     let client = Liar::dial(&env, &node, client).await.unwrap();
     let (now, before) = (client.clock(&node).await, node.topology().unwrap());
-    node.create_bucket(BucketSettings::eventual("other", Replicas::Count(3))).await.unwrap();
+    node.create_bucket(BucketSettings::eventual("other", Replicas::Count(3)))
+        .await
+        .unwrap();
     assert!(node.topology().unwrap().epoch > before.epoch);
-    for (from, requests) in [client, member].into_iter().zip(asked_under(before.epoch, &before, now)) {
+    for (from, requests) in
+        [client, member]
+            .into_iter()
+            .zip(asked_under(before.epoch, &before, now))
+    {
         // Garbage collection is the exception: it needs one epoch throughout, and starts again.
-        for request in requests.iter().filter(|request| !matches!(request, Request::Collect { .. })) {
-            let answer = from.connection.call(request, env.deadline(TIMEOUT)).await.unwrap();
-            let stale = matches!(answer, Response::StaleEpoch { .. } | Response::NotOwner { .. });
+        for request in requests
+            .iter()
+            .filter(|request| !matches!(request, Request::Collect { .. }))
+        {
+            let answer = from
+                .connection
+                .call(request, env.deadline(TIMEOUT))
+                .await
+                .unwrap();
+            let stale = matches!(
+                answer,
+                Response::StaleEpoch { .. } | Response::NotOwner { .. }
+            );
             assert!(!stale, "{:?}: {answer:?}", request.kind());
         }
     }
-    assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "late");
+    assert_eq!(
+        node.default_bucket().get("k").await.unwrap().unwrap(),
+        "late"
+    );
     cluster.close().await.unwrap();
 }
 
@@ -432,14 +757,31 @@ async fn requests_with_an_unknown_epoch_are_checked_only_once() {
     let (cluster, env, node) = three().await;
     let member = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
     let (now, topology) = (member.clock(&node).await, node.topology().unwrap());
-    let [_, requests] = asked_under(Epoch { era: 0, number: 1 << 40 }, &topology, now);
+    let [_, requests] = asked_under(
+        Epoch {
+            era: 0,
+            number: 1 << 40,
+        },
+        &topology,
+        now,
+    );
     let began = env.now();
     for request in &requests {
-        member.connection.call(request, env.deadline(TIMEOUT)).await.unwrap();
+        member
+            .connection
+            .call(request, env.deadline(TIMEOUT))
+            .await
+            .unwrap();
     }
     // The node checks such an epoch again after a second.
-    let (checks, seconds) = (counted(&node, "request_epoch"), began.elapsed().as_secs_f64());
-    assert!((1.0..3.0 + seconds).contains(&checks), "{checks} checks in {seconds} s");
+    let (checks, seconds) = (
+        counted(&node, "request_epoch"),
+        began.elapsed().as_secs_f64(),
+    );
+    assert!(
+        (1.0..3.0 + seconds).contains(&checks),
+        "{checks} checks in {seconds} s"
+    );
     assert_eq!(node.topology().unwrap().epoch, topology.epoch);
     cluster.close().await.unwrap();
 }
@@ -451,13 +793,31 @@ async fn a_record_shipped_for_an_unknown_member_is_not_confirmed() {
     let (now, topology) = (member.clock(&node).await, node.topology().unwrap());
     let key = Bytes::from_static(b"k");
     let route = route_of(&topology, topology.epoch, &key);
-    let (owners, record) = (vec![NodeNumber(99)], stranger::record(1, Bytes::from_static(b"foreign")));
-    let shipped =
-        ShippedBatch { owners, batch: Ingest { route, captured: now, records: vec![(key, record)] } };
+    let (owners, record) = (
+        vec![NodeNumber(99)],
+        stranger::record(1, Bytes::from_static(b"foreign")),
+    );
+    let shipped = ShippedBatch {
+        owners,
+        batch: Ingest {
+            route,
+            captured: now,
+            records: vec![(key, record)],
+        },
+    };
     let ship = Request::Ship(Shipment::pack(&[shipped]).unwrap());
-    let answer = member.connection.call(&ship, env.deadline(TIMEOUT)).await.unwrap();
-    let Response::Shipped { confirmed, .. } = answer else { panic!("{answer:?}") };
-    assert_eq!((confirmed, counted(&node, "unknown_member")), (vec![0], 1.0));
+    let answer = member
+        .connection
+        .call(&ship, env.deadline(TIMEOUT))
+        .await
+        .unwrap();
+    let Response::Shipped { confirmed, .. } = answer else {
+        panic!("{answer:?}")
+    };
+    assert_eq!(
+        (confirmed, counted(&node, "unknown_member")),
+        (vec![0], 1.0)
+    );
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
     cluster.close().await.unwrap();
 }
@@ -468,11 +828,14 @@ async fn refused_gossip_is_logged_with_its_reason() {
     let logged = Logged::here();
     let (cluster, env, node) = three().await;
     let liar = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    liar.tell(liar.gossip(|gossip| gossip.cluster = Bytes::from_static(&[9; 16]))).await;
+    liar.tell(liar.gossip(|gossip| gossip.cluster = Bytes::from_static(&[9; 16])))
+        .await;
     let lines = logged.with("gossip_foreign_cluster");
     assert_eq!(lines.len(), 1, "{lines:?}");
     assert!(
-        lines[0].contains("refused") && lines[0].contains("reason=\"") && lines[0].contains("count=1"),
+        lines[0].contains("refused")
+            && lines[0].contains("reason=\"")
+            && lines[0].contains("count=1"),
         "{lines:?}"
     );
     cluster.close().await.unwrap();
@@ -481,7 +844,12 @@ async fn refused_gossip_is_logged_with_its_reason() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_running_member_cannot_be_replaced() {
     let (cluster, env, node) = three().await;
-    let joiner = Hello { role: Role::Joiner, id: "nobody".to_owned(), number: None, ..Liar::hello(&node) };
+    let joiner = Hello {
+        role: Role::Joiner,
+        id: "nobody".to_owned(),
+        number: None,
+        ..Liar::hello(&node)
+    };
     let joiner = Liar::dial(&env, &node, joiner).await.unwrap();
     let live = cluster.node(1).unwrap().id();
     let member = proto::Member {
@@ -497,9 +865,13 @@ async fn a_running_member_cannot_be_replaced() {
         replace: live,
         under_name: false,
     };
-    let Kind::Error(failure) = joiner.tell(Kind::Join(join)).await else { panic!("the member can join") };
+    let Kind::Error(failure) = joiner.tell(Kind::Join(join)).await else {
+        panic!("the member can join")
+    };
     assert!(
-        failure.message.contains("is running: only a node that is down can be replaced"),
+        failure
+            .message
+            .contains("is running: only a node that is down can be replaced"),
         "{}",
         failure.message
     );

@@ -16,7 +16,14 @@ const KEYS: u32 = 64;
 
 async fn three() -> Cluster {
     let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
-    cluster.node(0).unwrap().default_bucket().put("first", "write").w(3).await.unwrap();
+    cluster
+        .node(0)
+        .unwrap()
+        .default_bucket()
+        .put("first", "write")
+        .w(3)
+        .await
+        .unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     cluster
 }
@@ -37,10 +44,20 @@ async fn detail_with(job: &Job, text: &str) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_repair_compares_at_every_member_and_ends_whole() {
     let cluster = three().await;
-    let compared =
-        |index: usize| cluster.node(index).unwrap().metrics().get("anti_entropy_bytes").copied().unwrap();
+    let compared = |index: usize| {
+        cluster
+            .node(index)
+            .unwrap()
+            .metrics()
+            .get("anti_entropy_bytes")
+            .copied()
+            .unwrap()
+    };
     let before: Vec<f64> = (0..3).map(compared).collect();
-    for store in [cluster.node(1).unwrap().store().clone(), cluster.client().await.unwrap().store().clone()] {
+    for store in [
+        cluster.node(1).unwrap().store().clone(),
+        cluster.client().await.unwrap().store().clone(),
+    ] {
         let job = store.repair(None).await.unwrap();
         assert_eq!(job.report().kind, "repair");
         job.wait(Some(TIMEOUT)).await.unwrap();
@@ -63,9 +80,19 @@ async fn a_short_operation_has_ended_when_its_job_is_returned() {
     let client = cluster.client().await.unwrap();
     for (store, name) in [(node.store(), "one"), (client.store(), "two")] {
         let bucket_settings = BucketSettings::named(name, Replicas::Count(3));
-        let job = store.start_job(AdminOperation::CreateBucket(bucket_settings)).await.unwrap();
-        assert!(matches!(job.report().outcome, Some(Ok(()))), "{:?}", job.report());
-        assert!(store.topology().unwrap().bucket_named(name).is_some(), "the store knows the bucket at once");
+        let job = store
+            .start_job(AdminOperation::CreateBucket(bucket_settings))
+            .await
+            .unwrap();
+        assert!(
+            matches!(job.report().outcome, Some(Ok(()))),
+            "{:?}",
+            job.report()
+        );
+        assert!(
+            store.topology().unwrap().bucket_named(name).is_some(),
+            "the store knows the bucket at once"
+        );
     }
     cluster.close().await.unwrap();
 }
@@ -74,8 +101,16 @@ async fn a_short_operation_has_ended_when_its_job_is_returned() {
 async fn a_client_has_a_member_leave_and_follows_it_to_the_end() {
     let cluster = four(None).await;
     let leaver = cluster.node(3).unwrap();
-    let operation = AdminOperation::Leave { node_id: Some(leaver.id()) };
-    let job = cluster.client().await.unwrap().start_job(operation).await.unwrap();
+    let operation = AdminOperation::Leave {
+        node_id: Some(leaver.id()),
+    };
+    let job = cluster
+        .client()
+        .await
+        .unwrap()
+        .start_job(operation)
+        .await
+        .unwrap();
     assert_eq!(job.report().kind, "leave");
     job.wait(Some(TIMEOUT)).await.unwrap();
     cluster.kill(3).await.unwrap();
@@ -87,7 +122,13 @@ async fn a_repair_waits_for_a_member_that_is_away_and_says_so() {
     let cluster = three().await;
     let client = cluster.client().await.unwrap();
     cluster.kill(2).await.unwrap();
-    cluster.node(0).unwrap().default_bucket().put("while away", "x").await.unwrap();
+    cluster
+        .node(0)
+        .unwrap()
+        .default_bucket()
+        .put("while away", "x")
+        .await
+        .unwrap();
     let job = client.repair(Some("default")).await.unwrap();
     detail_with(&job, "does not answer").await;
     assert!(job.progress() < 1.0);
@@ -95,7 +136,11 @@ async fn a_repair_waits_for_a_member_that_is_away_and_says_so() {
     job.wait(Some(TIMEOUT)).await.unwrap();
     let back = cluster.node(2).unwrap();
     let value = back.default_bucket().get("while away").r(1).await.unwrap();
-    assert_eq!(value, Some(Bytes::from("x")), "the repair has not restored the value");
+    assert_eq!(
+        value,
+        Some(Bytes::from("x")),
+        "the repair has not restored the value"
+    );
     cluster.close().await.unwrap();
 }
 
@@ -121,14 +166,20 @@ async fn a_job_that_is_canceled_ends_for_everyone_who_watches_it() {
 async fn an_impossible_job_is_refused_at_once() {
     let cluster = three().await;
     let client = cluster.client().await.unwrap();
-    for store in [cluster.node(0).unwrap().store().clone(), client.store().clone()] {
+    for store in [
+        cluster.node(0).unwrap().store().clone(),
+        client.store().clone(),
+    ] {
         let unknown = store.repair(Some("nowhere")).await.unwrap_err();
         assert_eq!(unknown.kind(), ErrorKind::NoSuchBucket, "{unknown}");
         let unknown = store.drop_bucket("nowhere").await.unwrap_err();
         assert_eq!(unknown.kind(), ErrorKind::NoSuchBucket, "{unknown}");
         let own = store.drop_bucket("default").await.unwrap_err();
         assert_eq!(own.kind(), ErrorKind::InvalidArgument, "{own}");
-        let nobody = store.job("n1/00000000000000ff".parse().unwrap()).await.unwrap_err();
+        let nobody = store
+            .job("n1/00000000000000ff".parse().unwrap())
+            .await
+            .unwrap_err();
         assert_eq!(nobody.kind(), ErrorKind::InvalidArgument, "{nobody}");
         let nowhere = store.job("n99/00000000000000ff".parse().unwrap()).await;
         assert!(nowhere.is_err());
@@ -141,7 +192,10 @@ async fn a_job_is_lost_with_its_member_and_the_wait_names_it() {
     let cluster = three().await;
     cluster.kill(2).await.unwrap();
     let runner = cluster.node(1).unwrap();
-    let started = runner.start_job(AdminOperation::Repair { bucket: None }).await.unwrap();
+    let started = runner
+        .start_job(AdminOperation::Repair { bucket: None })
+        .await
+        .unwrap();
     let client = cluster.client().await.unwrap();
     let job = client.job(started.id()).await.unwrap();
     let name = format!("n{}", job.id().node);
@@ -149,12 +203,19 @@ async fn a_job_is_lost_with_its_member_and_the_wait_names_it() {
     let own = started.wait(Some(TIMEOUT)).await.unwrap_err();
     assert_eq!(own.kind(), ErrorKind::Closed, "{own}");
     let lost = job.wait(Some(TIMEOUT)).await.unwrap_err();
-    assert_eq!((lost.kind(), lost.maybe_applied()), (ErrorKind::QuorumUnavailable, true), "{lost}");
+    assert_eq!(
+        (lost.kind(), lost.maybe_applied()),
+        (ErrorKind::QuorumUnavailable, true),
+        "{lost}"
+    );
     assert!(lost.message().contains(&name), "{lost}");
     // After a restart, the node has forgotten the jobs of its previous run.
     cluster.restart(1).await.unwrap();
     let forgotten = client.job(job.id()).await.unwrap_err();
-    assert!(matches!(forgotten.kind(), ErrorKind::InvalidArgument | ErrorKind::Io), "{forgotten}");
+    assert!(
+        matches!(forgotten.kind(), ErrorKind::InvalidArgument | ErrorKind::Io),
+        "{forgotten}"
+    );
     cluster.close().await.unwrap();
 }
 
@@ -170,17 +231,38 @@ async fn a_wait_ends_with_its_store_and_the_job_goes_on_without_its_handle() {
     assert_eq!(wait.await.unwrap_err().kind(), ErrorKind::Closed);
     cluster.restart(2).await.unwrap();
     let other = cluster.client().await.unwrap();
-    other.job(id).await.unwrap().wait(Some(TIMEOUT)).await.unwrap();
+    other
+        .job(id)
+        .await
+        .unwrap()
+        .wait(Some(TIMEOUT))
+        .await
+        .unwrap();
     cluster.close().await.unwrap();
 }
 
 /// Starts four nodes with few partitions, and writes to them. On disk if there is a path.
 async fn four(path: Option<&std::path::Path>) -> Cluster {
-    let settings = Settings { partitions: 16, ..crate::eventual() };
-    let options = ClusterOptions { size: 4, n: 3, path: path.map(Into::into), settings };
+    let settings = Settings {
+        partitions: 16,
+        ..crate::eventual()
+    };
+    let options = ClusterOptions {
+        size: 4,
+        n: 3,
+        path: path.map(Into::into),
+        settings,
+    };
     let cluster = Cluster::start(options).await.unwrap();
     for key in 0..KEYS {
-        cluster.node(0).unwrap().default_bucket().put(format!("key:{key}"), "value").w(3).await.unwrap();
+        cluster
+            .node(0)
+            .unwrap()
+            .default_bucket()
+            .put(format!("key:{key}"), "value")
+            .w(3)
+            .await
+            .unwrap();
     }
     cluster.settle(TIMEOUT).await.unwrap();
     cluster
@@ -189,7 +271,12 @@ async fn four(path: Option<&std::path::Path>) -> Cluster {
 /// Checks that every owner has all keys of `four`, and that `gone` is no longer a member.
 async fn served_without(node: &Node, gone: &str) {
     for key in 0..KEYS {
-        let found = node.default_bucket().get(format!("key:{key}")).r(3).await.unwrap();
+        let found = node
+            .default_bucket()
+            .get(format!("key:{key}"))
+            .r(3)
+            .await
+            .unwrap();
         assert_eq!(found, Some(Bytes::from("value")), "key:{key}");
     }
     let topology = node.topology().unwrap();
@@ -200,16 +287,36 @@ async fn served_without(node: &Node, gone: &str) {
 async fn a_leave_ends_once_all_data_is_handed_over() {
     let cluster = four(None).await;
     let client = cluster.client().await.unwrap();
-    let refused = client.start_job(AdminOperation::Leave { node_id: None }).await.unwrap_err();
+    let refused = client
+        .start_job(AdminOperation::Leave { node_id: None })
+        .await
+        .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     let leaver = cluster.node(3).unwrap();
-    let job = leaver.start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
+    let job = leaver
+        .start_job(AdminOperation::Leave { node_id: None })
+        .await
+        .unwrap();
     assert_eq!(job.report().kind, "leave");
-    let again = leaver.start_job(AdminOperation::Leave { node_id: None }).await.unwrap_err();
-    assert!(matches!(again.kind(), ErrorKind::InvalidArgument | ErrorKind::Closed), "{again}");
+    let again = leaver
+        .start_job(AdminOperation::Leave { node_id: None })
+        .await
+        .unwrap_err();
+    assert!(
+        matches!(again.kind(), ErrorKind::InvalidArgument | ErrorKind::Closed),
+        "{again}"
+    );
     job.wait(Some(TIMEOUT)).await.unwrap();
     assert!((job.progress() - 1.0).abs() < f64::EPSILON);
-    assert_eq!(leaver.default_bucket().get("key:0").await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        leaver
+            .default_bucket()
+            .get("key:0")
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Closed
+    );
     let stays = cluster.node(0).unwrap();
     stays.moved(TIMEOUT).await.unwrap();
     cluster.kill(3).await.unwrap();
@@ -246,7 +353,9 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
     let node = cluster.node(0).unwrap();
     let topology = node.topology().unwrap();
     let votes = |index: &usize| {
-        let member = topology.member_with_id(&cluster.node(*index).unwrap().id()).unwrap();
+        let member = topology
+            .member_with_id(&cluster.node(*index).unwrap().id())
+            .unwrap();
         topology.voters.contains(&member.number)
     };
     // Three of the four nodes are voters. The fourth takes over no data while it is
@@ -258,7 +367,10 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
     cluster.kill(away).await.unwrap();
     let job = node.remove(&lost, false).await.unwrap();
     job.cancel().await.unwrap();
-    assert_eq!(job.wait(Some(TIMEOUT)).await.unwrap_err().kind(), ErrorKind::Canceled);
+    assert_eq!(
+        job.wait(Some(TIMEOUT)).await.unwrap_err().kind(),
+        ErrorKind::Canceled
+    );
     assert!(job.progress() < 1.0);
     cluster.restart(away).await.unwrap();
     node.moved(TIMEOUT).await.unwrap();

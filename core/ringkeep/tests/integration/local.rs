@@ -20,15 +20,21 @@ use ringkeep_wire::{Limits, TcpTransport};
 
 fn at_once<F: IntoFuture>(operation: F) -> F::Output {
     let mut future = pin!(operation.into_future());
-    match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
+    match future
+        .as_mut()
+        .poll(&mut Context::from_waker(Waker::noop()))
+    {
         Poll::Ready(output) => output,
         Poll::Pending => panic!("a local operation was not ready at its first poll"),
     }
 }
 
 async fn node() -> Node {
-    let env = Env::system(tokio::runtime::Handle::current()).expect("the operating system gives randomness");
-    Node::open(crate::eventual(), env).await.expect("a node in memory opens")
+    let env = Env::system(tokio::runtime::Handle::current())
+        .expect("the operating system gives randomness");
+    Node::open(crate::eventual(), env)
+        .await
+        .expect("a node in memory opens")
 }
 
 #[tokio::test]
@@ -79,11 +85,20 @@ async fn operations_on_a_strong_bucket_finish_on_an_event_loops_thread() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(Settings::default(), env).await.unwrap();
     let db = node.default_bucket();
-    let read = ReadOptions { event_loop: true, ..ReadOptions::default() };
-    let write = WriteOptions { event_loop: true, ..WriteOptions::default() };
+    let read = ReadOptions {
+        event_loop: true,
+        ..ReadOptions::default()
+    };
+    let write = WriteOptions {
+        event_loop: true,
+        ..WriteOptions::default()
+    };
     let receipt = at_once(db.put("user:1", "Ada").options(write.clone())).unwrap();
     assert_eq!(receipt.owners(), 1);
-    assert_eq!(at_once(db.get("user:1").options(read.clone())).unwrap(), Some(Bytes::from("Ada")));
+    assert_eq!(
+        at_once(db.get("user:1").options(read.clone())).unwrap(),
+        Some(Bytes::from("Ada"))
+    );
     assert_eq!(at_once(db.get("nobody").options(read)).unwrap(), None);
     let updated = at_once(db.update("user:1", |_| Ok(Some(Bytes::from("Bob")))));
     assert_eq!(updated.unwrap(), Some(Bytes::from("Bob")));
@@ -102,14 +117,28 @@ async fn siblings_stay_until_a_context_covers_them() {
     let carts = node.bucket("carts");
     carts.put("c", "milk").await.unwrap();
     carts.put("c", "eggs").await.unwrap();
-    assert_eq!(carts.get("c").await.unwrap_err().kind(), ErrorKind::Conflict);
+    assert_eq!(
+        carts.get("c").await.unwrap_err().kind(),
+        ErrorKind::Conflict
+    );
     let entry = carts.read("c").await.unwrap();
     assert_eq!(entry.siblings().len(), 2);
-    carts.put("c", "both").context(entry.context()).await.unwrap();
+    carts
+        .put("c", "both")
+        .context(entry.context())
+        .await
+        .unwrap();
     assert_eq!(carts.get("c").await.unwrap(), Some(Bytes::from("both")));
-    let other = carts.put("d", "x").context(entry.context()).await.unwrap_err();
+    let other = carts
+        .put("d", "x")
+        .context(entry.context())
+        .await
+        .unwrap_err();
     assert_eq!(other.kind(), ErrorKind::InvalidArgument);
-    assert_eq!(node.bucket("none").get("k").await.unwrap_err().kind(), ErrorKind::NoSuchBucket);
+    assert_eq!(
+        node.bucket("none").get("k").await.unwrap_err().kind(),
+        ErrorKind::NoSuchBucket
+    );
 }
 
 #[tokio::test]
@@ -121,16 +150,31 @@ async fn a_scan_gives_all_keys_in_order() {
         result.unwrap();
     }
     db.put("other", "x").await.unwrap();
-    let mut scan = db.scan(ScanOptions { prefix: Bytes::from("key:"), ..ScanOptions::default() });
+    let mut scan = db.scan(ScanOptions {
+        prefix: Bytes::from("key:"),
+        ..ScanOptions::default()
+    });
     let mut seen = Vec::new();
     while let Some(item) = scan.next().await.unwrap() {
         seen.push(String::from_utf8(item.key.to_vec()).unwrap());
     }
     assert_eq!(seen, keys);
     assert_eq!(db.count(ScanOptions::default()).await.unwrap(), 501);
-    let range = ScanOptions { start: "key:0010".into(), end: "key:0020".into(), ..ScanOptions::default() };
+    let range = ScanOptions {
+        start: "key:0010".into(),
+        end: "key:0020".into(),
+        ..ScanOptions::default()
+    };
     assert_eq!(db.count(range.clone()).await.unwrap(), 10);
-    assert_eq!(db.count(ScanOptions { limit: Some(3), ..range }).await.unwrap(), 3);
+    assert_eq!(
+        db.count(ScanOptions {
+            limit: Some(3),
+            ..range
+        })
+        .await
+        .unwrap(),
+        3
+    );
 }
 
 #[tokio::test]
@@ -138,23 +182,46 @@ async fn quorum_sizes_are_checked_before_anything_is_stored() {
     let node = node().await;
     let db = node.default_bucket();
     for w in [0, 4] {
-        assert_eq!(db.put("k", "v").w(w).await.unwrap_err().kind(), ErrorKind::InvalidArgument, "w={w}");
+        assert_eq!(
+            db.put("k", "v").w(w).await.unwrap_err().kind(),
+            ErrorKind::InvalidArgument,
+            "w={w}"
+        );
     }
     let error = db.put("k", "v").w(2).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::QuorumUnavailable);
     assert!(!error.maybe_applied());
     assert_eq!(db.get("k").await.unwrap(), None);
-    assert_eq!(db.put("", "v").await.unwrap_err().kind(), ErrorKind::InvalidArgument);
-    assert_eq!(db.put(vec![0; 4097], "v").await.unwrap_err().kind(), ErrorKind::InvalidArgument);
-    assert_eq!(db.put("k", vec![0; (8 << 20) + 1]).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    assert_eq!(
+        db.put("", "v").await.unwrap_err().kind(),
+        ErrorKind::InvalidArgument
+    );
+    assert_eq!(
+        db.put(vec![0; 4097], "v").await.unwrap_err().kind(),
+        ErrorKind::InvalidArgument
+    );
+    assert_eq!(
+        db.put("k", vec![0; (8 << 20) + 1])
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::InvalidArgument
+    );
 }
 
 #[tokio::test]
 async fn a_directory_keeps_what_was_written_and_locks_out_a_second_open() {
     let directory = tempfile::tempdir().unwrap();
-    let settings = Settings { path: Some(directory.path().join("data")), ..crate::eventual() };
+    let settings = Settings {
+        path: Some(directory.path().join("data")),
+        ..crate::eventual()
+    };
     let open = || async {
-        Node::open(settings.clone(), Env::system(tokio::runtime::Handle::current()).unwrap()).await
+        Node::open(
+            settings.clone(),
+            Env::system(tokio::runtime::Handle::current()).unwrap(),
+        )
+        .await
     };
     let node = open().await.unwrap();
     at_once(node.default_bucket().put("k", "v")).unwrap();
@@ -163,25 +230,44 @@ async fn a_directory_keeps_what_was_written_and_locks_out_a_second_open() {
     node.close(None).await.unwrap();
     let again = open().await.unwrap();
     assert_eq!(again.id(), id);
-    assert_eq!(at_once(again.default_bucket().get("k")).unwrap(), Some(Bytes::from("v")));
+    assert_eq!(
+        at_once(again.default_bucket().get("k")).unwrap(),
+        Some(Bytes::from("v"))
+    );
 }
 
 #[tokio::test]
 async fn a_full_disk_is_logged_and_published_without_a_port() {
     let (logged, disk) = (Logged::here(), MemoryDisk::faithful());
-    let (env, settings) = (Env::system(tokio::runtime::Handle::current()).unwrap(), crate::eventual());
+    let (env, settings) = (
+        Env::system(tokio::runtime::Handle::current()).unwrap(),
+        crate::eventual(),
+    );
     let engine = Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap());
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
-    let node = Node::open_with(NodeParts { settings, env, engine, transport }).await.unwrap();
+    let node = Node::open_with(NodeParts {
+        settings,
+        env,
+        engine,
+        transport,
+    })
+    .await
+    .unwrap();
     let mut events = node.events().await.unwrap();
     for (is_full, kind) in [(true, "problem_began"), (false, "problem_ended")] {
         disk.set_full(is_full);
         let event = events.next().await.unwrap();
-        assert!(event.kind == kind && event.detail.starts_with("disk_full"), "{event:?}");
+        assert!(
+            event.kind == kind && event.detail.starts_with("disk_full"),
+            "{event:?}"
+        );
         assert_eq!(node.metrics()["problem_disk_full"] > 0.0, is_full);
     }
     let lines = logged.with("ringkeep::problems");
-    assert!(lines.len() == 2 && lines[0].contains("the disk is full"), "{lines:?}");
+    assert!(
+        lines.len() == 2 && lines[0].contains("the disk is full"),
+        "{lines:?}"
+    );
 }
 
 /// A clock that can block its readers, as a slow disk would.
@@ -200,8 +286,21 @@ impl WallClock for Stalling {
 #[tokio::test]
 async fn an_operation_that_blocks_its_caller_is_in_the_log_of_slow_ones() {
     let (logged, clock) = (Logged::here(), Arc::<Stalling>::default());
-    let env = Env::new(tokio::runtime::Handle::current(), Arc::clone(&clock) as _, 1, String::new());
-    let node = Node::open(Settings { slow_log_ms: 10, ..crate::eventual() }, env).await.unwrap();
+    let env = Env::new(
+        tokio::runtime::Handle::current(),
+        Arc::clone(&clock) as _,
+        1,
+        String::new(),
+    );
+    let node = Node::open(
+        Settings {
+            slow_log_ms: 10,
+            ..crate::eventual()
+        },
+        env,
+    )
+    .await
+    .unwrap();
     let before = logged.with("ringkeep::slow").len();
     clock.0.store(true, Ordering::Relaxed);
     at_once(node.default_bucket().put("k", "v")).unwrap();
@@ -211,7 +310,11 @@ async fn an_operation_that_blocks_its_caller_is_in_the_log_of_slow_ones() {
 
 /// A member on loopback that logs operations of 10 ms or more. The first one creates the cluster.
 async fn member(first: Option<&Node>, clock: Arc<dyn WallClock>) -> Node {
-    let seeds: Vec<String> = first.and_then(Node::address).map(str::to_owned).into_iter().collect();
+    let seeds: Vec<String> = first
+        .and_then(Node::address)
+        .map(str::to_owned)
+        .into_iter()
+        .collect();
     let settings = Settings {
         listen: Some("127.0.0.1:0".to_owned()),
         create: seeds.is_empty(),
@@ -220,9 +323,14 @@ async fn member(first: Option<&Node>, clock: Arc<dyn WallClock>) -> Node {
         slow_log_ms: 10,
         ..crate::eventual()
     };
-    let env = Env::system(tokio::runtime::Handle::current()).expect("the operating system gives randomness");
-    let node = Node::open(settings, env.with_wall(clock)).await.expect("a node in memory opens");
-    node.ready(Some(Duration::from_secs(60))).await.expect("the first node accepts the second");
+    let env = Env::system(tokio::runtime::Handle::current())
+        .expect("the operating system gives randomness");
+    let node = Node::open(settings, env.with_wall(clock))
+        .await
+        .expect("a node in memory opens");
+    node.ready(Some(Duration::from_secs(60)))
+        .await
+        .expect("the first node accepts the second");
     node
 }
 
@@ -235,9 +343,14 @@ async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
     let owner = topology.member_with_id(&second.id()).unwrap().number;
     let is_there = |key: &String| {
         let partition = topology.partition_of(BucketId(0), key.as_bytes());
-        topology.owners(partition, &topology.buckets[&BucketId(0)]).contains(&owner)
+        topology
+            .owners(partition, &topology.buckets[&BucketId(0)])
+            .contains(&owner)
     };
-    let key = (0..1_000).map(|number| format!("key:{number}")).find(is_there).unwrap();
+    let key = (0..1_000)
+        .map(|number| format!("key:{number}"))
+        .find(is_there)
+        .unwrap();
     let db = first.default_bucket();
     // The first write of a cluster needs an agreement, which takes time.
     db.put(key.clone(), "v").sloppy(false).await.unwrap();
@@ -246,9 +359,21 @@ async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
     db.put(key, "w").sloppy(false).await.unwrap();
     clock.0.store(false, Ordering::Relaxed);
     let lines = logged.with("ringkeep::slow").split_off(before);
-    let id = |line: &String| line.split("trace=").nth(1)?.split(' ').next().map(str::to_owned);
-    assert!(lines.len() == 2 && lines[0].contains("coordinated by this node"), "{lines:?}");
-    assert!(id(&lines[0]).is_some() && id(&lines[0]) == id(&lines[1]), "{lines:?}");
+    let id = |line: &String| {
+        line.split("trace=")
+            .nth(1)?
+            .split(' ')
+            .next()
+            .map(str::to_owned)
+    };
+    assert!(
+        lines.len() == 2 && lines[0].contains("coordinated by this node"),
+        "{lines:?}"
+    );
+    assert!(
+        id(&lines[0]).is_some() && id(&lines[0]) == id(&lines[1]),
+        "{lines:?}"
+    );
 }
 
 /// From a kilobyte on, glibc takes its slow path, and first merges all small blocks that are free.

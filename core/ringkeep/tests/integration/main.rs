@@ -56,7 +56,10 @@ const TIMEOUT: Duration = Duration::from_secs(180);
 /// Settings with fast gossip, and with long time limits, because a busy machine can stand still for seconds.
 /// The limits delay no test: requests to nodes that are killed or cut off fail at once.
 fn patient() -> Settings {
-    let mut settings = Settings { timeout_ms: 60_000, ..Settings::default() };
+    let mut settings = Settings {
+        timeout_ms: 60_000,
+        ..Settings::default()
+    };
     settings.timeouts.gossip_interval_ms = 100;
     settings.timeouts.connect_ms = 10_000;
     settings.timeouts.peer_ms = 20_000;
@@ -65,17 +68,26 @@ fn patient() -> Settings {
 
 /// The same for a node whose default bucket is eventual.
 fn eventual() -> Settings {
-    Settings { kind: Kind::Eventual, ..patient() }
+    Settings {
+        kind: Kind::Eventual,
+        ..patient()
+    }
 }
 
 /// Three nodes whose default bucket is eventual.
 fn eventual_cluster() -> ClusterOptions {
-    ClusterOptions { settings: eventual(), ..ClusterOptions::default() }
+    ClusterOptions {
+        settings: eventual(),
+        ..ClusterOptions::default()
+    }
 }
 
 /// Three nodes whose default bucket is strong.
 fn strong_cluster() -> ClusterOptions {
-    ClusterOptions { settings: patient(), ..ClusterOptions::default() }
+    ClusterOptions {
+        settings: patient(),
+        ..ClusterOptions::default()
+    }
 }
 
 /// Waits until a condition holds.
@@ -95,5 +107,9 @@ async fn until_healthy(node: &Node) {
             node.env().sleep(Duration::from_millis(10)).await;
         }
     };
-    assert!(node.env().deadline(TIMEOUT).limit(healthy).await.is_ok(), "{:?}", node.status().await);
+    assert!(
+        node.env().deadline(TIMEOUT).limit(healthy).await.is_ok(),
+        "{:?}",
+        node.status().await
+    );
 }

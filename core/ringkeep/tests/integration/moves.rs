@@ -8,8 +8,8 @@ use ringkeep_base::{BucketId, NodeNumber, PartitionId};
 use ringkeep_ring::{BucketSettings, Location, Replicas};
 use ringkeep_testing::Logged;
 use world::{
-    Harm, Load, all_there, fill, harmed_in_the_middle, has_moved, is_told, is_whole, replicas, settings,
-    start, until, within,
+    Harm, Load, all_there, fill, harmed_in_the_middle, has_moved, is_told, is_whole, replicas,
+    settings, start, until, within,
 };
 
 #[cfg(test)]
@@ -38,11 +38,18 @@ mod world {
     }
 
     pub(super) fn settings() -> Settings {
-        Settings { partitions: 32, ..crate::eventual() }
+        Settings {
+            partitions: 32,
+            ..crate::eventual()
+        }
     }
 
     pub(super) async fn start(size: usize) -> Cluster {
-        let options = ClusterOptions { size, settings: settings(), ..crate::eventual_cluster() };
+        let options = ClusterOptions {
+            size,
+            settings: settings(),
+            ..crate::eventual_cluster()
+        };
         Cluster::start(options).await.unwrap()
     }
 
@@ -59,11 +66,18 @@ mod world {
 
     pub(super) async fn all_there(kv: &Bucket, written: &BTreeMap<String, String>, r: u32) {
         for (key, value) in written {
-            let found = kv.get(key.clone()).r(r).await.unwrap_or_else(|error| panic!("{key}: {error}"));
+            let found = kv
+                .get(key.clone())
+                .r(r)
+                .await
+                .unwrap_or_else(|error| panic!("{key}: {error}"));
             let found = found.map(|bytes| String::from_utf8(bytes.to_vec()).unwrap());
             assert_eq!(found.as_deref(), Some(value.as_str()), "{key}");
         }
-        let mut scan = kv.scan(ScanOptions { prefix: "key:".into(), ..ScanOptions::default() });
+        let mut scan = kv.scan(ScanOptions {
+            prefix: "key:".into(),
+            ..ScanOptions::default()
+        });
         let mut listed = 0;
         while scan.next().await.unwrap().is_some() {
             listed += 1;
@@ -93,7 +107,8 @@ mod world {
             let task = tokio::runtime::Handle::current().spawn(async move {
                 let (mut written, mut count, mut failures) = (BTreeMap::new(), 0, Vec::new());
                 while !stop.load(Ordering::Acquire) {
-                    let (key, value) = (format!("key:load:{}", count % 50), format!("value:{count}"));
+                    let (key, value) =
+                        (format!("key:load:{}", count % 50), format!("value:{count}"));
                     match kv.put(key.clone(), value.clone()).await {
                         Ok(_) => drop(written.insert(key.clone(), value)),
                         // The write may have been applied, so the value of the key is unknown.
@@ -105,7 +120,9 @@ mod world {
                     count += 1;
                     if let Some(value) = written.get(&key) {
                         match kv.get(key.clone()).await {
-                            Ok(found) => assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key}"),
+                            Ok(found) => {
+                                assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key}")
+                            }
                             Err(error) if error.kind() == ErrorKind::Internal => panic!("{error}"),
                             Err(error) => failures.push(format!("get {key}: {error}")),
                         }
@@ -128,7 +145,10 @@ mod world {
 
     /// Changes the replica count of a bucket.
     pub(super) fn replicas(n: u8) -> BucketChanges {
-        BucketChanges { n: Some(Replicas::Count(n)), ..BucketChanges::default() }
+        BucketChanges {
+            n: Some(Replicas::Count(n)),
+            ..BucketChanges::default()
+        }
     }
 
     /// Waits until a node reports a member in this state.
@@ -136,7 +156,10 @@ mod world {
         let reported = async {
             loop {
                 let members = node.status().await.unwrap().members;
-                if members.iter().any(|member| member.id == id && member.state == state) {
+                if members
+                    .iter()
+                    .any(|member| member.id == id && member.state == state)
+                {
                     return;
                 }
                 env().sleep(Duration::from_millis(10)).await;
@@ -147,15 +170,24 @@ mod world {
 
     /// Whether nothing is moving, there are this many members, and every partition has all its owners.
     pub(super) fn is_whole(cluster: &Cluster, index: usize, members: usize) -> bool {
-        let Some(topology) = cluster.node(index).unwrap().topology() else { return false };
-        let owners = |partition| topology.owners(partition, &topology.buckets[&BucketId(0)]).len();
+        let Some(topology) = cluster.node(index).unwrap().topology() else {
+            return false;
+        };
+        let owners = |partition| {
+            topology
+                .owners(partition, &topology.buckets[&BucketId(0)])
+                .len()
+        };
         topology.members.len() == members
             && !topology.is_moving()
-            && topology.partition_ids().all(|partition| owners(partition) == members.min(3))
+            && topology
+                .partition_ids()
+                .all(|partition| owners(partition) == members.min(3))
     }
 
     pub(super) async fn has_moved(cluster: &Cluster, members: usize) {
-        let whole = |index: usize| cluster.node(index).is_err() || is_whole(cluster, index, members);
+        let whole =
+            |index: usize| cluster.node(index).is_err() || is_whole(cluster, index, members);
         let nodes = cluster.nodes().len();
         until("the moves end", || (0..nodes).all(whole)).await;
     }
@@ -207,7 +239,13 @@ mod world {
         cluster.settle(TIMEOUT).await.unwrap();
         all_there(&kv, &written, 3).await;
         for at in 0..50 {
-            assert!(kv.get(format!("meanwhile:{at}")).r(3).await.unwrap().is_some());
+            assert!(
+                kv.get(format!("meanwhile:{at}"))
+                    .r(3)
+                    .await
+                    .unwrap()
+                    .is_some()
+            );
         }
         cluster.close().await.unwrap();
     }
@@ -223,19 +261,28 @@ async fn a_fourth_node_joins_three_with_data_and_nothing_is_lost_or_unavailable(
     let (loaded, failures) = load.end().await;
     assert_eq!(failures, Vec::<String>::new());
     let topology = cluster.node(0).unwrap().topology().unwrap();
-    let member = topology.member_with_id(&cluster.node(joined).unwrap().id()).unwrap();
+    let member = topology
+        .member_with_id(&cluster.node(joined).unwrap().id())
+        .unwrap();
     assert_eq!(topology.share(member.number), 0.25);
     let all = written.into_iter().chain(loaded).collect();
     cluster.settle(TIMEOUT).await.unwrap();
     all_there(&cluster.node(joined).unwrap().default_bucket(), &all, 3).await;
     // No node keeps copies of partitions that moved away from it.
-    let held: f64 = cluster.nodes().iter().flatten().map(|node| node.metrics()["replicas_held"]).sum();
+    let held: f64 = cluster
+        .nodes()
+        .iter()
+        .flatten()
+        .map(|node| node.metrics()["replicas_held"])
+        .sum();
     assert!(held <= f64::from(topology.partitions * 3), "{held} copies");
     cluster.close().await.unwrap();
 }
 
 fn leave_of(id: &str) -> AdminOperation {
-    AdminOperation::Leave { node_id: Some(id.to_owned()) }
+    AdminOperation::Leave {
+        node_id: Some(id.to_owned()),
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -244,16 +291,32 @@ async fn a_node_that_leaves_hands_over_what_it_holds_and_is_refused_afterwards()
     let written = fill(&cluster.node(0).unwrap().default_bucket()).await;
     let load = Load::start(cluster.node(1).unwrap().default_bucket());
     let leaver = cluster.node(3).unwrap();
-    let leave = leaver.start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
+    let leave = leaver
+        .start_job(AdminOperation::Leave { node_id: None })
+        .await
+        .unwrap();
     leave.wait(Some(TIMEOUT)).await.unwrap();
-    assert_eq!(leaver.default_bucket().get("key:0").await.unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        leaver
+            .default_bucket()
+            .get("key:0")
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::Closed
+    );
     cluster.kill(3).await.unwrap();
     has_moved(&cluster, 3).await;
     let (loaded, failures) = load.end().await;
     assert_eq!(failures, Vec::<String>::new());
     let all = written.into_iter().chain(loaded).collect();
     all_there(&cluster.node(2).unwrap().default_bucket(), &all, 3).await;
-    let again = cluster.node(0).unwrap().start_job(leave_of(&leaver.id())).await.unwrap_err();
+    let again = cluster
+        .node(0)
+        .unwrap()
+        .start_job(leave_of(&leaver.id()))
+        .await
+        .unwrap_err();
     assert_eq!(again.kind(), ErrorKind::InvalidArgument, "{again}");
     cluster.close().await.unwrap();
 }
@@ -265,18 +328,32 @@ async fn partitions_move_if_two_members_are_in_one_zone() {
     let written = fill(&node.default_bucket()).await;
     let here = [0, 1].map(|index| cluster.node(index).unwrap().id());
     let both = |owners: &Vec<String>| here.iter().all(|id| owners.contains(id));
-    assert!(node.ring().unwrap().iter().any(both), "at first, each member has its own zone");
+    assert!(
+        node.ring().unwrap().iter().any(both),
+        "at first, each member has its own zone"
+    );
     let load = Load::start(node.default_bucket());
     for id in &here {
         let zone = Some(Location::parse("zone").unwrap());
-        within(node.alter_member(id, None, zone)).await.unwrap().unwrap();
+        within(node.alter_member(id, None, zone))
+            .await
+            .unwrap()
+            .unwrap();
     }
     has_moved(&cluster, 4).await;
     let (loaded, failures) = load.end().await;
     assert_eq!(failures, Vec::<String>::new());
-    assert!(!node.ring().unwrap().iter().any(both), "no key has two of its owners in one zone");
+    assert!(
+        !node.ring().unwrap().iter().any(both),
+        "no key has two of its owners in one zone"
+    );
     cluster.settle(TIMEOUT).await.unwrap();
-    all_there(&node.default_bucket(), &written.into_iter().chain(loaded).collect(), 3).await;
+    all_there(
+        &node.default_bucket(),
+        &written.into_iter().chain(loaded).collect(),
+        3,
+    )
+    .await;
     cluster.close().await.unwrap();
 }
 
@@ -316,10 +393,16 @@ async fn two_operators_at_once_do_no_harm() {
         other.start_job(leave_of(&fourth.id())),
         other.start_job(leave_of(&third.id()))
     );
-    assert!(second.is_ok() && (first.is_ok() || again.is_ok()), "{first:?} {second:?} {again:?}");
+    assert!(
+        second.is_ok() && (first.is_ok() || again.is_ok()),
+        "{first:?} {second:?} {again:?}"
+    );
     let joined = cluster.join(settings()).await.unwrap();
     let left = |index: usize| cluster.node(index).unwrap().topology().unwrap();
-    until("both left", || left(0).members.len() == 4 && !left(0).is_moving()).await;
+    until("both left", || {
+        left(0).members.len() == 4 && !left(0).is_moving()
+    })
+    .await;
     cluster.kill(3).await.unwrap();
     cluster.kill(4).await.unwrap();
     has_moved(&cluster, 4).await;
@@ -334,7 +417,10 @@ async fn a_ring_is_whole_again_once_a_lost_node_is_removed() {
     let lost = cluster.node(2).unwrap().id();
     cluster.kill(2).await.unwrap();
     let operator = cluster.node(0).unwrap();
-    assert_eq!(operator.remove("nobody", false).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    assert_eq!(
+        operator.remove("nobody", false).await.unwrap_err().kind(),
+        ErrorKind::InvalidArgument
+    );
     operator.remove(&lost, false).await.unwrap();
     has_moved(&cluster, 3).await;
     all_there(&operator.default_bucket(), &written, 3).await;
@@ -365,11 +451,17 @@ async fn a_new_node_takes_the_places_of_a_lost_one() {
     let lost = cluster.node(3).unwrap().id();
     let old = before.member_with_id(&lost).unwrap().number;
     cluster.kill(3).await.unwrap();
-    let replacing = Settings { replace: Some(lost.clone()), ..settings() };
+    let replacing = Settings {
+        replace: Some(lost.clone()),
+        ..settings()
+    };
     let joined = cluster.join(replacing).await.unwrap();
     has_moved(&cluster, 4).await;
     let after = cluster.node(0).unwrap().topology().unwrap();
-    let new = after.member_with_id(&cluster.node(joined).unwrap().id()).unwrap().number;
+    let new = after
+        .member_with_id(&cluster.node(joined).unwrap().id())
+        .unwrap()
+        .number;
     for partition in before.partition_ids() {
         let expected: Vec<_> = before
             .preference(partition)
@@ -389,11 +481,22 @@ async fn the_replacement_of_a_lost_member_is_in_the_audit_log() {
     let mut cluster = start(3).await;
     let lost = cluster.node(2).unwrap().id();
     cluster.kill(2).await.unwrap();
-    let joined = cluster.join(Settings { replace: Some(lost.clone()), ..settings() }).await.unwrap();
+    let joined = cluster
+        .join(Settings {
+            replace: Some(lost.clone()),
+            ..settings()
+        })
+        .await
+        .unwrap();
     let action = format!("replace {lost} by {}", cluster.node(joined).unwrap().id());
     let lines = logged.with(&action);
     let parts = ["ringkeep::audit", " done", "by=127.0.0.1:"];
-    assert!(lines.iter().any(|line| parts.iter().all(|part| line.contains(part))), "{lines:?}");
+    assert!(
+        lines
+            .iter()
+            .any(|line| parts.iter().all(|part| line.contains(part))),
+        "{lines:?}"
+    );
     cluster.close().await.unwrap();
 }
 
@@ -401,12 +504,17 @@ async fn the_replacement_of_a_lost_member_is_in_the_audit_log() {
 async fn the_replica_count_can_change_under_load_while_a_node_joins() {
     let mut cluster = start(5).await;
     let operator = cluster.node(0).unwrap();
-    operator.create_bucket(BucketSettings::eventual("other", Replicas::Count(3))).await.unwrap();
+    operator
+        .create_bucket(BucketSettings::eventual("other", Replicas::Count(3)))
+        .await
+        .unwrap();
     let kv = operator.bucket("other");
     let written = fill(&kv).await;
     let load = Load::start(cluster.node(1).unwrap().bucket("other"));
     operator.alter_bucket("other", replicas(5)).await.unwrap();
-    assert!(operator.moving().unwrap() > 0 && operator.status().await.unwrap().partitions_moving > 0);
+    assert!(
+        operator.moving().unwrap() > 0 && operator.status().await.unwrap().partitions_moving > 0
+    );
     let joined = cluster.join(settings()).await.unwrap();
     has_moved(&cluster, 6).await;
     cluster.settle(TIMEOUT).await.unwrap();
@@ -415,7 +523,10 @@ async fn the_replica_count_can_change_under_load_while_a_node_joins() {
 
     // A majority of five acknowledged each write. The only owner that remains must have them all.
     operator.alter_bucket("other", replicas(1)).await.unwrap();
-    let many = operator.alter_bucket("other", replicas(8)).await.unwrap_err();
+    let many = operator
+        .alter_bucket("other", replicas(8))
+        .await
+        .unwrap_err();
     assert_eq!(many.kind(), ErrorKind::InvalidArgument, "{many}");
     has_moved(&cluster, 6).await;
     let (loaded, failures) = load.end().await;
@@ -425,7 +536,13 @@ async fn the_replica_count_can_change_under_load_while_a_node_joins() {
     assert_eq!(kv.put("narrow", "value").await.unwrap().owners(), 1);
     // Some nodes still own these partitions for the default bucket. They must delete
     // this bucket's records there.
-    let clean = || cluster.nodes().iter().flatten().all(|node| node.leftover_copies().unwrap() == Some(0));
+    let clean = || {
+        cluster
+            .nodes()
+            .iter()
+            .flatten()
+            .all(|node| node.leftover_copies().unwrap() == Some(0))
+    };
     until("the node has dropped the partitions of others", clean).await;
     cluster.close().await.unwrap();
 }
@@ -438,7 +555,10 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
     cluster.kill(2).await.unwrap();
     let lost = stays.topology().unwrap().members[&NodeNumber(3)].id.clone();
     is_told(&leaver, &lost, "down").await;
-    let refused = within(leaver.start_job(leave_of(&leaver.id()))).await.unwrap().unwrap_err();
+    let refused = within(leaver.start_job(leave_of(&leaver.id())))
+        .await
+        .unwrap()
+        .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::QuorumUnavailable, "{refused}");
     assert!(refused.message().contains("restart or remove"), "{refused}");
     // With two owners, a majority needs both. So partitions whose next owners include the dead
@@ -446,17 +566,30 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
     stays.alter_bucket("default", replicas(2)).await.unwrap();
     let topology = stays.topology().unwrap();
     let bucket_settings = &topology.buckets[&BucketId(0)];
-    let waits =
-        |partition| topology.replica_set(partition, bucket_settings).following().contains(&NodeNumber(3));
-    let waiting = topology.partition_ids().filter(|partition| waits(*partition)).count();
+    let waits = |partition| {
+        topology
+            .replica_set(partition, bucket_settings)
+            .following()
+            .contains(&NodeNumber(3))
+    };
+    let waiting = topology
+        .partition_ids()
+        .filter(|partition| waits(*partition))
+        .count();
     let moved = || {
         let now = stays.topology().unwrap();
         let two = |partition: &PartitionId| {
-            now.replica_set(*partition, &now.buckets[&BucketId(0)]).present().len() == 2
+            now.replica_set(*partition, &now.buckets[&BucketId(0)])
+                .present()
+                .len()
+                == 2
         };
         now.partition_ids().filter(two).count()
     };
-    until("the others move", || moved() + waiting == topology.partition_ids().count()).await;
+    until("the others move", || {
+        moved() + waiting == topology.partition_ids().count()
+    })
+    .await;
     assert!(waiting > 0);
     for (key, value) in &written {
         let found = stays.default_bucket().get(key.clone()).await.unwrap();

@@ -13,11 +13,21 @@ use ringkeep_testing::{Cluster, ClusterOptions};
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_over_the_limit_are_repeated_until_their_deadline() {
     // Each write waits for the disk, so that many are in progress at once.
-    let mut settings = Settings { durability: Durability::Sync, ..crate::eventual() };
+    let mut settings = Settings {
+        durability: Durability::Sync,
+        ..crate::eventual()
+    };
     settings.limits.client_requests = 4;
     let directory = tempfile::tempdir().unwrap();
     let path = Some(directory.path().to_owned());
-    let cluster = Cluster::start(ClusterOptions { size: 1, n: 1, settings, path }).await.unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        size: 1,
+        n: 1,
+        settings,
+        path,
+    })
+    .await
+    .unwrap();
     let client = cluster.client().await.unwrap();
     client.default_bucket().put("first", "write").await.unwrap();
     let mut writes = tokio::task::JoinSet::new();
@@ -25,8 +35,14 @@ async fn requests_over_the_limit_are_repeated_until_their_deadline() {
         let client = client.clone();
         let patient = number % 3 > 0;
         writes.spawn(async move {
-            let write = client.default_bucket().put(format!("k{number}"), vec![7; 100_000]);
-            let timeout = if patient { Duration::from_secs(120) } else { Duration::from_millis(2) };
+            let write = client
+                .default_bucket()
+                .put(format!("k{number}"), vec![7; 100_000]);
+            let timeout = if patient {
+                Duration::from_secs(120)
+            } else {
+                Duration::from_millis(2)
+            };
             (number, patient, write.timeout(timeout).await)
         });
     }
@@ -35,7 +51,10 @@ async fn requests_over_the_limit_are_repeated_until_their_deadline() {
         match result.unwrap() {
             (_, _, Ok(_)) => {}
             (number, patient, Err(error)) => {
-                assert!(!patient, "k{number} failed although it had a long timeout: {error}");
+                assert!(
+                    !patient,
+                    "k{number} failed although it had a long timeout: {error}"
+                );
                 if error.kind() == ErrorKind::Overloaded {
                     assert!(!error.maybe_applied(), "{error}");
                     refused.push(number);
@@ -44,12 +63,33 @@ async fn requests_over_the_limit_are_repeated_until_their_deadline() {
         }
     }
     for number in (0..300).filter(|number| number % 3 > 0) {
-        assert!(client.default_bucket().get(format!("k{number}")).await.unwrap().is_some(), "k{number}");
+        assert!(
+            client
+                .default_bucket()
+                .get(format!("k{number}"))
+                .await
+                .unwrap()
+                .is_some(),
+            "k{number}"
+        );
     }
     for number in refused {
-        assert_eq!(client.default_bucket().get(format!("k{number}")).await.unwrap(), None, "k{number}");
+        assert_eq!(
+            client
+                .default_bucket()
+                .get(format!("k{number}"))
+                .await
+                .unwrap(),
+            None,
+            "k{number}"
+        );
     }
-    let refused = cluster.node(0).unwrap().metrics().get("requests_refused_overloaded").copied();
+    let refused = cluster
+        .node(0)
+        .unwrap()
+        .metrics()
+        .get("requests_refused_overloaded")
+        .copied();
     assert!(refused > Some(0.0), "no request exceeded the limit");
     cluster.close().await.unwrap();
 }
@@ -62,7 +102,10 @@ async fn too_many_writes_at_once_are_slowed_down_and_do_not_fail() {
     let bucket = cluster.node(0).unwrap().default_bucket();
     let mut writes = tokio::task::JoinSet::new();
     for number in 0..1000 {
-        let write = bucket.put(format!("k{number}"), "v").w(3).timeout(Duration::from_secs(120));
+        let write = bucket
+            .put(format!("k{number}"), "v")
+            .w(3)
+            .timeout(Duration::from_secs(120));
         writes.spawn(async move { write.await });
     }
     while let Some(result) = writes.join_next().await {
@@ -73,7 +116,11 @@ async fn too_many_writes_at_once_are_slowed_down_and_do_not_fail() {
 
 /// Opens a member that a test can pause. The first one creates the cluster.
 async fn member(first: Option<&Node>, pause_switch: &PauseSwitch) -> Node {
-    let seeds: Vec<String> = first.and_then(Node::address).map(str::to_owned).into_iter().collect();
+    let seeds: Vec<String> = first
+        .and_then(Node::address)
+        .map(str::to_owned)
+        .into_iter()
+        .collect();
     let mut settings = Settings {
         listen: Some("127.0.0.1:0".to_owned()),
         create: seeds.is_empty(),
@@ -84,8 +131,15 @@ async fn member(first: Option<&Node>, pause_switch: &PauseSwitch) -> Node {
     // A sixteenth of it is for requests to other members.
     settings.memory_bytes = 128 << 20;
     let (clock, seed) = (Arc::new(SystemClock), u64::from(first.is_none()));
-    let env = Env::new(tokio::runtime::Handle::current(), clock, seed, String::new());
-    let node = Node::open(settings, env.with_pause_switch(pause_switch.clone())).await.unwrap();
+    let env = Env::new(
+        tokio::runtime::Handle::current(),
+        clock,
+        seed,
+        String::new(),
+    );
+    let node = Node::open(settings, env.with_pause_switch(pause_switch.clone()))
+        .await
+        .unwrap();
     node.ready(Some(crate::TIMEOUT)).await.unwrap();
     node
 }
@@ -96,9 +150,18 @@ async fn large_records_that_wait_for_other_owners_have_a_memory_limit() {
     let first = member(None, &PauseSwitch::default()).await;
     let _second = member(Some(&first), &paused).await;
     let db = first.default_bucket();
-    db.put("large", vec![7; 5_000_000]).w(2).timeout(crate::TIMEOUT).await.unwrap();
+    db.put("large", vec![7; 5_000_000])
+        .w(2)
+        .timeout(crate::TIMEOUT)
+        .await
+        .unwrap();
     paused.begin();
-    let read = |ms| db.get("large").r(2).timeout(Duration::from_millis(ms)).into_future();
+    let read = |ms| {
+        db.get("large")
+            .r(2)
+            .timeout(Duration::from_millis(ms))
+            .into_future()
+    };
     let refused = async {
         let refused = read(200).await;
         paused.end();

@@ -23,7 +23,11 @@ fn bytes_below(directory: &Path) -> u64 {
         }
         // A file may be deleted in the meantime.
         let Ok(kind) = entry.metadata() else { continue };
-        bytes += if kind.is_dir() { bytes_below(&entry.path()) } else { kind.len() };
+        bytes += if kind.is_dir() {
+            bytes_below(&entry.path())
+        } else {
+            kind.len()
+        };
     }
     bytes
 }
@@ -40,12 +44,20 @@ async fn stored<W: IntoFuture<Output = Result<Receipt>>>(env: &Env, write: impl 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_space_of_deleted_keys_comes_back() {
     let directory = tempfile::tempdir().unwrap();
-    let mut settings = Settings { partitions: 16, ..crate::eventual() };
+    let mut settings = Settings {
+        partitions: 16,
+        ..crate::eventual()
+    };
     settings.limits.record_age_ms = 1_000;
     settings.timeouts.peer_ms = 2_000;
     settings.memory_bytes = 4 << 20;
     let path = Some(directory.path().to_owned());
-    let options = ClusterOptions { size: 3, n: 3, path, settings };
+    let options = ClusterOptions {
+        size: 3,
+        n: 3,
+        path,
+        settings,
+    };
     let cluster = Cluster::start(options).await.unwrap();
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let bucket = cluster.node(0).unwrap().default_bucket();
@@ -53,24 +65,44 @@ async fn the_space_of_deleted_keys_comes_back() {
         // Random bytes, which do not compress.
         let mut state = u64::from(number) + 1;
         let value: Vec<u8> = std::iter::repeat_with(|| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
             (state >> 56) as u8
         })
         .take(2_048)
         .collect();
-        stored(&env, || bucket.put(format!("key:{number}"), value.clone()).w(3)).await;
+        stored(&env, || {
+            bucket.put(format!("key:{number}"), value.clone()).w(3)
+        })
+        .await;
     }
     let before = bytes_below(directory.path());
     assert!(before > u64::from(KEYS) * 2_048 * 3, "{before} bytes");
     for number in KEPT..KEYS {
         stored(&env, || bucket.delete(format!("key:{number}")).w(3)).await;
     }
-    let removed =
-        || (0..3).map(|index| metric(&cluster.node(index).unwrap(), "tombstone_gc_removed")).sum::<f64>();
-    until(&env, "every deleted key is collected", || removed() >= f64::from(KEYS - KEPT)).await;
-    until(&env, "four fifths of the space are back", || bytes_below(directory.path()) < before / 5).await;
+    let removed = || {
+        (0..3)
+            .map(|index| metric(&cluster.node(index).unwrap(), "tombstone_gc_removed"))
+            .sum::<f64>()
+    };
+    until(&env, "every deleted key is collected", || {
+        removed() >= f64::from(KEYS - KEPT)
+    })
+    .await;
+    until(&env, "four fifths of the space are back", || {
+        bytes_below(directory.path()) < before / 5
+    })
+    .await;
     for number in [0, KEPT - 1] {
-        let value = cluster.node(1).unwrap().default_bucket().get(format!("key:{number}")).await.unwrap();
+        let value = cluster
+            .node(1)
+            .unwrap()
+            .default_bucket()
+            .get(format!("key:{number}"))
+            .await
+            .unwrap();
         assert_eq!(value.map(|value| value.len()), Some(2_048));
     }
     cluster.close().await.unwrap();

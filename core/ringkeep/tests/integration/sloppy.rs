@@ -16,20 +16,38 @@ mod five {
 
     /// Starts five nodes. Returns their indexes in the order of the key's preference list, owners first.
     pub(super) async fn start(settings: Settings) -> (Cluster, Vec<usize>) {
-        let options = ClusterOptions { size: 5, settings, ..crate::eventual_cluster() };
+        let options = ClusterOptions {
+            size: 5,
+            settings,
+            ..crate::eventual_cluster()
+        };
         let cluster = Cluster::start(options).await.unwrap();
         // The first write fixes the owners.
-        cluster.node(0).unwrap().default_bucket().put("first", "write").await.unwrap();
+        cluster
+            .node(0)
+            .unwrap()
+            .default_bucket()
+            .put("first", "write")
+            .await
+            .unwrap();
         cluster.settle(crate::TIMEOUT).await.unwrap();
         let topology = cluster.node(0).unwrap().topology().unwrap();
         let bucket = topology.bucket_named("default").unwrap();
         let partition = topology.partition_of(bucket.id, KEY.as_bytes());
-        let ids: Vec<String> = cluster.nodes().iter().map(|node| node.as_ref().unwrap().id()).collect();
+        let ids: Vec<String> = cluster
+            .nodes()
+            .iter()
+            .map(|node| node.as_ref().unwrap().id())
+            .collect();
         let index = |number| {
             let id = &topology.members[&number].id;
             ids.iter().position(|other| other == id).unwrap()
         };
-        let order = topology.preference(partition).into_iter().map(index).collect();
+        let order = topology
+            .preference(partition)
+            .into_iter()
+            .map(index)
+            .collect();
         (cluster, order)
     }
 
@@ -49,7 +67,12 @@ mod five {
         node.metrics()["fallback_replicas"]
     }
 
-    pub(super) async fn strictly_everywhere(cluster: &Cluster, owners: &[usize], key: &str, value: &str) {
+    pub(super) async fn strictly_everywhere(
+        cluster: &Cluster,
+        owners: &[usize],
+        key: &str,
+        value: &str,
+    ) {
         for owner in owners {
             let kv = cluster.node(*owner).unwrap().default_bucket();
             assert_eq!(
@@ -77,15 +100,27 @@ async fn a_sloppy_write_is_taken_while_owners_are_away_and_reaches_them_all() {
         let kv = cluster.node(index).unwrap().default_bucket();
         let value = kv.get(KEY).sloppy(true).r(2).await.unwrap();
         assert_eq!(value, Some(Bytes::from("sloppy")));
-        assert_eq!(kv.get(KEY).await.unwrap_err().kind(), ErrorKind::QuorumUnavailable);
+        assert_eq!(
+            kv.get(KEY).await.unwrap_err().kind(),
+            ErrorKind::QuorumUnavailable
+        );
     }
     // Fallbacks show their fallback copies, as they do not own the key.
     let explained = kv.explain(KEY).await.unwrap();
-    let fallbacks = explained.replicas.iter().filter(|replica| replica.role == "fallback");
-    assert!(fallbacks.filter(|replica| replica.record.is_some()).count() >= 1, "{explained:?}");
+    let fallbacks = explained
+        .replicas
+        .iter()
+        .filter(|replica| replica.role == "fallback");
+    assert!(
+        fallbacks.filter(|replica| replica.record.is_some()).count() >= 1,
+        "{explained:?}"
+    );
     let client = cluster.client().await.unwrap();
     let through_client = put_sloppy(&client.default_bucket(), "by a client", 3).await;
-    assert_eq!((through_client.owners(), through_client.fallbacks()), (1, 2));
+    assert_eq!(
+        (through_client.owners(), through_client.fallbacks()),
+        (1, 2)
+    );
     cluster.restart(order[1]).await.unwrap();
     cluster.restart(order[2]).await.unwrap();
     cluster.settle(crate::TIMEOUT).await.unwrap();
@@ -97,10 +132,15 @@ async fn a_sloppy_write_is_taken_while_owners_are_away_and_reaches_them_all() {
         // One event for the start of its fallback copy, and one for the delivery.
         assert!(node.metrics()["events"] >= 2.0);
     }
-    let drained: f64 =
-        order[3..].iter().map(|index| cluster.node(*index).unwrap().metrics()["fallback_drained"]).sum();
+    let drained: f64 = order[3..]
+        .iter()
+        .map(|index| cluster.node(*index).unwrap().metrics()["fallback_drained"])
+        .sum();
     assert!(drained >= 1.0);
-    assert_eq!(client.default_bucket().get(KEY).await.unwrap(), Some(Bytes::from("by a client")));
+    assert_eq!(
+        client.default_bucket().get(KEY).await.unwrap(),
+        Some(Bytes::from("by a client"))
+    );
     cluster.close().await.unwrap();
 }
 
@@ -115,7 +155,10 @@ async fn a_fallback_coordinates_when_every_owner_is_away() {
     assert_eq!((receipt.owners(), receipt.fallbacks()), (0, 2));
     let client = cluster.client().await.unwrap();
     let kv = client.default_bucket();
-    assert_eq!(kv.get(KEY).sloppy(true).r(2).await.unwrap(), Some(Bytes::from("kept")));
+    assert_eq!(
+        kv.get(KEY).sloppy(true).r(2).await.unwrap(),
+        Some(Bytes::from("kept"))
+    );
     assert_eq!(put_sloppy(&kv, "newer", 1).await.owners(), 0);
     let three = kv.put(KEY, "three").sloppy(true).w(3).await.unwrap_err();
     assert_eq!(three.kind(), ErrorKind::QuorumUnavailable, "{three}");
@@ -157,7 +200,10 @@ async fn a_fallback_killed_while_it_drains_loses_nothing() {
     cluster.kill(order[2]).await.unwrap();
     let kv = cluster.node(order[3]).unwrap().default_bucket();
     put_sloppy(&kv, "again", 3).await;
-    assert_eq!(kv.get(KEY).sloppy(true).r(3).await.unwrap(), Some(Bytes::from("again")));
+    assert_eq!(
+        kv.get(KEY).sloppy(true).r(3).await.unwrap(),
+        Some(Bytes::from("again"))
+    );
     cluster.close().await.unwrap();
 }
 
@@ -172,17 +218,35 @@ async fn a_full_fallback_refuses_sloppy_writes_and_no_others() {
     let kv = cluster.node(order[0]).unwrap().default_bucket();
     let large = "x".repeat(400);
     put_sloppy(&kv, "small", 3).await;
-    let refused = kv.put(KEY, large.clone()).sloppy(true).w(2).await.unwrap_err();
+    let refused = kv
+        .put(KEY, large.clone())
+        .sloppy(true)
+        .w(2)
+        .await
+        .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::StorageFull, "{refused}");
     // The owner that coordinated the write has stored it.
-    assert!(refused.maybe_applied() && refused.message().contains("limits.fallback_bytes=300"), "{refused}");
+    assert!(
+        refused.maybe_applied() && refused.message().contains("limits.fallback_bytes=300"),
+        "{refused}"
+    );
     cluster.kill(order[0]).await.unwrap();
     let fallback = cluster.node(order[3]).unwrap().default_bucket();
     // The first attempts may go to the owner that was just killed, until its closed connections are noticed.
-    let mut refused = fallback.put(KEY, large.clone()).sloppy(true).w(1).await.unwrap_err();
+    let mut refused = fallback
+        .put(KEY, large.clone())
+        .sloppy(true)
+        .w(1)
+        .await
+        .unwrap_err();
     for _ in 0..1_000 {
         if refused.maybe_applied() {
-            refused = fallback.put(KEY, large.clone()).sloppy(true).w(1).await.unwrap_err();
+            refused = fallback
+                .put(KEY, large.clone())
+                .sloppy(true)
+                .w(1)
+                .await
+                .unwrap_err();
         }
     }
     assert_eq!(refused.kind(), ErrorKind::StorageFull, "{refused}");
@@ -205,14 +269,25 @@ async fn a_sloppy_scan_lists_what_fallbacks_hold_and_a_strict_one_does_not() {
         cluster.kill(*owner).await.unwrap();
     }
     put_sloppy(&kv, "kept", 2).await;
-    let read = ReadOptions { sloppy: Some(true), r: Some(1), ..ReadOptions::default() };
-    let sloppy = ScanOptions { prefix: Bytes::from(KEY), read, ..ScanOptions::default() };
+    let read = ReadOptions {
+        sloppy: Some(true),
+        r: Some(1),
+        ..ReadOptions::default()
+    };
+    let sloppy = ScanOptions {
+        prefix: Bytes::from(KEY),
+        read,
+        ..ScanOptions::default()
+    };
     assert_eq!(kv.count(sloppy.clone()).await.unwrap(), 1);
     for owner in &order[..3] {
         cluster.restart(*owner).await.unwrap();
     }
     cluster.settle(crate::TIMEOUT).await.unwrap();
-    let strict = ScanOptions { prefix: Bytes::from(KEY), ..ScanOptions::default() };
+    let strict = ScanOptions {
+        prefix: Bytes::from(KEY),
+        ..ScanOptions::default()
+    };
     assert_eq!(kv.count(strict).await.unwrap(), 1);
     assert_eq!(kv.count(sloppy).await.unwrap(), 1);
     cluster.close().await.unwrap();

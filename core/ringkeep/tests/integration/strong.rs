@@ -7,18 +7,24 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{
-    Bucket, BucketSettings, Consistency, Detail, Env, ErrorKind, Kind, Node, Replicas, ScanOptions, Settings,
-    Store,
+    Bucket, BucketSettings, Consistency, Detail, Env, ErrorKind, Kind, Node, Replicas, ScanOptions,
+    Settings, Store,
 };
 use ringkeep_base::env::{SystemClock, WallClock, poll_once};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 fn bucket_settings(name: &str) -> BucketSettings {
-    BucketSettings { kind: Kind::Strong, ..BucketSettings::named(name, Replicas::Count(3)) }
+    BucketSettings {
+        kind: Kind::Strong,
+        ..BucketSettings::named(name, Replicas::Count(3))
+    }
 }
 
 async fn create(store: &Store) -> Bucket {
-    store.create_bucket(bucket_settings("accounts")).await.unwrap();
+    store
+        .create_bucket(bucket_settings("accounts"))
+        .await
+        .unwrap();
     store.bucket("accounts")
 }
 
@@ -40,7 +46,9 @@ pub(super) struct Paced(tokio::time::Instant);
 impl Paced {
     pub(super) fn env() -> Env {
         let clock = Self(tokio::time::Instant::now());
-        Env::system(tokio::runtime::Handle::current()).unwrap().with_wall(Arc::new(clock))
+        Env::system(tokio::runtime::Handle::current())
+            .unwrap()
+            .with_wall(Arc::new(clock))
     }
 }
 
@@ -57,9 +65,18 @@ fn text(value: &str) -> Option<Bytes> {
 #[tokio::test]
 async fn a_condition_decides_whether_a_write_takes_effect() {
     let (_node, seats) = alone().await;
-    let first = seats.put("12", "Ada").if_absent().await.unwrap().version().unwrap();
+    let first = seats
+        .put("12", "Ada")
+        .if_absent()
+        .await
+        .unwrap()
+        .version()
+        .unwrap();
     let error = seats.put("12", "Bob").if_absent().await.unwrap_err();
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::ConditionFailed, false));
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::ConditionFailed, false)
+    );
     assert!(matches!(
         error.detail(),
         Detail::ConditionFailed { found: Some((value, version)), .. }
@@ -67,12 +84,29 @@ async fn a_condition_decides_whether_a_write_takes_effect() {
     ));
     let entry = seats.read("12").await.unwrap();
     assert_eq!(entry.version(), Some(first));
-    let second = seats.put("12", "Bob").if_match(first).await.unwrap().version().unwrap();
+    let second = seats
+        .put("12", "Bob")
+        .if_match(first)
+        .await
+        .unwrap()
+        .version()
+        .unwrap();
     assert!(second > first);
-    assert_eq!(seats.delete("12").if_match(first).await.unwrap_err().kind(), ErrorKind::ConditionFailed);
+    assert_eq!(
+        seats.delete("12").if_match(first).await.unwrap_err().kind(),
+        ErrorKind::ConditionFailed
+    );
     seats.delete("12").if_match(second).await.unwrap();
     assert_eq!(seats.get("12").await.unwrap(), None);
-    assert_eq!(seats.put("12", "Eve").if_present().await.unwrap_err().kind(), ErrorKind::ConditionFailed);
+    assert_eq!(
+        seats
+            .put("12", "Eve")
+            .if_present()
+            .await
+            .unwrap_err()
+            .kind(),
+        ErrorKind::ConditionFailed
+    );
     assert!(
         seats.put("12", "Eve").await.unwrap().version().unwrap() > second,
         "versions rise across deletes"
@@ -82,7 +116,12 @@ async fn a_condition_decides_whether_a_write_takes_effect() {
 #[tokio::test(start_paused = true)]
 async fn a_value_expires_and_counts_as_absent() {
     let (_node, locks) = alone_in(Paced::env()).await;
-    locks.put("job", "worker 1").if_absent().ttl(Duration::from_secs(10)).await.unwrap();
+    locks
+        .put("job", "worker 1")
+        .if_absent()
+        .ttl(Duration::from_secs(10))
+        .await
+        .unwrap();
     tokio::time::sleep(Duration::from_secs(9)).await;
     assert!(locks.put("job", "worker 2").if_absent().await.is_err());
     tokio::time::timeout(Duration::from_secs(20), async {
@@ -100,8 +139,18 @@ async fn each_kind_of_bucket_refuses_the_options_of_the_other() {
     let (node, strong) = alone().await;
     let error = strong.put("a", "1").w(1).await.unwrap_err();
     assert!(error.message().contains("this one is strong"), "{error}");
-    assert!(strong.get("a").r(1).await.unwrap_err().message().contains("this one is strong"));
-    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).await.unwrap();
+    assert!(
+        strong
+            .get("a")
+            .r(1)
+            .await
+            .unwrap_err()
+            .message()
+            .contains("this one is strong")
+    );
+    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3)))
+        .await
+        .unwrap();
     let eventual = node.bucket("carts");
     for error in [
         eventual.put("a", "1").if_absent().await.unwrap_err(),
@@ -111,8 +160,14 @@ async fn each_kind_of_bucket_refuses_the_options_of_the_other() {
         assert_eq!(error.kind(), ErrorKind::InvalidArgument);
         assert!(error.message().contains("this one is eventual"), "{error}");
     }
-    let mixed = BucketSettings { sloppy: true, ..bucket_settings("mixed") };
-    assert_eq!(node.create_bucket(mixed).await.unwrap_err().kind(), ErrorKind::InvalidArgument);
+    let mixed = BucketSettings {
+        sloppy: true,
+        ..bucket_settings("mixed")
+    };
+    assert_eq!(
+        node.create_bucket(mixed).await.unwrap_err().kind(),
+        ErrorKind::InvalidArgument
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -124,7 +179,11 @@ async fn one_replica_answers_reads_that_may_be_out_of_date() {
     cluster.settle(crate::TIMEOUT).await.unwrap();
     cluster.kill(1).await.unwrap();
     cluster.kill(2).await.unwrap();
-    let error = bucket.get("k").timeout(Duration::from_millis(300)).await.unwrap_err();
+    let error = bucket
+        .get("k")
+        .timeout(Duration::from_millis(300))
+        .await
+        .unwrap_err();
     assert!(error.retryable(), "{error}");
     for bucket in [bucket, node.default_bucket()] {
         let found = bucket.get("k").consistency(Consistency::One).await.unwrap();
@@ -135,7 +194,9 @@ async fn one_replica_answers_reads_that_may_be_out_of_date() {
 
 async fn transfer(bank: &Bucket, from: &'static str, to: &'static str, amount: i64) {
     let balance = |value: Option<Bytes>| -> i64 {
-        value.map_or(0, |value| std::str::from_utf8(&value).unwrap().parse().unwrap())
+        value.map_or(0, |value| {
+            std::str::from_utf8(&value).unwrap().parse().unwrap()
+        })
     };
     bank.transaction(async |t| {
         let (paying, receiving) = (balance(t.get(from).await?), balance(t.get(to).await?));
@@ -158,8 +219,9 @@ async fn concurrent_transactions_lose_no_update() {
             for _ in 0..10 {
                 transfer(&bank, "{bank}:ada", "{bank}:bob", 1).await;
                 bank.update("{bank}:count", |count| {
-                    let count: u64 =
-                        count.map_or(0, |count| std::str::from_utf8(count).unwrap().parse().unwrap());
+                    let count: u64 = count.map_or(0, |count| {
+                        std::str::from_utf8(count).unwrap().parse().unwrap()
+                    });
                     Ok(Some((count + 1).to_string().into()))
                 })
                 .await
@@ -187,22 +249,44 @@ async fn a_transaction_ends_with_its_commit() {
     for key in 0..8 {
         failed.put(format!("key {key}"), "1");
     }
-    assert!(failed.commit().await.unwrap_err().message().contains("{tag}"));
+    assert!(
+        failed
+            .commit()
+            .await
+            .unwrap_err()
+            .message()
+            .contains("{tag}")
+    );
     let committed = bank.begin(None).unwrap();
     committed.put("k", "1");
     assert!(committed.commit().await.unwrap());
     for ended in [failed, committed] {
-        for error in [ended.commit().await.unwrap_err(), ended.get("k").await.unwrap_err()] {
-            assert!(error.message().contains("begin a new transaction"), "{error}");
+        for error in [
+            ended.commit().await.unwrap_err(),
+            ended.get("k").await.unwrap_err(),
+        ] {
+            assert!(
+                error.message().contains("begin a new transaction"),
+                "{error}"
+            );
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_transaction_with_too_many_keys_is_refused() {
-    let cluster = Cluster::start(ClusterOptions { size: 1, n: 1, ..crate::strong_cluster() }).await.unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        size: 1,
+        n: 1,
+        ..crate::strong_cluster()
+    })
+    .await
+    .unwrap();
     let client = cluster.client().await.unwrap();
-    for bucket in [cluster.node(0).unwrap().default_bucket(), client.default_bucket()] {
+    for bucket in [
+        cluster.node(0).unwrap().default_bucket(),
+        client.default_bucket(),
+    ] {
         for (count, fits) in [(1_024, true), (1_025, false)] {
             let transaction = bucket.begin(None).unwrap();
             for number in 0..count {
@@ -211,8 +295,15 @@ async fn a_transaction_with_too_many_keys_is_refused() {
             match transaction.commit().await {
                 Ok(committed) => assert!(committed && fits),
                 Err(error) => {
-                    assert_eq!((error.kind(), fits), (ErrorKind::InvalidArgument, false), "{error}");
-                    assert!(error.message().contains("changes more than 1024 keys"), "{error}");
+                    assert_eq!(
+                        (error.kind(), fits),
+                        (ErrorKind::InvalidArgument, false),
+                        "{error}"
+                    );
+                    assert!(
+                        error.message().contains("changes more than 1024 keys"),
+                        "{error}"
+                    );
                 }
             }
         }
@@ -249,11 +340,18 @@ async fn counters_count_every_increment_once_while_nodes_are_killed() {
             cluster.restart(index).await.unwrap();
         }
     };
-    let (counted, ()) = tokio::join!(futures_util::future::join_all(names.into_iter().map(count)), kill);
+    let (counted, ()) = tokio::join!(
+        futures_util::future::join_all(names.into_iter().map(count)),
+        kill
+    );
     for (name, sure, unsure) in counted {
         let value = counters.get(name.clone()).await.unwrap().unwrap();
         let value: i64 = std::str::from_utf8(&value).unwrap().parse().unwrap();
-        assert!((sure..=sure + unsure).contains(&value), "{name}: {value}, but {sure} to {}", sure + unsure);
+        assert!(
+            (sure..=sure + unsure).contains(&value),
+            "{name}: {value}, but {sure} to {}",
+            sure + unsure
+        );
         assert!(sure > 100, "{name}: only {sure} of 150 were acknowledged");
     }
 }
@@ -263,7 +361,10 @@ async fn a_scan_lists_every_key_in_order() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let keys = create(&cluster.node(0).unwrap()).await;
     let names: Vec<String> = (0..500).map(|number| format!("key:{number:03}")).collect();
-    for result in keys.put_many(names.iter().map(|name| (name.clone(), name.clone()))).await {
+    for result in keys
+        .put_many(names.iter().map(|name| (name.clone(), name.clone())))
+        .await
+    {
         result.unwrap();
     }
     keys.delete("key:007").await.unwrap();
@@ -271,7 +372,10 @@ async fn a_scan_lists_every_key_in_order() {
     for store in [client.store(), cluster.node(2).unwrap().store()] {
         let bucket = store.bucket("accounts");
         assert_eq!(bucket.count(ScanOptions::default()).await.unwrap(), 499);
-        let mut scan = bucket.scan(ScanOptions { prefix: "key:00".into(), ..ScanOptions::default() });
+        let mut scan = bucket.scan(ScanOptions {
+            prefix: "key:00".into(),
+            ..ScanOptions::default()
+        });
         let mut found = Vec::new();
         while let Some(item) = scan.next().await.unwrap() {
             assert_eq!(item.entry.value().unwrap().unwrap().bytes, item.key);
@@ -281,7 +385,14 @@ async fn a_scan_lists_every_key_in_order() {
         assert!(found.is_sorted());
     }
     cluster.kill(0).await.unwrap();
-    assert_eq!(client.bucket("accounts").count(ScanOptions::default()).await.unwrap(), 499);
+    assert_eq!(
+        client
+            .bucket("accounts")
+            .count(ScanOptions::default())
+            .await
+            .unwrap(),
+        499
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -289,7 +400,12 @@ async fn a_lock_has_one_holder_and_its_fence_rises() {
     let (_node, jobs) = alone_in(Paced::env()).await;
     let ttl = Duration::from_millis(300);
     let first = jobs.lock("report").ttl(ttl).await.unwrap();
-    let error = jobs.lock("report").ttl(ttl).wait(Duration::ZERO).await.unwrap_err();
+    let error = jobs
+        .lock("report")
+        .ttl(ttl)
+        .wait(Duration::ZERO)
+        .await
+        .unwrap_err();
     assert!(
         error.kind() == ErrorKind::ConditionFailed && error.message().contains("holds the lock"),
         "{error}"
@@ -310,9 +426,16 @@ async fn a_lock_has_one_holder_and_its_fence_rises() {
     })
     .await
     .unwrap();
-    assert_eq!(second.release().await.unwrap_err().kind(), ErrorKind::ConditionFailed);
+    assert_eq!(
+        second.release().await.unwrap_err().kind(),
+        ErrorKind::ConditionFailed
+    );
     drop(jobs.lock("report").ttl(ttl).await.unwrap());
-    jobs.lock("report").ttl(ttl).wait(Duration::from_secs(20)).await.unwrap();
+    jobs.lock("report")
+        .ttl(ttl)
+        .wait(Duration::from_secs(20))
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -321,7 +444,10 @@ async fn a_lock_becomes_free_if_its_caller_gives_up_while_it_is_taken() {
     let jobs = create(&cluster.node(0).unwrap()).await;
     jobs.lock("report").await.unwrap().release().await.unwrap();
     for polls in 1..10 {
-        let mut taking = jobs.lock("report").ttl(Duration::from_secs(3_600)).into_future();
+        let mut taking = jobs
+            .lock("report")
+            .ttl(Duration::from_secs(3_600))
+            .into_future();
         for _ in 0..polls {
             if poll_once(Pin::new(&mut taking)).await.is_some() {
                 break;
@@ -347,7 +473,13 @@ async fn an_interrupted_release_of_a_lock_can_be_repeated() {
         drop(releasing);
         assert!(lock.check().is_err(), "the lock may be free");
         lock.release().await.unwrap();
-        jobs.lock("report").wait(Duration::ZERO).await.unwrap().release().await.unwrap();
+        jobs.lock("report")
+            .wait(Duration::ZERO)
+            .await
+            .unwrap()
+            .release()
+            .await
+            .unwrap();
         lock.release().await.unwrap();
     }
 }
@@ -371,7 +503,9 @@ impl WallClock for Sleeping {
 #[tokio::test]
 async fn a_lock_is_lost_if_its_machine_sleeps_for_longer_than_the_ttl() {
     let clock = Arc::<Sleeping>::default();
-    let env = Env::system(tokio::runtime::Handle::current()).unwrap().with_wall(Arc::clone(&clock) as _);
+    let env = Env::system(tokio::runtime::Handle::current())
+        .unwrap()
+        .with_wall(Arc::clone(&clock) as _);
     let node = Node::open(Settings::default(), env).await.unwrap();
     let lock = node.default_bucket().lock("report").await.unwrap();
     lock.check().unwrap();
@@ -385,18 +519,28 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
     let open = async |name: &str| {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let path = Some(folder.path().join(name));
-        let mut settings = Settings { path, ..Settings::default() };
+        let mut settings = Settings {
+            path,
+            ..Settings::default()
+        };
         settings.limits.clock_skew_ms = 1;
         Node::open(settings, env).await.unwrap()
     };
     let old = open("old").await;
     let accounts = create(&old).await;
     for number in 0..300 {
-        old.default_bucket().put(format!("key:{number}"), format!("value {number}")).await.unwrap();
+        old.default_bucket()
+            .put(format!("key:{number}"), format!("value {number}"))
+            .await
+            .unwrap();
     }
     old.default_bucket().delete("key:7").await.unwrap();
     accounts.incr("visits", 42).await.unwrap();
-    accounts.put("session", "x").ttl(Duration::from_secs(3_600)).await.unwrap();
+    accounts
+        .put("session", "x")
+        .ttl(Duration::from_secs(3_600))
+        .await
+        .unwrap();
     let backup = folder.path().join("backup");
     old.backup(&backup, &|_, _| {}).await.unwrap();
     accounts.incr("visits", 1).await.unwrap();
@@ -412,9 +556,21 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
             ended => break ended.unwrap(),
         }
     };
-    assert_eq!((restored.records, restored.notes), (301, Vec::<String>::new()));
-    assert_eq!(new.default_bucket().count(ScanOptions::default()).await.unwrap(), 299);
-    assert_eq!(new.default_bucket().get("key:299").await.unwrap(), text("value 299"));
+    assert_eq!(
+        (restored.records, restored.notes),
+        (301, Vec::<String>::new())
+    );
+    assert_eq!(
+        new.default_bucket()
+            .count(ScanOptions::default())
+            .await
+            .unwrap(),
+        299
+    );
+    assert_eq!(
+        new.default_bucket().get("key:299").await.unwrap(),
+        text("value 299")
+    );
     assert_eq!(new.bucket("accounts").incr("visits", 1).await.unwrap(), 43);
     let session = new.bucket("accounts").read("session").await.unwrap();
     assert!(session.value().unwrap().unwrap().expires.is_some());

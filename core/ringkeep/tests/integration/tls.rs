@@ -34,8 +34,15 @@ impl Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        fs::write(directory.path().join("ca.pem"), params.self_signed(&key).unwrap().pem()).unwrap();
-        Self { issuer: Issuer::new(params, key), directory }
+        fs::write(
+            directory.path().join("ca.pem"),
+            params.self_signed(&key).unwrap().pem(),
+        )
+        .unwrap();
+        Self {
+            issuer: Issuer::new(params, key),
+            directory,
+        }
     }
 
     /// Signs a certificate with one name, and returns its files.
@@ -52,7 +59,12 @@ impl Authority {
         let path = |part: &str| self.directory.path().join(format!("{file}.{part}.pem"));
         fs::write(path("cert"), certificate.pem()).unwrap();
         fs::write(path("key"), key.serialize_pem()).unwrap();
-        TlsSettings { cert: Some(path("cert")), key: Some(path("key")), ca: Some(self.ca()), tokens: None }
+        TlsSettings {
+            cert: Some(path("cert")),
+            key: Some(path("key")),
+            ca: Some(self.ca()),
+            tokens: None,
+        }
     }
 
     fn ca(&self) -> PathBuf {
@@ -68,7 +80,11 @@ fn settings(tls: &TlsSettings, seed: Option<&Node>) -> Settings {
     Settings {
         listen: Some("127.0.0.1:0".to_owned()),
         create: seed.is_none(),
-        seeds: seed.and_then(Node::address).map(str::to_owned).into_iter().collect(),
+        seeds: seed
+            .and_then(Node::address)
+            .map(str::to_owned)
+            .into_iter()
+            .collect(),
         tls: tls.clone(),
         ..crate::eventual()
     }
@@ -101,7 +117,12 @@ async fn connect(node: &Node, tls: TlsSettings, token: Option<&str>) -> Result<C
     connect_within("60s", node, tls, token).await
 }
 
-async fn connect_within(timeout: &str, node: &Node, tls: TlsSettings, token: Option<&str>) -> Result<Client> {
+async fn connect_within(
+    timeout: &str,
+    node: &Node,
+    tls: TlsSettings,
+    token: Option<&str>,
+) -> Result<Client> {
     let uri = format!("ringkeep://{}?timeout={timeout}", node.address().unwrap());
     let mut options = ConnectOptions::parse(&uri)?;
     options.tls = tls;
@@ -114,10 +135,24 @@ async fn members_and_clients_with_certificates_form_a_ring() {
     let authority = Authority::new();
     let first = member(&authority.sign("first", MEMBER, 2200), None).await;
     let second = member(&authority.sign("second", MEMBER, 2200), Some(&first)).await;
-    let writer = client(&first, authority.sign("writer", "writer.ringkeep", 2200)).await.unwrap();
+    let writer = client(&first, authority.sign("writer", "writer.ringkeep", 2200))
+        .await
+        .unwrap();
     let large = vec![7; 3 << 20];
-    assert_eq!(writer.default_bucket().put("k", large.clone()).w(2).await.unwrap().owners(), 2);
-    assert_eq!(second.default_bucket().get("k").await.unwrap().unwrap(), large);
+    assert_eq!(
+        writer
+            .default_bucket()
+            .put("k", large.clone())
+            .w(2)
+            .await
+            .unwrap()
+            .owners(),
+        2
+    );
+    assert_eq!(
+        second.default_bucket().get("k").await.unwrap().unwrap(),
+        large
+    );
     for store in [first.store(), second.store(), writer.store()] {
         store.close(None).await.unwrap();
     }
@@ -128,26 +163,52 @@ async fn a_certificate_allows_what_its_names_say() {
     let authority = Authority::new();
     let node = member(&authority.sign("node", MEMBER, 2200), None).await;
     node.default_bucket().put("k", "v").await.unwrap();
-    let reader = client(&node, authority.sign("reader", "reader.ringkeep", 2200)).await.unwrap();
+    let reader = client(&node, authority.sign("reader", "reader.ringkeep", 2200))
+        .await
+        .unwrap();
     assert!(reader.default_bucket().get("k").await.unwrap().is_some());
     assert_eq!(reader.status().await.unwrap().members.len(), 1);
     let refused = reader.default_bucket().put("k", "w").await.unwrap_err();
-    assert_eq!((refused.kind(), refused.maybe_applied()), (ErrorKind::Unauthorized, false), "{refused}");
+    assert_eq!(
+        (refused.kind(), refused.maybe_applied()),
+        (ErrorKind::Unauthorized, false),
+        "{refused}"
+    );
     assert!(refused.message().contains("writer.ringkeep"), "{refused}");
-    let writer = client(&node, authority.sign("writer", "writer.ringkeep", 2200)).await.unwrap();
+    let writer = client(&node, authority.sign("writer", "writer.ringkeep", 2200))
+        .await
+        .unwrap();
     writer.default_bucket().put("k", "w").await.unwrap();
     let bucket_settings = BucketSettings::eventual("b", Replicas::Count(1));
-    let refused = writer.create_bucket(bucket_settings.clone()).await.unwrap_err();
+    let refused = writer
+        .create_bucket(bucket_settings.clone())
+        .await
+        .unwrap_err();
     assert!(refused.message().contains("admin.ringkeep"), "{refused}");
     let refused = writer.recover().await.unwrap_err();
-    assert_eq!((refused.kind(), refused.maybe_applied()), (ErrorKind::Unauthorized, false), "{refused}");
-    assert!(node.metrics().get("refused_unauthorized").is_some_and(|count| *count >= 2.0));
-    let admin = client(&node, authority.sign("admin", "admin.ringkeep", 2200)).await.unwrap();
+    assert_eq!(
+        (refused.kind(), refused.maybe_applied()),
+        (ErrorKind::Unauthorized, false),
+        "{refused}"
+    );
+    assert!(
+        node.metrics()
+            .get("refused_unauthorized")
+            .is_some_and(|count| *count >= 2.0)
+    );
+    let admin = client(&node, authority.sign("admin", "admin.ringkeep", 2200))
+        .await
+        .unwrap();
     admin.create_bucket(bucket_settings).await.unwrap();
     let needless = admin.recover().await.unwrap_err();
     assert!(needless.message().contains("1 of 1 voters"), "{needless}");
     // An administrator's certificate does not allow a node to join.
-    turned_away(&authority.sign("admin", "admin.ringkeep", 2200), &node, MEMBER).await;
+    turned_away(
+        &authority.sign("admin", "admin.ringkeep", 2200),
+        &node,
+        MEMBER,
+    )
+    .await;
     node.close(None).await.unwrap();
 }
 
@@ -166,7 +227,10 @@ async fn a_certificate_that_names_a_member_is_good_for_no_other() {
     let alone = member(&bound, None).await;
     let reader = authority.sign("reader", "reader.ringkeep", 2200);
     let fooled = client(&alone, reader.clone()).await.unwrap_err();
-    assert!(fooled.message().contains("certificate belongs to member"), "{fooled}");
+    assert!(
+        fooled.message().contains("certificate belongs to member"),
+        "{fooled}"
+    );
     client(&first, reader).await.unwrap();
     for node in [alone, second, first] {
         node.close(None).await.unwrap();
@@ -179,9 +243,16 @@ async fn the_certificate_of_a_removed_member_lets_no_client_in() {
     let shared = authority.sign("shared", MEMBER, 2200);
     let first = member(&shared, None).await;
     let second = member(&shared, Some(&first)).await;
-    let bound = authority.sign_for("second", &[MEMBER, &format!("{}.node.ringkeep", second.id())], 2200);
+    let bound = authority.sign_for(
+        "second",
+        &[MEMBER, &format!("{}.node.ringkeep", second.id())],
+        2200,
+    );
     client(&first, bound.clone()).await.unwrap();
-    let leaving = second.start_job(ringkeep::AdminOperation::Leave { node_id: None }).await.unwrap();
+    let leaving = second
+        .start_job(ringkeep::AdminOperation::Leave { node_id: None })
+        .await
+        .unwrap();
     leaving.wait(Some(crate::TIMEOUT)).await.unwrap();
     let refused = client(&first, bound).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Unauthorized, "{refused}");
@@ -193,11 +264,17 @@ async fn a_client_without_a_valid_certificate_gets_the_reason() {
     let (authority, other) = (Authority::new(), Authority::new());
     let node = member(&authority.sign("node", MEMBER, 2200), None).await;
     let expired = authority.sign("expired", "reader.ringkeep", 2001);
-    let foreign = TlsSettings { ca: Some(authority.ca()), ..other.sign("foreign", "reader.ringkeep", 2200) };
+    let foreign = TlsSettings {
+        ca: Some(authority.ca()),
+        ..other.sign("foreign", "reader.ringkeep", 2200)
+    };
     let nameless = authority.sign("nameless", "example.org", 2200);
     let suspicious = other.sign("suspicious", "reader.ringkeep", 2200);
     let refused = client(&node, expired).await.unwrap_err();
-    assert!(refused.message().contains("tls.cert") && refused.message().contains("expired"), "{refused}");
+    assert!(
+        refused.message().contains("tls.cert") && refused.message().contains("expired"),
+        "{refused}"
+    );
     for (tls, reason) in [
         (foreign, "alert"),
         (nameless, "reader.ringkeep"),
@@ -206,7 +283,11 @@ async fn a_client_without_a_valid_certificate_gets_the_reason() {
     ] {
         // On a busy machine, the handshake may exceed this timeout. Without certificates, the attempt lasts
         // as long.
-        let attempt = async || connect_within("2s", &node, tls.clone(), None).await.unwrap_err();
+        let attempt = async || {
+            connect_within("2s", &node, tls.clone(), None)
+                .await
+                .unwrap_err()
+        };
         let mut refused = attempt().await;
         for _ in 0..60 {
             if refused.message().contains(reason) {
@@ -215,10 +296,16 @@ async fn a_client_without_a_valid_certificate_gets_the_reason() {
             refused = attempt().await;
         }
         assert!(refused.message().contains(reason), "{refused}");
-        assert_eq!(refused.kind() == ErrorKind::Unauthorized, tls.is_set(), "{refused}");
+        assert_eq!(
+            refused.kind() == ErrorKind::Unauthorized,
+            tls.is_set(),
+            "{refused}"
+        );
     }
     // The node continues to serve others.
-    let reader = client(&node, authority.sign("reader", "reader.ringkeep", 2200)).await.unwrap();
+    let reader = client(&node, authority.sign("reader", "reader.ringkeep", 2200))
+        .await
+        .unwrap();
     assert_eq!(reader.default_bucket().get("k").await.unwrap(), None);
     node.close(None).await.unwrap();
 }
@@ -246,14 +333,27 @@ async fn new_certificates_are_taken_up_and_broken_ones_are_not() {
 async fn certificates_and_keys_may_be_pem_text() {
     let authority = Authority::new();
     let texts = |tls: TlsSettings, line_break: &str| {
-        let text = |path: PathBuf| fs::read_to_string(path).unwrap().replace('\n', line_break).into();
-        TlsSettings { cert: tls.cert.map(text), key: tls.key.map(text), ca: tls.ca.map(text), tokens: None }
+        let text = |path: PathBuf| {
+            fs::read_to_string(path)
+                .unwrap()
+                .replace('\n', line_break)
+                .into()
+        };
+        TlsSettings {
+            cert: tls.cert.map(text),
+            key: tls.key.map(text),
+            ca: tls.ca.map(text),
+            tokens: None,
+        }
     };
     let node = member(&texts(authority.sign("node", MEMBER, 2200), "\n"), None).await;
     let reader = authority.sign("reader", "reader.ringkeep", 2200);
     client(&node, texts(reader.clone(), "\\n")).await.unwrap();
     let refused = client(&node, texts(reader, " ")).await.unwrap_err();
-    assert_eq!(refused.message(), "tls.ca (PEM text): it contains no certificate in PEM format");
+    assert_eq!(
+        refused.message(),
+        "tls.ca (PEM text): it contains no certificate in PEM format"
+    );
     node.close(None).await.unwrap();
 }
 
@@ -264,12 +364,42 @@ async fn files_that_cannot_be_used_are_named() {
     let missing = |path: &Path| Some(path.with_file_name("missing.pem"));
     let cert = good.cert.clone().unwrap();
     for (tls, named) in [
-        (TlsSettings { key: missing(&cert), ..good.clone() }, "tls.key"),
-        (TlsSettings { cert: good.key.clone(), ..good.clone() }, "tls.cert"),
-        (TlsSettings { ca: good.key.clone(), ..good.clone() }, "tls.ca"),
-        (TlsSettings { key: authority.sign("else", MEMBER, 2200).key, ..good.clone() }, "tls.cert"),
+        (
+            TlsSettings {
+                key: missing(&cert),
+                ..good.clone()
+            },
+            "tls.key",
+        ),
+        (
+            TlsSettings {
+                cert: good.key.clone(),
+                ..good.clone()
+            },
+            "tls.cert",
+        ),
+        (
+            TlsSettings {
+                ca: good.key.clone(),
+                ..good.clone()
+            },
+            "tls.ca",
+        ),
+        (
+            TlsSettings {
+                key: authority.sign("else", MEMBER, 2200).key,
+                ..good.clone()
+            },
+            "tls.cert",
+        ),
         (authority.sign("old", MEMBER, 2001), "has expired"),
-        (TlsSettings { key: None, ..good.clone() }, "cert, key and ca"),
+        (
+            TlsSettings {
+                key: None,
+                ..good.clone()
+            },
+            "cert, key and ca",
+        ),
     ] {
         let error = Node::open(settings(&tls, None), env()).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument);
@@ -292,13 +422,24 @@ async fn a_certificate_that_expires_soon_is_a_problem() {
     let authority = Authority::new();
     for (last_year, problem) in [(2050, 1.0), (2051, 0.0)] {
         let tls = authority.sign("node", MEMBER, last_year);
-        let settings =
-            Settings { listen: Some("127.0.0.1:0".to_owned()), create: true, tls, ..crate::eventual() };
-        let node = Node::open(settings, env().with_wall(Arc::new(In2050))).await.unwrap();
-        assert_eq!(node.metrics().get("problem_certificate_expires"), Some(&problem));
+        let settings = Settings {
+            listen: Some("127.0.0.1:0".to_owned()),
+            create: true,
+            tls,
+            ..crate::eventual()
+        };
+        let node = Node::open(settings, env().with_wall(Arc::new(In2050)))
+            .await
+            .unwrap();
+        assert_eq!(
+            node.metrics().get("problem_certificate_expires"),
+            Some(&problem)
+        );
         let notes = node.status().await.unwrap().notes;
         assert_eq!(
-            notes.iter().any(|note| note.contains("the certificate expires")),
+            notes
+                .iter()
+                .any(|note| note.contains("the certificate expires")),
             problem > 0.0,
             "{notes:?}"
         );
@@ -317,35 +458,66 @@ async fn a_token_replaces_a_certificate_and_can_be_limited_to_buckets() {
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");
     let carts = "buckets = [\"carts\"]";
-    fs::write(&tokens, entry("shop", "writer", carts) + &entry("look", "reader", "")).unwrap();
-    let tls = TlsSettings { tokens: Some(tokens.clone()), ..authority.sign("node", MEMBER, 2200) };
+    fs::write(
+        &tokens,
+        entry("shop", "writer", carts) + &entry("look", "reader", ""),
+    )
+    .unwrap();
+    let tls = TlsSettings {
+        tokens: Some(tokens.clone()),
+        ..authority.sign("node", MEMBER, 2200)
+    };
     let node = member(&tls, None).await;
-    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(1))).await.unwrap();
-    let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(1)))
+        .await
+        .unwrap();
+    let open = TlsSettings {
+        ca: Some(authority.ca()),
+        ..TlsSettings::default()
+    };
 
     let shop = connect(&node, open.clone(), Some("shop")).await.unwrap();
     shop.bucket("carts").put("k", "v").await.unwrap();
     let refused = shop.default_bucket().get("k").await.unwrap_err();
-    assert!(refused.kind() == ErrorKind::Unauthorized && refused.message().contains("carts"), "{refused}");
+    assert!(
+        refused.kind() == ErrorKind::Unauthorized && refused.message().contains("carts"),
+        "{refused}"
+    );
     let look = connect(&node, open.clone(), Some("look")).await.unwrap();
     assert!(look.bucket("carts").get("k").await.unwrap().is_some());
     let refused = look.bucket("carts").put("k", "w").await.unwrap_err();
-    assert!(refused.message().contains("reader") && !refused.maybe_applied(), "{refused}");
+    assert!(
+        refused.message().contains("reader") && !refused.maybe_applied(),
+        "{refused}"
+    );
 
     // Events of other buckets come without details, which could name keys and buckets.
     let sees_details = async |store: &Client| {
-        let all = EventsRequest { after: Some(0), max: 100, ..EventsRequest::default() };
+        let all = EventsRequest {
+            after: Some(0),
+            max: 100,
+            ..EventsRequest::default()
+        };
         let events = store.events_page(all).await.unwrap().events;
-        events.iter().any(|event| event.kind == "topology_changed" && !event.detail.is_empty())
+        events
+            .iter()
+            .any(|event| event.kind == "topology_changed" && !event.detail.is_empty())
     };
     assert!(sees_details(&look).await && !sees_details(&shop).await);
 
     // Rejected: an unknown token, no token, and a known token without TLS.
-    let refused = connect(&node, open.clone(), Some("other")).await.unwrap_err();
-    assert!(refused.message().contains("not known") && !refused.message().contains("other"), "{refused}");
+    let refused = connect(&node, open.clone(), Some("other"))
+        .await
+        .unwrap_err();
+    assert!(
+        refused.message().contains("not known") && !refused.message().contains("other"),
+        "{refused}"
+    );
     let refused = connect(&node, open.clone(), None).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
-    let refused = connect(&node, TlsSettings::default(), Some("shop")).await.unwrap_err();
+    let refused = connect(&node, TlsSettings::default(), Some("shop"))
+        .await
+        .unwrap_err();
     assert!(refused.message().contains("tls.ca"), "{refused}");
 
     // A token that was removed from the file is rejected from the next connection on.
@@ -362,20 +534,53 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
     use ringkeep_wire::strong::RequestId;
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");
-    fs::write(&tokens, entry("shop", "writer", "") + &entry("other", "writer", "")).unwrap();
-    let node =
-        member(&TlsSettings { tokens: Some(tokens), ..authority.sign("node", MEMBER, 2200) }, None).await;
-    node.create_bucket(BucketSettings::named("jobs", Replicas::Count(1))).await.unwrap();
+    fs::write(
+        &tokens,
+        entry("shop", "writer", "") + &entry("other", "writer", ""),
+    )
+    .unwrap();
+    let node = member(
+        &TlsSettings {
+            tokens: Some(tokens),
+            ..authority.sign("node", MEMBER, 2200)
+        },
+        None,
+    )
+    .await;
+    node.create_bucket(BucketSettings::named("jobs", Replicas::Count(1)))
+        .await
+        .unwrap();
     let bucket = node.topology().unwrap().bucket_named("jobs").unwrap().id;
     let add = async |token, number, again| {
-        let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+        let open = TlsSettings {
+            ca: Some(authority.ca()),
+            ..TlsSettings::default()
+        };
         let client = connect(&node, open, Some(token)).await.unwrap();
         // The client claims the token of the other one, too.
-        let id = RequestId { token: 0, client: 77, slot: 0, number }.with_token(Some("shop"));
-        let (topology, add) = (client.topology().unwrap(), [Command::Incr.call(["n".into()])]);
-        let mut request =
-            TransactRequest::on_keys(&topology, bucket, add, env().deadline(TIMEOUT), env().trace());
-        (request.is_forwarded, request.transactions[0].id, request.transactions[0].again) = (true, id, again);
+        let id = RequestId {
+            token: 0,
+            client: 77,
+            slot: 0,
+            number,
+        }
+        .with_token(Some("shop"));
+        let (topology, add) = (
+            client.topology().unwrap(),
+            [Command::Incr.call(["n".into()])],
+        );
+        let mut request = TransactRequest::on_keys(
+            &topology,
+            bucket,
+            add,
+            env().deadline(TIMEOUT),
+            env().trace(),
+        );
+        (
+            request.is_forwarded,
+            request.transactions[0].id,
+            request.transactions[0].again,
+        ) = (true, id, again);
         client.store().driver().transact(request).await?.only()
     };
     add("shop", 1, false).await.unwrap();
@@ -384,32 +589,57 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
     for (token, again) in [("other", false), ("shop", false), ("shop", true)] {
         add(token, 2, again).await.unwrap();
     }
-    assert_eq!(node.bucket("jobs").get("n").await.unwrap().as_deref(), Some(&b"3"[..]));
+    assert_eq!(
+        node.bucket("jobs").get("n").await.unwrap().as_deref(),
+        Some(&b"3"[..])
+    );
     node.close(None).await.unwrap();
 }
 
 async fn ask_for_status(connection: &Connection) -> Result<Response> {
     let status = Request::Control(control::encode(Kind::Status(proto::Status::default())));
-    connection.call(&status, env().deadline(TIMEOUT)).await.and_then(Response::into_result)
+    connection
+        .call(&status, env().deadline(TIMEOUT))
+        .await
+        .and_then(Response::into_result)
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_tokens_leave_connections_for_members() {
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");
-    fs::write(&tokens, entry("shop", "writer", "") + &entry("look", "reader", "")).unwrap();
-    let tls = TlsSettings { tokens: Some(tokens), ..authority.sign("node", MEMBER, 2200) };
+    fs::write(
+        &tokens,
+        entry("shop", "writer", "") + &entry("look", "reader", ""),
+    )
+    .unwrap();
+    let tls = TlsSettings {
+        tokens: Some(tokens),
+        ..authority.sign("node", MEMBER, 2200)
+    };
     let mut few = settings(&tls, None);
     few.limits.connections = 32;
     let node = Node::open(few, env()).await.unwrap();
-    let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
-    let transport = TcpTransport::new(&env(), Limits::default()).secured_by(&open).unwrap();
+    let open = TlsSettings {
+        ca: Some(authority.ca()),
+        ..TlsSettings::default()
+    };
+    let transport = TcpTransport::new(&env(), Limits::default())
+        .secured_by(&open)
+        .unwrap();
     let mut connections = Vec::new();
     for (nonce, token) in (1..=40).zip(["shop", "look"].into_iter().cycle()) {
-        let hello = Hello { token: Some(Token::new(token).unwrap()), ..Hello::client(nonce) };
+        let hello = Hello {
+            token: Some(Token::new(token).unwrap()),
+            ..Hello::client(nonce)
+        };
         connections.extend(stranger::dial(&env(), &transport, &node, hello).await);
     }
-    assert!((24..=28).contains(&connections.len()), "{}", connections.len());
+    assert!(
+        (24..=28).contains(&connections.len()),
+        "{}",
+        connections.len()
+    );
     let second = member(&tls, Some(&node)).await;
     second.default_bucket().put("k", "v").w(2).await.unwrap();
 }
@@ -418,17 +648,34 @@ async fn two_tokens_leave_connections_for_members() {
 async fn a_revoked_token_stops_working_on_open_connections() {
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");
-    fs::write(&tokens, entry("shop", "writer", "") + &entry("look", "reader", "")).unwrap();
-    let tls = TlsSettings { tokens: Some(tokens.clone()), ..authority.sign("node", MEMBER, 2200) };
+    fs::write(
+        &tokens,
+        entry("shop", "writer", "") + &entry("look", "reader", ""),
+    )
+    .unwrap();
+    let tls = TlsSettings {
+        tokens: Some(tokens.clone()),
+        ..authority.sign("node", MEMBER, 2200)
+    };
     let node = member(&tls, None).await;
-    let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+    let open = TlsSettings {
+        ca: Some(authority.ca()),
+        ..TlsSettings::default()
+    };
     let shop = connect(&node, open.clone(), Some("shop")).await.unwrap();
     let look = connect(&node, open.clone(), Some("look")).await.unwrap();
     shop.default_bucket().put("k", "v").await.unwrap();
     assert!(look.default_bucket().get("k").await.unwrap().is_some());
-    let transport = TcpTransport::new(&env(), Limits::default()).secured_by(&open).unwrap();
-    let hello = Hello { token: Some(Token::new("look").unwrap()), ..Hello::client(1) };
-    let connection = stranger::dial(&env(), &transport, &node, hello).await.unwrap();
+    let transport = TcpTransport::new(&env(), Limits::default())
+        .secured_by(&open)
+        .unwrap();
+    let hello = Hello {
+        token: Some(Token::new("look").unwrap()),
+        ..Hello::client(1)
+    };
+    let connection = stranger::dial(&env(), &transport, &node, hello)
+        .await
+        .unwrap();
     ask_for_status(&connection).await.unwrap();
 
     // The node notices the change by itself. The rename ensures that it never reads half a file.
@@ -442,11 +689,17 @@ async fn a_revoked_token_stops_working_on_open_connections() {
             _ => assert!(!patience.passed(), "a reader still writes"),
         }
     };
-    assert!(refused.message().contains("reader") && !refused.maybe_applied(), "{refused}");
+    assert!(
+        refused.message().contains("reader") && !refused.maybe_applied(),
+        "{refused}"
+    );
     assert!(shop.default_bucket().get("k").await.unwrap().is_some());
 
     let gone = ask_for_status(&connection).await.unwrap_err();
-    assert!(gone.kind() == ErrorKind::Unauthorized && gone.message().contains("not known"), "{gone}");
+    assert!(
+        gone.kind() == ErrorKind::Unauthorized && gone.message().contains("not known"),
+        "{gone}"
+    );
     patience.limit(connection.closed()).await.unwrap();
     // The error comes from the open connection or from a new one.
     for _ in 0..3 {
@@ -461,13 +714,27 @@ async fn a_token_that_is_limited_later_sees_no_details_of_events_on_open_connect
     let authority = Authority::new();
     let tokens = authority.directory.path().join("tokens.toml");
     fs::write(&tokens, entry("look", "reader", "")).unwrap();
-    let tls = TlsSettings { tokens: Some(tokens.clone()), ..authority.sign("node", MEMBER, 2200) };
+    let tls = TlsSettings {
+        tokens: Some(tokens.clone()),
+        ..authority.sign("node", MEMBER, 2200)
+    };
     let node = member(&tls, None).await;
-    node.create_bucket(BucketSettings::eventual("secret", Replicas::Count(1))).await.unwrap();
-    let open = TlsSettings { ca: Some(authority.ca()), ..TlsSettings::default() };
+    node.create_bucket(BucketSettings::eventual("secret", Replicas::Count(1)))
+        .await
+        .unwrap();
+    let open = TlsSettings {
+        ca: Some(authority.ca()),
+        ..TlsSettings::default()
+    };
     let look = connect(&node, open, Some("look")).await.unwrap();
     let sees_details = async || {
-        let page = look.events_page(EventsRequest { after: Some(0), max: 200, ..Default::default() }).await;
+        let page = look
+            .events_page(EventsRequest {
+                after: Some(0),
+                max: 200,
+                ..Default::default()
+            })
+            .await;
         page.unwrap()
             .events
             .iter()
@@ -487,12 +754,27 @@ async fn a_token_that_is_limited_later_sees_no_details_of_events_on_open_connect
 
 /// The first message of a TLS 1.2 client, which offers no newer version.
 fn hello_of_tls_1_2() -> Vec<u8> {
-    let with_length = |bytes: &[u8]| [&u16::try_from(bytes.len()).unwrap().to_be_bytes()[..], bytes].concat();
-    let extension = |kind: u8, list: &[u8]| [&[0, kind][..], &with_length(&with_length(list))].concat();
+    let with_length = |bytes: &[u8]| {
+        [
+            &u16::try_from(bytes.len()).unwrap().to_be_bytes()[..],
+            bytes,
+        ]
+        .concat()
+    };
+    let extension =
+        |kind: u8, list: &[u8]| [&[0, kind][..], &with_length(&with_length(list))].concat();
     // Groups x25519 and P-256; ECDSA and RSA signatures.
     let extensions = [extension(10, &[0, 29, 0, 23]), extension(13, &[4, 3, 4, 1])].concat();
     let suites = with_length(&[0xc0, 0x2b, 0xc0, 0x2f]);
-    let body = [&[3, 3][..], &[7; 32], &[0], &suites, &[1, 0], &with_length(&extensions)].concat();
+    let body = [
+        &[3, 3][..],
+        &[7; 32],
+        &[0],
+        &suites,
+        &[1, 0],
+        &with_length(&extensions),
+    ]
+    .concat();
     let message = [&[1, 0][..], &with_length(&body)].concat();
     [&[22, 3, 1][..], &with_length(&message)].concat()
 }
@@ -509,7 +791,10 @@ async fn an_older_tls_and_a_handshake_that_stalls_are_let_go() {
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
         // The connection may end in any way.
-        let read = env().deadline(TIMEOUT).limit(stream.read_to_end(&mut answer)).await;
+        let read = env()
+            .deadline(TIMEOUT)
+            .limit(stream.read_to_end(&mut answer))
+            .await;
         assert!(read.is_ok(), "the connection is still open");
         answer
     };
@@ -521,6 +806,8 @@ async fn an_older_tls_and_a_handshake_that_stalls_are_let_go() {
     // A fatal alert: protocol version.
     assert_eq!(answer, [21, 3, 3, 0, 2, 2, 70]);
     assert_eq!(greeted(hello.get(..20).unwrap()).await, [0; 0]);
-    client(&node, authority.sign("reader", "reader.ringkeep", 2200)).await.unwrap();
+    client(&node, authority.sign("reader", "reader.ringkeep", 2200))
+        .await
+        .unwrap();
     node.close(None).await.unwrap();
 }

@@ -43,7 +43,9 @@ impl Subscriber for Spans {
         span.record(&mut fields);
         if let Some(trace) = fields.0.remove("trace") {
             let kind = fields.0.remove("kind").unwrap_or_default();
-            let seen = format!("{} {kind}", span.metadata().name()).trim().to_owned();
+            let seen = format!("{} {kind}", span.metadata().name())
+                .trim()
+                .to_owned();
             self.traces.lock().entry(trace).or_default().push(seen);
         }
         Id::from_u64(self.next.fetch_add(1, Ordering::Relaxed) + 1)
@@ -60,7 +62,9 @@ impl Spans {
     /// Returns the spans that share a trace id with the only span of this name, sorted. Forgets all spans.
     fn take(&self, first: &str) -> Vec<Seen> {
         let traces = std::mem::take(&mut *self.traces.lock());
-        let mut with = traces.into_values().filter(|seen| seen.iter().any(|seen| seen == first));
+        let mut with = traces
+            .into_values()
+            .filter(|seen| seen.iter().any(|seen| seen == first));
         let mut seen = with.next().unwrap();
         assert!(with.next().is_none(), "{first} once");
         seen.sort();
@@ -82,7 +86,9 @@ async fn client(cluster: &Cluster) -> Client {
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
     let address = cluster.node(0).unwrap().address().unwrap().to_owned();
     let options = ConnectOptions::parse(&format!("ringkeep://{address}")).unwrap();
-    Client::connect_with(options, settings, env, transport).await.unwrap()
+    Client::connect_with(options, settings, env, transport)
+        .await
+        .unwrap()
 }
 
 /// On one thread, because the subscriber sees only that thread, and thus no other test.
@@ -96,11 +102,24 @@ async fn a_request_has_one_id_at_every_node() {
     cluster.settle(crate::TIMEOUT).await.unwrap();
 
     spans.traces.lock().clear();
-    client.default_bucket().put("key", "value").w(3).await.unwrap();
-    assert_eq!(spans.take("write"), ["answer Apply", "answer Apply", "answer Write", "write"]);
+    client
+        .default_bucket()
+        .put("key", "value")
+        .w(3)
+        .await
+        .unwrap();
+    assert_eq!(
+        spans.take("write"),
+        ["answer Apply", "answer Apply", "answer Write", "write"]
+    );
     client.default_bucket().get("key").r(3).await.unwrap();
     assert_eq!(spans.kinds("read"), ["answer Fetch", "answer Read", "read"]);
-    client.default_bucket().scan(ScanOptions::default()).next().await.unwrap();
+    client
+        .default_bucket()
+        .scan(ScanOptions::default())
+        .next()
+        .await
+        .unwrap();
     assert_eq!(spans.kinds("scan"), ["answer Page", "answer Scan", "scan"]);
 }
 
@@ -118,9 +137,22 @@ async fn the_first_key_behind_many_deleted_ones_takes_few_pages() {
     }
     queue.put("last", "x").await.unwrap();
     spans.traces.lock().clear();
-    let first = queue.scan(ScanOptions { limit: Some(1), ..ScanOptions::default() }).next().await.unwrap();
+    let first = queue
+        .scan(ScanOptions {
+            limit: Some(1),
+            ..ScanOptions::default()
+        })
+        .next()
+        .await
+        .unwrap();
     assert_eq!(first.unwrap().key, "last");
-    let pages = spans.traces.lock().values().flatten().filter(|seen| *seen == "scan").count();
+    let pages = spans
+        .traces
+        .lock()
+        .values()
+        .flatten()
+        .filter(|seen| *seen == "scan")
+        .count();
     assert!((1..10).contains(&pages), "{pages} pages");
 }
 
@@ -136,7 +168,15 @@ async fn a_long_scan_fetches_its_next_page_while_the_application_reads_one() {
         stored.unwrap();
     }
     spans.traces.lock().clear();
-    let pages = || spans.traces.lock().values().flatten().filter(|seen| *seen == "scan").count();
+    let pages = || {
+        spans
+            .traces
+            .lock()
+            .values()
+            .flatten()
+            .filter(|seen| *seen == "scan")
+            .count()
+    };
     let mut scan = db.scan(ScanOptions::default());
     let mut seen = vec![scan.next().await.unwrap().unwrap().key];
     while pages() == 1 {
@@ -147,7 +187,9 @@ async fn a_long_scan_fetches_its_next_page_while_the_application_reads_one() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(crate::TIMEOUT, fetched_ahead).await.unwrap();
+    tokio::time::timeout(crate::TIMEOUT, fetched_ahead)
+        .await
+        .unwrap();
     while let Some(item) = scan.next().await.unwrap() {
         seen.push(item.key);
     }

@@ -41,20 +41,44 @@ async fn a_queue_delivers_the_oldest_job_first_and_buries_it_after_its_attempts(
         job.release(Duration::ZERO).await.unwrap();
     }
     sleep(ms(70)).await;
-    assert_eq!(mail.stats().await.unwrap(), QueueStats { waiting: 2, claimed: 0, dead: 1, age: ms(70) });
+    assert_eq!(
+        mail.stats().await.unwrap(),
+        QueueStats {
+            waiting: 2,
+            claimed: 0,
+            dead: 1,
+            age: ms(70)
+        }
+    );
     let held = mail.claim().lease(ms(300)).await.unwrap().unwrap();
     let job = mail.claim().wait(TIMEOUT).await.unwrap().unwrap();
-    assert_eq!((held.value(), job.value(), began.elapsed()), (&"b".into(), &"later".into(), ms(60_000)));
-    join_all([held.done(), job.done()]).await.into_iter().for_each(Result::unwrap);
+    assert_eq!(
+        (held.value(), job.value(), began.elapsed()),
+        (&"b".into(), &"later".into(), ms(60_000))
+    );
+    join_all([held.done(), job.done()])
+        .await
+        .into_iter()
+        .for_each(Result::unwrap);
     let dead = mail.dead(None, 10).await.unwrap();
-    assert_eq!((dead.len(), &dead[0].value, dead[0].attempts), (1, &"a".into(), 2));
+    assert_eq!(
+        (dead.len(), &dead[0].value, dead[0].attempts),
+        (1, &"a".into(), 2)
+    );
     assert_eq!(mail.dead(Some(&first), 10).await.unwrap(), []);
     assert!(mail.retry(&first).await.unwrap() && !mail.discard(&first).await.unwrap());
     let job = mail.claim().await.unwrap().unwrap();
     assert_eq!((job.attempts(), job.done().await.is_ok()), (1, true));
     assert_eq!(mail.stats().await.unwrap(), QueueStats::default());
-    assert_eq!(db.queues(9).await.unwrap(), [("mail".into(), QueueStats::default())]);
-    assert_eq!(db.count(ScanOptions::default()).await.unwrap(), 0, "inner records are hidden");
+    assert_eq!(
+        db.queues(9).await.unwrap(),
+        [("mail".into(), QueueStats::default())]
+    );
+    assert_eq!(
+        db.count(ScanOptions::default()).await.unwrap(),
+        0,
+        "inner records are hidden"
+    );
 }
 
 /// A wall clock that a test can set back.
@@ -80,9 +104,19 @@ async fn a_clock_that_goes_back_holds_up_neither_jobs_nor_limited_calls() {
     mail.push("after").delay(ms(500)).await.unwrap();
     for value in ["before", "after"] {
         let job = mail.claim().wait(ms(1_000)).await.unwrap().unwrap();
-        assert_eq!((job.value(), job.done().await.is_ok()), (&value.into(), true));
+        assert_eq!(
+            (job.value(), job.done().await.is_ok()),
+            (&value.into(), true)
+        );
     }
-    sleep(db.rate_limit("api", 1, ms(1_000)).await.unwrap().retry_after.min(ms(1_000))).await;
+    sleep(
+        db.rate_limit("api", 1, ms(1_000))
+            .await
+            .unwrap()
+            .retry_after
+            .min(ms(1_000)),
+    )
+    .await;
     assert!(db.rate_limit("api", 1, ms(1_000)).await.unwrap().allowed);
 }
 
@@ -90,15 +124,41 @@ async fn a_clock_that_goes_back_holds_up_neither_jobs_nor_limited_calls() {
 async fn a_rate_limit_allows_a_burst_and_then_its_rate_and_a_refusal_writes_nothing() {
     let (node, db) = alone_in(Paced::env()).await;
     let call = |cost| db.rate_limit("user", 4, ms(2_000)).cost(cost);
-    assert_eq!((call(3).await.unwrap().remaining, call(0).await.unwrap().remaining), (1, 1));
+    assert_eq!(
+        (
+            call(3).await.unwrap().remaining,
+            call(0).await.unwrap().remaining
+        ),
+        (1, 1)
+    );
     let (before, refused) = (node.engine().stats().applied, call(2).await.unwrap());
-    assert_eq!((refused.allowed, refused.remaining, refused.retry_after), (false, 1, ms(500)));
+    assert_eq!(
+        (refused.allowed, refused.remaining, refused.retry_after),
+        (false, 1, ms(500))
+    );
     assert_eq!(node.engine().stats().applied, before);
-    assert!(db.rate_limit("user", 4, ms(9_000)).cost(4).await.unwrap().allowed, "periods count apart");
+    assert!(
+        db.rate_limit("user", 4, ms(9_000))
+            .cost(4)
+            .await
+            .unwrap()
+            .allowed,
+        "periods count apart"
+    );
     sleep(ms(500)).await;
     assert!(call(2).await.unwrap().allowed && !call(1).await.unwrap().allowed);
-    for (limit, per, cost) in [(0, 1, 0), (1, 0, 1), (1, 1, 2), (u64::MAX, 1, 1), (1, u64::MAX, 1)] {
-        let error = db.rate_limit("user", limit, ms(per)).cost(cost).await.unwrap_err();
+    for (limit, per, cost) in [
+        (0, 1, 0),
+        (1, 0, 1),
+        (1, 1, 2),
+        (u64::MAX, 1, 1),
+        (1, u64::MAX, 1),
+    ] {
+        let error = db
+            .rate_limit("user", limit, ms(per))
+            .cost(cost)
+            .await
+            .unwrap_err();
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
     }
 }
@@ -109,15 +169,30 @@ async fn waiters_get_the_permits_in_order_and_at_once_although_some_give_up() {
     let began = Instant::now();
     let take = async |number: u64| {
         sleep(ms(number)).await;
-        let lock = db.lock("gpu").permits(2).wait(ms(if number == 2 { 50 } else { 9_000 })).into_future();
-        let lock = tokio::time::timeout(ms(if number == 3 { 50 } else { 9_000 }), lock).await.ok()?.ok()?;
+        let lock = db
+            .lock("gpu")
+            .permits(2)
+            .wait(ms(if number == 2 { 50 } else { 9_000 }))
+            .into_future();
+        let lock = tokio::time::timeout(ms(if number == 3 { 50 } else { 9_000 }), lock)
+            .await
+            .ok()?
+            .ok()?;
         let at = began.elapsed().as_millis();
         sleep(ms(100)).await;
         lock.release().await.ok().map(|()| at)
     };
     assert_eq!(
         join_all((0..7).map(take)).await,
-        [Some(0), Some(1), None, None, Some(100), Some(101), Some(200)]
+        [
+            Some(0),
+            Some(1),
+            None,
+            None,
+            Some(100),
+            Some(101),
+            Some(200)
+        ]
     );
 }
 
@@ -130,11 +205,21 @@ async fn one_caller_computes_a_missing_value_and_the_next_one_if_it_fails() {
         let compute = async move || {
             sleep(ms(15_000)).await;
             let is_first = runs.fetch_add(1, Ordering::Relaxed) == 0;
-            if is_first { Err(Error::invalid("broken")) } else { Ok(Bytes::from("report")) }
+            if is_first {
+                Err(Error::invalid("broken"))
+            } else {
+                Ok(Bytes::from("report"))
+            }
         };
-        db.get_or_set("report", compute).ttl(ms(60_000)).into_future()
+        db.get_or_set("report", compute)
+            .ttl(ms(60_000))
+            .into_future()
     };
-    let values = join_all((0..20).map(get)).await.into_iter().flatten().count();
+    let values = join_all((0..20).map(get))
+        .await
+        .into_iter()
+        .flatten()
+        .count();
     assert_eq!((values, runs.load(Ordering::Relaxed)), (19, 2));
 }
 
@@ -157,20 +242,36 @@ async fn a_slow_transaction_gets_its_turn_beside_a_fast_writer_and_pushes_once()
         }
     };
     join(slow, fast).await.0.unwrap();
-    assert_eq!((runs, db.queue("{a}mail").stats().await.unwrap().waiting), (4, 1));
+    assert_eq!(
+        (runs, db.queue("{a}mail").stats().await.unwrap().waiting),
+        (4, 1)
+    );
 }
 
 #[tokio::test]
 async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close() {
     let cluster = Cluster::start(strong_cluster()).await.unwrap();
-    let (workers, producer) = (cluster.client().await.unwrap(), cluster.client().await.unwrap());
+    let (workers, producer) = (
+        cluster.client().await.unwrap(),
+        cluster.client().await.unwrap(),
+    );
     let (mail, mut waiting) = (producer.default_bucket().queue("mail"), Vec::new());
     for number in 0..2_000 {
         waiting.push(tokio::spawn(
-            workers.default_bucket().queue("mail").claim().wait(TIMEOUT * 9).into_future(),
+            workers
+                .default_bucket()
+                .queue("mail")
+                .claim()
+                .wait(TIMEOUT * 9)
+                .into_future(),
         ));
         if number % 100 == 0 {
-            workers.default_bucket().queue("mail").stats().await.unwrap();
+            workers
+                .default_bucket()
+                .queue("mail")
+                .stats()
+                .await
+                .unwrap();
         }
     }
     for node in 0..3 {
@@ -195,7 +296,14 @@ async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
     let (env, settings, disk) = (Paced::env(), patient(), MemoryDisk::faithful());
     let engine = Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap());
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
-    let node = Node::open_with(NodeParts { settings, env, engine, transport }).await.unwrap();
+    let node = Node::open_with(NodeParts {
+        settings,
+        env,
+        engine,
+        transport,
+    })
+    .await
+    .unwrap();
     let mail = node.default_bucket().queue("mail");
     let pass = async |count| {
         let before = disk.bytes_read();
@@ -243,7 +351,13 @@ async fn a_write_or_a_delete_keeps_a_computed_value_from_being_stored() {
                 _ => drop(db.put("k", "brief").ttl(ms(10)).await.unwrap()),
             }
         };
-        assert_eq!(join(db.get_or_set("k", slow).into_future(), change).await.0.unwrap(), "old");
+        assert_eq!(
+            join(db.get_or_set("k", slow).into_future(), change)
+                .await
+                .0
+                .unwrap(),
+            "old"
+        );
         assert_eq!(db.get("k").await.unwrap(), None, "{way}");
     }
 }
@@ -257,7 +371,9 @@ async fn no_answer_of_a_queue_depends_on_its_cleanup() {
             assert!(ids.insert(db.queue(name).push("job").await.unwrap()));
             // A worker that never renews its lease. For 300 jobs, it is the last attempt.
             let claim = pack([number, 1_000, 1 + number / 300, 0]);
-            db.run([Command::Claim.call([name.into(), claim, pack([0; 3])])].into()).await.unwrap();
+            db.run([Command::Claim.call([name.into(), claim, pack([0; 3])])].into())
+                .await
+                .unwrap();
         }
     }
     sleep(ms(2_000)).await;

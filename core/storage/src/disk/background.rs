@@ -49,7 +49,9 @@ fn sync_body(shared: &Shared) {
 }
 
 fn trim_body(shared: &Shared) {
-    let Some(mut trimmer) = Trimmer::new(shared.settings.trim_step_bytes) else { return };
+    let Some(mut trimmer) = Trimmer::new(shared.settings.trim_step_bytes) else {
+        return;
+    };
     while !shared.progress().stop {
         trimmer.trim_if_grown();
         shared.rest(TRIM_INTERVAL);
@@ -80,7 +82,10 @@ fn flush_delay(runs: usize) -> Duration {
 }
 
 /// Delays a flush while too many runs are uncompacted. Returns false if the engine stops.
-#[expect(clippy::disallowed_methods, reason = "a simulation has no disk engine and no threads")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a simulation has no disk engine and no threads"
+)]
 fn wait_for_merges(shared: &Shared) -> bool {
     let began = Instant::now();
     loop {
@@ -99,7 +104,11 @@ fn wait_for_merges(shared: &Shared) -> bool {
         if !has_failed {
             shared.request_merge();
         }
-        shared.rest(if runs < RUNS_MAX { delay.min(RETRY_PAUSE) } else { RETRY_PAUSE });
+        shared.rest(if runs < RUNS_MAX {
+            delay.min(RETRY_PAUSE)
+        } else {
+            RETRY_PAUSE
+        });
     }
 }
 
@@ -148,10 +157,17 @@ struct Ticks {
     deletes: u64,
 }
 
-#[expect(clippy::disallowed_methods, reason = "a simulation has no disk engine and no threads")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a simulation has no disk engine and no threads"
+)]
 impl Ticks {
     fn new(shared: &Shared) -> Self {
-        Self { last: Instant::now(), scrub: Scrub::resume(&shared.tables), deletes: 0 }
+        Self {
+            last: Instant::now(),
+            scrub: Scrub::resume(&shared.tables),
+            deletes: 0,
+        }
     }
 
     fn run_if_due(&mut self, shared: &Shared) -> Result<()> {
@@ -189,8 +205,9 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
         // These steps can wait, so they give way once level 0 fills up.
         let gives_way = || lacks_space.is_ok() && shared.tables.view().runs >= RUNS_URGENT;
         let mut go_on = paced(shared, &gives_way);
-        let has_worked =
-            shared.clear_dropped()? || shared.count_garbage(&mut go_on)? || rewrite(shared, &mut go_on)?;
+        let has_worked = shared.clear_dropped()?
+            || shared.count_garbage(&mut go_on)?
+            || rewrite(shared, &mut go_on)?;
         if !has_worked {
             break;
         }
@@ -201,17 +218,26 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
 fn compact_level(shared: &Shared) -> Result<bool> {
     let view = shared.tables.view();
     let table_bytes = shared.tables.table_bytes;
-    let step = if shared.take_reclaim(&view) { Compaction::of_level_0(&view, table_bytes) } else { None };
-    let step = step.or_else(|| Compaction::of_full_level(&view, view.seeks.runs_max(), table_bytes));
+    let step = if shared.take_reclaim(&view) {
+        Compaction::of_level_0(&view, table_bytes)
+    } else {
+        None
+    };
+    let step =
+        step.or_else(|| Compaction::of_full_level(&view, view.seeks.runs_max(), table_bytes));
     let Some(step) = step else { return Ok(false) };
     let never_gives_way = || false;
-    shared.tables.compact(&view, &step, &mut paced(shared, &never_gives_way))?;
+    shared
+        .tables
+        .compact(&view, &step, &mut paced(shared, &never_gives_way))?;
     Ok(true)
 }
 
 fn rewrite(shared: &Shared, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
     let view = shared.tables.view();
-    let Some(step) = Compaction::of_garbage(&view) else { return Ok(false) };
+    let Some(step) = Compaction::of_garbage(&view) else {
+        return Ok(false);
+    };
     shared.tables.compact(&view, &step, go_on)?;
     Ok(true)
 }

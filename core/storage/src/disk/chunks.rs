@@ -30,7 +30,12 @@ pub(super) fn split(key: Bytes, mut value: Bytes) -> impl Iterator<Item = Intern
         let chunk = value.split_to(length);
         let number = 2 * value.len() as u64 + u64::from(!is_first);
         is_first = false;
-        Some(InternalValue::from_components(key.clone(), chunk, number, ValueType::Value))
+        Some(InternalValue::from_components(
+            key.clone(),
+            chunk,
+            number,
+            ValueType::Value,
+        ))
     })
 }
 
@@ -52,7 +57,10 @@ pub(super) fn continues(entry: &InternalValue, next: &InternalValue) -> bool {
 }
 
 /// Checks that `next` is the chunk that follows `entry`.
-pub(super) fn expect_next(entry: &InternalValue, next: Option<InternalValue>) -> Result<InternalValue> {
+pub(super) fn expect_next(
+    entry: &InternalValue,
+    next: Option<InternalValue>,
+) -> Result<InternalValue> {
     next.filter(|next| continues(entry, next))
         .ok_or_else(|| Error::corrupt("a table is damaged: a value lacks one of its chunks"))
 }

@@ -57,13 +57,19 @@ fn limits(view: &View, table_bytes: u64) -> Vec<u64> {
 
 /// The index of the level into which level 0 is merged.
 fn base(view: &View, table_bytes: u64) -> usize {
-    let highest = (0..LEVELS).rfind(|level| !view.run(*level).is_empty()).unwrap_or(0);
+    let highest = (0..LEVELS)
+        .rfind(|level| !view.run(*level).is_empty())
+        .unwrap_or(0);
     highest.max(limits(view, table_bytes).len() - 1)
 }
 
 /// The depth of a run, for `TableFiles::open`.
 pub(super) fn depth(index: usize, base: usize) -> u8 {
-    if index >= LEVELS { 0 } else { u8::try_from(base.saturating_sub(index) + 1).unwrap_or(u8::MAX) }
+    if index >= LEVELS {
+        0
+    } else {
+        u8::try_from(base.saturating_sub(index) + 1).unwrap_or(u8::MAX)
+    }
 }
 
 impl Compaction {
@@ -100,7 +106,11 @@ impl Compaction {
             bytes_of(below).saturating_mul(FULL) / table.bytes().max(1)
         };
         let table = view.run(level).iter().min_by_key(cost)?;
-        Some(Self::down(view, vec![Arc::new([Arc::clone(table)])], level - 1))
+        Some(Self::down(
+            view,
+            vec![Arc::new([Arc::clone(table)])],
+            level - 1,
+        ))
     }
 
     /// The step that merges the oldest runs of level 0, unless it is empty.
@@ -116,24 +126,40 @@ impl Compaction {
     /// Merges runs with the tables of the target that they overlap.
     fn down(view: &View, mut inputs: Vec<Run>, target: usize) -> Self {
         let tables = || inputs.iter().flat_map(|run| run.iter());
-        let first = tables().map(|table| table.first()).min().unwrap_or_default();
+        let first = tables()
+            .map(|table| table.first())
+            .min()
+            .unwrap_or_default();
         let last = tables().map(|table| table.last()).max().unwrap_or_default();
         let below = Run::from(overlapping(view.run(target), first, last));
-        let kind = if below.is_empty() && inputs.len() == 1 { Kind::Move } else { Kind::Merge };
+        let kind = if below.is_empty() && inputs.len() == 1 {
+            Kind::Move
+        } else {
+            Kind::Merge
+        };
         inputs.push(below);
-        Self { inputs, target, kind }
+        Self {
+            inputs,
+            target,
+            kind,
+        }
     }
 
     /// The step for a table with much garbage, if there is one. Older runs come first: once their deleted values
     /// are gone, the newer ones need no tombstones.
     pub(super) fn of_garbage(view: &View) -> Option<Self> {
-        let share = |table: &&Arc<Sstable>| table.garbage().saturating_mul(FULL) / table.bytes().max(1);
+        let share =
+            |table: &&Arc<Sstable>| table.garbage().saturating_mul(FULL) / table.bytes().max(1);
         for (target, run) in view.all.iter().enumerate() {
             if let Some(table) = run.iter().max_by_key(share)
                 && share(&table) >= FULL / GARBAGE_PART
             {
                 let input: Run = Arc::new([Arc::clone(table)]);
-                return Some(Self { inputs: vec![input], target, kind: Kind::Rewrite });
+                return Some(Self {
+                    inputs: vec![input],
+                    target,
+                    kind: Kind::Rewrite,
+                });
             }
         }
         None
@@ -168,8 +194,15 @@ impl Compaction {
         let mut entries = Runs::new(self.inputs.iter().map(scan), END)?;
         // The new tables know nothing of the garbage in the old ones, so it must be removed now.
         let has_garbage = self.tables().any(|table| table.garbage() > 0);
-        let above = if has_garbage { view.above(self.target) } else { &[] };
-        let mut newer = Newer { runs: without(above, &self.ids()), entries: None };
+        let above = if has_garbage {
+            view.above(self.target)
+        } else {
+            &[]
+        };
+        let mut newer = Newer {
+            runs: without(above, &self.ids()),
+            entries: None,
+        };
         let mut writer = files.writer(depth(self.target, base(view, table_bytes)), table_bytes);
         while let Some(entry) = entries.next_start()? {
             if !go_on() {
@@ -201,7 +234,11 @@ impl Compaction {
 
     /// Whether an older run may contain a key. Only a rewrite has the time to look it up.
     fn needs_tombstone(&self, view: &View, key: &[u8]) -> Result<bool> {
-        for table in view.below(self.target).iter().filter_map(|run| table_for(run, key)) {
+        for table in view
+            .below(self.target)
+            .iter()
+            .filter_map(|run| table_for(run, key))
+        {
             if self.kind != Kind::Rewrite || table.first_entry(Hashed::new(key))?.is_some() {
                 return Ok(true);
             }

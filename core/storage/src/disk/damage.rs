@@ -46,7 +46,12 @@ struct State {
 impl Damage {
     /// Starts with the number of damaged places that opening found.
     pub(super) fn after_opening(count: usize) -> Self {
-        Self { state: Watched::new(State { count: count as u64, ..State::default() }) }
+        Self {
+            state: Watched::new(State {
+                count: count as u64,
+                ..State::default()
+            }),
+        }
     }
 
     /// Number of damaged places found so far.
@@ -56,15 +61,22 @@ impl Damage {
 
     /// Whether damage waits for its check or its repair.
     pub(super) fn is_pending(&self) -> bool {
-        self.state.look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
+        self.state
+            .look(|state| state.suspected || state.suspect.is_some() || !state.found.is_empty())
     }
 
     /// Waits for damage and returns what was lost. Each loss is reported once.
     pub(super) async fn lost(&self) -> Vec<Lost> {
-        self.state.wait(|state| (!state.found.is_empty() && !state.reported).then_some(())).await;
+        self.state
+            .wait(|state| (!state.found.is_empty() && !state.reported).then_some(()))
+            .await;
         self.state.change(|state| {
             state.reported = true;
-            state.found.iter().map(|salvaged| salvaged.lost.clone()).collect()
+            state
+                .found
+                .iter()
+                .map(|salvaged| salvaged.lost.clone())
+                .collect()
         })
     }
 
@@ -86,8 +98,9 @@ impl Shared {
 
     pub(super) fn suspect_damage(&self) {
         let number = self.tables.view().number;
-        let known =
-            |state: &State| state.suspected || !state.found.is_empty() || state.in_vain == Some(number);
+        let known = |state: &State| {
+            state.suspected || !state.found.is_empty() || state.in_vain == Some(number)
+        };
         if !self.damage.state.look(known) {
             self.damage.state.change(|state| state.suspected = true);
             self.store_suspicion();
@@ -141,10 +154,16 @@ impl Shared {
     /// false while a loss is not accepted yet: compactions would fail on it.
     pub(super) fn salvage(&self) -> Result<bool> {
         let _alone = self.merging.lock();
-        let (suspects_all, suspect) = self.damage.state.look(|state| (state.suspected, state.suspect));
-        if (suspects_all || suspect.is_some()) && self.damage.state.look(|state| state.found.is_empty()) {
+        let (suspects_all, suspect) = self
+            .damage
+            .state
+            .look(|state| (state.suspected, state.suspect));
+        if (suspects_all || suspect.is_some())
+            && self.damage.state.look(|state| state.found.is_empty())
+        {
             let number = self.tables.view().number;
-            let should_check = |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;
+            let should_check =
+                |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;
             let found = self.tables.find_damage(&should_check)?;
             self.damage.state.change(|state| {
                 state.suspected = state.suspected && !suspects_all;
@@ -160,24 +179,36 @@ impl Shared {
         if self.damage.state.look(|state| state.found.is_empty()) {
             return Ok(true);
         }
-        let Some(older) = self.damage.state.look(|state| state.accepted.clone()) else { return Ok(false) };
+        let Some(older) = self.damage.state.look(|state| state.accepted.clone()) else {
+            return Ok(false);
+        };
         let found = self.damage.state.look(|state| Arc::clone(&state.found));
         if let Older::Removed(exempt) = &older {
             self.remove_older(&found, exempt)?;
         }
         // After an error here, the open tables are still the ones to use, so a later attempt may succeed.
-        self.settings.faults.of_open().map_err(|error| Error::io("tables", error))?;
+        self.settings
+            .faults
+            .of_open()
+            .map_err(|error| Error::io("tables", error))?;
         self.tables.replace(&found)?;
         // A lost tombstone uncovers an older value.
         self.gaps.clear();
         // A damaged table may have contained the markers of dropped ranges.
-        let remember = || self.dropped.list().iter().try_for_each(|bounds| self.mark_dropped(bounds));
+        let remember = || {
+            self.dropped
+                .list()
+                .iter()
+                .try_for_each(|bounds| self.mark_dropped(bounds))
+        };
         if let Err(error) = self.persist(remember) {
             self.set_status(Status::Failed);
             self.damage.end(error.clone());
             return Err(error);
         }
-        self.damage.state.change(|state| state.found = Arc::default());
+        self.damage
+            .state
+            .change(|state| state.found = Arc::default());
         self.store_suspicion();
         Ok(true)
     }
@@ -210,8 +241,14 @@ impl Shared {
             let mut below = entries_of(&others, &range.from, &to)?;
             let mut batch = Batch::new();
             while let Some((key, _)) = below.next()? {
-                let stays = exempt.iter().any(|range| range.from <= key && key < range.to);
-                if !stays && self.get(&key).is_err_and(|error| error.kind() == ErrorKind::Corruption) {
+                let stays = exempt
+                    .iter()
+                    .any(|range| range.from <= key && key < range.to);
+                if !stays
+                    && self
+                        .get(&key)
+                        .is_err_and(|error| error.kind() == ErrorKind::Corruption)
+                {
                     batch.delete(key);
                 }
                 if batch.len() >= REMOVED_MAX {

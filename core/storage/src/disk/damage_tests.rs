@@ -44,7 +44,11 @@ impl Sample {
         know(&engine, "node/id", "me");
         end(&engine);
         drop(engine);
-        Self { _directory: directory, whole, used }
+        Self {
+            _directory: directory,
+            whole,
+            used,
+        }
     }
 
     /// Makes a fresh copy in which one file is changed.
@@ -70,7 +74,11 @@ impl Sample {
     #[cfg(target_os = "linux")]
     fn with_unreadable(&self, file: &Path) -> &Path {
         let used = self.without(file);
-        std::os::unix::fs::symlink(UNREADABLE, used.join(file.strip_prefix(&self.whole).unwrap())).unwrap();
+        std::os::unix::fs::symlink(
+            UNREADABLE,
+            used.join(file.strip_prefix(&self.whole).unwrap()),
+        )
+        .unwrap();
         used
     }
 }
@@ -102,11 +110,22 @@ fn flushed(engine: &DiskEngine) {
 /// Reads all keys and accepts any damage found. Returns the missing keys and the reported losses.
 fn read_all(engine: &DiskEngine, at: &str) -> (Vec<u32>, Vec<Lost>) {
     let mut reported = engine.lost_at_opening();
-    assert_eq!(reported.is_empty(), !engine.opening().may_have_forgotten(), "{at}");
-    assert_eq!(engine.get(&meta_key("node/id")).unwrap().as_deref(), Some(&b"me"[..]), "{at}");
+    assert_eq!(
+        reported.is_empty(),
+        !engine.opening().may_have_forgotten(),
+        "{at}"
+    );
+    assert_eq!(
+        engine.get(&meta_key("node/id")).unwrap().as_deref(),
+        Some(&b"me"[..]),
+        "{at}"
+    );
     let mut met = false;
     let mut check = |found: Result<Option<Bytes>>, number| match found {
-        Ok(found) => assert!(found.is_none() || found == Some(value(number)), "{number}, {at}"),
+        Ok(found) => assert!(
+            found.is_none() || found == Some(value(number)),
+            "{number}, {at}"
+        ),
         Err(error) => {
             assert_eq!(error.kind(), ErrorKind::Corruption, "{error}, {at}");
             met = true;
@@ -124,20 +143,22 @@ fn read_all(engine: &DiskEngine, at: &str) -> (Vec<u32>, Vec<Lost>) {
     }
     let page = engine.scan(&[1], &[2], 100, usize::MAX).unwrap();
     let left: Vec<Bytes> = page.items.iter().map(|(key, _)| key.clone()).collect();
-    let lost: Vec<u32> = (0..COUNT).filter(|number| !left.contains(&key(*number))).collect();
+    let lost: Vec<u32> = (0..COUNT)
+        .filter(|number| !left.contains(&key(*number)))
+        .collect();
     assert_eq!(left.len() + lost.len(), COUNT as usize, "{at}");
-    assert!(
-        page.items.iter().all(
-            |(found, content)| (0..COUNT).any(|n| (key(n), value(n)) == (found.clone(), content.clone()))
-        )
-    );
+    assert!(page.items.iter().all(|(found, content)| {
+        (0..COUNT).any(|n| (key(n), value(n)) == (found.clone(), content.clone()))
+    }));
     compact_all(engine).unwrap_or_else(|error| panic!("{error}, {at}"));
     (lost, reported)
 }
 
 /// Finds the first place of a key in the bytes of a log.
 fn place(log: &[u8], number: u32) -> usize {
-    log.windows(11).position(|bytes| bytes == &key(number)[..]).unwrap()
+    log.windows(11)
+        .position(|bytes| bytes == &key(number)[..])
+        .unwrap()
 }
 
 fn names(reported: &[Lost], number: u32) -> bool {
@@ -170,7 +191,10 @@ fn every_flipped_byte_of_the_log_costs_its_batch_alone_and_is_named() {
             let path = sample.with(&log, |bytes| bytes[offset] ^= 0x20);
             let engine = open(path).unwrap_or_else(|error| panic!("{error}, {at}"));
             let (lost, reported) = read_all(&engine, &at);
-            assert!(lost.len() <= 1 && reported.len() == 1, "{lost:?} {reported:?}, {at}");
+            assert!(
+                lost.len() <= 1 && reported.len() == 1,
+                "{lost:?} {reported:?}, {at}"
+            );
             assert_eq!(engine.stats().damages, reported.len() as u64);
             // A damaged key is reported with its damaged name.
             let is_hit = |number: u32| {
@@ -178,7 +202,8 @@ fn every_flipped_byte_of_the_log_costs_its_batch_alone_and_is_named() {
                 (key..key + 11).contains(&offset)
             };
             assert!(
-                lost.iter().all(|number| is_hit(*number) || names(&reported, *number)),
+                lost.iter()
+                    .all(|number| is_hit(*number) || names(&reported, *number)),
                 "{reported:?}, {at}"
             );
             engine.accept_opening().unwrap();
@@ -201,7 +226,13 @@ fn lost_batches_with_unknown_keys_count_for_all_keys() {
         let value = place(bytes, number) + 11;
         bytes[value] ^= 0x20;
     };
-    assert_eq!(ranges(&|bytes| flip(bytes, 7)), [Bounds { from: key(7), to: after(&key(7)) }]);
+    assert_eq!(
+        ranges(&|bytes| flip(bytes, 7)),
+        [Bounds {
+            from: key(7),
+            to: after(&key(7))
+        }]
+    );
     let two = ranges(&|bytes| {
         flip(bytes, 7);
         flip(bytes, 8);
@@ -212,7 +243,10 @@ fn lost_batches_with_unknown_keys_count_for_all_keys() {
         bytes[key - 7..key + 11].fill(0);
     });
     assert_eq!(zeroed, [all_bounds()], "a batch without its keys");
-    assert!(ranges(&|bytes| bytes.truncate(bytes.len() / 2)).contains(&all_bounds()), "half of the log");
+    assert!(
+        ranges(&|bytes| bytes.truncate(bytes.len() / 2)).contains(&all_bounds()),
+        "half of the log"
+    );
 }
 
 #[test]
@@ -222,7 +256,10 @@ fn a_log_that_is_cut_or_gone_is_seen() {
     let cut = |path: &Path, all: bool| {
         let engine = open(path).unwrap();
         let (lost, reported) = read_all(&engine, "cut");
-        assert!(!reported.is_empty() && (lost.len() == COUNT as usize) == all, "{lost:?} {reported:?}");
+        assert!(
+            !reported.is_empty() && (lost.len() == COUNT as usize) == all,
+            "{lost:?} {reported:?}"
+        );
         // Until the loss is accepted, every start must report it.
         drop(engine);
         let engine = open(path).unwrap();
@@ -235,8 +272,14 @@ fn a_log_that_is_cut_or_gone_is_seen() {
         let engine = open(path).unwrap();
         assert!(engine.opening().clean && engine.get(&key(1_000)).unwrap().is_some());
     };
-    cut(sample.with(&log, |bytes| bytes.truncate(bytes.len() - 1)), false);
-    cut(sample.with(&log, |bytes| bytes.truncate(bytes.len() / 2)), false);
+    cut(
+        sample.with(&log, |bytes| bytes.truncate(bytes.len() - 1)),
+        false,
+    );
+    cut(
+        sample.with(&log, |bytes| bytes.truncate(bytes.len() / 2)),
+        false,
+    );
     cut(sample.without(&log), true);
 }
 
@@ -257,11 +300,23 @@ fn after_power_loss_only_a_synced_frame_proves_damage() {
             let at = place(bytes, 100);
             bytes[at - 20..at + 20].fill(0);
         });
-        let engine =
-            DiskEngine::open(path, DiskSettings { boot: "the boot after".to_owned(), ..settings() }).unwrap();
+        let engine = DiskEngine::open(
+            path,
+            DiskSettings {
+                boot: "the boot after".to_owned(),
+                ..settings()
+            },
+        )
+        .unwrap();
         assert!(engine.opening().may_have_forgotten());
-        let left = (0..3).filter(|number| engine.get(&key(100 + number)).unwrap().is_some()).count();
-        (left, engine.lost_at_opening().len(), engine.stats().torn_bytes > 0)
+        let left = (0..3)
+            .filter(|number| engine.get(&key(100 + number)).unwrap().is_some())
+            .count();
+        (
+            left,
+            engine.lost_at_opening().len(),
+            engine.stats().torn_bytes > 0,
+        )
     };
     assert_eq!(after(true), (2, 1, false));
     assert_eq!(after(false), (0, 0, true));
@@ -271,9 +326,16 @@ fn after_power_loss_only_a_synced_frame_proves_damage() {
 fn a_flipped_byte_in_a_table_loses_only_its_block() {
     let sample = Sample::after(flushed);
     let tables = sample.whole.join("tables");
-    let mut damaged: Vec<_> = files(&tables).into_iter().filter(|path| path.is_file()).collect();
+    let mut damaged: Vec<_> = files(&tables)
+        .into_iter()
+        .filter(|path| path.is_file())
+        .collect();
     damaged.extend(files(&tables.join("tables")));
-    assert_eq!(damaged.len(), 4, "current, list, their second copy, and the table: {damaged:?}");
+    assert_eq!(
+        damaged.len(),
+        4,
+        "current, list, their second copy, and the table: {damaged:?}"
+    );
     let mut losses = 0;
     for file in damaged {
         let length = fs::read(&file).unwrap().len();
@@ -282,7 +344,10 @@ fn a_flipped_byte_in_a_table_loses_only_its_block() {
             let path = sample.with(&file, |bytes| bytes[offset] ^= 0x20);
             let engine = open(path).unwrap_or_else(|error| panic!("{error}, {at}"));
             let (lost, reported) = read_all(&engine, &at);
-            assert!(lost.iter().all(|number| names(&reported, *number)), "{lost:?} {reported:?}, {at}");
+            assert!(
+                lost.iter().all(|number| names(&reported, *number)),
+                "{lost:?} {reported:?}, {at}"
+            );
             losses += lost.len();
             engine.accept_opening().unwrap();
             drop(engine);
@@ -306,18 +371,26 @@ fn older_values_reappear_only_if_no_owner_has_a_better_copy() {
     });
     let tables = files(&sample.whole.join("tables").join("tables"));
     assert_eq!(tables.len(), 2);
-    let apart = Bounds { from: key(8), to: key(9) };
+    let apart = Bounds {
+        from: key(8),
+        to: key(9),
+    };
     for (older, left) in [
         (Older::Shown, Some(value(8))),
         (Older::Removed(Vec::new()), None),
         (Older::Removed(vec![apart]), Some(value(8))),
     ] {
         let engine = open(sample.with(&tables[1], |bytes| bytes[100] ^= 0x20)).unwrap();
-        assert_eq!(engine.get(&key(8)).unwrap_err().kind(), ErrorKind::Corruption);
+        assert_eq!(
+            engine.get(&key(8)).unwrap_err().kind(),
+            ErrorKind::Corruption
+        );
         assert_eq!(wait(engine.damaged()).len(), 1);
         wait(engine.accept_damage(older.clone())).unwrap();
         assert_eq!(engine.get(&key(8)).unwrap(), left, "{older:?}");
-        let odd = (1..COUNT).step_by(2).filter(|n| engine.get(&key(*n)).unwrap() == Some(value(*n)));
+        let odd = (1..COUNT)
+            .step_by(2)
+            .filter(|n| engine.get(&key(*n)).unwrap() == Some(value(*n)));
         // The Bloom filter has 1% false positives, which read the damaged table.
         assert!(odd.count() >= COUNT as usize / 2 - 3, "{older:?}");
     }
@@ -336,9 +409,16 @@ fn damaged_tables_are_replaced_even_if_the_first_attempt_fails() {
     let path = sample.with(&table, |bytes| bytes[100] ^= 0x20);
     let settings = settings();
     // At first, the process has no file descriptors for a moment.
-    settings.faults.planted().exhausted.store(2, Ordering::Release);
+    settings
+        .faults
+        .planted()
+        .exhausted
+        .store(2, Ordering::Release);
     let engine = DiskEngine::open(path, settings).unwrap();
-    assert_eq!(engine.get(&key(8)).unwrap_err().kind(), ErrorKind::Corruption);
+    assert_eq!(
+        engine.get(&key(8)).unwrap_err().kind(),
+        ErrorKind::Corruption
+    );
     assert_eq!(wait(engine.damaged()).len(), 1);
     // The list of tables is written to this file first, so a folder of that name is in the way.
     let obstacle = path.join("tables").join("current.new");
@@ -374,12 +454,25 @@ fn truncated_or_missing_tables_lose_only_their_own_data() {
         let engine = open(path).unwrap();
         assert!(engine.opening().may_have_forgotten() && engine.lost_at_opening().len() == 1);
         assert_eq!(engine.get(&key(1_000)).unwrap(), Some(value(1_000)));
-        assert_eq!((0..COUNT).filter(|n| engine.get(&key(*n)).unwrap().is_none()).count(), lost);
-        assert_eq!(engine.get(&meta_key("node/id")).unwrap().as_deref(), Some(&b"me"[..]));
+        assert_eq!(
+            (0..COUNT)
+                .filter(|n| engine.get(&key(*n)).unwrap().is_none())
+                .count(),
+            lost
+        );
+        assert_eq!(
+            engine.get(&meta_key("node/id")).unwrap().as_deref(),
+            Some(&b"me"[..])
+        );
     }
     // The table list is restored from its second copy. Without both, the current tables are unknown.
     let list = sample.whole.join("tables").join("current");
-    assert!(!open(sample.without(&list)).unwrap().opening().may_have_forgotten());
+    assert!(
+        !open(sample.without(&list))
+            .unwrap()
+            .opening()
+            .may_have_forgotten()
+    );
     let path = sample.without(&list);
     fs::remove_file(path.join("tables").join("spare")).unwrap();
     let refused = open(path).unwrap_err();
@@ -398,7 +491,10 @@ fn the_metadata_of_a_node_survives_any_single_damage() {
             let length = fs::read(file).unwrap().len();
             for offset in (0..length).step_by(5) {
                 let engine = open(sample.with(file, |bytes| bytes[offset] ^= 0x20)).unwrap();
-                assert_eq!(read_all(&engine, &format!("offset {offset}")), (Vec::new(), Vec::new()));
+                assert_eq!(
+                    read_all(&engine, &format!("offset {offset}")),
+                    (Vec::new(), Vec::new())
+                );
             }
             read_all(&open(sample.without(file)).unwrap(), "gone");
         }
@@ -423,18 +519,27 @@ fn a_file_that_cannot_be_read_counts_as_damaged() {
     let sample = Sample::after(|engine| engine.close().unwrap());
     let engine = open(sample.with_unreadable(&files(&sample.whole.join("log"))[0])).unwrap();
     let (lost, reported) = read_all(&engine, "log");
-    assert!(lost.len() == COUNT as usize && !reported.is_empty(), "{lost:?} {reported:?}");
+    assert!(
+        lost.len() == COUNT as usize && !reported.is_empty(),
+        "{lost:?} {reported:?}"
+    );
     drop(engine);
 
     let sample = Sample::after(flushed);
     let tables = sample.whole.join("tables");
-    for file in [files(&sample.whole.join("own"))[0].clone(), tables.join("current")] {
+    for file in [
+        files(&sample.whole.join("own"))[0].clone(),
+        tables.join("current"),
+    ] {
         let engine = open(sample.with_unreadable(&file)).unwrap();
         let at = file.display().to_string();
         assert_eq!(read_all(&engine, &at), (Vec::new(), Vec::new()));
     }
     assert!(
-        open(sample.with_unreadable(&sample.whole.join("STATE"))).unwrap().opening().may_have_forgotten()
+        open(sample.with_unreadable(&sample.whole.join("STATE")))
+            .unwrap()
+            .opening()
+            .may_have_forgotten()
     );
 
     let path = sample.with_unreadable(&files(&tables.join("tables"))[0]);
@@ -442,7 +547,10 @@ fn a_file_that_cannot_be_read_counts_as_damaged() {
     assert_eq!(lost[0].ranges, [all_bounds()]);
     assert!(!is_whole(Path::new(UNREADABLE), 0).unwrap());
     let broken = std::io::Error::from_raw_os_error(5);
-    assert_eq!(table_error(lsm_tree::Error::Io(broken)).kind(), ErrorKind::Corruption);
+    assert_eq!(
+        table_error(lsm_tree::Error::Io(broken)).kind(),
+        ErrorKind::Corruption
+    );
 }
 
 #[test]
@@ -457,17 +565,26 @@ fn a_large_value_is_whole_or_lost_and_a_restart_remembers_its_damage() {
         engine.close().unwrap();
     });
     let tables = files(&sample.whole.join("tables/tables"));
-    let table = tables.iter().max_by_key(|file| fs::metadata(file).unwrap().len()).unwrap();
+    let table = tables
+        .iter()
+        .max_by_key(|file| fs::metadata(file).unwrap().len())
+        .unwrap();
     // The first, a middle and the last chunk of the second value.
     for offset in [213_000, 300_000, 419_000] {
         let path = sample.with(table, |bytes| bytes[offset] ^= 1);
         let engine = open(path).unwrap();
-        assert_eq!(engine.get(&key(1)).unwrap_err().kind(), ErrorKind::Corruption);
+        assert_eq!(
+            engine.get(&key(1)).unwrap_err().kind(),
+            ErrorKind::Corruption
+        );
         drop(engine);
 
         let engine = open(path).unwrap();
         let reported = wait(engine.damaged());
-        assert_eq!([0, 1, 2].map(|number| names(&reported, number)), [false, true, false]);
+        assert_eq!(
+            [0, 1, 2].map(|number| names(&reported, number)),
+            [false, true, false]
+        );
         wait(engine.accept_damage(Older::Shown)).unwrap();
         compact_all(&engine).unwrap();
         let page = engine.scan(&[1], &[2], 100, usize::MAX).unwrap();

@@ -76,16 +76,29 @@ impl Directory {
                 let mut builder = fs::DirBuilder::new();
                 builder.recursive(true).mode(0o700);
                 builder.create(path).map_err(|error| {
-                    Error::io(format_args!("data directory {} cannot be created", context()), error)
+                    Error::io(
+                        format_args!("data directory {} cannot be created", context()),
+                        error,
+                    )
                 })?;
             }
-            Err(error) => return Err(Error::io(format_args!("data directory {}", context()), error)),
+            Err(error) => {
+                return Err(Error::io(
+                    format_args!("data directory {}", context()),
+                    error,
+                ));
+            }
         }
         // An absolute path stays valid if the program changes its working directory.
         let path = fs::canonicalize(path)
             .map_err(|error| Error::io(format_args!("data directory {}", context()), error))?;
         let lock = Lock::take(&path)?;
-        let directory = Self { path, _lock: lock, in_doubt: false, synced: false };
+        let directory = Self {
+            path,
+            _lock: lock,
+            in_doubt: false,
+            synced: false,
+        };
         directory.check_format()?;
         directory.clear_restores();
         if directory.path.join(ERASING).exists() {
@@ -117,7 +130,10 @@ impl Directory {
             let folder = self.path.join(folder);
             match fs::DirBuilder::new().mode(0o700).create(&folder) {
                 Err(error) if error.kind() != IoErrorKind::AlreadyExists => {
-                    return Err(Error::io(format_args!("folder {}", folder.display()), error));
+                    return Err(Error::io(
+                        format_args!("folder {}", folder.display()),
+                        error,
+                    ));
                 }
                 _ => {}
             }
@@ -136,16 +152,23 @@ impl Directory {
             Ok(text) => text,
             Err(error) if error.kind() == IoErrorKind::NotFound => {
                 let new = is_empty(&self.path.join(LOG))? && is_empty(&self.path.join(TABLES))?;
-                return Ok(if new { LastRun::New } else { LastRun::Open(String::new()) });
+                return Ok(if new {
+                    LastRun::New
+                } else {
+                    LastRun::Open(String::new())
+                });
             }
-            Err(error) if error.kind() == IoErrorKind::InvalidData || is_unreadable(&error) => String::new(),
+            Err(error) if error.kind() == IoErrorKind::InvalidData || is_unreadable(&error) => {
+                String::new()
+            }
             Err(error) => return Err(Error::io(path.display(), error)),
         };
         // An unreadable marker counts as the worst case: unsynced writes may be lost.
         Ok(match text.trim_end().split_once(' ') {
-            Some(("clean", lsn)) => {
-                lsn.parse().map_or_else(|_| LastRun::Open(String::new()), |lsn| LastRun::Clean(Lsn(lsn)))
-            }
+            Some(("clean", lsn)) => lsn.parse().map_or_else(
+                |_| LastRun::Open(String::new()),
+                |lsn| LastRun::Clean(Lsn(lsn)),
+            ),
             Some(("open", boot)) => LastRun::Open(boot.to_owned()),
             Some(("synced", boot)) => LastRun::Synced(boot.to_owned()),
             Some(("doubt", boot)) => LastRun::Doubt(boot.to_owned()),
@@ -154,12 +177,21 @@ impl Directory {
     }
 
     /// Marks this run as started. If batches may be missing, the old marker stays until `accept`.
-    pub(super) fn begin(&mut self, opening: Opening, durability: Durability, boot: &str) -> Result<()> {
+    pub(super) fn begin(
+        &mut self,
+        opening: Opening,
+        durability: Durability,
+        boot: &str,
+    ) -> Result<()> {
         self.in_doubt = opening.may_have_forgotten();
         // After a kill, the operating system may still have to write the last run's data.
         let found_on_disk = opening.clean || opening.synced || self.in_doubt;
         self.synced = durability == Durability::Sync && found_on_disk;
-        if self.in_doubt { Ok(()) } else { self.mark_open(boot) }
+        if self.in_doubt {
+            Ok(())
+        } else {
+            self.mark_open(boot)
+        }
     }
 
     /// Marks the loss as handled, so that later starts depend only on this run.
@@ -201,15 +233,22 @@ impl Directory {
     pub(super) fn mark_unknown(&self) -> Result<()> {
         let path = self.path.join(STATE);
         match fs::remove_file(&path) {
-            Err(error) if error.kind() != IoErrorKind::NotFound => Err(Error::io(path.display(), error)),
+            Err(error) if error.kind() != IoErrorKind::NotFound => {
+                Err(Error::io(path.display(), error))
+            }
             _ => sync_directory(&self.path),
         }
     }
 
     /// Removes leftovers of an interrupted restore.
     fn clear_restores(&self) {
-        let Ok(entries) = fs::read_dir(&self.path) else { return };
-        for entry in entries.flatten().filter(|entry| is_restoring(&entry.file_name())) {
+        let Ok(entries) = fs::read_dir(&self.path) else {
+            return;
+        };
+        for entry in entries
+            .flatten()
+            .filter(|entry| is_restoring(&entry.file_name()))
+        {
             if let Err(error) = fs::remove_dir_all(entry.path()) {
                 tracing::warn!(path = %entry.path().display(), %error, "cannot remove an interrupted restore");
             }
@@ -239,13 +278,22 @@ impl Directory {
 
 /// Creates the folders of a new data directory, which must not exist yet.
 pub(super) fn prepare(path: &Path) -> Result<()> {
-    for folder in [path.to_path_buf(), path.join(LOG), path.join(TABLES), path.join(OWN)] {
-        fs::DirBuilder::new().mode(0o700).create(&folder).map_err(|error| match error.kind() {
-            IoErrorKind::AlreadyExists => {
-                Error::invalid(format!("{} exists already: choose a new directory", folder.display()))
-            }
-            _ => Error::io(folder.display(), error),
-        })?;
+    for folder in [
+        path.to_path_buf(),
+        path.join(LOG),
+        path.join(TABLES),
+        path.join(OWN),
+    ] {
+        fs::DirBuilder::new()
+            .mode(0o700)
+            .create(&folder)
+            .map_err(|error| match error.kind() {
+                IoErrorKind::AlreadyExists => Error::invalid(format!(
+                    "{} exists already: choose a new directory",
+                    folder.display()
+                )),
+                _ => Error::io(folder.display(), error),
+            })?;
     }
     Ok(())
 }
@@ -288,7 +336,12 @@ pub(super) fn sync_directory(path: &Path) -> Result<()> {
 pub(super) fn write_whole(directory: &Path, name: &str, content: &[u8]) -> Result<()> {
     let draft = directory.join(format!("{name}.new"));
     let written = (|| {
-        let mut file = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(&draft)?;
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(true)
+            .mode(0o600)
+            .open(&draft)?;
         file.write_all(content)?;
         file.sync_all()?;
         fs::rename(&draft, directory.join(name))
@@ -301,12 +354,18 @@ pub(super) fn write_whole(directory: &Path, name: &str, content: &[u8]) -> Resul
 }
 
 fn is_restoring(name: &std::ffi::OsStr) -> bool {
-    name.to_str().is_some_and(|name| name.starts_with(RESTORING))
+    name.to_str()
+        .is_some_and(|name| name.starts_with(RESTORING))
 }
 
 /// Rejects a directory that contains foreign files.
 fn check_contents(path: &Path) -> Result<()> {
-    let fault = |error| Error::io(format_args!("data directory {} cannot be read", path.display()), error);
+    let fault = |error| {
+        Error::io(
+            format_args!("data directory {} cannot be read", path.display()),
+            error,
+        )
+    };
     let mut foreign = None;
     for entry in fs::read_dir(path).map_err(fault)? {
         let name = entry.map_err(fault)?.file_name();

@@ -59,20 +59,33 @@ impl Dropped {
     /// Decodes the range from an engine key.
     pub(super) fn of_key(key: &[u8]) -> Option<Bounds> {
         let (from, to) = decode_range(key.strip_prefix(&PREFIX)?)?;
-        Some(Bounds { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) })
+        Some(Bounds {
+            from: Bytes::copy_from_slice(from),
+            to: Bytes::copy_from_slice(to),
+        })
     }
 
     /// Bounds of all engine keys that store dropped ranges.
     pub(super) fn keys() -> Bounds {
         let bounds = prefix_bounds(&PREFIX);
-        debug_assert!(bounds.from < bounds.to, "the space byte ends nothing: the second byte can grow");
+        debug_assert!(
+            bounds.from < bounds.to,
+            "the space byte ends nothing: the second byte can grow"
+        );
         bounds
     }
 
     pub(super) fn add(&self, bounds: Bounds, lsn: Lsn) {
         let mut state = self.state.write();
         state.union.add(bounds.clone());
-        state.drops.insert(name(&bounds), Drop { next: bounds.from.clone(), bounds, lsn });
+        state.drops.insert(
+            name(&bounds),
+            Drop {
+                next: bounds.from.clone(),
+                bounds,
+                lsn,
+            },
+        );
         self.any.store(true, Ordering::Release);
     }
 
@@ -99,12 +112,21 @@ impl Dropped {
 
     /// The dropped ranges that overlap `from <= key < to`.
     pub(super) fn within(&self, from: &[u8], to: &[u8]) -> Ranges {
-        if self.is_empty() { Ranges::default() } else { self.state.read().union.within(from, to) }
+        if self.is_empty() {
+            Ranges::default()
+        } else {
+            self.state.read().union.within(from, to)
+        }
     }
 
     /// All dropped ranges.
     pub(super) fn list(&self) -> Vec<Bounds> {
-        self.state.read().drops.values().map(|drop| drop.bounds.clone()).collect()
+        self.state
+            .read()
+            .drops
+            .values()
+            .map(|drop| drop.bounds.clone())
+            .collect()
     }
 
     /// Records how far a range is deleted. Returns false if it was dropped again meanwhile.
@@ -125,7 +147,10 @@ impl Shared {
         if from >= to {
             return Ok(());
         }
-        if from.len() + to.len() + 8 > KEY_BYTES_MAX || *to > [ENGINE][..] || from < &own_bounds().to[..] {
+        if from.len() + to.len() + 8 > KEY_BYTES_MAX
+            || *to > [ENGINE][..]
+            || from < &own_bounds().to[..]
+        {
             return Err(Error::invalid(
                 "the range to drop is not within the data, or its bounds are too long",
             ));
@@ -133,7 +158,10 @@ impl Shared {
         if !self.log.reserve.is_spent() {
             self.admit()?;
         }
-        self.mark_dropped(&Bounds { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) })
+        self.mark_dropped(&Bounds {
+            from: Bytes::copy_from_slice(from),
+            to: Bytes::copy_from_slice(to),
+        })
     }
 
     /// Stores the marker of a dropped range.
@@ -144,7 +172,10 @@ impl Shared {
             let stack = self.stack.write();
             self.check_open()?;
             let (lsn, _) = self.log.append(&batch)?;
-            stack.active.lock(batch.operations()).insert(lsn, batch.operations());
+            stack
+                .active
+                .lock(batch.operations())
+                .insert(lsn, batch.operations());
             // First hide the range: removing a tombstone uncovers the value in the tables.
             self.dropped.add(bounds.clone(), lsn);
             stack.active.remove_range(&bounds.from, &bounds.to);
@@ -155,16 +186,24 @@ impl Shared {
 
     /// Deletes a part of a dropped range. Returns false if there is nothing to do for now.
     pub(super) fn clear_dropped(&self) -> Result<bool> {
-        let Some(drop) = self.dropped.state.read().drops.values().next().cloned() else { return Ok(false) };
+        let Some(drop) = self.dropped.state.read().drops.values().next().cloned() else {
+            return Ok(false);
+        };
         let Bounds { from, to } = &drop.bounds;
         let view = self.tables.view();
         let tables = view.all.iter().flat_map(|run| overlapping(run, from, to));
         let within = tables.filter(|table| from <= table.first() && table.last() < to);
         let is_at_start = drop.next == from;
-        let ids: Vec<u64> = if is_at_start { within.map(|table| table.id()).collect() } else { Vec::new() };
+        let ids: Vec<u64> = if is_at_start {
+            within.map(|table| table.id()).collect()
+        } else {
+            Vec::new()
+        };
         if !ids.is_empty() {
             // Neither a crash nor a checkpoint may keep the range without these tables.
-            let Some(_no_checkpoint) = self.checkpointing.try_write() else { return Ok(false) };
+            let Some(_no_checkpoint) = self.checkpointing.try_write() else {
+                return Ok(false);
+            };
             self.sync_log()?;
             self.tables.remove(&ids)?;
             return Ok(true);
@@ -204,7 +243,10 @@ impl Shared {
         self.check_open()?;
         if self.dropped.advance(drop, drop.next.clone()) {
             let (lsn, _) = self.log.append(&batch)?;
-            stack.active.lock(batch.operations()).insert(lsn, batch.operations());
+            stack
+                .active
+                .lock(batch.operations())
+                .insert(lsn, batch.operations());
             self.dropped.forget(&drop.bounds);
         }
         Ok(())

@@ -23,9 +23,20 @@ pub(super) struct Entries<'a> {
 }
 
 impl<'a> Entries<'a> {
-    pub(super) fn of(table: &'a MemoryTable, mut newer: Vec<Arc<MemoryTable>>, dropped: &'a Dropped) -> Self {
+    pub(super) fn of(
+        table: &'a MemoryTable,
+        mut newer: Vec<Arc<MemoryTable>>,
+        dropped: &'a Dropped,
+    ) -> Self {
         newer.retain(|other| !std::ptr::eq(&raw const **other, table));
-        Self { table, newer, dropped, chunk: Vec::new().into_iter(), after: None, done: false }
+        Self {
+            table,
+            newer,
+            dropped,
+            chunk: Vec::new().into_iter(),
+            after: None,
+            done: false,
+        }
     }
 }
 
@@ -37,7 +48,9 @@ impl Iterator for Entries<'_> {
             if let Some((key, value)) = self.chunk.next() {
                 let is_replaced = || {
                     let hash = hash(&key);
-                    self.newer.iter().any(|newer| newer.get(hash, &key).is_some())
+                    self.newer
+                        .iter()
+                        .any(|newer| newer.get(hash, &key).is_some())
                 };
                 let is_dropped = value.is_some() && self.dropped.covers(&key);
                 if is_dropped || (!self.newer.is_empty() && is_replaced()) {
@@ -48,7 +61,10 @@ impl Iterator for Entries<'_> {
             if self.done {
                 return None;
             }
-            let from = self.after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+            let from = self
+                .after
+                .as_deref()
+                .map_or(Bound::Unbounded, Bound::Excluded);
             let page = self.table.page(from, Bound::Unbounded, CHUNK);
             self.done = page.after.is_none();
             self.after = page.after;

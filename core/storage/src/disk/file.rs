@@ -19,7 +19,10 @@ impl LogFile {
 
     pub(super) fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if let Some((kept, error)) = self.faults.of_write() {
-            self.file.write_all_at(bytes.get(..kept.min(bytes.len())).unwrap_or_default(), offset)?;
+            self.file.write_all_at(
+                bytes.get(..kept.min(bytes.len())).unwrap_or_default(),
+                offset,
+            )?;
             return Err(error);
         }
         self.file.write_all_at(bytes, offset)
@@ -85,8 +88,9 @@ impl Faults {
     }
 
     fn of_write(&self) -> Option<(usize, io::Error)> {
-        let is_planted =
-            |fault: &std::sync::atomic::AtomicBool| fault.load(std::sync::atomic::Ordering::Acquire);
+        let is_planted = |fault: &std::sync::atomic::AtomicBool| {
+            fault.load(std::sync::atomic::Ordering::Acquire)
+        };
         if is_planted(&self.planted.unwritable) {
             return Some((7, io::Error::other("a planted fault")));
         }
@@ -95,14 +99,20 @@ impl Faults {
 
     fn of_sync(&self) -> Option<io::Error> {
         drop(self.planted.hanging.lock());
-        let fails = self.planted.unsyncable.load(std::sync::atomic::Ordering::Acquire);
+        let fails = self
+            .planted
+            .unsyncable
+            .load(std::sync::atomic::Ordering::Acquire);
         fails.then(|| io::Error::other("a planted fault"))
     }
 
     pub(super) fn of_open(&self) -> io::Result<()> {
         let set = std::sync::atomic::Ordering::AcqRel;
         let fetch = std::sync::atomic::Ordering::Acquire;
-        let left = self.planted.exhausted.fetch_update(set, fetch, |left| left.checked_sub(1));
+        let left = self
+            .planted
+            .exhausted
+            .fetch_update(set, fetch, |left| left.checked_sub(1));
         left.map_or(Ok(()), |_| Err(rustix::io::Errno::MFILE.into()))
     }
 }

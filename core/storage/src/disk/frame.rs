@@ -62,7 +62,12 @@ impl Framing {
 
     pub(super) fn header(&self, first: Lsn) -> [u8; HEADER_BYTES] {
         let mut header = [0; HEADER_BYTES];
-        let fields = [&MAGIC[..], &self.number.to_le_bytes(), &first.0.to_le_bytes()].concat();
+        let fields = [
+            &MAGIC[..],
+            &self.number.to_le_bytes(),
+            &first.0.to_le_bytes(),
+        ]
+        .concat();
         let checksum = self.checksum(&fields).to_le_bytes();
         for (to, from) in header.iter_mut().zip(fields.iter().chain(&checksum)) {
             *to = *from;
@@ -86,7 +91,8 @@ impl Framing {
         buffer.extend_from_slice(&unsynced.to_le_bytes());
         encode(buffer, batch);
         let frame = buffer.get_mut(start..).unwrap_or_default();
-        let length = u32::try_from(frame.len() - FRAME_BYTES).expect("a batch is bounded below 4 GiB");
+        let length =
+            u32::try_from(frame.len() - FRAME_BYTES).expect("a batch is bounded below 4 GiB");
         if let Some(field) = frame.get_mut(4..8) {
             field.copy_from_slice(&length.to_le_bytes());
         }
@@ -110,7 +116,11 @@ impl Framing {
             u32::MAX => 0,
             unsynced => lsn.saturating_sub(unsynced.into()),
         };
-        Some(Frame { lsn: Lsn(lsn), synced: Lsn(synced), payload: bytes.get(FRAME_BYTES..end)? })
+        Some(Frame {
+            lsn: Lsn(lsn),
+            synced: Lsn(synced),
+            payload: bytes.get(FRAME_BYTES..end)?,
+        })
     }
 
     /// Finds the next valid frame after damage, with an LSN above `after`. It first tries the end that the
@@ -125,7 +135,8 @@ impl Framing {
             }
             Some((offset, self.read(bytes.get(offset..)?)?))
         };
-        let behind = read_u32(bytes, 4).and_then(|length| FRAME_BYTES.checked_add(length.try_into().ok()?));
+        let behind =
+            read_u32(bytes, 4).and_then(|length| FRAME_BYTES.checked_add(length.try_into().ok()?));
         if let Some(found) = at(0).or_else(|| at(behind?)) {
             return Some(found);
         }
@@ -141,12 +152,15 @@ impl Framing {
         let end = without_filler(segment).len();
         // The frame itself may end with bytes that look like filler.
         let ends = [end, end.next_multiple_of(SECTOR_BYTES).min(segment.len())];
-        ends.into_iter().any(|end| self.is_complete(segment.get(offset..end).unwrap_or_default()))
+        ends.into_iter()
+            .any(|end| self.is_complete(segment.get(offset..end).unwrap_or_default()))
     }
 
     /// Whether the stated length of a damaged frame fits into these bytes, or only that length is damaged.
     fn is_complete(&self, bytes: &[u8]) -> bool {
-        let Some(payload) = bytes.get(FRAME_BYTES..) else { return false };
+        let Some(payload) = bytes.get(FRAME_BYTES..) else {
+            return false;
+        };
         let length = u32::try_from(payload.len()).unwrap_or(u32::MAX);
         if read_u32(bytes, 4).is_some_and(|stated| stated <= length) {
             return true;
@@ -160,7 +174,10 @@ impl Framing {
 
 /// Removes the filler from the end of a segment.
 pub(super) fn without_filler(bytes: &[u8]) -> &[u8] {
-    let end = bytes.iter().rposition(|byte| *byte != FILLER).map_or(0, |last| last + 1);
+    let end = bytes
+        .iter()
+        .rposition(|byte| *byte != FILLER)
+        .map_or(0, |last| last + 1);
     let (content, _filler) = bytes.split_at(end);
     content
 }
@@ -169,7 +186,9 @@ pub(super) fn without_filler(bytes: &[u8]) -> &[u8] {
 /// decoded.
 pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<&[u8]>> {
     let length = usize::try_from(read_u32(frame, 4)?).ok()?;
-    let payload = frame.get(FRAME_BYTES..).filter(|payload| payload.len() == length)?;
+    let payload = frame
+        .get(FRAME_BYTES..)
+        .filter(|payload| payload.len() == length)?;
     let mut keys = Vec::new();
     for operation in Operations::new(payload) {
         let (key, _) = operation?;
@@ -184,11 +203,13 @@ pub(super) fn keys_in(frame: &[u8]) -> Option<Vec<&[u8]>> {
 
 fn encode(buffer: &mut Vec<u8>, batch: &Batch) {
     for Operation { key, value } in batch.operations() {
-        let key_length =
-            u16::try_from(key.len()).expect("keys are bounded when a batch is checked").to_le_bytes();
+        let key_length = u16::try_from(key.len())
+            .expect("keys are bounded when a batch is checked")
+            .to_le_bytes();
         if let Some(value) = value {
-            let value_length =
-                u32::try_from(value.len()).expect("a batch is bounded below 4 GiB").to_le_bytes();
+            let value_length = u32::try_from(value.len())
+                .expect("a batch is bounded below 4 GiB")
+                .to_le_bytes();
             buffer.push(PUT);
             buffer.extend_from_slice(&key_length);
             buffer.extend_from_slice(&value_length);
@@ -250,7 +271,9 @@ impl<'a> Iterator for Operations<'a> {
 
 /// Encodes a key range as part of an engine key.
 pub(super) fn encode_range(from: &[u8], to: &[u8]) -> Vec<u8> {
-    let length = u32::try_from(from.len()).expect("keys are bounded").to_le_bytes();
+    let length = u32::try_from(from.len())
+        .expect("keys are bounded")
+        .to_le_bytes();
     [&length[..], from, to].concat()
 }
 
@@ -261,11 +284,17 @@ pub(super) fn decode_range(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 fn read_u32(bytes: &[u8], offset: usize) -> Option<u32> {
-    bytes.get(offset..)?.first_chunk().map(|chunk| u32::from_le_bytes(*chunk))
+    bytes
+        .get(offset..)?
+        .first_chunk()
+        .map(|chunk| u32::from_le_bytes(*chunk))
 }
 
 fn read_u64(bytes: &[u8], offset: usize) -> Option<u64> {
-    bytes.get(offset..)?.first_chunk().map(|chunk| u64::from_le_bytes(*chunk))
+    bytes
+        .get(offset..)?
+        .first_chunk()
+        .map(|chunk| u64::from_le_bytes(*chunk))
 }
 
 #[cfg(test)]
@@ -286,9 +315,15 @@ mod tests {
         let mut bytes = Vec::new();
         framing.write(&mut bytes, Lsn(10), Lsn(8), &batch());
         let frame = framing.read(&bytes).unwrap();
-        assert_eq!((frame.lsn, frame.synced, frame.len()), (Lsn(10), Lsn(8), bytes.len()));
+        assert_eq!(
+            (frame.lsn, frame.synced, frame.len()),
+            (Lsn(10), Lsn(8), bytes.len())
+        );
         let operations: Vec<_> = Operations::new(frame.payload).map(Option::unwrap).collect();
-        assert_eq!(operations, [(&b"\0key"[..], Some(&b"value"[..])), (&b"\0gone"[..], None)]);
+        assert_eq!(
+            operations,
+            [(&b"\0key"[..], Some(&b"value"[..])), (&b"\0gone"[..], None)]
+        );
         assert_eq!(Framing::new(8).read(&bytes), None);
         assert_eq!(framing.read_header(&framing.header(Lsn(3))), Some(Lsn(3)));
         assert_eq!(Framing::new(8).read_header(&framing.header(Lsn(3))), None);
@@ -359,8 +394,16 @@ mod tests {
 
     #[test]
     fn bytes_that_are_no_operations_are_refused() {
-        for payload in [&[9, 0, 0][..], &[PUT, 1], &[PUT, 1, 0, 5, 0, 0, 0, b'k'], &[DELETE, 4, 0, b'k']] {
-            assert!(Operations::new(payload).any(|operation| operation.is_none()), "{payload:?}");
+        for payload in [
+            &[9, 0, 0][..],
+            &[PUT, 1],
+            &[PUT, 1, 0, 5, 0, 0, 0, b'k'],
+            &[DELETE, 4, 0, b'k'],
+        ] {
+            assert!(
+                Operations::new(payload).any(|operation| operation.is_none()),
+                "{payload:?}"
+            );
         }
         let range = encode_range(b"from", b"to");
         assert_eq!(decode_range(&range), Some((&b"from"[..], &b"to"[..])));

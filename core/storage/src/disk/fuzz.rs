@@ -24,7 +24,10 @@ fn segment(number: u64, lsns: std::ops::Range<u64>) -> Vec<u8> {
     let mut bytes = framing.header(Lsn(lsns.start)).to_vec();
     for lsn in lsns {
         let mut batch = Batch::new();
-        batch.put(Bytes::from(format!("\x01key-{lsn}")), Bytes::from(format!("value-{lsn}")));
+        batch.put(
+            Bytes::from(format!("\x01key-{lsn}")),
+            Bytes::from(format!("value-{lsn}")),
+        );
         batch.delete(Bytes::from(format!("\x01gone-{lsn}")));
         let mut frame = Vec::new();
         framing.write(&mut frame, Lsn(lsn), Lsn(lsn.saturating_sub(2)), &batch);
@@ -34,7 +37,16 @@ fn segment(number: u64, lsns: std::ops::Range<u64>) -> Vec<u8> {
 }
 
 fn write(directory: &Path, number: u64, bytes: &[u8]) {
-    fs::write(Segment { number, first: Lsn(0), bytes: 0 }.path(directory), bytes).unwrap();
+    fs::write(
+        Segment {
+            number,
+            first: Lsn(0),
+            bytes: 0,
+        }
+        .path(directory),
+        bytes,
+    )
+    .unwrap();
 }
 
 proptest! {

@@ -49,7 +49,10 @@ impl Gaps {
         if state.tails.bytes() > BYTES_MAX || state.gaps.is_empty() {
             state.tails = Ranges::default();
         }
-        self.any.store(!state.gaps.is_empty() || !state.watched.is_empty(), Ordering::Release);
+        self.any.store(
+            !state.gaps.is_empty() || !state.watched.is_empty(),
+            Ordering::Release,
+        );
         changed
     }
 
@@ -76,7 +79,12 @@ impl Gaps {
         if !self.any.load(Ordering::Acquire) {
             return;
         }
-        let keys = || operations.iter().filter(|operation| operation.value.is_some()).map(|put| &put.key);
+        let keys = || {
+            operations
+                .iter()
+                .filter(|operation| operation.value.is_some())
+                .map(|put| &put.key)
+        };
         let is_affected = |state: &State| {
             keys().any(|key| {
                 state.gaps.end_of(key).is_some()
@@ -89,15 +97,28 @@ impl Gaps {
         }
         self.change(|state| {
             for key in keys() {
-                for range in state.watched.values_mut().filter(|range| range.contains(key)) {
+                for range in state
+                    .watched
+                    .values_mut()
+                    .filter(|range| range.contains(key))
+                {
                     range.to = Bytes::copy_from_slice(key);
                 }
                 if let Some(Bounds { from, .. }) = state.tails.take(key) {
-                    state.tails.add(Bounds { from, to: Bytes::copy_from_slice(key) });
+                    state.tails.add(Bounds {
+                        from,
+                        to: Bytes::copy_from_slice(key),
+                    });
                 }
                 if let Some(Bounds { from, to }) = state.gaps.take(key) {
-                    state.gaps.add(Bounds { from, to: Bytes::copy_from_slice(key) });
-                    state.gaps.add(Bounds { from: after(key), to });
+                    state.gaps.add(Bounds {
+                        from,
+                        to: Bytes::copy_from_slice(key),
+                    });
+                    state.gaps.add(Bounds {
+                        from: after(key),
+                        to,
+                    });
                 }
             }
         });
@@ -105,7 +126,10 @@ impl Gaps {
 
     /// Starts to note the puts in a range. The caller must wait for the writers that are past `fill`, then read.
     pub(super) fn watch(&self, from: &[u8], to: &[u8]) -> Watch<'_> {
-        let range = Bounds { from: Bytes::copy_from_slice(from), to: Bytes::copy_from_slice(to) };
+        let range = Bounds {
+            from: Bytes::copy_from_slice(from),
+            to: Bytes::copy_from_slice(to),
+        };
         self.change(|state| {
             let id = state.watched.last_key_value().map_or(0, |(id, _)| id + 1);
             state.watched.insert(id, range);
@@ -129,8 +153,14 @@ impl Watch<'_> {
     pub(super) fn found_gap(self, end: Bytes, next: &[u8]) {
         self.gaps.change(|state| {
             if let Some(Bounds { from, to }) = state.watched.get(&self.id).cloned() {
-                state.gaps.add(Bounds { from, to: to.clone().min(end.clone()) });
-                state.tails.add(Bounds { from: end, to: to.min(Bytes::copy_from_slice(next)) });
+                state.gaps.add(Bounds {
+                    from,
+                    to: to.clone().min(end.clone()),
+                });
+                state.tails.add(Bounds {
+                    from: end,
+                    to: to.min(Bytes::copy_from_slice(next)),
+                });
             }
         });
     }

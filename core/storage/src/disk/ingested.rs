@@ -39,9 +39,16 @@ impl SortedBatch {
             let key = bytes.len();
             bytes.extend_from_slice(&put.key);
             bytes.extend_from_slice(put.value.as_deref().unwrap_or_default());
-            spans.push(Span { key, value: key + put.key.len(), end: bytes.len() });
+            spans.push(Span {
+                key,
+                value: key + put.key.len(),
+                end: bytes.len(),
+            });
         }
-        Self { bytes: bytes.into(), spans: spans.into_boxed_slice() }
+        Self {
+            bytes: bytes.into(),
+            spans: spans.into_boxed_slice(),
+        }
     }
 
     fn key(&self, span: &Span) -> &[u8] {
@@ -70,7 +77,8 @@ pub(super) struct Ingested {
 /// Splits operations into the longest sequences of puts with ascending keys, and single deletes.
 pub(super) fn sorted_parts(operations: &[Operation]) -> impl Iterator<Item = &[Operation]> {
     let is_large = operations.len() >= PUTS_MIN;
-    operations.chunk_by(move |a, b| is_large && a.value.is_some() && b.value.is_some() && a.key < b.key)
+    operations
+        .chunk_by(move |a, b| is_large && a.value.is_some() && b.value.is_some() && a.key < b.key)
 }
 
 impl Ingested {
@@ -82,7 +90,9 @@ impl Ingested {
             return None;
         }
         let mut batches = self.batches.write();
-        let next = batches.range::<[u8], _>((Bound::Included(&*first.key), Bound::Unbounded)).next();
+        let next = batches
+            .range::<[u8], _>((Bound::Included(&*first.key), Bound::Unbounded))
+            .next();
         if next.is_some_and(|(_, next)| *next.first_key() <= *last.key) {
             return None;
         }
@@ -99,8 +109,13 @@ impl Ingested {
             return None;
         }
         let batches = self.batches.read();
-        let (_, batch) = batches.range::<[u8], _>((Bound::Included(key), Bound::Unbounded)).next()?;
-        let index = batch.spans.binary_search_by(|span| batch.key(span).cmp(key)).ok()?;
+        let (_, batch) = batches
+            .range::<[u8], _>((Bound::Included(key), Bound::Unbounded))
+            .next()?;
+        let index = batch
+            .spans
+            .binary_search_by(|span| batch.key(span).cmp(key))
+            .ok()?;
         let span = batch.spans.get(index)?;
         batch.bytes.get(span.value..span.end).map(buffer::copy)
     }
@@ -111,16 +126,32 @@ impl Ingested {
             return Vec::new();
         }
         let has_begun = |key: &[u8]| RangeBounds::<[u8]>::contains(&(from, Bound::Unbounded), key);
-        let is_before_end = |key: &[u8]| RangeBounds::<[u8]>::contains(&(Bound::Unbounded, to), key);
+        let is_before_end =
+            |key: &[u8]| RangeBounds::<[u8]>::contains(&(Bound::Unbounded, to), key);
         let batches = self.batches.read();
-        let spans = batches.range::<[u8], _>((from, Bound::Unbounded)).flat_map(|(_, batch)| {
-            let skipped = batch.spans.partition_point(|span| !has_begun(batch.key(span)));
-            batch.spans.iter().skip(skipped).map(move |span| (batch, span))
-        });
+        let spans = batches
+            .range::<[u8], _>((from, Bound::Unbounded))
+            .flat_map(|(_, batch)| {
+                let skipped = batch
+                    .spans
+                    .partition_point(|span| !has_begun(batch.key(span)));
+                batch
+                    .spans
+                    .iter()
+                    .skip(skipped)
+                    .map(move |span| (batch, span))
+            });
         let entry = |(batch, span): (&SortedBatch, &Span)| {
-            (batch.bytes.slice(span.key..span.value), Some(batch.bytes.slice(span.value..span.end)))
+            (
+                batch.bytes.slice(span.key..span.value),
+                Some(batch.bytes.slice(span.value..span.end)),
+            )
         };
-        spans.take_while(|(batch, span)| is_before_end(batch.key(span))).take(max).map(entry).collect()
+        spans
+            .take_while(|(batch, span)| is_before_end(batch.key(span)))
+            .take(max)
+            .map(entry)
+            .collect()
     }
 
     /// Removes the batches that lie entirely within `from <= key < to`. Returns their memory use.

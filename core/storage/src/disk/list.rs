@@ -36,7 +36,12 @@ pub(super) struct Listed {
 
 impl Listed {
     pub(super) fn new(id: u64, checksum: u128) -> Self {
-        Self { id, checksum, garbage: 0, is_counted: false }
+        Self {
+            id,
+            checksum,
+            garbage: 0,
+            is_counted: false,
+        }
     }
 }
 
@@ -58,12 +63,22 @@ impl List {
     /// # Errors
     /// `Corruption` naming the damaged or missing file, `Io`.
     pub(super) fn read(folder: &Path) -> Result<Option<Self>> {
-        let Some(raw) = read_raw(folder)? else { return Ok(None) };
-        let damaged = || Error::corrupt(format!("the list of tables in {} is damaged", folder.display()));
+        let Some(raw) = read_raw(folder)? else {
+            return Ok(None);
+        };
+        let damaged = || {
+            Error::corrupt(format!(
+                "the list of tables in {} is damaged",
+                folder.display()
+            ))
+        };
         let (number, content) = check(&raw).ok_or_else(damaged)?;
         let archive = sfa::Reader::from_reader(&mut Cursor::new(content)).map_err(|_| damaged())?;
         let section = |name: &[u8]| {
-            let section = archive.toc().iter().find(|section| section.name() == name)?;
+            let section = archive
+                .toc()
+                .iter()
+                .find(|section| section.name() == name)?;
             let start = usize::try_from(section.pos()).ok()?;
             let length = usize::try_from(section.len()).ok()?;
             content.get(start..)?.get(..length)
@@ -79,7 +94,12 @@ impl List {
             table.is_counted = next() != 0;
             next_table = next_table.max(table.id.saturating_add(1));
         }
-        Ok(Some(Self { number, flushed, next_table, levels }))
+        Ok(Some(Self {
+            number,
+            flushed,
+            next_table,
+            levels,
+        }))
     }
 
     /// All tables, newest first.
@@ -104,15 +124,28 @@ impl List {
     /// # Errors
     /// `Io`, `StorageFull`; the previous list stays current.
     pub(super) fn write(&self, folder: &Path) -> Result<()> {
-        let fault = |error| Error::io(format_args!("the list of tables in {}", folder.display()), error);
+        let fault = |error| {
+            Error::io(
+                format_args!("the list of tables in {}", folder.display()),
+                error,
+            )
+        };
         let mut archive = sfa::Writer::from_writer(Cursor::new(Vec::new()));
-        let garbage = self.tables().flat_map(|table| [table.garbage, table.is_counted.into()]);
-        let state = [self.flushed.0, self.next_table].into_iter().chain(garbage).flat_map(u64::to_le_bytes);
+        let garbage = self
+            .tables()
+            .flat_map(|table| [table.garbage, table.is_counted.into()]);
+        let state = [self.flushed.0, self.next_table]
+            .into_iter()
+            .chain(garbage)
+            .flat_map(u64::to_le_bytes);
         for (name, bytes) in [(TABLES, encode(&self.levels)), (STATE, state.collect())] {
             archive.start(name).map_err(fault)?;
             archive.write_all(&bytes).map_err(fault)?;
         }
-        let content = archive.into_inner().map_err(|error| fault(std::io::Error::other(error)))?.into_inner();
+        let content = archive
+            .into_inner()
+            .map_err(|error| fault(std::io::Error::other(error)))?
+            .into_inner();
         let mut raw = Vec::with_capacity(CURRENT_BYTES + content.len());
         raw.extend_from_slice(&self.number.to_le_bytes());
         raw.extend_from_slice(&xxh3_128(&content).to_le_bytes());
@@ -139,7 +172,9 @@ pub(super) fn read_raw(folder: &Path) -> Result<Option<Vec<u8>>> {
     };
     let list = folder.join(format!("v{number}"));
     let content = read_damaged(&list).map_err(|error| match error.kind() {
-        IoErrorKind::NotFound => Error::corrupt(format!("the list of tables {} is missing", list.display())),
+        IoErrorKind::NotFound => {
+            Error::corrupt(format!("the list of tables {} is missing", list.display()))
+        }
         _ => Error::io(list.display(), error),
     })?;
     raw.extend_from_slice(&content);
@@ -159,7 +194,11 @@ pub(super) fn write_raw(folder: &Path, raw: &[u8]) -> Result<()> {
     let damaged = || Error::corrupt("a list of tables that is not whole is not written");
     let (number, content) = check(raw).ok_or_else(damaged)?;
     write_whole(folder, &format!("v{number}"), content)?;
-    write_whole(folder, CURRENT, raw.get(..CURRENT_BYTES).ok_or_else(damaged)?)
+    write_whole(
+        folder,
+        CURRENT,
+        raw.get(..CURRENT_BYTES).ok_or_else(damaged)?,
+    )
 }
 
 fn decode(bytes: &[u8]) -> Option<Vec<Vec<Vec<Listed>>>> {
@@ -177,7 +216,10 @@ fn decode(bytes: &[u8]) -> Option<Vec<Vec<Vec<Listed>>>> {
                 let (entry, after) = rest.split_first_chunk::<ENTRY_BYTES>()?;
                 rest = after;
                 let checksum = u128::from_le_bytes(*entry.get(9..)?.first_chunk()?);
-                run.push(Listed::new(u64::from_le_bytes(*entry.first_chunk()?), checksum));
+                run.push(Listed::new(
+                    u64::from_le_bytes(*entry.first_chunk()?),
+                    checksum,
+                ));
             }
             level.push(run);
         }
@@ -192,7 +234,8 @@ fn encode(levels: &[Vec<Vec<Listed>>]) -> Vec<u8> {
     for level in levels {
         bytes.push(byte(level.len()));
         for run in level {
-            let tables = u32::try_from(run.len()).expect("a run has fewer than four billion tables");
+            let tables =
+                u32::try_from(run.len()).expect("a run has fewer than four billion tables");
             bytes.extend_from_slice(&tables.to_le_bytes());
             for table in run {
                 bytes.extend_from_slice(&table.id.to_le_bytes());

@@ -55,7 +55,8 @@ impl Lock {
         let fault = |error| Error::io(context(), error);
         let _turn = take_turn();
         let mut lock = open(path, LOCK).map_err(fault)?;
-        let is_free = try_lock(flock(&lock, FlockOperation::NonBlockingLockExclusive)).map_err(fault)?;
+        let is_free =
+            try_lock(flock(&lock, FlockOperation::NonBlockingLockExclusive)).map_err(fault)?;
         if !is_free && holder(&mut lock) == Some(std::process::id()) {
             return Err(locked(path, &mut lock));
         }
@@ -70,11 +71,16 @@ impl Lock {
             return Err(locked(path, &mut lock));
         }
         let pid = format!("{}\n", std::process::id());
-        let written = lock.set_len(0).and_then(|()| lock.write_all(pid.as_bytes()));
+        let written = lock
+            .set_len(0)
+            .and_then(|()| lock.write_all(pid.as_bytes()));
         match written.map_err(fault) {
             // The pid is only informative, so a full disk does not prevent opening.
             Err(error) if error.kind() != ErrorKind::StorageFull => Err(error),
-            _ => Ok(Self { lock, _owner: owner }),
+            _ => Ok(Self {
+                lock,
+                _owner: owner,
+            }),
         }
     }
 }
@@ -87,7 +93,13 @@ impl Drop for Lock {
 }
 
 fn open(path: &Path, name: &str) -> std::io::Result<File> {
-    OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path.join(name))
+    OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path.join(name))
 }
 
 fn try_lock(result: rustix::io::Result<()>) -> std::io::Result<bool> {
@@ -141,7 +153,10 @@ mod tests {
             let taken: Vec<_> = std::thread::scope(|threads| {
                 let take = || Lock::take(directory.path());
                 let threads: Vec<_> = (0..8).map(|_| threads.spawn(take)).collect();
-                threads.into_iter().map(|thread| thread.join().unwrap()).collect()
+                threads
+                    .into_iter()
+                    .map(|thread| thread.join().unwrap())
+                    .collect()
             });
             assert_eq!(taken.iter().filter(|taken| taken.is_ok()).count(), 1);
         }

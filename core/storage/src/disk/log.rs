@@ -88,7 +88,8 @@ impl Log {
         reserve: Reserve,
         faults: Faults,
     ) -> Result<Self> {
-        let opened = File::open(&directory).map_err(|error| Error::io(directory.display(), error))?;
+        let opened =
+            File::open(&directory).map_err(|error| Error::io(directory.display(), error))?;
         let next_number = segments.last().map_or(1, |segment| segment.number + 1);
         let writer = Writer {
             sealed: segments,
@@ -121,9 +122,9 @@ impl Log {
     pub(super) fn append(&self, batch: &Batch) -> Result<(Lsn, u64)> {
         let mut guard = self.writer.lock();
         if self.broken.load(Ordering::Acquire) {
-            return Err(self
-                .failure()
-                .unwrap_or_else(|| Error::new(ErrorKind::Io, "the log cannot be written any more")));
+            return Err(self.failure().unwrap_or_else(|| {
+                Error::new(ErrorKind::Io, "the log cannot be written any more")
+            }));
         }
         let writer = &mut *guard;
         if !self.reserve.restore() && !batch.uses_reserve() {
@@ -132,13 +133,18 @@ impl Log {
         }
         let written = match self.write(writer, batch) {
             Err(error)
-                if error.kind() == ErrorKind::StorageFull && self.reserve.spend() && batch.uses_reserve() =>
+                if error.kind() == ErrorKind::StorageFull
+                    && self.reserve.spend()
+                    && batch.uses_reserve() =>
             {
                 self.write(writer, batch)
             }
             result => result,
         };
-        self.refused.store(written.as_ref().is_err_and(is_disk_failure), Ordering::Release);
+        self.refused.store(
+            written.as_ref().is_err_and(is_disk_failure),
+            Ordering::Release,
+        );
         written
     }
 
@@ -146,7 +152,10 @@ impl Log {
         if writer.current.is_none() {
             self.start_segment(writer)?;
         }
-        let Some(OpenSegment { segment, framing, .. }) = &writer.current else {
+        let Some(OpenSegment {
+            segment, framing, ..
+        }) = &writer.current
+        else {
             unreachable!("a segment was started above");
         };
         let lsn = writer.next;
@@ -159,7 +168,8 @@ impl Log {
             && !self.reserve.is_spent()
             && !self.is_failing();
         if !waits {
-            self.write_frames(writer).inspect_err(|_| writer.buffer.truncate(before))?;
+            self.write_frames(writer)
+                .inspect_err(|_| writer.buffer.truncate(before))?;
         }
         writer.next = Lsn(lsn.0 + 1);
         writer.metadata.take(lsn, batch);
@@ -169,8 +179,12 @@ impl Log {
 
     /// Writes the buffer to the current segment. If this fails, the frames stay in the buffer.
     fn write_frames(&self, writer: &mut Writer) -> Result<()> {
-        let Some(current) = &mut writer.current else { return Ok(()) };
-        current.append(&writer.buffer).map_err(|error| self.error(&current.segment, error))?;
+        let Some(current) = &mut writer.current else {
+            return Ok(());
+        };
+        current
+            .append(&writer.buffer)
+            .map_err(|error| self.error(&current.segment, error))?;
         writer.buffer.clear();
         // Do not keep a buffer of many megabytes after one large batch.
         if writer.buffer.capacity() > 1 << 20 {
@@ -195,12 +209,19 @@ impl Log {
             }
             result => result,
         };
-        self.refused.store(written.as_ref().is_err_and(is_disk_failure), Ordering::Release);
+        self.refused.store(
+            written.as_ref().is_err_and(is_disk_failure),
+            Ordering::Release,
+        );
         written
     }
 
     fn start_segment(&self, writer: &mut Writer) -> Result<()> {
-        let segment = Segment { number: writer.next_number, first: writer.next, bytes: 0 };
+        let segment = Segment {
+            number: writer.next_number,
+            first: writer.next,
+            bytes: 0,
+        };
         writer.next_number += 1;
         let created = OpenSegment::create(&segment, &self.directory, &self.faults);
         writer.current = Some(created.map_err(|error| self.error(&segment, error))?);
@@ -209,7 +230,10 @@ impl Log {
     }
 
     fn error(&self, segment: &Segment, error: io::Error) -> Error {
-        Error::io(format_args!("log {}", segment.path(&self.directory).display()), error)
+        Error::io(
+            format_args!("log {}", segment.path(&self.directory).display()),
+            error,
+        )
     }
 
     /// Finishes the current segment, so that it ends with the same batch as the sealed memtable.
@@ -243,11 +267,22 @@ impl Log {
         let mut released = Vec::new();
         {
             let mut writer = self.writer.lock();
-            let end = writer.current.as_ref().map_or(writer.next, |current| current.segment.first);
-            let firsts: Vec<Lsn> =
-                writer.sealed.iter().skip(1).map(|segment| segment.first).chain([end]).collect();
+            let end = writer
+                .current
+                .as_ref()
+                .map_or(writer.next, |current| current.segment.first);
+            let firsts: Vec<Lsn> = writer
+                .sealed
+                .iter()
+                .skip(1)
+                .map(|segment| segment.first)
+                .chain([end])
+                .collect();
             // A segment is obsolete if the next one starts at or before the first batch that is still needed.
-            let spent = firsts.iter().take_while(|first| first.0 <= flushed.0 + 1).count();
+            let spent = firsts
+                .iter()
+                .take_while(|first| first.0 <= flushed.0 + 1)
+                .count();
             // After a log file was lost, there may be fewer segments than boundaries.
             let spent = spent.min(writer.sealed.len());
             released.extend(writer.sealed.drain(..spent));
@@ -282,20 +317,33 @@ impl Log {
 
     /// Size of the current segment in bytes.
     pub(super) fn current_bytes(&self) -> u64 {
-        self.writer.lock().current.as_ref().map_or(0, |current| current.segment.bytes)
+        self.writer
+            .lock()
+            .current
+            .as_ref()
+            .map_or(0, |current| current.segment.bytes)
     }
 
     /// Total size of all segments in bytes.
     pub(super) fn bytes(&self) -> u64 {
         let writer = self.writer.lock();
         let current = writer.current.as_ref().map(|current| &current.segment);
-        writer.sealed.iter().chain(current).map(|segment| segment.bytes).sum()
+        writer
+            .sealed
+            .iter()
+            .chain(current)
+            .map(|segment| segment.bytes)
+            .sum()
     }
 
     pub(super) fn segment_count(&self) -> usize {
         let writer = self.writer.lock();
         let sealed = writer.sealed.len();
-        if writer.current.is_some() { sealed + 1 } else { sealed }
+        if writer.current.is_some() {
+            sealed + 1
+        } else {
+            sealed
+        }
     }
 
     /// The error of a failed fdatasync, if any.
@@ -364,7 +412,8 @@ impl Log {
         }
         let (target, files, directory) = {
             let mut writer = self.writer.lock();
-            self.empty_buffer(&mut writer).inspect_err(|error| self.abandon(error))?;
+            self.empty_buffer(&mut writer)
+                .inspect_err(|error| self.abandon(error))?;
             let target = Lsn(writer.next.0 - 1);
             let mut files = std::mem::take(&mut writer.unsynced);
             if let Some(current) = &mut writer.current {
@@ -414,7 +463,12 @@ impl Log {
 
     fn finish_waiters(&self) {
         let synced = self.synced();
-        let done: Vec<_> = self.waiting.lock().waiters.extract_if(.., |(lsn, _)| *lsn <= synced).collect();
+        let done: Vec<_> = self
+            .waiting
+            .lock()
+            .waiters
+            .extract_if(.., |(lsn, _)| *lsn <= synced)
+            .collect();
         for (_, waiter) in done {
             let _nobody_waits = waiter.send(Ok(()));
         }

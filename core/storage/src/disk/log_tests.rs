@@ -40,7 +40,10 @@ fn a_buffered_batch_survives_a_kill_once_the_buffer_is_written() {
         assert!(has(&engine, 2));
         drop(engine);
         let engine = open(directory.path()).unwrap();
-        assert_eq!([0, 1, 2].map(|number| has(&engine, number)), [true, true, false]);
+        assert_eq!(
+            [0, 1, 2].map(|number| has(&engine, number)),
+            [true, true, false]
+        );
         assert_eq!(engine.lost_at_opening(), []);
     }
 }
@@ -58,12 +61,18 @@ fn buffered_batches_that_the_disk_refuses_are_written_later() {
     assert_eq!(engine.flush().unwrap_err().kind(), ErrorKind::Io);
     let mut refused = Batch::new();
     refused.put(key(1), value(1));
-    assert!(engine.apply(refused.buffered()).is_err(), "a failing disk buffers nothing");
+    assert!(
+        engine.apply(refused.buffered()).is_err(),
+        "a failing disk buffers nothing"
+    );
     faults.planted().unwritable.store(false, Ordering::Release);
     wait(engine.synced(put(&engine, 2).unwrap())).unwrap();
     drop(engine);
     let engine = open(directory.path()).unwrap();
-    assert_eq!([0, 1, 2].map(|number| has(&engine, number)), [true, false, true]);
+    assert_eq!(
+        [0, 1, 2].map(|number| has(&engine, number)),
+        [true, false, true]
+    );
     assert_eq!(engine.lost_at_opening(), []);
 }
 
@@ -98,7 +107,10 @@ fn reopened(path: &Path, change: impl FnOnce(&mut Vec<u8>, usize)) -> (DiskEngin
 fn filler_is_neither_a_torn_write_nor_damage() {
     let directory = tempfile::tempdir().unwrap();
     let (engine, last) = reopened(directory.path(), |_, _| {});
-    assert_eq!((engine.stats().torn_bytes, engine.lost_at_opening()), (0, Vec::new()));
+    assert_eq!(
+        (engine.stats().torn_bytes, engine.lost_at_opening()),
+        (0, Vec::new())
+    );
     // The next segment continues after the filler of this one.
     put(&engine, 101).unwrap();
     drop(engine);
@@ -110,15 +122,19 @@ fn filler_is_neither_a_torn_write_nor_damage() {
 #[test]
 fn a_write_that_is_torn_before_filler_is_no_damage() {
     let directory = tempfile::tempdir().unwrap();
-    let (engine, _) = reopened(directory.path(), |log, end| log[(end - 4) / 512 * 512..end].fill(FILLER));
+    let (engine, _) = reopened(directory.path(), |log, end| {
+        log[(end - 4) / 512 * 512..end].fill(FILLER)
+    });
     assert_eq!(engine.get(&key(100)).unwrap(), None);
     assert!(engine.stats().torn_bytes > 0 && engine.lost_at_opening().is_empty());
 }
 
 #[test]
 fn damage_of_the_last_frame_before_filler_is_reported() {
-    let damages: [fn(&mut Vec<u8>, usize); 2] =
-        [|log, end| log[end - 100] ^= 1, |log, end| log[end - 1_000..].fill(0)];
+    let damages: [fn(&mut Vec<u8>, usize); 2] = [
+        |log, end| log[end - 100] ^= 1,
+        |log, end| log[end - 1_000..].fill(0),
+    ];
     for damage in damages {
         let directory = tempfile::tempdir().unwrap();
         let (engine, _) = reopened(directory.path(), damage);
@@ -132,7 +148,10 @@ fn a_damaged_length_that_points_into_filler_hides_no_later_frames() {
     for bit in 0..20 {
         let directory = tempfile::tempdir().unwrap();
         let (engine, last) = reopened(directory.path(), |log, _| {
-            let key_at = log.windows(key(99).len()).position(|bytes| bytes == key(99)).unwrap();
+            let key_at = log
+                .windows(key(99).len())
+                .position(|bytes| bytes == key(99))
+                .unwrap();
             // The length is 23 bytes before the first key of a frame.
             log[key_at - 23 + bit / 8] ^= 1 << (bit % 8);
         });

@@ -36,10 +36,16 @@ pub(super) fn check(folder: &Path) -> Result<()> {
     match read_damaged(&spare) {
         Ok(raw) if list::check(&raw).is_some() => list::write_raw(folder, &raw),
         // A new engine. If there were tables, it would start empty and delete them.
-        Err(error) if error.kind() == IoErrorKind::NotFound && tables == 0 && matches!(found, Ok(None)) => {
+        Err(error)
+            if error.kind() == IoErrorKind::NotFound
+                && tables == 0
+                && matches!(found, Ok(None)) =>
+        {
             Ok(())
         }
-        Err(error) if error.kind() != IoErrorKind::NotFound => Err(Error::io(spare.display(), error)),
+        Err(error) if error.kind() != IoErrorKind::NotFound => {
+            Err(Error::io(spare.display(), error))
+        }
         _ => Err(Error::corrupt(format!(
             "{why}, and its second copy {} cannot be used either: without them, the {tables} tables in {} \
             are useless. Restore a backup, or start a new node on an empty directory",
@@ -66,17 +72,22 @@ pub(super) fn keep_spare(folder: &Path) {
 /// Removes all lists but the one with this number.
 pub(super) fn remove_old_lists(folder: &Path, number: u64) {
     remove_files(folder, |name| {
-        name.strip_prefix('v').is_some_and(|rest| rest.parse().is_ok_and(|found: u64| found != number))
+        name.strip_prefix('v')
+            .is_some_and(|rest| rest.parse().is_ok_and(|found: u64| found != number))
     });
 }
 
 /// Removes the table files that an earlier run did not finish, or did not delete.
 pub(super) fn remove_unlisted(folder: &Path, listed: &BTreeSet<u64>) {
-    remove_files(&folder.join(FILES), |name| name.parse().is_ok_and(|id| !listed.contains(&id)));
+    remove_files(&folder.join(FILES), |name| {
+        name.parse().is_ok_and(|id| !listed.contains(&id))
+    });
 }
 
 fn remove_files(folder: &Path, is_obsolete: impl Fn(&str) -> bool) {
-    let Ok(entries) = fs::read_dir(folder) else { return };
+    let Ok(entries) = fs::read_dir(folder) else {
+        return;
+    };
     for entry in entries.flatten() {
         if entry.file_name().to_str().is_some_and(&is_obsolete) {
             // The next start tries again.
@@ -99,7 +110,10 @@ fn table_files(files: &Path) -> Result<usize> {
         let is_file = entry.file_type().map_err(fault)?.is_file();
         if !is_file || number_of(&entry).is_none() {
             let path = entry.path();
-            return Err(Error::invalid(format!("{} is not a table: move it elsewhere", path.display())));
+            return Err(Error::invalid(format!(
+                "{} is not a table: move it elsewhere",
+                path.display()
+            )));
         }
         count += 1;
     }
@@ -108,7 +122,10 @@ fn table_files(files: &Path) -> Result<usize> {
 
 /// Parses the number of a table file.
 fn number_of(entry: &fs::DirEntry) -> Option<u64> {
-    entry.file_name().to_str().and_then(|name| name.parse().ok())
+    entry
+        .file_name()
+        .to_str()
+        .and_then(|name| name.parse().ok())
 }
 
 /// Removes temporary files of a killed process.
@@ -116,7 +133,11 @@ fn clear_drafts(folder: &Path) -> Result<()> {
     let fault = |error| Error::io(folder.display(), error);
     for entry in fs::read_dir(folder).map_err(fault)? {
         let entry = entry.map_err(fault)?;
-        if entry.file_name().to_str().is_some_and(|name| name.starts_with(".tmp") || name.ends_with(".new")) {
+        if entry
+            .file_name()
+            .to_str()
+            .is_some_and(|name| name.starts_with(".tmp") || name.ends_with(".new"))
+        {
             fs::remove_file(entry.path()).map_err(fault)?;
         }
     }

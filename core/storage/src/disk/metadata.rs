@@ -41,13 +41,23 @@ impl NodeMetadata {
     }
 
     /// One page of the items with `from <= key < to`.
-    pub(super) fn page(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> ScanPage {
+    pub(super) fn page(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        items_max: usize,
+        bytes_max: usize,
+    ) -> ScanPage {
         let mut page = ScanPage::default();
         let mut bytes = 0;
         if from >= to {
             return page;
         }
-        for (key, value) in self.0.read().range::<[u8], _>((Bound::Included(from), Bound::Excluded(to))) {
+        for (key, value) in self
+            .0
+            .read()
+            .range::<[u8], _>((Bound::Included(from), Bound::Excluded(to)))
+        {
             if page.items.len() >= items_max || (bytes >= bytes_max && !page.items.is_empty()) {
                 page.more = true;
                 break;
@@ -80,7 +90,12 @@ impl Recalled {
         let mut best = None;
         let mut next_number = 1;
         for entry in fs::read_dir(folder).map_err(fault)? {
-            let Some(number) = entry.map_err(fault)?.file_name().to_str().and_then(Segment::number_of) else {
+            let Some(number) = entry
+                .map_err(fault)?
+                .file_name()
+                .to_str()
+                .and_then(Segment::number_of)
+            else {
                 continue;
             };
             let path = path(folder, number);
@@ -94,7 +109,10 @@ impl Recalled {
             }
             next_number = next_number.max((pair + 1).saturating_mul(FILES) + 1);
         }
-        Ok(Self { next_number, ..furthest })
+        Ok(Self {
+            next_number,
+            ..furthest
+        })
     }
 
     /// Reads a file up to the first damaged frame.
@@ -126,7 +144,8 @@ impl Recalled {
         let known = self.entries.get(key).map_or(self.floor, |(lsn, _)| *lsn);
         if lsn >= known {
             let value = value.map(Bytes::copy_from_slice);
-            self.entries.insert(Bytes::copy_from_slice(key), (lsn, value));
+            self.entries
+                .insert(Bytes::copy_from_slice(key), (lsn, value));
         }
     }
 
@@ -183,9 +202,18 @@ impl MetadataFiles {
     pub(super) fn new(folder: PathBuf, recalled: Recalled, faults: Faults) -> Self {
         let next_number = recalled.next_number;
         let entries = recalled.entries.into_iter();
-        let known = entries.filter_map(|(key, (_, value))| Some((key, value?))).collect_map();
+        let known = entries
+            .filter_map(|(key, (_, value))| Some((key, value?)))
+            .collect_map();
         let known = NodeMetadata(Arc::new(RwLock::new(known)));
-        Self { folder, known, open: None, next_number, unsynced: false, faults }
+        Self {
+            folder,
+            known,
+            open: None,
+            next_number,
+            unsynced: false,
+            faults,
+        }
     }
 
     pub(super) fn known(&self) -> NodeMetadata {
@@ -194,13 +222,21 @@ impl MetadataFiles {
 
     /// Applies the metadata changes of a batch that the main log has accepted.
     pub(super) fn take(&mut self, lsn: Lsn, batch: &Batch) {
-        if !batch.operations().iter().any(|operation| is_own(&operation.key)) {
+        if !batch
+            .operations()
+            .iter()
+            .any(|operation| is_own(&operation.key))
+        {
             return;
         }
         let mut changes = Batch::new();
         {
             let mut known = self.known.0.write();
-            for Operation { key, value } in batch.operations().iter().filter(|change| is_own(&change.key)) {
+            for Operation { key, value } in batch
+                .operations()
+                .iter()
+                .filter(|change| is_own(&change.key))
+            {
                 // Copy: a slice would keep the whole network message in memory.
                 let key = Bytes::copy_from_slice(key);
                 if let Some(value) = value.as_ref().map(|value| Bytes::copy_from_slice(value)) {
@@ -223,16 +259,26 @@ impl MetadataFiles {
 
     /// Returns the files that need an fdatasync, if any.
     pub(super) fn take_unsynced(&mut self) -> Vec<Arc<LogFile>> {
-        if std::mem::take(&mut self.unsynced) { self.files() } else { Vec::new() }
+        if std::mem::take(&mut self.unsynced) {
+            self.files()
+        } else {
+            Vec::new()
+        }
     }
 
     fn files(&self) -> Vec<Arc<LogFile>> {
-        self.open.iter().flat_map(|open| &open.files).map(|(file, _)| file.clone()).collect()
+        self.open
+            .iter()
+            .flat_map(|open| &open.files)
+            .map(|(file, _)| file.clone())
+            .collect()
     }
 
     fn write(&mut self, lsn: Lsn, changes: &Batch) {
         let written = match &mut self.open {
-            Some(open) if open.bytes <= FILE_BYTES.max(open.began * GROWTH) => open.write(lsn, changes),
+            Some(open) if open.bytes <= FILE_BYTES.max(open.began * GROWTH) => {
+                open.write(lsn, changes)
+            }
             _ => self.begin(lsn),
         };
         if written.is_err() {
@@ -253,15 +299,31 @@ impl MetadataFiles {
     /// A copy of the metadata that later batches do not change.
     pub(super) fn snapshot(&self) -> Self {
         let known = NodeMetadata(Arc::new(RwLock::new(self.known.0.read().clone())));
-        Self { known, ..Self::new(self.folder.clone(), Recalled::default(), self.faults.clone()) }
+        Self {
+            known,
+            ..Self::new(
+                self.folder.clone(),
+                Recalled::default(),
+                self.faults.clone(),
+            )
+        }
     }
 
     /// Writes new files with a snapshot of the metadata as of batch `lsn`. Durable on return.
     pub(super) fn create(&self, folder: &Path, first: u64, lsn: Lsn) -> io::Result<Open> {
-        let mut open = Open { files: Vec::new(), bytes: HEADER_BYTES as u64, began: 0 };
+        let mut open = Open {
+            files: Vec::new(),
+            bytes: HEADER_BYTES as u64,
+            began: 0,
+        };
         for number in first..first + FILES {
             let path = path(folder, number);
-            let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)?;
+            let file = OpenOptions::new()
+                .read(true)
+                .write(true)
+                .create_new(true)
+                .mode(0o600)
+                .open(path)?;
             let file = LogFile::new(file, self.faults.clone());
             let framing = Framing::new(number);
             file.write_all_at(&framing.header(lsn), 0)?;
@@ -292,9 +354,16 @@ impl MetadataFiles {
     }
 
     fn remove_before(&self, number: u64) {
-        let Ok(entries) = fs::read_dir(&self.folder) else { return };
+        let Ok(entries) = fs::read_dir(&self.folder) else {
+            return;
+        };
         for entry in entries.flatten() {
-            if entry.file_name().to_str().and_then(Segment::number_of).is_some_and(|found| found < number) {
+            if entry
+                .file_name()
+                .to_str()
+                .and_then(Segment::number_of)
+                .is_some_and(|found| found < number)
+            {
                 // If the removal fails, `covers` rejects the file after the next flush.
                 let _stays = fs::remove_file(entry.path());
             }
@@ -316,5 +385,10 @@ impl Open {
 }
 
 fn path(folder: &Path, number: u64) -> PathBuf {
-    Segment { number, first: Lsn(0), bytes: 0 }.path(folder)
+    Segment {
+        number,
+        first: Lsn(0),
+        bytes: 0,
+    }
+    .path(folder)
 }

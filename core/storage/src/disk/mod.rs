@@ -63,7 +63,9 @@ use bytes::Bytes;
 use self::directory::Directory;
 use self::scan::PageLimits;
 use self::shared::Shared;
-use super::engine::{Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage, SmallPage};
+use super::engine::{
+    Batch, Cached, Engine, EngineStats, Lost, Lsn, Older, Opening, ScanPage, SmallPage,
+};
 use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -101,7 +103,10 @@ impl DiskSettings {
             block_cache_bytes: settings.memory().block_cache,
             boot: boot.to_owned(),
             // The filter and the index of a table are in memory while it is written.
-            table_bytes: settings.memory().block_cache.clamp(tables::TABLE_BYTES / 4, tables::TABLE_BYTES),
+            table_bytes: settings
+                .memory()
+                .block_cache
+                .clamp(tables::TABLE_BYTES / 4, tables::TABLE_BYTES),
             trim_step_bytes: settings.memory().trim_step,
             faults: file::Faults::default(),
         }
@@ -141,7 +146,10 @@ impl DiskEngine {
 
     fn start(shared: Shared) -> Result<Self> {
         shared.resume_suspicion();
-        let engine = Self { threads: Mutex::default(), shared: Arc::new(shared) };
+        let engine = Self {
+            threads: Mutex::default(),
+            shared: Arc::new(shared),
+        };
         for (name, body) in background::BODIES {
             let shared = engine.shared.clone();
             let thread = std::thread::Builder::new()
@@ -155,7 +163,9 @@ impl DiskEngine {
 
     fn stop_threads(&self) {
         self.shared.stop();
-        self.shared.damage.end(Error::new(ErrorKind::Closed, "the engine is closed"));
+        self.shared
+            .damage
+            .end(Error::new(ErrorKind::Closed, "the engine is closed"));
         for thread in self.threads.lock().drain(..) {
             // `guarded` has caught and recorded any panic.
             let _ended = thread.join();
@@ -203,7 +213,9 @@ impl Engine for DiskEngine {
         match self.shared.log.wait(lsn) {
             None => Box::pin(std::future::ready(Ok(()))),
             Some(receiver) => Box::pin(async move {
-                receiver.await.unwrap_or_else(|_| Err(Error::new(ErrorKind::Closed, "the engine is closed")))
+                receiver
+                    .await
+                    .unwrap_or_else(|_| Err(Error::new(ErrorKind::Closed, "the engine is closed")))
             }),
         }
     }
@@ -213,14 +225,28 @@ impl Engine for DiskEngine {
     }
 
     fn scan(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<ScanPage> {
-        let limits = PageLimits { items_max, bytes_max, value_bytes_max: usize::MAX };
+        let limits = PageLimits {
+            items_max,
+            bytes_max,
+            value_bytes_max: usize::MAX,
+        };
         let (page, _) = account::read_disk(|| self.shared.scan(from, to, limits))?;
         account::work(page.byte_len());
         Ok(page)
     }
 
-    fn scan_small(&self, from: &[u8], to: &[u8], items_max: usize, bytes_max: usize) -> Result<SmallPage> {
-        let limits = PageLimits { items_max, bytes_max, value_bytes_max: bytes_max };
+    fn scan_small(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        items_max: usize,
+        bytes_max: usize,
+    ) -> Result<SmallPage> {
+        let limits = PageLimits {
+            items_max,
+            bytes_max,
+            value_bytes_max: bytes_max,
+        };
         let (page, unread) = account::read_disk(|| self.shared.scan(from, to, limits))?;
         account::work(page.byte_len());
         let mut page = page.without_values_above(bytes_max);
@@ -261,7 +287,11 @@ impl Engine for DiskEngine {
         let copied = shared
             .tables
             .checkpoint(view, &directory.join(directory::TABLES), go_on)
-            .and_then(|()| metadata.create(&own, 1, lsn).map_err(|error| Error::io(own.display(), error)))
+            .and_then(|()| {
+                metadata
+                    .create(&own, 1, lsn)
+                    .map_err(|error| Error::io(own.display(), error))
+            })
             .and_then(|_| directory::complete(directory));
         copied.inspect_err(|_| {
             // `open` refuses an incomplete checkpoint, so a leftover only costs space.
@@ -331,7 +361,9 @@ impl Engine for DiskEngine {
 /// `Corruption` if the table list is damaged, `Io`.
 pub(super) fn tables_in(directory: &Path) -> Result<Vec<(PathBuf, u128)>> {
     let folder = Path::new(directory::TABLES);
-    let Some(list) = list::List::read(&directory.join(folder))? else { return Ok(Vec::new()) };
+    let Some(list) = list::List::read(&directory.join(folder))? else {
+        return Ok(Vec::new());
+    };
     let files = folder.join(manifest::FILES);
     let table = |table: &list::Listed| (files.join(table.id.to_string()), table.checksum);
     Ok(list.tables().map(table).collect())

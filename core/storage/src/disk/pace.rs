@@ -33,7 +33,10 @@ impl Pace {
     }
 
     /// Returns a function that the thread calls for each entry. It sleeps after each unit of work.
-    #[expect(clippy::disallowed_methods, reason = "a simulation has no disk engine and no threads")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a simulation has no disk engine and no threads"
+    )]
     pub(super) fn start(self: &Arc<Self>) -> impl FnMut() + Send + 'static {
         let pace = Arc::clone(self);
         let mut began = Instant::now();
@@ -48,7 +51,9 @@ impl Pace {
 
     fn rest_after(&self, took: Duration) -> Duration {
         match &*self.throttle.lock() {
-            Some(throttle) if !self.is_urgent.load(Ordering::Acquire) => throttle.rest_of_thread(took),
+            Some(throttle) if !self.is_urgent.load(Ordering::Acquire) => {
+                throttle.rest_of_thread(took)
+            }
             _ => Duration::ZERO,
         }
     }
@@ -63,8 +68,10 @@ impl Shared {
     /// Decides whether flushes and compactions are urgent. On a full disk they are, because they free space.
     pub(super) fn adjust_pace(&self) {
         let is_full = self.log.reserve.is_spent();
-        self.flush_pace.set_urgent(is_full || self.sealed.load(Ordering::Acquire) > 1);
-        self.merge_pace.set_urgent(is_full || self.tables.view().runs >= RUNS_URGENT);
+        self.flush_pace
+            .set_urgent(is_full || self.sealed.load(Ordering::Acquire) > 1);
+        self.merge_pace
+            .set_urgent(is_full || self.tables.view().runs >= RUNS_URGENT);
     }
 }
 
@@ -75,7 +82,9 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_thread_rests_only_while_there_are_requests_and_it_keeps_up() {
-        let throttle = Arc::new(Throttle::new(Env::system(tokio::runtime::Handle::current()).unwrap()));
+        let throttle = Arc::new(Throttle::new(
+            Env::system(tokio::runtime::Handle::current()).unwrap(),
+        ));
         let pace = Pace::default();
         pace.set_throttle(Some(Arc::clone(&throttle)));
         assert_eq!(pace.rest_after(UNIT), Duration::ZERO);

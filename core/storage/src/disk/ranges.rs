@@ -29,12 +29,16 @@ impl Ranges {
     }
 
     fn last_up_to(&self, key: &[u8]) -> Option<(&Bytes, &Bytes)> {
-        self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()
+        self.ends
+            .range::<[u8], _>((Bound::Unbounded, Bound::Included(key)))
+            .next_back()
     }
 
     /// The end of the range that contains a key.
     pub(super) fn end_of(&self, key: &[u8]) -> Option<&Bytes> {
-        self.last_up_to(key).map(|(_, to)| to).filter(|to| key < *to)
+        self.last_up_to(key)
+            .map(|(_, to)| to)
+            .filter(|to| key < *to)
     }
 
     /// Adds a range, and joins it with its neighbours.
@@ -63,10 +67,16 @@ impl Ranges {
 
     /// The ranges that overlap `from <= key < to`, which must not be empty.
     pub(super) fn within(&self, from: &[u8], to: &[u8]) -> Self {
-        let before = self.ends.range::<[u8], _>((Bound::Unbounded, Bound::Excluded(to))).rev();
+        let before = self
+            .ends
+            .range::<[u8], _>((Bound::Unbounded, Bound::Excluded(to)))
+            .rev();
         let mut found = Self::default();
         for (start, end) in before.take_while(|(_, end)| from < *end) {
-            found.add(Bounds { from: start.clone(), to: end.clone() });
+            found.add(Bounds {
+                from: start.clone(),
+                to: end.clone(),
+            });
         }
         found
     }

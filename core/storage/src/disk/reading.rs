@@ -26,7 +26,10 @@ impl Reading {
     }
 
     /// Runs a read and records its duration.
-    #[expect(clippy::disallowed_methods, reason = "a simulation does not control how long a real disk takes")]
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a simulation does not control how long a real disk takes"
+    )]
     pub(super) fn timed<T>(&self, read: impl FnOnce() -> T) -> T {
         let began = std::time::Instant::now();
         let read = read();
@@ -44,7 +47,8 @@ impl Reading {
         if mean.max(took) < FAST_READ_NS {
             return;
         }
-        self.0.store(mean - mean / PART + took / PART, Ordering::Relaxed);
+        self.0
+            .store(mean - mean / PART + took / PART, Ordering::Relaxed);
     }
 }
 

@@ -20,9 +20,14 @@ impl Shared {
     /// returns false, the count ends without a result.
     pub(super) fn count_garbage(&self, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
         let view = self.tables.view();
-        let mut tables =
-            view.all.iter().enumerate().flat_map(|(at, run)| run.iter().map(move |table| (at, table)));
-        let Some((index, table)) = tables.find(|(_, table)| !table.is_counted()) else { return Ok(false) };
+        let mut tables = view
+            .all
+            .iter()
+            .enumerate()
+            .flat_map(|(at, run)| run.iter().map(move |table| (at, table)));
+        let Some((index, table)) = tables.find(|(_, table)| !table.is_counted()) else {
+            return Ok(false);
+        };
         let weight = table.table.tombstone_count().div_ceil(LOOKUPS_MAX);
         let mut tombstones = 0_u64;
         let mut found = Vec::new();
@@ -40,7 +45,12 @@ impl Shared {
             }
             let key: &[u8] = &item.key.user_key;
             let hashed = Hashed::new(key);
-            for older in view.below(index).iter().rev().filter_map(|run| table_for(run, key)) {
+            for older in view
+                .below(index)
+                .iter()
+                .rev()
+                .filter_map(|run| table_for(run, key))
+            {
                 match older.first_entry(hashed)? {
                     // That tombstone has counted the versions below it.
                     Some(item) if item.is_tombstone() => break,
@@ -71,7 +81,11 @@ impl Shared {
         }
         let view = self.tables.view();
         let most = self.settings.memtable_bytes;
-        let least = if active.has_dropped.load(Ordering::Relaxed) { 1 } else { most / FLUSH_PART };
+        let least = if active.has_dropped.load(Ordering::Relaxed) {
+            1
+        } else {
+            most / FLUSH_PART
+        };
         let enough = ((view.bytes + self.log.bytes()) / 4).clamp(least, most);
         let mut garbage = active.freed_bytes();
         for (key, weight) in active.sample_tombstones() {
@@ -112,11 +126,18 @@ impl Shared {
             let mut stack = self.stack.write();
             // If the disk refuses the buffered batches, the compaction takes only the older ones.
             let _sealed = self.seal_now(&mut stack);
-            let after = stack.sealed.back().map_or(view.flushed, |table| table.last());
+            let after = stack
+                .sealed
+                .back()
+                .map_or(view.flushed, |table| table.last());
             drop(stack);
             self.notify(|progress| progress.reclaim_after = Some(after));
         }
-        let is_due = self.progress().reclaim_after.take_if(|after| *after <= view.flushed).is_some();
+        let is_due = self
+            .progress()
+            .reclaim_after
+            .take_if(|after| *after <= view.flushed)
+            .is_some();
         if is_due {
             for table in view.iter() {
                 table.garbage.store(table.bytes(), Ordering::Release);

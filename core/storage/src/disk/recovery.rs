@@ -22,7 +22,12 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let doubt = || directory.mark_doubt(&settings.boot);
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
-    let (tables, mut lost) = Tables::open(folder, settings.block_cache_bytes, settings.table_bytes, &doubt)?;
+    let (tables, mut lost) = Tables::open(
+        folder,
+        settings.block_cache_bytes,
+        settings.table_bytes,
+        &doubt,
+    )?;
     if let Err(error) = remember_dropped(&tables, &dropped) {
         if error.kind() != ErrorKind::Corruption {
             return Err(error);
@@ -38,12 +43,19 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let mut metadata = Recalled::read(&directory.path().join(OWN))?;
     let covered = metadata.covers(persisted);
     if !covered {
-        metadata.take_from(&tables.view(), persisted).map_err(|error| forgotten(&error))?;
+        metadata
+            .take_from(&tables.view(), persisted)
+            .map_err(|error| forgotten(&error))?;
     }
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
-    let known = ExpectedLog { persisted, last_run, same_boot, seen: metadata.last() };
+    let known = ExpectedLog {
+        persisted,
+        last_run,
+        same_boot,
+        seen: metadata.last(),
+    };
     let mut apply = |frame: &Frame<'_>| {
         if stack.active.bytes() > settings.memtable_bytes {
             stack.seal();
@@ -56,14 +68,22 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         if !covered {
             return Err(forgotten(&Error::corrupt(lost.place.clone())));
         }
-        opening = Opening { clean: false, same_boot: false, synced: false };
+        opening = Opening {
+            clean: false,
+            same_boot: false,
+            synced: false,
+        };
     }
     let last = Lsn(replayed.next.0 - 1);
     if last > persisted {
         stack.active.cover(last);
     }
     directory.begin(opening, settings.durability, &settings.boot)?;
-    let metadata = MetadataFiles::new(directory.path().join(OWN), metadata, settings.faults.clone());
+    let metadata = MetadataFiles::new(
+        directory.path().join(OWN),
+        metadata,
+        settings.faults.clone(),
+    );
     let known = metadata.known();
     let reserve = Reserve::open(directory.path());
     let log = Log::new(
@@ -74,8 +94,14 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         reserve,
         settings.faults.clone(),
     )?;
-    let found = Findings { opening, torn_bytes: replayed.torn_bytes, lost };
-    let shared = Shared::new(settings, directory, log, stack, tables, dropped, known, found);
+    let found = Findings {
+        opening,
+        torn_bytes: replayed.torn_bytes,
+        lost,
+    };
+    let shared = Shared::new(
+        settings, directory, log, stack, tables, dropped, known, found,
+    );
     shared.flush_old_segments();
     Ok(shared)
 }
@@ -98,17 +124,23 @@ fn remember_dropped(tables: &Tables, dropped: &Dropped) -> Result<()> {
         if value.is_none() {
             continue;
         }
-        let bounds = Dropped::of_key(&key)
-            .ok_or_else(|| Error::corrupt(format!("not an engine key for a dropped range: {key:02x?}")))?;
+        let bounds = Dropped::of_key(&key).ok_or_else(|| {
+            Error::corrupt(format!("not an engine key for a dropped range: {key:02x?}"))
+        })?;
         dropped.add(bounds, tables.persisted());
     }
     Ok(())
 }
 
-fn replay_frame(frame: &Frame<'_>, stack: &Stack, dropped: &Dropped, metadata: &mut Recalled) -> Result<()> {
+fn replay_frame(
+    frame: &Frame<'_>,
+    stack: &Stack,
+    dropped: &Dropped,
+    metadata: &mut Recalled,
+) -> Result<()> {
     for operation in Operations::new(frame.payload) {
-        let (key, value) =
-            operation.ok_or_else(|| Error::corrupt(format!("batch {} holds no operations", frame.lsn)))?;
+        let (key, value) = operation
+            .ok_or_else(|| Error::corrupt(format!("batch {} holds no operations", frame.lsn)))?;
         stack.active.replay(frame.lsn, key, value);
         metadata.take(frame.lsn, key, value);
         if let Some(bounds) = Dropped::of_key(key) {

@@ -86,7 +86,11 @@ pub(super) fn replay(
     if let Some(first) = first.filter(|first| *first > expected) {
         lost.push(missing(directory, expected, first));
     }
-    let mut position = LogPosition { segment: 0, offset: 0, expected: first.unwrap_or(expected) };
+    let mut position = LogPosition {
+        segment: 0,
+        offset: 0,
+        expected: first.unwrap_or(expected),
+    };
     let torn = loop {
         position = read_on(&segments, position, known.persisted, apply)?;
         if position.segment >= segments.len() {
@@ -98,7 +102,14 @@ pub(super) fn replay(
         let Some(next) = find(&segments, position) else {
             let torn = position;
             position.expected = Lsn(position.expected.0 + 1);
-            lost.push(damaged(&segments, torn, LogPosition { offset: usize::MAX, ..position }));
+            lost.push(damaged(
+                &segments,
+                torn,
+                LogPosition {
+                    offset: usize::MAX,
+                    ..position
+                },
+            ));
             break Some(torn);
         };
         lost.push(damaged(&segments, position, next));
@@ -132,7 +143,12 @@ fn load(directory: &Path, persisted: Lsn) -> Result<Vec<Loaded>> {
     numbers.sort_unstable();
     let mut loaded: Vec<Loaded> = Vec::new();
     for number in numbers {
-        let path = Segment { number, first: Lsn(0), bytes: 0 }.path(directory);
+        let path = Segment {
+            number,
+            first: Lsn(0),
+            bytes: 0,
+        }
+        .path(directory);
         let fault = |error| Error::io(format_args!("log {}", path.display()), error);
         let (bytes, unreadable) = match fs::read(&path) {
             Err(error) if is_unreadable(&error) => (read_damaged(&path).map_err(fault)?, true),
@@ -144,7 +160,13 @@ fn load(directory: &Path, persisted: Lsn) -> Result<Vec<Loaded>> {
                 remove(&spent.path)?;
             }
         }
-        loaded.push(Loaded { number, path, bytes, unreadable, first });
+        loaded.push(Loaded {
+            number,
+            path,
+            bytes,
+            unreadable,
+            first,
+        });
     }
     Ok(loaded)
 }
@@ -165,7 +187,11 @@ fn read_on(
             position.offset = HEADER_BYTES;
         }
         let framing = Framing::new(segment.number);
-        while let Some(frame) = segment.bytes.get(position.offset..).and_then(|rest| framing.read(rest)) {
+        while let Some(frame) = segment
+            .bytes
+            .get(position.offset..)
+            .and_then(|rest| framing.read(rest))
+        {
             if frame.lsn != position.expected {
                 return Ok(position);
             }
@@ -173,7 +199,10 @@ fn read_on(
                 apply(&frame).map_err(|error| {
                     let path = segment.path.display();
                     let offset = position.offset;
-                    Error::corrupt(format!("log {path} at offset {offset}: {}", error.message()))
+                    Error::corrupt(format!(
+                        "log {path} at offset {offset}: {}",
+                        error.message()
+                    ))
                 })?;
             }
             position.offset += frame.len();
@@ -182,29 +211,50 @@ fn read_on(
         if position.offset < without_filler(&segment.bytes).len() {
             return Ok(position);
         }
-        position = LogPosition { segment: position.segment + 1, offset: 0, ..position };
+        position = LogPosition {
+            segment: position.segment + 1,
+            offset: 0,
+            ..position
+        };
     }
     Ok(position)
 }
 
 /// Finds the next valid frame at or after a position.
 fn find(segments: &[Loaded], position: LogPosition) -> Option<LogPosition> {
-    segments.iter().enumerate().skip(position.segment).find_map(|(index, segment)| {
-        let from = if index == position.segment { position.offset.max(HEADER_BYTES) } else { HEADER_BYTES };
-        let after = Lsn(position.expected.0 - 1);
-        let (skipped, frame) = Framing::new(segment.number).find(segment.bytes.get(from..)?, after)?;
-        Some(LogPosition { segment: index, offset: from + skipped, expected: frame.lsn })
-    })
+    segments
+        .iter()
+        .enumerate()
+        .skip(position.segment)
+        .find_map(|(index, segment)| {
+            let from = if index == position.segment {
+                position.offset.max(HEADER_BYTES)
+            } else {
+                HEADER_BYTES
+            };
+            let after = Lsn(position.expected.0 - 1);
+            let (skipped, frame) =
+                Framing::new(segment.number).find(segment.bytes.get(from..)?, after)?;
+            Some(LogPosition {
+                segment: index,
+                offset: from + skipped,
+                expected: frame.lsn,
+            })
+        })
 }
 
 /// Whether the missing frame is damage (true) or part of a torn tail (false).
 fn is_damage(segments: &[Loaded], position: LogPosition, known: &ExpectedLog) -> bool {
-    let is_complete =
-        |segment: &Loaded| Framing::new(segment.number).was_complete(&segment.bytes, position.offset);
+    let is_complete = |segment: &Loaded| {
+        Framing::new(segment.number).was_complete(&segment.bytes, position.offset)
+    };
     // A killed process leaves at most a partial frame, so a complete one was damaged later.
-    let written =
-        known.same_boot && position.offset > 0 && segments.get(position.segment).is_some_and(is_complete);
-    let unreadable = segments.get(position.segment).is_some_and(|segment| segment.unreadable);
+    let written = known.same_boot
+        && position.offset > 0
+        && segments.get(position.segment).is_some_and(is_complete);
+    let unreadable = segments
+        .get(position.segment)
+        .is_some_and(|segment| segment.unreadable);
     if written || unreadable || position.expected <= known.end() {
         return true;
     }
@@ -219,24 +269,46 @@ fn is_damage(segments: &[Loaded], position: LogPosition, known: &ExpectedLog) ->
         if known.same_boot || frame.synced >= position.expected {
             return true;
         }
-        from = LogPosition { offset: found.offset + frame.len(), expected: Lsn(frame.lsn.0 + 1), ..found };
+        from = LogPosition {
+            offset: found.offset + frame.len(),
+            expected: Lsn(frame.lsn.0 + 1),
+            ..found
+        };
     }
     false
 }
 
 fn missing(directory: &Path, from: Lsn, to: Lsn) -> Lost {
-    let place = format!("log {}: batches {from} to {} are missing", directory.display(), to.0 - 1);
-    Lost { place, ranges: vec![all_bounds()] }
+    let place = format!(
+        "log {}: batches {from} to {} are missing",
+        directory.display(),
+        to.0 - 1
+    );
+    Lost {
+        place,
+        ranges: vec![all_bounds()],
+    }
 }
 
 /// Describes the damage up to the next valid frame. The lost keys are known only if they all belong to one
 /// batch that can still be decoded.
 fn damaged(segments: &[Loaded], position: LogPosition, next: LogPosition) -> Lost {
-    let Some(segment) = segments.get(position.segment) else { return Lost::default() };
-    let end = if next.segment == position.segment { next.offset } else { usize::MAX };
-    let frame =
-        segment.bytes.get(position.offset..end.min(without_filler(&segment.bytes).len())).unwrap_or_default();
-    let range = |key: &[u8]| Bounds { from: Bytes::copy_from_slice(key), to: after(key) };
+    let Some(segment) = segments.get(position.segment) else {
+        return Lost::default();
+    };
+    let end = if next.segment == position.segment {
+        next.offset
+    } else {
+        usize::MAX
+    };
+    let frame = segment
+        .bytes
+        .get(position.offset..end.min(without_filler(&segment.bytes).len()))
+        .unwrap_or_default();
+    let range = |key: &[u8]| Bounds {
+        from: Bytes::copy_from_slice(key),
+        to: after(key),
+    };
     let (batches, ranges) = match next.expected.0 - position.expected.0 {
         0 => ("nothing is lost".to_owned(), Vec::new()),
         1 => {
@@ -248,12 +320,18 @@ fn damaged(segments: &[Loaded], position: LogPosition, next: LogPosition) -> Los
         }
         _ => {
             let batches = format!("{} to {}", position.expected, next.expected.0 - 1);
-            (format!("batches {batches} cannot be read"), vec![all_bounds()])
+            (
+                format!("batches {batches} cannot be read"),
+                vec![all_bounds()],
+            )
         }
     };
     let path = segment.path.display();
     let offset = position.offset;
-    Lost { place: format!("log {path} is damaged at offset {offset}: {batches}"), ranges }
+    Lost {
+        place: format!("log {path} is damaged at offset {offset}: {batches}"),
+        ranges,
+    }
 }
 
 /// Truncates the torn tail, deletes later segments and syncs the rest.
@@ -278,10 +356,15 @@ fn keep(
             Some(first) if end >= HEADER_BYTES => {
                 // A clean shutdown has already synced everything.
                 if !matches!(known.last_run, LastRun::Clean(_)) || end < segment.bytes.len() {
-                    settle(&segment.path, end)
-                        .map_err(|error| Error::io(format_args!("log {}", segment.path.display()), error))?;
+                    settle(&segment.path, end).map_err(|error| {
+                        Error::io(format_args!("log {}", segment.path.display()), error)
+                    })?;
                 }
-                kept.push(Segment { number: segment.number, first, bytes: end as u64 });
+                kept.push(Segment {
+                    number: segment.number,
+                    first,
+                    bytes: end as u64,
+                });
             }
             _ => remove(&segment.path)?,
         }
@@ -295,7 +378,12 @@ fn keep(
             remove(&segment.path(directory))?;
         }
     }
-    Ok(Replayed { segments: kept, next, torn_bytes, lost: Vec::new() })
+    Ok(Replayed {
+        segments: kept,
+        next,
+        torn_bytes,
+        lost: Vec::new(),
+    })
 }
 
 fn settle(path: &Path, end: usize) -> std::io::Result<()> {

@@ -38,7 +38,11 @@ impl Reserve {
     /// Creates the reserve in the data directory `path`, or finds that of an earlier run.
     pub(super) fn open(path: &Path) -> Self {
         let bytes = BYTES.min(disk_bytes(path) / PART);
-        let reserve = Self { path: path.join(RESERVE), bytes, spent: AtomicBool::new(true) };
+        let reserve = Self {
+            path: path.join(RESERVE),
+            bytes,
+            spent: AtomicBool::new(true),
+        };
         let _full = reserve.restore();
         reserve
     }
@@ -55,7 +59,10 @@ impl Reserve {
 
     /// Releases the reserve if background work failed with `StorageFull`.
     pub(super) fn relieve<T>(&self, result: &Result<T>) {
-        if result.as_ref().is_err_and(|error| error.kind() == ErrorKind::StorageFull) {
+        if result
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::StorageFull)
+        {
             self.spend();
         }
     }
@@ -79,14 +86,21 @@ impl Reserve {
     }
 
     fn free_bytes(&self) -> u64 {
-        let disk =
-            self.path.parent().and_then(|folder| statvfs(folder).ok()).filter(|disk| disk.f_blocks > 0);
+        let disk = self
+            .path
+            .parent()
+            .and_then(|folder| statvfs(folder).ok())
+            .filter(|disk| disk.f_blocks > 0);
         disk.map_or(u64::MAX, |disk| disk.f_frsize.saturating_mul(disk.f_bavail))
     }
 
     fn fill(&self) -> io::Result<()> {
-        let file =
-            OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&self.path)?;
+        let file = OpenOptions::new()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .mode(0o600)
+            .open(&self.path)?;
         let filled = match fallocate(&file, FallocateFlags::empty(), 0, self.bytes) {
             // The same number on Linux, but not on macOS.
             Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {

@@ -34,7 +34,11 @@ impl Runs {
         runs: impl Iterator<Item = Box<dyn Iterator<Item = Item> + Send>>,
         to: &[u8],
     ) -> Result<Self> {
-        let mut merged = Self { runs: Vec::new(), to: to.to_vec(), returned: None };
+        let mut merged = Self {
+            runs: Vec::new(),
+            to: to.to_vec(),
+            returned: None,
+        };
         for rest in runs {
             let mut run = Run { head: None, rest };
             run.advance(to)?;
@@ -52,7 +56,12 @@ impl Runs {
     }
 
     fn pass_returned(&mut self) -> Result<()> {
-        let Some(key) = self.returned_chunk().map(|chunk| chunk.key.user_key.clone()) else { return Ok(()) };
+        let Some(key) = self
+            .returned_chunk()
+            .map(|chunk| chunk.key.user_key.clone())
+        else {
+            return Ok(());
+        };
         self.returned = None;
         for run in self.runs.iter_mut().filter(|run| run.key() == Some(&key)) {
             run.advance(&self.to)?;
@@ -67,7 +76,9 @@ impl Runs {
 
     /// Returns the next key with its newest value.
     pub(super) fn next(&mut self) -> Result<Option<Entry>> {
-        let Some((key, start)) = self.next_start()?.map(into_entry) else { return Ok(None) };
+        let Some((key, start)) = self.next_start()?.map(into_entry) else {
+            return Ok(None);
+        };
         let value = match start {
             Some(start) => Some(self.complete(start)?),
             None => None,
@@ -98,8 +109,16 @@ impl Runs {
         if self.unread_bytes() == 0 {
             return Ok(None);
         }
-        let Some(number) = self.returned else { return Ok(None) };
-        let Some(Run { head: Some(head), rest }) = self.runs.get_mut(number) else { return Ok(None) };
+        let Some(number) = self.returned else {
+            return Ok(None);
+        };
+        let Some(Run {
+            head: Some(head),
+            rest,
+        }) = self.runs.get_mut(number)
+        else {
+            return Ok(None);
+        };
         let next = rest.next().transpose().map_err(table_error)?;
         *head = chunks::expect_next(head, next)?;
         Ok(Some(head.clone()))
@@ -130,8 +149,14 @@ impl Runs {
                 std::cmp::Ordering::Greater => {}
             }
         }
-        let Some(run) = self.runs.get_mut(newest) else { return Ok(None) };
-        if let Some(item) = run.head.as_ref().filter(|item| chunks::bytes_after(item) > 0) {
+        let Some(run) = self.runs.get_mut(newest) else {
+            return Ok(None);
+        };
+        if let Some(item) = run
+            .head
+            .as_ref()
+            .filter(|item| chunks::bytes_after(item) > 0)
+        {
             self.returned = Some(newest);
             return Ok(Some(item.clone()));
         }
@@ -163,8 +188,13 @@ impl Run {
 
     /// Returns the current entry and loads the next one, if its key is below `to`.
     fn advance(&mut self, to: &[u8]) -> Result<Option<InternalValue>> {
-        let next = self.rest.find(|item| item.as_ref().map_or(true, chunks::is_first));
+        let next = self
+            .rest
+            .find(|item| item.as_ref().map_or(true, chunks::is_first));
         let next = next.transpose().map_err(table_error)?;
-        Ok(std::mem::replace(&mut self.head, next.filter(|item| &*item.key.user_key < to)))
+        Ok(std::mem::replace(
+            &mut self.head,
+            next.filter(|item| &*item.key.user_key < to),
+        ))
     }
 }

@@ -78,11 +78,15 @@ fn checksum_of(path: &Path) -> io::Result<u128> {
 /// Salvages a damaged table that is open. Writes the readable entries to `draft`, as table `id`.
 pub(super) fn salvage_open(table: &Table, draft: PathBuf, id: u64) -> Result<SalvagedTable> {
     let range = &table.metadata.key_range;
-    let whole = Bounds { from: Bytes::copy_from_slice(range.min()), to: after(range.max()) };
+    let whole = Bounds {
+        from: Bytes::copy_from_slice(range.min()),
+        to: after(range.max()),
+    };
     let (blocks, complete) = sound_blocks(&table.path)?;
     let place = format!("table {} is damaged", table.path.display());
     if complete {
-        let items = Scanner::new(&table.path, blocks, CompressionType::None, 0).map_err(table_error)?;
+        let items =
+            Scanner::new(&table.path, blocks, CompressionType::None, 0).map_err(table_error)?;
         return write(table.id(), items, whole, place, draft, id);
     }
     write(table.id(), table.range(..), whole, place, draft, id)
@@ -93,7 +97,9 @@ pub(super) fn salvage_open(table: &Table, draft: PathBuf, id: u64) -> Result<Sal
 /// # Errors
 /// `Io`, `StorageFull`; the table list is unchanged then.
 pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
-    let Some(mut list) = List::read(folder)? else { return Ok(Vec::new()) };
+    let Some(mut list) = List::read(folder)? else {
+        return Ok(Vec::new());
+    };
     let files = folder.join(FILES);
     let mut next = list.next_table;
     let mut salvaged = Vec::new();
@@ -105,14 +111,28 @@ pub(super) fn mend_closed(folder: &Path) -> Result<Vec<Lost>> {
         let place = format!("table {} is damaged and cannot be opened", path.display());
         let (blocks, complete) = sound_blocks(&path)?;
         if blocks == 0 {
-            let lost = Lost { place, ranges: vec![all_bounds()] };
-            salvaged.push(SalvagedTable { id: listed.id, by: None, lost });
+            let lost = Lost {
+                place,
+                ranges: vec![all_bounds()],
+            };
+            salvaged.push(SalvagedTable {
+                id: listed.id,
+                by: None,
+                lost,
+            });
             continue;
         }
         let items = Scanner::new(&path, blocks, CompressionType::None, 0).map_err(table_error)?;
         // The file ends in unreadable data, so all keys after the last readable one count as lost.
         let end = (!complete).then(|| Err(lsm_tree::Error::Unrecoverable));
-        salvaged.push(write(listed.id, items.chain(end), all_bounds(), place, draft(folder, next), next)?);
+        salvaged.push(write(
+            listed.id,
+            items.chain(end),
+            all_bounds(),
+            place,
+            draft(folder, next),
+            next,
+        )?);
         next += 1;
     }
     for salvaged in &salvaged {
@@ -132,7 +152,16 @@ pub(super) fn draft(folder: &Path, id: u64) -> PathBuf {
 /// Whether a table file can be opened. The position in the tree does not matter for this.
 fn opens(path: &Path) -> Result<bool> {
     let cache = Arc::new(Cache::with_capacity_bytes(0));
-    match Table::recover(path.to_owned(), Checksum::from_raw(0), 0, 0, cache, None, true, true) {
+    match Table::recover(
+        path.to_owned(),
+        Checksum::from_raw(0),
+        0,
+        0,
+        cache,
+        None,
+        true,
+        true,
+    ) {
         Ok(_) => Ok(true),
         Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => Ok(false),
         Err(error) => match table_error(error) {
@@ -156,7 +185,9 @@ fn sound_blocks(path: &Path) -> Result<(usize, bool)> {
             return Ok((count, true));
         }
         let length = usize::try_from(header.data_length).unwrap_or(usize::MAX);
-        let block = rest.get(Header::serialized_len()..).and_then(|rest| rest.split_at_checked(length));
+        let block = rest
+            .get(Header::serialized_len()..)
+            .and_then(|rest| rest.split_at_checked(length));
         let Some((data, behind)) = block else { break };
         if xxh3_128(data) != header.checksum.into_u128() {
             break;
@@ -189,7 +220,10 @@ fn write(
             Ok(item) => {
                 if chunks::is_first(&item) {
                     value.clear();
-                } else if !value.last().is_some_and(|last| chunks::continues(last, &item)) {
+                } else if !value
+                    .last()
+                    .is_some_and(|last| chunks::continues(last, &item))
+                {
                     continue;
                 }
                 value.push(item.clone());
@@ -198,7 +232,10 @@ fn write(
                 }
                 let key = &item.key.user_key;
                 if passed > 0 {
-                    ranges.push(Bounds { from: from.clone(), to: Bytes::copy_from_slice(key) });
+                    ranges.push(Bounds {
+                        from: from.clone(),
+                        to: Bytes::copy_from_slice(key),
+                    });
                 }
                 from = after(key);
                 passed = 0;
@@ -206,7 +243,9 @@ fn write(
                     writer.write(chunk).map_err(write_error)?;
                 }
             }
-            Err(error) if error.kind() == ErrorKind::Corruption && passed < PASSED_MAX => passed += 1,
+            Err(error) if error.kind() == ErrorKind::Corruption && passed < PASSED_MAX => {
+                passed += 1
+            }
             Err(error) if error.kind() == ErrorKind::Corruption => break,
             Err(error) => return Err(error),
         }
@@ -216,5 +255,9 @@ fn write(
     }
     let written = writer.finish().map_err(write_error)?;
     let by = written.map(|(id, checksum)| (Listed::new(id, checksum.into_u128()), draft));
-    Ok(SalvagedTable { id: damaged, by, lost: Lost { place, ranges } })
+    Ok(SalvagedTable {
+        id: damaged,
+        by,
+        lost: Lost { place, ranges },
+    })
 }

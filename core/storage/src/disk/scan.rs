@@ -54,7 +54,9 @@ impl Source {
             let wanted = match self.read {
                 0 => FIRST_CHUNK_ENTRIES.min(room.saturating_add(1)),
                 // Deleted keys add nothing to the page. After many of them, read larger chunks.
-                read => refill(read, merged, room).max(read.saturating_sub(merged)).min(CHUNK_ENTRIES_MAX),
+                read => refill(read, merged, room)
+                    .max(read.saturating_sub(merged))
+                    .min(CHUNK_ENTRIES_MAX),
             };
             let page = self.table.page(from, Bound::Excluded(to), wanted);
             self.read += wanted;
@@ -80,7 +82,9 @@ pub(super) struct Merge<'a> {
 impl Merge<'_> {
     /// The next entry with its whole value.
     fn next(&mut self) -> Result<Option<Entry>> {
-        let Some((key, start)) = self.next_start(0, 1)? else { return Ok(None) };
+        let Some((key, start)) = self.next_start(0, 1)? else {
+            return Ok(None);
+        };
         let value = match start {
             Some(start) => Some(self.tables.complete(start)?),
             None => None,
@@ -100,7 +104,9 @@ impl Merge<'_> {
         }
         #[cfg(test)]
         super::size_tests::ENTRIES_READ.with(|count| count.set(count.get() + 1));
-        let Some(least) = least.cloned() else { return Ok(self.tables.next_start()?.map(into_entry)) };
+        let Some(least) = least.cloned() else {
+            return Ok(self.tables.next_start()?.map(into_entry));
+        };
         match self.tables.peek()?.map(|key| key.cmp(&least[..])) {
             Some(std::cmp::Ordering::Less) => return Ok(self.tables.next_start()?.map(into_entry)),
             Some(std::cmp::Ordering::Equal) => self.tables.skip()?,
@@ -120,7 +126,12 @@ impl Merge<'_> {
 
 impl Shared {
     /// The entries with `from <= key < to`, including those of dropped ranges.
-    pub(super) fn entries<'a>(&self, from: &[u8], to: &'a [u8], items_max: usize) -> Result<Merge<'a>> {
+    pub(super) fn entries<'a>(
+        &self,
+        from: &[u8],
+        to: &'a [u8],
+        items_max: usize,
+    ) -> Result<Merge<'a>> {
         let source = |table| Source {
             table,
             chunk: VecDeque::new(),
@@ -135,13 +146,19 @@ impl Shared {
             self.request_merge();
         }
         memory.retain_mut(|source| source.peek(to, 0, items_max).is_some());
-        Ok(Merge { to, memory, tables: view.range(from, to)? })
+        Ok(Merge {
+            to,
+            memory,
+            tables: view.range(from, to)?,
+        })
     }
 
     /// See `Engine::snapshot`. Tables never change, so only the entries of the memtables are copied.
     pub(super) fn snapshot(self: &Arc<Self>, from: &[u8], to: &[u8]) -> Result<Snapshot> {
         let dropped = self.dropped.within(from, to);
-        let Merge { mut memory, tables, .. } = self.noting(self.entries(from, to, CHUNK_ENTRIES_MAX))?;
+        let Merge {
+            mut memory, tables, ..
+        } = self.noting(self.entries(from, to, CHUNK_ENTRIES_MAX))?;
         let empty = Arc::new(MemoryTable::new());
         for source in &mut memory {
             let mut copy = VecDeque::new();
@@ -152,7 +169,11 @@ impl Shared {
             source.chunk = copy;
             source.table = Arc::clone(&empty);
         }
-        let mut entries = Merge { to: &[], memory, tables };
+        let mut entries = Merge {
+            to: &[],
+            memory,
+            tables,
+        };
         let shared = Arc::downgrade(self);
         let next = move || {
             let entry = entries.next();
@@ -176,8 +197,15 @@ impl Shared {
         to: &[u8],
         limits: PageLimits,
     ) -> Result<(ScanPage, Option<Bytes>)> {
-        let PageLimits { items_max, bytes_max, value_bytes_max } = limits;
-        let mut page = ScanPage { items: Vec::with_capacity(items_max.min(CHUNK_ENTRIES_MAX)), more: false };
+        let PageLimits {
+            items_max,
+            bytes_max,
+            value_bytes_max,
+        } = limits;
+        let mut page = ScanPage {
+            items: Vec::with_capacity(items_max.min(CHUNK_ENTRIES_MAX)),
+            more: false,
+        };
         let mut bytes = 0;
         let mut jumped = None::<Bytes>;
         'seek: loop {
@@ -201,12 +229,19 @@ impl Shared {
                 }
                 let Some(value) = value else {
                     tombstones += 1;
-                    let gap_tombstones =
-                        if page.items.is_empty() { LEADING_GAP_TOMBSTONES } else { INNER_GAP_TOMBSTONES };
+                    let gap_tombstones = if page.items.is_empty() {
+                        LEADING_GAP_TOMBSTONES
+                    } else {
+                        INNER_GAP_TOMBSTONES
+                    };
                     if tombstones < gap_tombstones {
                         continue;
                     }
-                    let behind = page.items.last().map(|(last, _)| after(last)).unwrap_or_default();
+                    let behind = page
+                        .items
+                        .last()
+                        .map(|(last, _)| after(last))
+                        .unwrap_or_default();
                     jumped = Some(self.pass_gap(start.max(&behind), to)?);
                     continue 'seek;
                 };
@@ -232,7 +267,10 @@ impl Shared {
         let watch = self.gaps.watch(from, to);
         let active = self.stack.read().active.clone();
         active.wait_for_writers();
-        let mut end = self.gaps.end_of(from).unwrap_or_else(|| Bytes::copy_from_slice(from));
+        let mut end = self
+            .gaps
+            .end_of(from)
+            .unwrap_or_else(|| Bytes::copy_from_slice(from));
         let mut last = None;
         let mut found = None;
         'seek: while end < to {

@@ -37,20 +37,31 @@ impl Scrub {
     /// Continues where the last run has ended.
     pub(super) fn resume(tables: &Tables) -> Self {
         let stored = fs::read_to_string(tables.folder.join(POSITION)).ok();
-        Self { checked: stored.and_then(|text| text.parse().ok()).unwrap_or(u64::MAX), begun: None }
+        Self {
+            checked: stored
+                .and_then(|text| text.parse().ok())
+                .unwrap_or(u64::MAX),
+            begun: None,
+        }
     }
 
     /// Reads the share of one `TICK`. Returns the number of a table that seems damaged.
     pub(super) fn step(&mut self, tables: &Tables) -> Option<u64> {
         let view = tables.view();
         let before = self.checked;
-        let mut budget = (view.bytes / (PASS_TIME_MAX.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
+        let mut budget =
+            (view.bytes / (PASS_TIME_MAX.as_secs() / TICK.as_secs())).max(STEP_BYTES_MIN);
         let mut damaged = None;
         while budget > 0 && damaged.is_none() {
-            let begun =
-                self.begun.as_ref().and_then(|begun| view.iter().find(|table| table.id() == begun.id));
-            let next =
-                || view.iter().filter(|table| table.id() < self.checked).max_by_key(|table| table.id());
+            let begun = self
+                .begun
+                .as_ref()
+                .and_then(|begun| view.iter().find(|table| table.id() == begun.id));
+            let next = || {
+                view.iter()
+                    .filter(|table| table.id() < self.checked)
+                    .max_by_key(|table| table.id())
+            };
             let Some(table) = begun.or_else(next) else {
                 self.checked = u64::MAX;
                 break;
@@ -77,7 +88,11 @@ impl Scrub {
     fn read(&mut self, table: &Sstable, budget: &mut u64) -> io::Result<Option<u128>> {
         let mut begun = match self.begun.take() {
             Some(begun) if begun.id == table.id() => begun,
-            _ => PartlyRead { id: table.id(), offset: 0, hash: Xxh3::new() },
+            _ => PartlyRead {
+                id: table.id(),
+                offset: 0,
+                hash: Xxh3::new(),
+            },
         };
         let mut file = File::open(&*table.table.path)?;
         let mut chunk = vec![0; 64 << 10];

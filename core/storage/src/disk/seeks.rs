@@ -24,7 +24,11 @@ impl Seeks {
 
     /// The number of runs at which level 0 is compacted.
     pub(super) fn runs_max(&self) -> usize {
-        if self.0.load(Ordering::Acquire) >= SEEKS_MAX { 2 } else { RUNS }
+        if self.0.load(Ordering::Acquire) >= SEEKS_MAX {
+            2
+        } else {
+            RUNS
+        }
     }
 }
 
@@ -39,10 +43,16 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let engine = open(&directory.path().join("data")).unwrap();
         while engine.stats().runs < 2 {
-            put(&engine, 0).and_then(|_| put(&engine, 1)).and_then(|_| engine.flush()).unwrap();
+            put(&engine, 0)
+                .and_then(|_| put(&engine, 1))
+                .and_then(|_| engine.flush())
+                .unwrap();
         }
         for _ in 0..100 * SEEKS_MAX {
-            assert_eq!(engine.scan(&key(0), &key(9), 9, 999).unwrap().items.len(), 2);
+            assert_eq!(
+                engine.scan(&key(0), &key(9), 9, 999).unwrap().items.len(),
+                2
+            );
             if engine.stats().runs < 2 {
                 return;
             }

@@ -36,7 +36,9 @@ impl Segment {
 
     /// Parses the segment number from a file name; `None` for other files.
     pub(super) fn number_of(name: &str) -> Option<u64> {
-        let digits = name.strip_suffix(".log").filter(|digits| digits.len() == 16)?;
+        let digits = name
+            .strip_suffix(".log")
+            .filter(|digits| digits.len() == 16)?;
         u64::from_str_radix(digits, 16).ok()
     }
 }
@@ -57,21 +59,38 @@ impl OpenSegment {
     pub(super) fn create(segment: &Segment, directory: &Path, faults: &Faults) -> io::Result<Self> {
         let path = segment.path(directory);
         let framing = Framing::new(segment.number);
-        let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path)?;
+        let file = OpenOptions::new()
+            .read(true)
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)?;
         let file = Arc::new(LogFile::new(file, faults.clone()));
-        file.write_all_at(&framing.header(segment.first), 0).inspect_err(|_| {
-            let _gone = fs::remove_file(&path);
-        })?;
-        let segment = Segment { bytes: HEADER_BYTES as u64, ..*segment };
-        Ok(Self { segment, file, framing, syncs: 0, filled: 0 })
+        file.write_all_at(&framing.header(segment.first), 0)
+            .inspect_err(|_| {
+                let _gone = fs::remove_file(&path);
+            })?;
+        let segment = Segment {
+            bytes: HEADER_BYTES as u64,
+            ..*segment
+        };
+        Ok(Self {
+            segment,
+            file,
+            framing,
+            syncs: 0,
+            filled: 0,
+        })
     }
 
     /// Appends frames. If this fails, the segment ends where it did before.
     pub(super) fn append(&mut self, frames: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(frames, self.segment.bytes).inspect_err(|_| {
-            // Truncate the partial frame, or else let the next frame overwrite it. Its checksum is invalid.
-            let _cut = self.file.set_len(self.segment.bytes);
-        })?;
+        self.file
+            .write_all_at(frames, self.segment.bytes)
+            .inspect_err(|_| {
+                // Truncate the partial frame, or else let the next frame overwrite it. Its checksum is invalid.
+                let _cut = self.file.set_len(self.segment.bytes);
+            })?;
         self.segment.bytes += frames.len() as u64;
         Ok(())
     }

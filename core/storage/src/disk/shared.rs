@@ -85,7 +85,10 @@ pub(super) struct Shared {
 }
 
 impl Shared {
-    #[expect(clippy::too_many_arguments, reason = "the parts of an engine, handed over once")]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "the parts of an engine, handed over once"
+    )]
     pub(super) fn new(
         settings: DiskSettings,
         directory: Directory,
@@ -148,7 +151,10 @@ impl Shared {
         match self.status.load(Ordering::Acquire) {
             0 => Ok(()),
             1 => Err(Error::new(ErrorKind::Closed, "the engine is closed")),
-            _ => Err(Error::new(ErrorKind::Internal, "the engine has failed: open it again")),
+            _ => Err(Error::new(
+                ErrorKind::Internal,
+                "the engine has failed: open it again",
+            )),
         }
     }
 
@@ -197,10 +203,18 @@ impl Shared {
         self.check_open()?;
         let to = to.min(&[ENGINE]);
         if from >= to || limits.items_max == 0 {
-            return Ok((ScanPage { items: Vec::new(), more: from < to }, None));
+            return Ok((
+                ScanPage {
+                    items: Vec::new(),
+                    more: from < to,
+                },
+                None,
+            ));
         }
         let own = own_bounds();
-        let mut page = self.metadata.page(from, to.min(&own.to), limits.items_max, limits.bytes_max);
+        let mut page =
+            self.metadata
+                .page(from, to.min(&own.to), limits.items_max, limits.bytes_max);
         if !page.items.is_empty() {
             page.more |= to > &own.to[..];
             return Ok((page, None));
@@ -223,7 +237,9 @@ impl Shared {
         let (lsn, full) = {
             let stack = self.stack.read();
             self.check_open()?;
-            let mut puts = operations.iter().filter(|operation| operation.value.is_some());
+            let mut puts = operations
+                .iter()
+                .filter(|operation| operation.value.is_some());
             if let Some(operation) = puts.find(|operation| self.dropped.covers(&operation.key)) {
                 return Err(dropped(&operation.key));
             }
@@ -262,7 +278,10 @@ impl Shared {
         self.log.rotate()?;
         stack.active.cover(self.log.applied());
         stack.seal();
-        self.sealed.store(stack.sealed_weight(self.settings.memtable_bytes), Ordering::Release);
+        self.sealed.store(
+            stack.sealed_weight(self.settings.memtable_bytes),
+            Ordering::Release,
+        );
         self.adjust_pace();
         Ok(())
     }
@@ -279,7 +298,11 @@ impl Shared {
         }
         let mut progress = self.progress.lock();
         // File descriptors or memory may be available again, so let the flush retry.
-        if progress.failure.take_if(|error| error.is_exhaustion()).is_some() {
+        if progress
+            .failure
+            .take_if(|error| error.is_exhaustion())
+            .is_some()
+        {
             self.changed.notify_all();
         }
         while self.is_behind() {
@@ -307,7 +330,9 @@ impl Shared {
             self.seal_now(&mut stack)?;
             stack.sealed.back().map(|table| table.last())
         };
-        let Some(target) = target else { return self.sync_log() };
+        let Some(target) = target else {
+            return self.sync_log();
+        };
         let mut progress = self.progress.lock();
         progress.failure = None;
         self.changed.notify_all();
@@ -330,7 +355,9 @@ impl Shared {
     pub(super) fn flush_oldest(&self) -> Result<()> {
         let (table, newer) = {
             let stack = self.stack.read();
-            let Some(table) = stack.sealed.front().cloned() else { return Ok(()) };
+            let Some(table) = stack.sealed.front().cloned() else {
+                return Ok(());
+            };
             // On a full disk, skip values that newer memtables have overwritten or deleted.
             let newer = if self.log.reserve.is_spent() {
                 stack.newest_first().cloned().collect()
@@ -343,11 +370,17 @@ impl Shared {
         self.log.cover(last);
         self.adjust_pace();
         let mut rest = self.flush_pace.start();
-        self.tables.add(last, &mut Entries::of(&table, newer, &self.dropped).inspect(|_| rest()))?;
+        self.tables.add(
+            last,
+            &mut Entries::of(&table, newer, &self.dropped).inspect(|_| rest()),
+        )?;
         let flushed = {
             let mut stack = self.stack.write();
             let flushed = stack.sealed.pop_front();
-            self.sealed.store(stack.sealed_weight(self.settings.memtable_bytes), Ordering::Release);
+            self.sealed.store(
+                stack.sealed_weight(self.settings.memtable_bytes),
+                Ordering::Release,
+            );
             flushed
         };
         self.flushed.fetch_max(last.0, Ordering::AcqRel);
@@ -479,7 +512,9 @@ impl Shared {
         if let Some(directory) = directory.as_ref() {
             directory.erase()?;
         }
-        directory.take().ok_or_else(|| Error::new(ErrorKind::Closed, "the engine is closed"))
+        directory
+            .take()
+            .ok_or_else(|| Error::new(ErrorKind::Closed, "the engine is closed"))
     }
 
     /// Fails all waiters, as if the process had ended. Dropping `Shared` releases the directory.

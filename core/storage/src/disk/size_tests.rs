@@ -24,7 +24,14 @@ thread_local! {
 }
 
 fn open(path: &Path) -> DiskEngine {
-    DiskEngine::open(path, DiskSettings { table_bytes: TABLE_BYTES, ..settings() }).unwrap()
+    DiskEngine::open(
+        path,
+        DiskSettings {
+            table_bytes: TABLE_BYTES,
+            ..settings()
+        },
+    )
+    .unwrap()
 }
 
 /// Puts values of this size, or deletes the keys.
@@ -54,7 +61,13 @@ fn filled(count: u32) -> (TempDir, DiskEngine) {
 
 /// The sizes of the tables by their numbers.
 fn tables(engine: &DiskEngine) -> BTreeMap<u64, u64> {
-    engine.shared.tables.view().iter().map(|table| (table.id(), table.bytes())).collect()
+    engine
+        .shared
+        .tables
+        .view()
+        .iter()
+        .map(|table| (table.id(), table.bytes()))
+        .collect()
 }
 
 /// Runs a change and all background work after it. Returns the size of the tables that are new.
@@ -62,19 +75,36 @@ fn rewritten(engine: &DiskEngine, change: impl FnOnce()) -> u64 {
     let before = tables(engine);
     change();
     for _ in 0..2 {
-        settle(engine).and_then(|()| engine.flush()).and_then(|()| settle(engine)).unwrap();
+        settle(engine)
+            .and_then(|()| engine.flush())
+            .and_then(|()| settle(engine))
+            .unwrap();
     }
-    tables(engine).iter().filter(|(id, _)| !before.contains_key(id)).map(|(_, bytes)| bytes).sum()
+    tables(engine)
+        .iter()
+        .filter(|(id, _)| !before.contains_key(id))
+        .map(|(_, bytes)| bytes)
+        .sum()
 }
 
 fn count(engine: &DiskEngine, numbers: Range<u32>) -> usize {
-    engine.scan(&key(numbers.start), &key(numbers.end), usize::MAX, usize::MAX).unwrap().items.len()
+    engine
+        .scan(
+            &key(numbers.start),
+            &key(numbers.end),
+            usize::MAX,
+            usize::MAX,
+        )
+        .unwrap()
+        .items
+        .len()
 }
 
 #[test]
 fn the_size_of_a_range_is_estimated_from_the_tables() {
     let (_directory, engine) = filled(4_000);
-    let percent = |from, to| engine.estimate_bytes(&key(from), &key(to)) * 100 / engine.stats().table_bytes;
+    let percent =
+        |from, to| engine.estimate_bytes(&key(from), &key(to)) * 100 / engine.stats().table_bytes;
     assert_eq!((percent(0, 4_000), percent(4_000, 5_000)), (100, 0));
     assert!((20..30).contains(&percent(1_000, 2_000)));
 }
@@ -82,22 +112,38 @@ fn the_size_of_a_range_is_estimated_from_the_tables() {
 #[test]
 fn small_dropped_ranges_rewrite_little_and_are_forgotten() {
     let (directory, engine) = filled(6_000);
-    let drop_all = || (0..100).for_each(|at| engine.drop_range(&key(at * 60), &key(at * 60 + 1)).unwrap());
+    let drop_all =
+        || (0..100).for_each(|at| engine.drop_range(&key(at * 60), &key(at * 60 + 1)).unwrap());
     let bytes = rewritten(&engine, drop_all);
-    assert!(bytes < engine.stats().table_bytes / 10, "{bytes} bytes were written");
-    assert_eq!((engine.shared.dropped.list(), count(&engine, 0..6_000)), (Vec::new(), 5_900));
+    assert!(
+        bytes < engine.stats().table_bytes / 10,
+        "{bytes} bytes were written"
+    );
+    assert_eq!(
+        (engine.shared.dropped.list(), count(&engine, 0..6_000)),
+        (Vec::new(), 5_900)
+    );
     drop(engine);
     let engine = open(directory.path());
-    assert_eq!((engine.shared.dropped.list(), count(&engine, 0..6_000)), (Vec::new(), 5_900));
+    assert_eq!(
+        (engine.shared.dropped.list(), count(&engine, 0..6_000)),
+        (Vec::new(), 5_900)
+    );
 }
 
 #[test]
 fn a_large_dropped_range_frees_its_space_and_leaves_the_other_tables() {
     let (_directory, engine) = filled(6_000);
     let before = engine.stats().table_bytes;
-    let bytes = rewritten(&engine, || engine.drop_range(&key(1_000), &key(4_000)).unwrap());
+    let bytes = rewritten(&engine, || {
+        engine.drop_range(&key(1_000), &key(4_000)).unwrap()
+    });
     assert!(bytes < before / 10, "{bytes} bytes were written");
-    assert!(engine.stats().table_bytes < before * 6 / 10, "{before} bytes, now {:?}", engine.stats());
+    assert!(
+        engine.stats().table_bytes < before * 6 / 10,
+        "{before} bytes, now {:?}",
+        engine.stats()
+    );
     assert_eq!(count(&engine, 0..6_000), 3_000);
 }
 
@@ -109,7 +155,13 @@ fn a_forgotten_range_stays_gone_if_the_log_is_replayed_into_several_memtables() 
     engine.drop_range(&key(0), &key(400)).unwrap();
     settle(&engine).unwrap();
     drop(engine);
-    let engine = DiskEngine::open(directory.path(), DiskSettings { memtable_bytes: 64 << 10, ..settings() });
+    let engine = DiskEngine::open(
+        directory.path(),
+        DiskSettings {
+            memtable_bytes: 64 << 10,
+            ..settings()
+        },
+    );
     assert_eq!(count(&engine.unwrap(), 0..500), 100);
 }
 
@@ -119,7 +171,10 @@ fn deleted_keys_free_their_space_without_a_request() {
     let before = engine.stats().table_bytes;
     write(&engine, 0..100, None);
     engine.shared.flush_deletes(&mut 0).unwrap();
-    assert!(engine.stats().memory_bytes > 0 && !engine.shared.has_sealed(), "a few deletes need no flush");
+    assert!(
+        engine.stats().memory_bytes > 0 && !engine.shared.has_sealed(),
+        "a few deletes need no flush"
+    );
     write(&engine, (0..12_000).filter(|number| number % 10 != 0), None);
     for _ in 0..1_000 {
         if engine.stats().table_bytes < before / 5 {
@@ -127,7 +182,11 @@ fn deleted_keys_free_their_space_without_a_request() {
         }
         engine.shared.rest(std::time::Duration::from_millis(100));
     }
-    assert!(engine.stats().table_bytes < before / 5, "{before} bytes, now {:?}", engine.stats());
+    assert!(
+        engine.stats().table_bytes < before / 5,
+        "{before} bytes, now {:?}",
+        engine.stats()
+    );
     assert_eq!(count(&engine, 0..12_000), 1_190);
 }
 
@@ -147,10 +206,16 @@ fn deletes_in_one_place_rewrite_only_its_tables_even_after_a_restart() {
     drop(engine);
     let engine = open(directory.path());
     settle(&engine).unwrap();
-    let kept: u64 =
-        tables(&engine).iter().filter(|(id, _)| old.contains_key(id)).map(|(_, bytes)| bytes).sum();
+    let kept: u64 = tables(&engine)
+        .iter()
+        .filter(|(id, _)| old.contains_key(id))
+        .map(|(_, bytes)| bytes)
+        .sum();
     let now = engine.stats().table_bytes;
-    assert!(now < before - 800_000 && now - kept < before / 10, "{before} bytes, now {now}, kept {kept}");
+    assert!(
+        now < before - 800_000 && now - kept < before / 10,
+        "{before} bytes, now {now}, kept {kept}"
+    );
     assert_eq!(count(&engine, 0..6_000), 5_000);
 }
 
@@ -174,7 +239,10 @@ fn only_the_first_scan_reads_the_deleted_keys_before_the_head_of_a_queue() {
         for number in [number % 100 * 40, number] {
             put(&engine, number).unwrap();
             let (found, read) = head();
-            assert!(found == key(number) && read < 600, "{found:?} for {number}, after {read} entries");
+            assert!(
+                found == key(number) && read < 600,
+                "{found:?} for {number}, after {read} entries"
+            );
             write(&engine, number..number + 1, None);
         }
     }
@@ -226,12 +294,25 @@ fn writes_flushes_and_compactions_go_on_during_a_checkpoint() {
         write(&engine, 0..300, None);
         engine.flush().and_then(|()| compact_all(&engine)).is_ok()
     };
-    engine.checkpoint(&target.path().join("copy"), &meanwhile).unwrap();
-    assert_eq!((count(&open(&target.path().join("copy")), 0..300), engine.stats().tables), (300, 0));
+    engine
+        .checkpoint(&target.path().join("copy"), &meanwhile)
+        .unwrap();
+    assert_eq!(
+        (
+            count(&open(&target.path().join("copy")), 0..300),
+            engine.stats().tables
+        ),
+        (300, 0)
+    );
 
     put(&engine, 0).unwrap();
-    let canceled = engine.checkpoint(&target.path().join("canceled"), &|_, _| false).unwrap_err();
-    assert_eq!((canceled.kind(), files(target.path()).len()), (ErrorKind::Canceled, 1));
+    let canceled = engine
+        .checkpoint(&target.path().join("canceled"), &|_, _| false)
+        .unwrap_err();
+    assert_eq!(
+        (canceled.kind(), files(target.path()).len()),
+        (ErrorKind::Canceled, 1)
+    );
 }
 
 #[test]
@@ -239,7 +320,10 @@ fn a_snapshot_keeps_its_state_through_writes_flushes_and_compactions() {
     let (_directory, engine) = filled(300);
     write(&engine, 10..20, None);
     write(&engine, 250..900, Some(7));
-    let before = engine.scan(&key(5), &key(800), usize::MAX, usize::MAX).unwrap().items;
+    let before = engine
+        .scan(&key(5), &key(800), usize::MAX, usize::MAX)
+        .unwrap()
+        .items;
     assert_eq!(before.len(), 785);
     let snapshot = engine.snapshot(&key(5), &key(800)).unwrap();
     write(&engine, 0..600, None);
@@ -261,7 +345,10 @@ fn damage_oldest_table(engine: &DiskEngine) -> u64 {
 fn damage_is_reported_although_nobody_reads() {
     let (_directory, engine) = filled(300);
     damage_oldest_table(&engine);
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .build()
+        .unwrap();
     let env = ringkeep_base::Env::system(runtime.handle().clone()).unwrap();
     let limit = env.deadline(std::time::Duration::from_secs(120));
     let lost = runtime.block_on(limit.limit(engine.damaged())).unwrap();
@@ -277,7 +364,9 @@ fn the_scrub_reads_a_little_at_a_time_and_continues_after_a_restart() {
     let damaged = damage_oldest_table(&engine);
     let tables = &engine.shared.tables;
     let _none = fs::remove_file(tables.folder.join("scrub"));
-    let found: Vec<_> = (0..20).map(|_| Scrub::resume(tables).step(tables)).collect();
+    let found: Vec<_> = (0..20)
+        .map(|_| Scrub::resume(tables).step(tables))
+        .collect();
     let steps = found.iter().position(|found| *found == Some(damaged));
     assert!(matches!(steps, Some(5..)), "{found:?}");
 }

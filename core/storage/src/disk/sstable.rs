@@ -63,7 +63,10 @@ pub(super) struct Hashed<'a> {
 
 impl<'a> Hashed<'a> {
     pub(super) fn new(key: &'a [u8]) -> Self {
-        Self { key, hash: standard_bloom::Builder::get_hash(key) }
+        Self {
+            key,
+            hash: standard_bloom::Builder::get_hash(key),
+        }
     }
 }
 
@@ -111,7 +114,9 @@ impl Sstable {
 
     /// Returns the tombstone of a key, or the start of its value.
     pub(super) fn first_entry(&self, hashed: Hashed<'_>) -> Result<Option<InternalValue>> {
-        self.table.get(hashed.key, u64::MAX, hashed.hash).map_err(table_error)
+        self.table
+            .get(hashed.key, u64::MAX, hashed.hash)
+            .map_err(table_error)
     }
 
     /// Reads all entries, past the block cache.
@@ -130,7 +135,11 @@ impl Sstable {
     /// Its entry in the table list.
     pub(super) fn listed(&self) -> Listed {
         let listed = Listed::new(self.id(), self.table.checksum().into_u128());
-        Listed { garbage: self.garbage(), is_counted: self.is_counted(), ..listed }
+        Listed {
+            garbage: self.garbage(),
+            is_counted: self.is_counted(),
+            ..listed
+        }
     }
 }
 
@@ -175,8 +184,18 @@ impl TableFiles {
         let checksum = Checksum::from_raw(listed.checksum);
         let cache = Arc::clone(&self.cache);
         let descriptors = Some(Arc::clone(&self.descriptors));
-        let pins = depth <= 1 && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
-        let table = match Table::recover(path, checksum, 0, 0, cache, descriptors, pins && depth == 0, pins) {
+        let pins = depth <= 1
+            && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
+        let table = match Table::recover(
+            path,
+            checksum,
+            0,
+            0,
+            cache,
+            descriptors,
+            pins && depth == 0,
+            pins,
+        ) {
             Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => {
                 return Err(Error::corrupt(format!("table {} is missing", listed.id)));
             }
@@ -184,15 +203,28 @@ impl TableFiles {
         };
         let is_counted = listed.is_counted || table.tombstone_count() == 0;
         if pins {
-            self.pinned.fetch_add(table.metadata.file_size, Ordering::Relaxed);
+            self.pinned
+                .fetch_add(table.metadata.file_size, Ordering::Relaxed);
         }
         let pinned = pins.then(|| Arc::clone(&self.pinned));
-        Ok(Arc::new(Sstable { table, garbage: listed.garbage.into(), is_counted: is_counted.into(), pinned }))
+        Ok(Arc::new(Sstable {
+            table,
+            garbage: listed.garbage.into(),
+            is_counted: is_counted.into(),
+            pinned,
+        }))
     }
 
     /// Starts a sorted run of tables with about `table_bytes` each.
     pub(super) fn writer(&self, depth: u8, table_bytes: u64) -> RunWriter<'_> {
-        RunWriter { files: self, depth, table_bytes, open: None, unfinished: None, tables: Vec::new() }
+        RunWriter {
+            files: self,
+            depth,
+            table_bytes,
+            open: None,
+            unfinished: None,
+            tables: Vec::new(),
+        }
     }
 }
 
@@ -264,8 +296,10 @@ impl RunWriter<'_> {
                     || self.files.cache.capacity() < LARGE_CACHE_BYTES
                 {
                     // A read then loads one block of the filter, and one of the index.
-                    writer =
-                        writer.use_partitioned_index().use_partitioned_filter().use_meta_partition_size(size);
+                    writer = writer
+                        .use_partitioned_index()
+                        .use_partitioned_filter()
+                        .use_meta_partition_size(size);
                 }
                 none.insert(OpenTable {
                     writer,
@@ -285,16 +319,27 @@ impl RunWriter<'_> {
         let ends_key = chunks::bytes_after(&entry) == 0;
         table.writer.write(entry).map_err(write_error)?;
         let is_full = table.bytes >= self.table_bytes || table.needs_larger_blocks();
-        if ends_key && is_full { self.end_table() } else { Ok(()) }
+        if ends_key && is_full {
+            self.end_table()
+        } else {
+            Ok(())
+        }
     }
 
     fn end_table(&mut self) -> Result<()> {
-        let Some(table) = self.open.take() else { return Ok(()) };
+        let Some(table) = self.open.take() else {
+            return Ok(());
+        };
         if table.blocks > 0 {
-            self.files.block_bytes.store(table.suitable_block_bytes(), Ordering::Relaxed);
+            self.files
+                .block_bytes
+                .store(table.suitable_block_bytes(), Ordering::Relaxed);
         }
         if let Some((id, checksum)) = table.writer.finish().map_err(write_error)? {
-            let listed = Listed { garbage: table.tombstone_bytes, ..Listed::new(id, checksum.into_u128()) };
+            let listed = Listed {
+                garbage: table.tombstone_bytes,
+                ..Listed::new(id, checksum.into_u128())
+            };
             self.tables.push(self.files.open(&listed, self.depth)?);
         }
         self.unfinished = None;

@@ -20,13 +20,21 @@ pub(super) struct Stack {
 
 impl Stack {
     pub(super) fn new() -> Self {
-        Self { active: Arc::new(MemoryTable::new()), sealed: VecDeque::new() }
+        Self {
+            active: Arc::new(MemoryTable::new()),
+            sealed: VecDeque::new(),
+        }
     }
 
     /// Returns the newest value or tombstone of a key, or `None` if no memtable has one.
     pub(super) fn get(&self, key: &[u8]) -> Option<Option<Bytes>> {
         let hash = hash(key);
-        self.active.get(hash, key).or_else(|| self.sealed.iter().rev().find_map(|table| table.get(hash, key)))
+        self.active.get(hash, key).or_else(|| {
+            self.sealed
+                .iter()
+                .rev()
+                .find_map(|table| table.get(hash, key))
+        })
     }
 
     /// All memtables, newest first.
@@ -43,7 +51,11 @@ impl Stack {
     /// The number of sealed memtables. One that a large batch has overfilled counts as several.
     pub(super) fn sealed_weight(&self, memtable_bytes: u64) -> usize {
         let unit = memtable_bytes.max(WEIGHED_BYTES_MIN);
-        let weight: u64 = self.sealed.iter().map(|table| (table.bytes() / unit).max(1)).sum();
+        let weight: u64 = self
+            .sealed
+            .iter()
+            .map(|table| (table.bytes() / unit).max(1))
+            .sum();
         usize::try_from(weight).unwrap_or(usize::MAX)
     }
 

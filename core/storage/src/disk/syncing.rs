@@ -13,10 +13,16 @@ pub(super) struct SyncTimer {
     began: AtomicU64,
 }
 
-#[expect(clippy::disallowed_methods, reason = "a simulation does not control how long a real disk takes")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a simulation does not control how long a real disk takes"
+)]
 impl SyncTimer {
     pub(super) fn new() -> Self {
-        Self { origin: Instant::now(), began: AtomicU64::new(0) }
+        Self {
+            origin: Instant::now(),
+            began: AtomicU64::new(0),
+        }
     }
 
     fn now(&self) -> u64 {

@@ -68,7 +68,12 @@ impl Slot {
             // Copy: the value may be a slice of a much larger network buffer.
             Some(value) => (Value::Large(Box::new(buffer::copy(value))), &[][..]),
         };
-        Self { hash, bytes: [key, inline].concat().into(), key_bytes: key.len(), value }
+        Self {
+            hash,
+            bytes: [key, inline].concat().into(),
+            key_bytes: key.len(),
+            value,
+        }
     }
 
     fn has_key(&self, hash: u64, key: &[u8]) -> bool {
@@ -97,15 +102,25 @@ impl Slot {
     fn replace(&mut self, key: &[u8], value: Option<&[u8]>) {
         let (_, inline) = self.bytes.split_at_mut(self.key_bytes);
         match (&self.value, value) {
-            (Value::Inline, Some(value)) if value.len() == inline.len() => inline.copy_from_slice(value),
+            (Value::Inline, Some(value)) if value.len() == inline.len() => {
+                inline.copy_from_slice(value)
+            }
             _ => *self = Self::new(self.hash, key, value),
         }
     }
 
     /// Approximate memory use in bytes.
     fn size(&self) -> u64 {
-        let large = if let Value::Large(value) = &self.value { value.len() } else { 0 };
-        let indexed = if self.key_bytes > TreeKey::INLINE_BYTES { self.key_bytes } else { 0 };
+        let large = if let Value::Large(value) = &self.value {
+            value.len()
+        } else {
+            0
+        };
+        let indexed = if self.key_bytes > TreeKey::INLINE_BYTES {
+            self.key_bytes
+        } else {
+            0
+        };
         (ENTRY_BYTES + self.bytes.len() + large + indexed) as u64
     }
 }
@@ -208,9 +223,15 @@ impl MemoryTable {
         let mut sample = Vec::new();
         for shard in &self.shards {
             let shard = shard.lock();
-            let tombstones = || shard.iter().filter(|slot| matches!(slot.value, Value::Tombstone));
+            let tombstones = || {
+                shard
+                    .iter()
+                    .filter(|slot| matches!(slot.value, Value::Tombstone))
+            };
             let weight = tombstones().count().div_ceil(SAMPLED).max(1);
-            let keys = tombstones().step_by(weight).map(|slot| Bytes::copy_from_slice(&slot.bytes));
+            let keys = tombstones()
+                .step_by(weight)
+                .map(|slot| Bytes::copy_from_slice(&slot.bytes));
             sample.extend(keys.map(|key| (key, weight as u64)));
         }
         sample
@@ -230,7 +251,8 @@ impl MemoryTable {
 
     /// Returns the value or tombstone of a key, or `None` if the table has neither.
     pub(super) fn get(&self, hash: u64, key: &[u8]) -> Option<Option<Bytes>> {
-        self.look(hash, key, Slot::value).or_else(|| self.ingested.get(key).map(Some))
+        self.look(hash, key, Slot::value)
+            .or_else(|| self.ingested.get(key).map(Some))
     }
 
     fn look<T>(&self, hash: u64, key: &[u8], look: impl FnOnce(&Slot) -> T) -> Option<T> {
@@ -240,7 +262,10 @@ impl MemoryTable {
 
     /// Locks the shards of these operations, in ascending order to prevent deadlocks.
     pub(super) fn lock(&self, operations: &[Operation]) -> Locked<'_> {
-        let hashes: SmallVec<[u64; 4]> = operations.iter().map(|operation| hash(&operation.key)).collect();
+        let hashes: SmallVec<[u64; 4]> = operations
+            .iter()
+            .map(|operation| hash(&operation.key))
+            .collect();
         let mut numbers: SmallVec<[usize; 4]> = hashes.iter().map(|hash| shard_of(*hash)).collect();
         numbers.sort_unstable();
         numbers.dedup();
@@ -248,7 +273,11 @@ impl MemoryTable {
             .into_iter()
             .filter_map(|number| Some((number, self.shards.get(number)?.lock())))
             .collect();
-        Locked { table: self, hashes, guards }
+        Locked {
+            table: self,
+            hashes,
+            guards,
+        }
     }
 
     /// Inserts a change from the log. Only for recovery, which is single-threaded.
@@ -274,9 +303,11 @@ impl MemoryTable {
             let before = slot.size();
             slot.replace(key, value);
             if value.is_none() {
-                self.freed.fetch_add(before - slot.size(), Ordering::Relaxed);
+                self.freed
+                    .fetch_add(before - slot.size(), Ordering::Relaxed);
             }
-            self.bytes.fetch_add(slot.size().wrapping_sub(before), Ordering::Relaxed);
+            self.bytes
+                .fetch_add(slot.size().wrapping_sub(before), Ordering::Relaxed);
             return false;
         }
         let slot = Slot::new(hash, key, value);
@@ -299,7 +330,11 @@ impl MemoryTable {
     /// Returns at most `max` entries between `from` and `to`.
     pub(super) fn page(&self, from: Bound<&[u8]>, to: Bound<&[u8]>, max: usize) -> Page {
         let slots = self.page_of_slots(from, to, max);
-        let ingested = self.ingested.entries(from, slots.after.as_deref().map_or(to, Bound::Included), max);
+        let ingested = self.ingested.entries(
+            from,
+            slots.after.as_deref().map_or(to, Bound::Included),
+            max,
+        );
         if ingested.is_empty() {
             return slots;
         }
@@ -329,7 +364,10 @@ impl MemoryTable {
             }
         }
         let keys = Bytes::from(keys);
-        let mut page = Page { entries: Vec::with_capacity(ends.len()), after: None };
+        let mut page = Page {
+            entries: Vec::with_capacity(ends.len()),
+            after: None,
+        };
         // Small values share allocations, too.
         let mut space = BytesMut::new();
         let mut start = 0;
@@ -341,7 +379,9 @@ impl MemoryTable {
                 page.after = Some(key.clone());
             }
             let value = self.look(hash(&key), &key, |slot| {
-                let Value::Inline = slot.value else { return slot.value() };
+                let Value::Inline = slot.value else {
+                    return slot.value();
+                };
                 if space.capacity() < slot.inline().len() {
                     space = BytesMut::with_capacity(slot.inline().len() * remaining);
                 }
@@ -371,8 +411,13 @@ impl MemoryTable {
         };
         for key in &keys {
             let hash = hash(key.bytes());
-            let Some(shard) = self.shards.get(shard_of(hash)) else { continue };
-            if let Ok(found) = shard.lock().find_entry(hash, |slot| slot.has_key(hash, key.bytes())) {
+            let Some(shard) = self.shards.get(shard_of(hash)) else {
+                continue;
+            };
+            if let Ok(found) = shard
+                .lock()
+                .find_entry(hash, |slot| slot.has_key(hash, key.bytes()))
+            {
                 let (slot, _) = found.remove();
                 removed += slot.size();
             }
@@ -396,10 +441,13 @@ impl Locked<'_> {
             }
             for (Operation { key, value }, hash) in part.iter().zip(&mut hashes) {
                 let number = shard_of(*hash);
-                let Some((_, shard)) = self.guards.iter_mut().find(|(locked, _)| *locked == number) else {
+                let Some((_, shard)) = self.guards.iter_mut().find(|(locked, _)| *locked == number)
+                else {
                     unreachable!("lock took the shard of every operation");
                 };
-                if ingested.is_none() || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some() {
+                if ingested.is_none()
+                    || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some()
+                {
                     should_sort |= self.table.insert(shard, *hash, key, value.as_deref());
                 }
             }
@@ -429,9 +477,14 @@ mod tests {
         let table = filled(1_000);
         table.replay(Lsn(2), &5_u32.to_be_bytes(), None);
         table.replay(Lsn(3), &6_u32.to_be_bytes(), Some(b"new"));
-        let page = table.page(Bound::Excluded(&3_u32.to_be_bytes()), Bound::Unbounded, 3).entries;
+        let page = table
+            .page(Bound::Excluded(&3_u32.to_be_bytes()), Bound::Unbounded, 3)
+            .entries;
         let keys: Vec<_> = page.iter().map(|(key, _)| key.to_vec()).collect();
-        assert_eq!(keys, [4_u32, 5, 6].map(|number| number.to_be_bytes().to_vec()));
+        assert_eq!(
+            keys,
+            [4_u32, 5, 6].map(|number| number.to_be_bytes().to_vec())
+        );
         assert_eq!(page[1].1, None);
         assert_eq!(page[2].1.as_deref(), Some(&b"new"[..]));
         assert_eq!(table.last(), Lsn(3));
@@ -443,23 +496,46 @@ mod tests {
         let before = table.bytes();
         table.remove_range(&10_u32.to_be_bytes(), &60_u32.to_be_bytes());
         assert_eq!(table.bytes(), before / 2);
-        assert_eq!(table.page(Bound::Unbounded, Bound::Unbounded, 1_000).entries.len(), 50);
-        assert_eq!(table.get(hash(&10_u32.to_be_bytes()), &10_u32.to_be_bytes()), None);
+        assert_eq!(
+            table
+                .page(Bound::Unbounded, Bound::Unbounded, 1_000)
+                .entries
+                .len(),
+            50
+        );
+        assert_eq!(
+            table.get(hash(&10_u32.to_be_bytes()), &10_u32.to_be_bytes()),
+            None
+        );
     }
 
     #[test]
     fn a_sorted_batch_takes_little_memory_and_is_ordered_with_other_writes() {
         let key = |number: u32| Bytes::copy_from_slice(&number.to_be_bytes());
         let table = filled(10);
-        let puts =
-            (5..1_005).map(|number| Operation { key: key(number), value: Some(Bytes::from("sorted")) });
+        let puts = (5..1_005).map(|number| Operation {
+            key: key(number),
+            value: Some(Bytes::from("sorted")),
+        });
         let puts: Vec<_> = puts.collect();
         table.lock(&puts).insert(Lsn(2), &puts);
-        assert!(table.bytes() < filled(1_000).bytes() / 3, "{} bytes", table.bytes());
+        assert!(
+            table.bytes() < filled(1_000).bytes() / 3,
+            "{} bytes",
+            table.bytes()
+        );
         table.replay(Lsn(3), &key(11), None);
-        let values = [Some("value"), Some("sorted"), Some("sorted"), None, Some("sorted")];
-        let expected =
-            [4, 5, 10, 11, 12].into_iter().zip(values).map(|(at, value)| (key(at), value.map(Bytes::from)));
+        let values = [
+            Some("value"),
+            Some("sorted"),
+            Some("sorted"),
+            None,
+            Some("sorted"),
+        ];
+        let expected = [4, 5, 10, 11, 12]
+            .into_iter()
+            .zip(values)
+            .map(|(at, value)| (key(at), value.map(Bytes::from)));
         let page = table.page(Bound::Excluded(&key(3)), Bound::Unbounded, 9);
         assert_eq!((page.entries.len(), page.after), (9, Some(key(12))));
         for (key, value) in expected {

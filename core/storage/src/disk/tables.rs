@@ -34,7 +34,9 @@ pub(super) struct Tables {
 
 impl std::fmt::Debug for Tables {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Tables").field("folder", &self.folder).finish_non_exhaustive()
+        f.debug_struct("Tables")
+            .field("folder", &self.folder)
+            .finish_non_exhaustive()
     }
 }
 
@@ -65,12 +67,23 @@ impl Tables {
         manifest::remove_unlisted(&folder, &view.iter().map(|table| table.id()).collect());
         let listing = Mutex::new(view.number);
         let view = RwLock::new(Arc::new(view));
-        Ok((Self { folder, table_bytes, files, view, listing }, lost))
+        Ok((
+            Self {
+                folder,
+                table_bytes,
+                files,
+                view,
+                listing,
+            },
+            lost,
+        ))
     }
 
     /// Gives new tables numbers that `other` has not used.
     pub(super) fn continue_numbers_of(&self, other: &Self) {
-        self.files.next.fetch_max(other.files.new_id(), Ordering::AcqRel);
+        self.files
+            .next
+            .fetch_max(other.files.new_id(), Ordering::AcqRel);
     }
 
     /// The last batch in tables.
@@ -88,7 +101,11 @@ impl Tables {
         let mut number = self.listing.lock();
         *number += 1;
         let old = self.view();
-        let new = Arc::new(View::new(change(&old.all), *number, old.flushed.max(flushed)));
+        let new = Arc::new(View::new(
+            change(&old.all),
+            *number,
+            old.flushed.max(flushed),
+        ));
         self.list_of(&new).write(&self.folder)?;
         manifest::keep_spare(&self.folder);
         manifest::remove_old_lists(&self.folder, new.number);
@@ -135,7 +152,9 @@ impl Tables {
         go_on: &mut dyn FnMut() -> bool,
     ) -> Result<()> {
         let written = step.run(view, &self.files, self.table_bytes, go_on);
-        let Some(tables) = written.map_err(|error| in_folder(error, &self.folder))? else { return Ok(()) };
+        let Some(tables) = written.map_err(|error| in_folder(error, &self.folder))? else {
+            return Ok(());
+        };
         let ids = step.ids();
         let changed = self.change(Lsn(0), |runs| {
             let mut runs = without(runs, &ids);
@@ -146,7 +165,12 @@ impl Tables {
             }
             runs
         });
-        changed.inspect_err(|error| discard(error, tables.iter().filter(|table| !ids.contains(&table.id()))))
+        changed.inspect_err(|error| {
+            discard(
+                error,
+                tables.iter().filter(|table| !ids.contains(&table.id())),
+            )
+        })
     }
 
     /// Deletes the tables with these numbers.
@@ -155,12 +179,21 @@ impl Tables {
     }
 
     /// Verifies the checksums of the tables that `is_suspect` selects. Salvages each damaged one to a temporary file.
-    pub(super) fn find_damage(&self, is_suspect: &dyn Fn(u64) -> bool) -> Result<Vec<SalvagedTable>> {
+    pub(super) fn find_damage(
+        &self,
+        is_suspect: &dyn Fn(u64) -> bool,
+    ) -> Result<Vec<SalvagedTable>> {
         let mut salvaged = Vec::new();
         for Sstable { table, .. } in self.view().iter().map(|table| &**table) {
-            if is_suspect(table.id()) && !salvage::is_whole(&table.path, table.checksum().into_u128())? {
+            if is_suspect(table.id())
+                && !salvage::is_whole(&table.path, table.checksum().into_u128())?
+            {
                 let id = self.files.new_id();
-                salvaged.push(salvage::salvage_open(table, salvage::draft(&self.folder, id), id)?);
+                salvaged.push(salvage::salvage_open(
+                    table,
+                    salvage::draft(&self.folder, id),
+                    id,
+                )?);
             }
         }
         Ok(salvaged)
@@ -177,11 +210,16 @@ impl Tables {
             replacements.push((table.id, replacement));
         }
         sync_directory(&self.folder.join(FILES))?;
-        let replaced = |table: &Arc<Sstable>| match replacements.iter().find(|(id, _)| *id == table.id()) {
-            Some((_, replacement)) => replacement.clone(),
-            None => Some(Arc::clone(table)),
-        };
-        self.change(Lsn(0), |runs| runs.iter().map(|run| run.iter().filter_map(replaced).collect()).collect())
+        let replaced =
+            |table: &Arc<Sstable>| match replacements.iter().find(|(id, _)| *id == table.id()) {
+                Some((_, replacement)) => replacement.clone(),
+                None => Some(Arc::clone(table)),
+            };
+        self.change(Lsn(0), |runs| {
+            runs.iter()
+                .map(|run| run.iter().filter_map(replaced).collect())
+                .collect()
+        })
     }
 
     /// Copies the tables of a view to another folder, by hard links if possible. This holds no lock: a table's
@@ -203,12 +241,17 @@ impl Tables {
         fs::create_dir_all(&folder).map_err(fault)?;
         for table in tables.into_iter().rev() {
             if !go_on(done, total) {
-                return Err(Error::new(ErrorKind::Canceled, "the checkpoint was canceled"));
+                return Err(Error::new(
+                    ErrorKind::Canceled,
+                    "the checkpoint was canceled",
+                ));
             }
             let source = &*table.table.path;
             let target = folder.join(table.id().to_string());
             if fs::hard_link(source, &target).is_err() {
-                fs::copy(source, &target).and_then(|_| fs::File::open(&target)?.sync_all()).map_err(fault)?;
+                fs::copy(source, &target)
+                    .and_then(|_| fs::File::open(&target)?.sync_all())
+                    .map_err(fault)?;
             }
             done += table.bytes();
         }
@@ -236,18 +279,32 @@ fn load(folder: &Path, files: &TableFiles) -> Result<View> {
         view.list(0).write(folder)?;
         return Ok(view);
     };
-    let other_levels =
-        || Error::corrupt(format!("the list of tables in {} has other levels", folder.display()));
+    let other_levels = || {
+        Error::corrupt(format!(
+            "the list of tables in {} has other levels",
+            folder.display()
+        ))
+    };
     let (flushes, levels) = list.levels.split_first().ok_or_else(other_levels)?;
     if levels.len() != LEVELS || levels.iter().any(|runs| runs.len() > 1) {
         return Err(other_levels());
     }
-    let base = levels.iter().rev().rposition(|runs| !runs.is_empty()).unwrap_or(0);
-    let levels = levels.iter().rev().map(|runs| runs.first().map_or(&[][..], Vec::as_slice));
+    let base = levels
+        .iter()
+        .rev()
+        .rposition(|runs| !runs.is_empty())
+        .unwrap_or(0);
+    let levels = levels
+        .iter()
+        .rev()
+        .map(|runs| runs.first().map_or(&[][..], Vec::as_slice));
     let flushes = flushes.iter().rev().map(Vec::as_slice);
     let mut runs = Vec::new();
     for (index, run) in levels.chain(flushes).enumerate() {
-        let run: Result<Run> = run.iter().map(|listed| files.open(listed, depth(index, base))).collect();
+        let run: Result<Run> = run
+            .iter()
+            .map(|listed| files.open(listed, depth(index, base)))
+            .collect();
         runs.push(run.map_err(|error| in_folder(error, folder))?);
     }
     files.next.store(list.next_table, Ordering::Release);

@@ -14,7 +14,13 @@ use ringkeep_base::error::{Detail, ErrorKind, Result};
 use ringkeep_base::settings::{Durability, Settings};
 
 pub(super) fn settings() -> DiskSettings {
-    DiskSettings::new(&Settings { durability: Durability::Sync, ..Settings::default() }, "boot")
+    DiskSettings::new(
+        &Settings {
+            durability: Durability::Sync,
+            ..Settings::default()
+        },
+        "boot",
+    )
 }
 
 pub(super) fn open(path: &Path) -> Result<DiskEngine> {
@@ -36,7 +42,10 @@ pub(super) fn put(engine: &DiskEngine, number: u32) -> Result<Lsn> {
 }
 
 pub(super) fn wait<T>(future: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
+    tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap()
+        .block_on(future)
 }
 
 /// Does the work of the compaction thread, until none is left.
@@ -48,13 +57,25 @@ pub(super) fn settle(engine: &DiskEngine) -> Result<()> {
 pub(super) fn compact_all(engine: &DiskEngine) -> Result<()> {
     let shared = &engine.shared;
     let _alone = shared.merging.lock();
-    shared.tables.view().iter().for_each(|table| table.garbage.store(table.bytes(), Ordering::Release));
+    shared
+        .tables
+        .view()
+        .iter()
+        .for_each(|table| table.garbage.store(table.bytes(), Ordering::Release));
     loop {
         let view = shared.tables.view();
-        let Some(step) = super::compaction::Compaction::of_garbage(&view) else { return Ok(()) };
+        let Some(step) = super::compaction::Compaction::of_garbage(&view) else {
+            return Ok(());
+        };
         // The compaction thread would otherwise meet the same damage.
-        let forget = |_: &_| view.iter().for_each(|table| table.garbage.store(0, Ordering::Release));
-        shared.tables.compact(&view, &step, &mut || true).inspect_err(forget)?;
+        let forget = |_: &_| {
+            view.iter()
+                .for_each(|table| table.garbage.store(0, Ordering::Release))
+        };
+        shared
+            .tables
+            .compact(&view, &step, &mut || true)
+            .inspect_err(forget)?;
     }
 }
 
@@ -72,7 +93,10 @@ fn killed(numbers: std::ops::Range<u32>) -> (TempDir, PathBuf) {
 }
 
 pub(super) fn files(folder: &Path) -> Vec<PathBuf> {
-    let mut files: Vec<_> = fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()).collect();
+    let mut files: Vec<_> = fs::read_dir(folder)
+        .unwrap()
+        .map(|entry| entry.unwrap().path())
+        .collect();
     files.sort();
     files
 }
@@ -83,7 +107,10 @@ fn a_second_open_is_refused_with_the_holders_pid() {
     let engine = open(directory.path()).unwrap();
     let refused = open(directory.path()).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Locked);
-    assert!(matches!(refused.detail(), Detail::Locked { pid } if *pid == std::process::id()), "{refused}");
+    assert!(
+        matches!(refused.detail(), Detail::Locked { pid } if *pid == std::process::id()),
+        "{refused}"
+    );
     engine.close().unwrap();
     let again = open(directory.path()).unwrap();
     drop(engine);
@@ -103,7 +130,11 @@ fn foreign_and_unusable_paths_are_refused_clearly() {
     let refused = open(directory.path()).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument);
     assert!(refused.message().contains("thesis.txt"), "{refused}");
-    assert_eq!(files(directory.path()).len(), 1, "the foreign directory must not change");
+    assert_eq!(
+        files(directory.path()).len(),
+        1,
+        "the foreign directory must not change"
+    );
 
     let file = directory.path().join("thesis.txt");
     assert_eq!(open(&file).unwrap_err().kind(), ErrorKind::InvalidArgument);
@@ -124,10 +155,17 @@ fn nothing_is_readable_to_others() {
     let (_directory, path) = killed(0..1);
     assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o077, 0);
     for name in ["LOCK", "FORMAT", "STATE", "log", "tables", "own"] {
-        assert_eq!(fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o077, 0, "{name}");
+        assert_eq!(
+            fs::metadata(path.join(name)).unwrap().permissions().mode() & 0o077,
+            0,
+            "{name}"
+        );
     }
     for file in files(&path.join("log")) {
-        assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o777, 0o600);
+        assert_eq!(
+            fs::metadata(file).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
     }
 }
 
@@ -170,7 +208,11 @@ fn a_tail_that_is_cut_anywhere_loses_only_what_was_cut() {
         let kept = u32::try_from(length.saturating_sub(32) / frame).unwrap();
         for number in 0..4 {
             let expected = (number < kept).then(|| value(number));
-            assert_eq!(engine.get(&key(number)).unwrap(), expected, "cut at {length}");
+            assert_eq!(
+                engine.get(&key(number)).unwrap(),
+                expected,
+                "cut at {length}"
+            );
         }
         assert_eq!(put(&engine, 9).unwrap(), Lsn(u64::from(kept) + 1));
     }
@@ -193,7 +235,12 @@ fn possible_losses_are_reported_until_a_run_accepts_them() {
     drop(engine);
     let engine = elsewhere();
     assert!(engine.opening().may_have_forgotten());
-    assert_eq!((0..6).filter_map(|number| engine.get(&key(number)).unwrap()).count(), 6);
+    assert_eq!(
+        (0..6)
+            .filter_map(|number| engine.get(&key(number)).unwrap())
+            .count(),
+        6
+    );
     engine.accept_opening().unwrap();
     engine.close().unwrap();
     assert!(engine.accept_opening().is_err());
@@ -210,7 +257,10 @@ fn a_full_disk_refuses_writes_serves_reads_and_recovers() {
     put(&engine, 0).unwrap();
     faults.planted().full.store(true, Ordering::Release);
     for number in 1..5 {
-        assert_eq!(put(&engine, number).unwrap_err().kind(), ErrorKind::StorageFull);
+        assert_eq!(
+            put(&engine, number).unwrap_err().kind(),
+            ErrorKind::StorageFull
+        );
         assert_eq!(engine.get(&key(number)).unwrap(), None);
     }
     assert_eq!(engine.get(&key(0)).unwrap(), Some(value(0)));
@@ -278,18 +328,30 @@ fn a_failed_fsync_ends_acknowledgements_and_the_trust_in_this_boot() {
     assert_eq!(engine.get(&key(0)).unwrap(), Some(value(0)));
     assert!(engine.close().is_err());
     drop(engine);
-    assert!(open(directory.path()).unwrap().opening().may_have_forgotten());
+    assert!(
+        open(directory.path())
+            .unwrap()
+            .opening()
+            .may_have_forgotten()
+    );
 }
 
 #[test]
 fn bad_batches_are_refused_whole() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(directory.path()).unwrap();
-    for bad in [Bytes::new(), Bytes::from(vec![1; 70_000]), Bytes::from_static(b"\xffd")] {
+    for bad in [
+        Bytes::new(),
+        Bytes::from(vec![1; 70_000]),
+        Bytes::from_static(b"\xffd"),
+    ] {
         let mut batch = Batch::new();
         batch.put(key(0), value(0));
         batch.put(bad, value(1));
-        assert_eq!(engine.apply(batch).unwrap_err().kind(), ErrorKind::InvalidArgument);
+        assert_eq!(
+            engine.apply(batch).unwrap_err().kind(),
+            ErrorKind::InvalidArgument
+        );
     }
     assert_eq!(engine.get(&key(0)).unwrap(), None);
     put(&engine, 0).unwrap();
@@ -307,10 +369,16 @@ fn a_dropped_range_stays_gone_and_its_space_comes_back() {
     engine.drop_range(&key(0), &key(4_000)).unwrap();
     let check = |engine: &DiskEngine| {
         assert_eq!(engine.get(&key(7)).unwrap(), None);
-        assert_eq!(engine.scan(&[1], &[2], 10, usize::MAX).unwrap().items, [(key(5_000), value(5_000))]);
+        assert_eq!(
+            engine.scan(&[1], &[2], 10, usize::MAX).unwrap().items,
+            [(key(5_000), value(5_000))]
+        );
     };
     check(&engine);
-    assert_eq!(put(&engine, 7).unwrap_err().kind(), ErrorKind::InvalidArgument);
+    assert_eq!(
+        put(&engine, 7).unwrap_err().kind(),
+        ErrorKind::InvalidArgument
+    );
     engine.shared.stop();
     drop(not_cleared);
     drop(engine);
@@ -349,12 +417,23 @@ fn the_space_of_many_small_ranges_comes_back_when_it_is_wanted() {
         }
         engine.shared.rest(std::time::Duration::from_millis(100));
     }
-    assert!(engine.stats().table_bytes < before / 4, "{before} bytes, now {:?}", engine.stats());
+    assert!(
+        engine.stats().table_bytes < before / 4,
+        "{before} bytes, now {:?}",
+        engine.stats()
+    );
     assert_eq!(engine.get(&key(195)).unwrap(), Some(value(195)));
     assert_eq!(engine.get(&key(189)).unwrap(), None);
     drop(engine);
     let engine = open(&path).unwrap();
-    assert_eq!(engine.scan(&[1], &[2], 1_000, usize::MAX).unwrap().items.len(), 300);
+    assert_eq!(
+        engine
+            .scan(&[1], &[2], 1_000, usize::MAX)
+            .unwrap()
+            .items
+            .len(),
+        300
+    );
 }
 
 #[test]
@@ -383,7 +462,10 @@ fn a_checkpoint_has_no_table_that_is_being_written() {
     fs::write(&begun, "half a ta").unwrap();
     let copy = directory.path().join("copy");
     engine.checkpoint(&copy, &|_, _| true).unwrap();
-    assert!(!copy.join("tables/tables/999999").exists() && !files(&copy.join("tables/tables")).is_empty());
+    assert!(
+        !copy.join("tables/tables/999999").exists()
+            && !files(&copy.join("tables/tables")).is_empty()
+    );
     fs::write(&begun, "half a table, and the rest").unwrap();
     let copied = open(&copy).unwrap();
     assert_eq!(copied.get(&key(49)).unwrap(), Some(value(49)));
@@ -399,7 +481,10 @@ fn an_engine_says_when_writers_would_wait_for_its_flushes() {
     for number in 0..3 {
         assert!(!engine.is_behind());
         put(&engine, number).unwrap();
-        engine.shared.seal_now(&mut engine.shared.stack.write()).unwrap();
+        engine
+            .shared
+            .seal_now(&mut engine.shared.stack.write())
+            .unwrap();
     }
     assert!(engine.is_behind());
     drop(flushing);
@@ -413,7 +498,14 @@ fn a_scan_is_complete_while_another_range_is_dropped() {
     let directory = tempfile::tempdir().unwrap();
     let engine = open(&directory.path().join("data")).unwrap();
     let key = |range: u8, round: u32, number: u32| {
-        Bytes::from([&[crate::key::DATA, range][..], &round.to_be_bytes(), &number.to_be_bytes()].concat())
+        Bytes::from(
+            [
+                &[crate::key::DATA, range][..],
+                &round.to_be_bytes(),
+                &number.to_be_bytes(),
+            ]
+            .concat(),
+        )
     };
     let fill = |range, round, count| {
         let mut batch = Batch::new();
@@ -429,11 +521,15 @@ fn a_scan_is_complete_while_another_range_is_dropped() {
         std::thread::scope(|scope| {
             scope.spawn(|| {
                 start.wait();
-                engine.drop_range(&key(1, round, 0), &key(1, round + 1, 0)).unwrap();
+                engine
+                    .drop_range(&key(1, round, 0), &key(1, round + 1, 0))
+                    .unwrap();
             });
             start.wait();
             for _ in 0..3 {
-                let page = engine.scan(&key(1, 0, 0), &key(10, 0, 0), 100_000, usize::MAX).unwrap();
+                let page = engine
+                    .scan(&key(1, 0, 0), &key(10, 0, 0), 100_000, usize::MAX)
+                    .unwrap();
                 let untouched = page.items.iter().filter(|(key, _)| key[1] == 9).count();
                 assert_eq!(untouched, 1_000, "in round {round}");
             }
@@ -449,22 +545,42 @@ fn only_the_owner_can_read_a_data_directory_that_was_there_before() {
     fs::create_dir(&path).unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
     drop(open(&path).unwrap());
-    assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o700);
+    assert_eq!(
+        fs::metadata(&path).unwrap().permissions().mode() & 0o777,
+        0o700
+    );
 }
 
 #[test]
 fn an_erased_engine_is_empty_and_keeps_its_lock_and_an_interrupted_erasure_is_completed() {
     let folder = TempDir::new().unwrap();
     let engine = open(folder.path()).unwrap();
-    put(&engine, 1).and_then(|_| engine.flush()).and_then(|()| put(&engine, 2)).unwrap();
+    put(&engine, 1)
+        .and_then(|_| engine.flush())
+        .and_then(|()| put(&engine, 2))
+        .unwrap();
     let empty = engine.erase().unwrap();
     drop(engine);
     assert_eq!(open(folder.path()).unwrap_err().kind(), ErrorKind::Locked);
-    assert!(empty.opening().clean && empty.scan(&key(0), &key(9), 9, 1 << 20).unwrap().items.is_empty());
+    assert!(
+        empty.opening().clean
+            && empty
+                .scan(&key(0), &key(9), 9, 1 << 20)
+                .unwrap()
+                .items
+                .is_empty()
+    );
     let mut batch = Batch::new();
     batch.put(key(3), value(3));
-    empty.apply(batch).and_then(|_| empty.flush()).and_then(|()| empty.close()).unwrap();
-    assert_eq!(open(folder.path()).unwrap().get(&key(3)).unwrap(), Some(value(3)));
+    empty
+        .apply(batch)
+        .and_then(|_| empty.flush())
+        .and_then(|()| empty.close())
+        .unwrap();
+    assert_eq!(
+        open(folder.path()).unwrap().get(&key(3)).unwrap(),
+        Some(value(3))
+    );
 
     fs::write(folder.path().join("ERASING"), "").unwrap();
     fs::remove_dir_all(folder.path().join("log")).unwrap();

@@ -35,7 +35,14 @@ impl Worker<'_> {
 
     /// A key of a generation. Key 0 is the lower bound of its range.
     fn key(&self, generation: u32, key: u64) -> Bytes {
-        Bytes::from([&[DATA, self.number][..], &generation.to_be_bytes(), &key.to_be_bytes()].concat())
+        Bytes::from(
+            [
+                &[DATA, self.number][..],
+                &generation.to_be_bytes(),
+                &key.to_be_bytes(),
+            ]
+            .concat(),
+        )
     }
 
     fn change(&mut self) {
@@ -72,8 +79,16 @@ impl Worker<'_> {
     fn check(&self) {
         let from = self.key(0, 0);
         let to = self.key(u32::MAX, 0);
-        let page = self.engine.scan(&from, &to, usize::MAX, usize::MAX).unwrap();
-        assert_eq!(page.items, Vec::from_iter(self.model.clone()), "worker {}", self.number);
+        let page = self
+            .engine
+            .scan(&from, &to, usize::MAX, usize::MAX)
+            .unwrap();
+        assert_eq!(
+            page.items,
+            Vec::from_iter(self.model.clone()),
+            "worker {}",
+            self.number
+        );
     }
 
     fn work(&mut self, steps: u64) {
@@ -84,12 +99,17 @@ impl Worker<'_> {
                 70..95 => {
                     let drawn = self.draw(KEYS);
                     let key = self.key(self.generation, drawn);
-                    assert_eq!(self.engine.get(&key).unwrap().as_ref(), self.model.get(&key));
+                    assert_eq!(
+                        self.engine.get(&key).unwrap().as_ref(),
+                        self.model.get(&key)
+                    );
                 }
                 95..99 => self.check(),
                 _ => {
                     let next = self.generation + 1;
-                    self.engine.drop_range(&self.key(self.generation, 0), &self.key(next, 0)).unwrap();
+                    self.engine
+                        .drop_range(&self.key(self.generation, 0), &self.key(next, 0))
+                        .unwrap();
                     self.generation = next;
                     self.model.clear();
                 }
@@ -101,10 +121,17 @@ impl Worker<'_> {
 
 #[test]
 fn threads_see_their_own_changes_during_flushes_and_merges() {
-    let steps = std::env::var("RINGKEEP_STEPS").ok().and_then(|steps| steps.parse().ok()).unwrap_or(20_000);
+    let steps = std::env::var("RINGKEEP_STEPS")
+        .ok()
+        .and_then(|steps| steps.parse().ok())
+        .unwrap_or(20_000);
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("data");
-    let small = || DiskSettings { memtable_bytes: 256 << 10, table_bytes: 4 << 10, ..settings() };
+    let small = || DiskSettings {
+        memtable_bytes: 256 << 10,
+        table_bytes: 4 << 10,
+        ..settings()
+    };
     let engine = DiskEngine::open(&path, small()).unwrap();
     // Written once and never changed, so every checkpoint must contain them.
     let kept = |number: u32| Bytes::from([&[DATA, WORKERS][..], &number.to_be_bytes()].concat());
@@ -143,13 +170,18 @@ fn threads_see_their_own_changes_during_flushes_and_merges() {
                 let path = directory.path().join(format!("copy-{copy}"));
                 engine.checkpoint(&path, &|_, _| true).unwrap();
                 let copied = DiskEngine::open(&path, small()).unwrap();
-                let page = copied.scan(&kept(0), &kept(u32::MAX), usize::MAX, usize::MAX).unwrap();
+                let page = copied
+                    .scan(&kept(0), &kept(u32::MAX), usize::MAX, usize::MAX)
+                    .unwrap();
                 assert_eq!(page.items.len(), 1_000);
                 drop(copied);
                 std::fs::remove_dir_all(&path).unwrap();
             }
         });
-        let models: Vec<_> = workers.into_iter().map(std::thread::ScopedJoinHandle::join).collect();
+        let models: Vec<_> = workers
+            .into_iter()
+            .map(std::thread::ScopedJoinHandle::join)
+            .collect();
         ended.store(true, Ordering::Release);
         models
     });
@@ -157,7 +189,13 @@ fn threads_see_their_own_changes_during_flushes_and_merges() {
     drop(engine);
     let engine = DiskEngine::open(&path, small()).unwrap();
     for (number, model) in (0..).zip(models) {
-        let page = engine.scan(&[DATA, number], &[DATA, number + 1], usize::MAX, usize::MAX).unwrap();
-        assert_eq!(page.items, Vec::from_iter(model.unwrap()), "worker {number}");
+        let page = engine
+            .scan(&[DATA, number], &[DATA, number + 1], usize::MAX, usize::MAX)
+            .unwrap();
+        assert_eq!(
+            page.items,
+            Vec::from_iter(model.unwrap()),
+            "worker {number}"
+        );
     }
 }

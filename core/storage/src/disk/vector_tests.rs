@@ -10,19 +10,27 @@ use crate::key::{Bounds, data_key, meta_key, split_data_key};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 
 fn vectors(name: &str) -> Vec<Value> {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/vectors/storage.json");
+    let path = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../../tests/vectors/storage.json"
+    );
     let document: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
     document[name].as_array().unwrap().clone()
 }
 
 fn bytes(value: &Value) -> Bytes {
     let digits = value.as_str().unwrap();
-    (0..digits.len()).step_by(2).map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap()).collect()
+    (0..digits.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&digits[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 /// Parses a number; 64-bit numbers are stored as text.
 fn number(value: &Value) -> u64 {
-    value.as_u64().unwrap_or_else(|| value.as_str().unwrap().parse().unwrap())
+    value
+        .as_u64()
+        .unwrap_or_else(|| value.as_str().unwrap().parse().unwrap())
 }
 
 #[test]
@@ -51,7 +59,14 @@ fn log_bytes_are_as_pinned() {
         let frame = framing.read(&pinned).unwrap();
         assert_eq!(frame.lsn, lsn);
         // The frame stores a 32-bit distance to the last synced batch. Longer distances are not recorded.
-        assert_eq!(frame.synced, if lsn.0 - synced.0 < u32::MAX.into() { synced } else { Lsn(0) });
+        assert_eq!(
+            frame.synced,
+            if lsn.0 - synced.0 < u32::MAX.into() {
+                synced
+            } else {
+                Lsn(0)
+            }
+        );
         let read: Vec<_> = Operations::new(frame.payload).map(Option::unwrap).collect();
         let expected: Vec<_> = batch
             .operations()
@@ -78,10 +93,16 @@ fn keys_are_as_pinned() {
         );
     }
     for vector in vectors("meta") {
-        assert_eq!(meta_key(vector["name"].as_str().unwrap()), bytes(&vector["bytes"]));
+        assert_eq!(
+            meta_key(vector["name"].as_str().unwrap()),
+            bytes(&vector["bytes"])
+        );
     }
     for vector in vectors("dropped") {
-        let bounds = Bounds { from: bytes(&vector["from"]), to: bytes(&vector["to"]) };
+        let bounds = Bounds {
+            from: bytes(&vector["from"]),
+            to: bytes(&vector["to"]),
+        };
         assert_eq!(Dropped::key(&bounds), bytes(&vector["bytes"]));
         assert_eq!(Dropped::of_key(&bytes(&vector["bytes"])), Some(bounds));
     }

@@ -21,7 +21,11 @@ pub(super) const LEVELS: usize = 6;
 pub(super) type Run = Arc<[Arc<Sstable>]>;
 
 /// The tables of a run that overlap the keys from `first` to `last`, both included.
-pub(super) fn overlapping<'a>(run: &'a [Arc<Sstable>], first: &[u8], last: &[u8]) -> &'a [Arc<Sstable>] {
+pub(super) fn overlapping<'a>(
+    run: &'a [Arc<Sstable>],
+    first: &[u8],
+    last: &[u8],
+) -> &'a [Arc<Sstable>] {
     let (_before, rest) = run.split_at(run.partition_point(|table| table.last() < first));
     let (overlap, _after) = rest.split_at(rest.partition_point(|table| table.first() <= last));
     overlap
@@ -29,7 +33,8 @@ pub(super) fn overlapping<'a>(run: &'a [Arc<Sstable>], first: &[u8], last: &[u8]
 
 /// The table of a run that may contain a key.
 pub(super) fn table_for<'a>(run: &'a [Arc<Sstable>], key: &[u8]) -> Option<&'a Arc<Sstable>> {
-    run.get(run.partition_point(|table| table.last() < key)).filter(|table| table.first() <= key)
+    run.get(run.partition_point(|table| table.last() < key))
+        .filter(|table| table.first() <= key)
 }
 
 /// The size of tables in bytes.
@@ -54,7 +59,9 @@ pub(super) struct View {
 
 impl std::fmt::Debug for View {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("View").field("tables", &self.tables).finish_non_exhaustive()
+        f.debug_struct("View")
+            .field("tables", &self.tables)
+            .finish_non_exhaustive()
     }
 }
 
@@ -64,10 +71,21 @@ impl View {
         flushes.retain(|run| !run.is_empty());
         let runs = flushes.len();
         all.append(&mut flushes);
-        debug_assert!(all.iter().all(|run| run.is_sorted_by(|table, next| table.last() < next.first())));
+        debug_assert!(
+            all.iter()
+                .all(|run| run.is_sorted_by(|table, next| table.last() < next.first()))
+        );
         let tables = all.iter().map(|run| run.len()).sum();
         let bytes = all.iter().map(|run| bytes_of(run)).sum();
-        Self { all, number, flushed, tables, runs, bytes, seeks: Seeks::default() }
+        Self {
+            all,
+            number,
+            flushed,
+            tables,
+            runs,
+            bytes,
+            seeks: Seeks::default(),
+        }
     }
 
     /// The tables of the run with this index in `all`.
@@ -99,9 +117,18 @@ impl View {
         let level_0: Vec<_> = flushes.iter().rev().map(listed).collect();
         let mut levels = vec![level_0];
         for run in lower_levels.iter().rev() {
-            levels.push(if run.is_empty() { Vec::new() } else { vec![listed(run)] });
+            levels.push(if run.is_empty() {
+                Vec::new()
+            } else {
+                vec![listed(run)]
+            });
         }
-        List { number: self.number, flushed: self.flushed, next_table, levels }
+        List {
+            number: self.number,
+            flushed: self.flushed,
+            next_table,
+            levels,
+        }
     }
 
     /// Returns the value of a key.
@@ -123,15 +150,28 @@ impl View {
         let share = |table: &Arc<Sstable>| {
             let first = table.first();
             let last = table.last();
-            let common = first.iter().zip(last).take_while(|(one, other)| one == other).count();
+            let common = first
+                .iter()
+                .zip(last)
+                .take_while(|(one, other)| one == other)
+                .count();
             let number = |key: &[u8]| {
-                let digits = key.clamp(first, last).iter().skip(common).chain(&[0; 8]).take(8);
+                let digits = key
+                    .clamp(first, last)
+                    .iter()
+                    .skip(common)
+                    .chain(&[0; 8])
+                    .take(8);
                 digits.fold(0, |number, digit| number << 8 | u128::from(*digit))
             };
             let bytes = u128::from(table.bytes()) * number(to).saturating_sub(number(from));
             u64::try_from(bytes / (number(last) - number(first)).max(1)).unwrap_or(u64::MAX)
         };
-        self.all.iter().flat_map(|run| overlapping(run, from, to.max(from))).map(share).sum()
+        self.all
+            .iter()
+            .flat_map(|run| overlapping(run, from, to.max(from)))
+            .map(share)
+            .sum()
     }
 
     /// Merged entries with `from <= key < to`, in key order. Tombstones are included as `None`.
@@ -142,7 +182,14 @@ impl View {
 
 /// The runs without the tables that have these numbers.
 pub(super) fn without(runs: &[Run], ids: &[u64]) -> Vec<Run> {
-    runs.iter().map(|run| run.iter().filter(|table| !ids.contains(&table.id())).cloned().collect()).collect()
+    runs.iter()
+        .map(|run| {
+            run.iter()
+                .filter(|table| !ids.contains(&table.id()))
+                .cloned()
+                .collect()
+        })
+        .collect()
 }
 
 /// Merges the entries of runs, oldest first, with `from <= key < to`.

@@ -40,8 +40,14 @@ pub(super) struct Writer {
 
 impl Writer {
     pub(super) fn new(taken_ms: u64) -> Result<Self> {
-        let mut writer = Self { pending: Vec::new(), hash: Box::default() };
-        writer.mark(&Mark::RingkeepBackup { format: FORMAT, taken_ms })?;
+        let mut writer = Self {
+            pending: Vec::new(),
+            hash: Box::default(),
+        };
+        writer.mark(&Mark::RingkeepBackup {
+            format: FORMAT,
+            taken_ms,
+        })?;
         Ok(writer)
     }
 
@@ -50,7 +56,10 @@ impl Writer {
     }
 
     pub(super) fn key(&mut self, key: &[u8], values: &[Value]) -> Result<()> {
-        ringkeep_base::buffer::reserve(&mut self.pending, values.iter().map(|value| value.bytes.len()).sum());
+        ringkeep_base::buffer::reserve(
+            &mut self.pending,
+            values.iter().map(|value| value.bytes.len()).sum(),
+        );
         write_line(&mut self.pending, key, values).map_err(|error| Error::io("the backup", error))
     }
 
@@ -62,7 +71,9 @@ impl Writer {
     pub(super) fn end(&mut self) -> Result<()> {
         let mut hash = self.hash.clone();
         hash.update(&self.pending);
-        self.mark(&Mark::End { xxh3: format!("{:016x}", hash.digest()) })
+        self.mark(&Mark::End {
+            xxh3: format!("{:016x}", hash.digest()),
+        })
     }
 
     pub(super) fn pending_bytes(&self) -> usize {
@@ -76,7 +87,8 @@ impl Writer {
     }
 
     fn mark(&mut self, mark: &Mark) -> Result<()> {
-        serde_json::to_writer(&mut self.pending, mark).map_err(|error| Error::invalid(error.to_string()))?;
+        serde_json::to_writer(&mut self.pending, mark)
+            .map_err(|error| Error::invalid(error.to_string()))?;
         self.pending.push(b'\n');
         Ok(())
     }
@@ -95,7 +107,10 @@ pub(super) struct Contents {
 
 impl Contents {
     pub(super) fn is_discarded(&self, line: u64) -> bool {
-        self.discarded.range(..=line).next_back().is_some_and(|(_, end)| line < *end)
+        self.discarded
+            .range(..=line)
+            .next_back()
+            .is_some_and(|(_, end)| line < *end)
     }
 }
 
@@ -114,7 +129,14 @@ pub(super) struct Reader<R> {
 
 impl<R: BufRead> Reader<R> {
     pub(super) fn new(input: R) -> Self {
-        Self { input, hash: Box::default(), marked: 0, line: 0, bytes: 0, contents: Contents::default() }
+        Self {
+            input,
+            hash: Box::default(),
+            marked: 0,
+            line: 0,
+            bytes: 0,
+            contents: Contents::default(),
+        }
     }
 
     /// Returns the next key with its values, or `None` after the last line.
@@ -139,7 +161,8 @@ impl<R: BufRead> Reader<R> {
                     _ => Err(self.damaged("the key does not fit its bucket")),
                 };
             } else {
-                let mark = serde_json::from_slice(&line).map_err(|_| self.damaged("it cannot be parsed"))?;
+                let mark = serde_json::from_slice(&line)
+                    .map_err(|_| self.damaged("it cannot be parsed"))?;
                 self.note(mark, before)?;
             }
             self.marked = self.line;
@@ -149,7 +172,9 @@ impl<R: BufRead> Reader<R> {
 
     fn read_line(&mut self) -> Result<Vec<u8>> {
         let mut line = Vec::new();
-        let read = (&mut self.input).take(LINE_BYTES_MAX).read_until(b'\n', &mut line);
+        let read = (&mut self.input)
+            .take(LINE_BYTES_MAX)
+            .read_until(b'\n', &mut line);
         self.bytes += read.map_err(|error| Error::io("the backup", error))? as u64;
         self.line += 1;
         Ok(line)
@@ -157,9 +182,13 @@ impl<R: BufRead> Reader<R> {
 
     fn begin(&mut self, line: &[u8]) -> Result<()> {
         match serde_json::from_slice(line) {
-            Ok(Mark::RingkeepBackup { format: FORMAT, taken_ms }) => self.contents.taken_ms = taken_ms,
+            Ok(Mark::RingkeepBackup {
+                format: FORMAT,
+                taken_ms,
+            }) => self.contents.taken_ms = taken_ms,
             Ok(Mark::RingkeepBackup { format, .. }) => {
-                let text = format!("the backup has the format {format}, not {FORMAT}: upgrade Ringkeep");
+                let text =
+                    format!("the backup has the format {format}, not {FORMAT}: upgrade Ringkeep");
                 return Err(Error::new(ErrorKind::VersionMismatch, text));
             }
             Err(error) if error.is_eof() => return Err(self.truncated()),
@@ -179,16 +208,22 @@ impl<R: BufRead> Reader<R> {
         }
         match mark {
             Mark::Bucket(settings) => {
-                settings.validate().map_err(|error| self.damaged(error.message()))?;
+                settings
+                    .validate()
+                    .map_err(|error| self.damaged(error.message()))?;
                 self.contents.buckets.push(settings);
             }
             Mark::Discard(keys) if keys < self.line - self.marked => {
                 self.contents.discarded.insert(self.line - keys, self.line);
             }
             Mark::End { xxh3 } if xxh3 != format!("{checksum:016x}") => {
-                return Err(Error::corrupt("the backup is damaged: its checksum differs. Use another one"));
+                return Err(Error::corrupt(
+                    "the backup is damaged: its checksum differs. Use another one",
+                ));
             }
-            Mark::End { .. } if self.read_line()?.is_empty() => self.contents.checksum = Some(checksum),
+            Mark::End { .. } if self.read_line()?.is_empty() => {
+                self.contents.checksum = Some(checksum)
+            }
             _ => return Err(self.damaged("it is out of place")),
         }
         Ok(())
@@ -196,11 +231,17 @@ impl<R: BufRead> Reader<R> {
 
     fn damaged(&self, why: &str) -> Error {
         let why: String = why.chars().take(200).collect();
-        Error::corrupt(format!("the backup is damaged in line {}: {why}. Use another one", self.line))
+        Error::corrupt(format!(
+            "the backup is damaged in line {}: {why}. Use another one",
+            self.line
+        ))
     }
 
     fn truncated(&self) -> Error {
-        Error::corrupt(format!("the backup is truncated after {} bytes. Use another one", self.bytes))
+        Error::corrupt(format!(
+            "the backup is truncated after {} bytes. Use another one",
+            self.bytes
+        ))
     }
 }
 
@@ -210,16 +251,27 @@ mod fuzz {
     use ringkeep_ring::Replicas;
 
     fn sample() -> Vec<u8> {
-        let value = |bytes: &'static [u8], expires| Value { bytes: Bytes::from_static(bytes), expires };
+        let value = |bytes: &'static [u8], expires| Value {
+            bytes: Bytes::from_static(bytes),
+            expires,
+        };
         let mut writer = Writer::new(1_700_000_000_000).unwrap();
-        writer.bucket(&BucketSettings::named("default", Replicas::Count(3))).unwrap();
+        writer
+            .bucket(&BucketSettings::named("default", Replicas::Count(3)))
+            .unwrap();
         writer.key(b"a", &[value(b"1", None)]).unwrap();
         writer.key(b"b", &[value(b"old", None)]).unwrap();
         let first = writer.take();
         writer.discard(1).unwrap();
-        writer.key(b"c", &[value(b"new", Some(1_800_000_000_000))]).unwrap();
-        writer.bucket(&BucketSettings::eventual("carts", Replicas::Count(2))).unwrap();
-        writer.key(b"\xff", &[value(b"\xfb\xff", None), value(b"", None)]).unwrap();
+        writer
+            .key(b"c", &[value(b"new", Some(1_800_000_000_000))])
+            .unwrap();
+        writer
+            .bucket(&BucketSettings::eventual("carts", Replicas::Count(2)))
+            .unwrap();
+        writer
+            .key(b"\xff", &[value(b"\xfb\xff", None), value(b"", None)])
+            .unwrap();
         writer.end().unwrap();
         [first, writer.take()].concat()
     }
@@ -264,8 +316,14 @@ mod fuzz {
         let file = sample();
         let lines: Vec<&[u8]> = file.split_inclusive(|byte| *byte == b'\n').collect();
         for at in 0..lines.len() {
-            assert!(keys(&[&lines[..at], &lines[at + 1..]].concat().concat()).is_err(), "without {at}");
-            assert!(keys(&[&lines[..=at], &lines[at..]].concat().concat()).is_err(), "twice {at}");
+            assert!(
+                keys(&[&lines[..at], &lines[at + 1..]].concat().concat()).is_err(),
+                "without {at}"
+            );
+            assert!(
+                keys(&[&lines[..=at], &lines[at..]].concat().concat()).is_err(),
+                "twice {at}"
+            );
         }
     }
 }

@@ -20,11 +20,18 @@ pub(super) struct Merge {
 
 impl Merge {
     /// Merges the next records of the file, in which inner records follow the other keys of their shard.
-    pub(super) async fn load(&mut self, store: &Store, bucket: &Bucket, calls: Vec<Call>) -> Result<()> {
-        let (inner, keys): (Vec<_>, Vec<_>) = calls.into_iter().partition(|call| is_inner_key(call.key()));
+    pub(super) async fn load(
+        &mut self,
+        store: &Store,
+        bucket: &Bucket,
+        calls: Vec<Call>,
+    ) -> Result<()> {
+        let (inner, keys): (Vec<_>, Vec<_>) =
+            calls.into_iter().partition(|call| is_inner_key(call.key()));
         for (call, reply) in keys.iter().zip(run_all(store, bucket, &keys).await?) {
             if let (Some(pages), Reply::Integer(1)) = (Pages::of(call.argument(1)), reply) {
-                self.collections.insert((bucket.name().to_owned(), pages.anchor(0)?));
+                self.collections
+                    .insert((bucket.name().to_owned(), pages.anchor(0)?));
             }
         }
         let mut first = Vec::new();
@@ -33,11 +40,18 @@ impl Merge {
             let key = call.key();
             if Inner::Page.has(key) || Inner::Anchor.has(key) {
                 let (pages, _) = Pages::of_record(key)?;
-                if !self.collections.contains(&(bucket.name().to_owned(), pages.anchor(0)?)) {
+                if !self
+                    .collections
+                    .contains(&(bucket.name().to_owned(), pages.anchor(0)?))
+                {
                     continue;
                 }
             }
-            if Inner::Page.has(key) || Inner::Dead.has(key) { first.push(call) } else { last.push(call) }
+            if Inner::Page.has(key) || Inner::Dead.has(key) {
+                first.push(call)
+            } else {
+                last.push(call)
+            }
         }
         run_all(store, bucket, &first).await?;
         run_all(store, bucket, &last).await.map(drop)

@@ -68,14 +68,18 @@ impl Store {
         let path = path.to_owned();
         Box::pin(async move {
             if path.as_os_str().is_empty() {
-                return Err(Error::invalid("the path is empty: give the path of the backup").during(kind));
+                return Err(
+                    Error::invalid("the path is empty: give the path of the backup").during(kind),
+                );
             }
             check_path("the backup file", &path).map_err(|error| error.during(kind))?;
             // A closed store would never run the job.
             if store.env().stopped() {
                 return Err(closed().during(kind));
             }
-            Ok(Job::spawn(&store, kind, |progress| work(store.clone(), path, progress)))
+            Ok(Job::spawn(&store, kind, |progress| {
+                work(store.clone(), path, progress)
+            }))
         })
     }
 }
@@ -88,7 +92,12 @@ struct Retries<'a> {
 
 impl<'a> Retries<'a> {
     fn new(store: &'a Store) -> Self {
-        Self { store, deadline: store.env().deadline(store.0.timeout().saturating_mul(TIMEOUTS_MAX)) }
+        Self {
+            store,
+            deadline: store
+                .env()
+                .deadline(store.0.timeout().saturating_mul(TIMEOUTS_MAX)),
+        }
     }
 
     /// Waits for the next attempt, or returns the error.
@@ -102,7 +111,10 @@ impl<'a> Retries<'a> {
 }
 
 /// Repeats a request while the cluster cannot serve it.
-async fn retry<T, F: Future<Output = Result<T>>>(store: &Store, request: impl Fn() -> F) -> Result<T> {
+async fn retry<T, F: Future<Output = Result<T>>>(
+    store: &Store,
+    request: impl Fn() -> F,
+) -> Result<T> {
     let retries = Retries::new(store);
     loop {
         match request().await {
@@ -122,7 +134,14 @@ async fn topology_and_time(store: &Store) -> Result<(Arc<Topology>, u64)> {
     retry(store, || async {
         store.driver().refresh(deadline(store)).await?;
         let topology = store.topology().ok_or_else(no_cluster)?;
-        Ok((topology, store.driver().events(EventsRequest::default()).await?.time_ms))
+        Ok((
+            topology,
+            store
+                .driver()
+                .events(EventsRequest::default())
+                .await?
+                .time_ms,
+        ))
     })
     .await
 }

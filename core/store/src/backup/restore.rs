@@ -46,7 +46,8 @@ pub(super) async fn restore(
 ) -> Result<()> {
     let limits = store.default_bucket();
     let reported = progress.clone();
-    let (file, contents, bytes) = aside(&store, move || check_file(&path, &limits, &reported)).await?;
+    let (file, contents, bytes) =
+        aside(&store, move || check_file(&path, &limits, &reported)).await?;
     let (topology, now_ms) = topology_and_time(&store).await?;
     check_buckets(&contents.buckets, &topology)?;
     // An interrupted restore may be repeated: loading a key twice does no harm.
@@ -55,7 +56,10 @@ pub(super) async fn restore(
     }
     let checksum = contents.checksum;
     let taken_ms = contents.taken_ms;
-    retry(&store, || store.run(AdminOperation::Restoring { checksum, taken_ms })).await?;
+    retry(&store, || {
+        store.run(AdminOperation::Restoring { checksum, taken_ms })
+    })
+    .await?;
     for bucket in &contents.buckets {
         if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
             retry(&store, || store.run(bucket_operation(bucket, &topology))).await?;
@@ -68,9 +72,13 @@ pub(super) async fn restore(
         let known = Arc::clone(&contents);
         let (rest, items) = aside(&store, move || read_chunk(reader, &known, now_ms)).await?;
         reader = rest;
-        let groups: Vec<_> = items.chunk_by(|one, next| one.bucket == next.bucket).collect();
+        let groups: Vec<_> = items
+            .chunk_by(|one, next| one.bucket == next.bucket)
+            .collect();
         for items in groups {
-            let bucket = items.first().and_then(|item| contents.buckets.get(item.bucket));
+            let bucket = items
+                .first()
+                .and_then(|item| contents.buckets.get(item.bucket));
             load(&store, bucket.ok_or_else(changed)?, items, merge.as_mut()).await?;
         }
         keys += items.len();
@@ -80,7 +88,13 @@ pub(super) async fn restore(
     if reader.contents.checksum != checksum {
         return Err(changed());
     }
-    retry(&store, || store.run(AdminOperation::Restoring { checksum: None, taken_ms })).await
+    retry(&store, || {
+        store.run(AdminOperation::Restoring {
+            checksum: None,
+            taken_ms,
+        })
+    })
+    .await
 }
 
 fn changed() -> Error {
@@ -97,31 +111,53 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
     .map_err(fault)?;
     let metadata = file.metadata().map_err(fault)?;
     if metadata.is_dir() {
-        let text = format!("{} is a directory: restore the backups of nodes with --path", path.display());
+        let text = format!(
+            "{} is a directory: restore the backups of nodes with --path",
+            path.display()
+        );
         return Err(Error::invalid(text));
     }
     let is_seekable = metadata.is_file() && file.stream_position().map_err(fault)? == 0;
-    let copy = if is_seekable { None } else { Some(temporary_file(limits.env().random())?) };
-    let mut reader =
-        Reader::new(BufReader::with_capacity(1 << 16, Tee { input: &file, copy: copy.as_ref() }));
+    let copy = if is_seekable {
+        None
+    } else {
+        Some(temporary_file(limits.env().random())?)
+    };
+    let mut reader = Reader::new(BufReader::with_capacity(
+        1 << 16,
+        Tee {
+            input: &file,
+            copy: copy.as_ref(),
+        },
+    ));
     let mut reported = 0;
     while let Some((key, values)) = reader.next()? {
         // The checksum is not known yet, so this may be damage, too.
-        let at = |error: Error| Error::invalid(format!("line {}: {}", reader.line, error.message()));
+        let at =
+            |error: Error| Error::invalid(format!("line {}: {}", reader.line, error.message()));
         if !is_inner_key(&key) {
             limits.check_key(&key).map_err(at)?;
         }
-        values.iter().try_for_each(|value| limits.check_value(&value.bytes)).map_err(at)?;
+        values
+            .iter()
+            .try_for_each(|value| limits.check_value(&value.bytes))
+            .map_err(at)?;
         if reader.bytes - reported >= CHUNK_BYTES {
             reported = reader.bytes;
-            let done = if is_seekable { share(reported, metadata.len()) } else { 0.0 };
+            let done = if is_seekable {
+                share(reported, metadata.len())
+            } else {
+                0.0
+            };
             progress.set(CHECK_SHARE * done, format!("{reported} bytes are checked"));
             if progress.has_ended() {
                 return Err(closed());
             }
         }
     }
-    let Reader { contents, bytes, .. } = reader;
+    let Reader {
+        contents, bytes, ..
+    } = reader;
     let mut file = copy.unwrap_or(file);
     file.rewind().map_err(fault)?;
     Ok((file, contents, bytes))
@@ -130,7 +166,12 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
 /// Creates a file without a name, which disappears even if this process is killed.
 fn temporary_file(unique: u64) -> Result<File> {
     let path = std::env::temp_dir().join(format!("ringkeep-{unique:016x}"));
-    let file = OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(&path);
+    let file = OpenOptions::new()
+        .read(true)
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(&path);
     file.and_then(|file| fs::remove_file(&path).map(|()| file))
         .map_err(|error| Error::io(path.display(), error))
 }
@@ -145,8 +186,9 @@ impl Read for Tee<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let read = self.input.read(buffer)?;
         if let Some(copy) = &mut self.copy {
-            let fault =
-                |error: io::Error| io::Error::new(error.kind(), format!("its copy in TMPDIR: {error}"));
+            let fault = |error: io::Error| {
+                io::Error::new(error.kind(), format!("its copy in TMPDIR: {error}"))
+            };
             copy.write_all(buffer.split_at(read).0).map_err(fault)?;
         }
         Ok(read)
@@ -190,14 +232,29 @@ pub fn check_buckets<'a>(
 async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
     for bucket in topology.buckets.values() {
         let first = || async {
-            let options =
-                ScanOptions { limit: Some(1), read: majority(bucket.kind), ..ScanOptions::default() };
-            store.bucket(&bucket.name).scan(options).with_collections().next().await
+            let options = ScanOptions {
+                limit: Some(1),
+                read: majority(bucket.kind),
+                ..ScanOptions::default()
+            };
+            store
+                .bucket(&bucket.name)
+                .scan(options)
+                .with_collections()
+                .next()
+                .await
         };
         // The record of an empty queue stays for an hour.
         let queues = || async { store.bucket(&bucket.name).queues(u64::MAX).await };
-        let queues = if bucket.kind == Kind::Strong { retry(store, queues).await? } else { Vec::new() };
-        if let Some((name, _)) = queues.iter().find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0) {
+        let queues = if bucket.kind == Kind::Strong {
+            retry(store, queues).await?
+        } else {
+            Vec::new()
+        };
+        if let Some((name, _)) = queues
+            .iter()
+            .find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0)
+        {
             return Err(Error::invalid(format!(
                 "bucket {:?} already has jobs (queue {name:?}): restore needs an empty cluster. Create a new one, or add --merge",
                 bucket.name
@@ -224,15 +281,26 @@ fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperat
     }
     let resolver = Some(bucket.resolver);
     let ttl_ms = Some(bucket.ttl_ms.unwrap_or(0));
-    let changes =
-        BucketChanges { resolver, ttl_ms, scripts: Some(bucket.scripts), ..BucketChanges::default() };
-    AdminOperation::AlterBucket { name: bucket.name.clone(), changes }
+    let changes = BucketChanges {
+        resolver,
+        ttl_ms,
+        scripts: Some(bucket.scripts),
+        ..BucketChanges::default()
+    };
+    AdminOperation::AlterBucket {
+        name: bucket.name.clone(),
+        changes,
+    }
 }
 
 type FileReader = Reader<BufReader<File>>;
 
 /// Reads the next keys, without discarded ones and without values that have expired.
-fn read_chunk(mut reader: FileReader, contents: &Contents, now_ms: u64) -> Result<(FileReader, Vec<Item>)> {
+fn read_chunk(
+    mut reader: FileReader,
+    contents: &Contents,
+    now_ms: u64,
+) -> Result<(FileReader, Vec<Item>)> {
     let mut items = Vec::new();
     let end = reader.bytes + CHUNK_BYTES;
     while reader.bytes < end
@@ -240,7 +308,11 @@ fn read_chunk(mut reader: FileReader, contents: &Contents, now_ms: u64) -> Resul
     {
         values.retain(|value| value.expires.is_none_or(|expires| expires > now_ms));
         if !values.is_empty() && !contents.is_discarded(reader.line) {
-            items.push(Item { bucket: reader.contents.buckets.len() - 1, key, values });
+            items.push(Item {
+                bucket: reader.contents.buckets.len() - 1,
+                key,
+                values,
+            });
         }
     }
     Ok((reader, items))
@@ -258,13 +330,19 @@ async fn load(
         let merges = merge.is_some();
         for items in items.chunks(CONCURRENCY) {
             try_join_all(
-                items.iter().map(|item| retry(store, || put(bucket, settings.resolver, item, merges))),
+                items
+                    .iter()
+                    .map(|item| retry(store, || put(bucket, settings.resolver, item, merges))),
             )
             .await?;
         }
         return Ok(());
     }
-    let command = if merge.is_some() { Command::Merge } else { Command::Restore };
+    let command = if merge.is_some() {
+        Command::Merge
+    } else {
+        Command::Restore
+    };
     let puts = |Item { key, values, .. }: &Item| {
         Vec::from_iter(values.iter().map(|value| Call {
             expiry: expiry(Some(ttl_of(value))),
@@ -281,10 +359,17 @@ async fn load(
 /// Runs commands that can be repeated, and returns their replies.
 pub(super) async fn run_all(store: &Store, bucket: &Bucket, calls: &[Call]) -> Result<Vec<Reply>> {
     let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
-    let many = Many { limit: TimeLimit(None), caller: Caller::Thread, stale: false };
+    let many = Many {
+        limit: TimeLimit(None),
+        caller: Caller::Thread,
+        stale: false,
+    };
     let run = async || {
         let results = bucket.run_each(resolved, calls, many).await;
-        results.into_iter().map(|result| result.map(|(reply, _)| reply)).collect()
+        results
+            .into_iter()
+            .map(|result| result.map(|(reply, _)| reply))
+            .collect()
     };
     retry(store, run).await
 }
@@ -297,8 +382,11 @@ async fn put(
     merges: bool,
 ) -> Result<()> {
     let read = majority(Kind::Eventual);
-    let write =
-        WriteOptions { consistency: read.consistency, sloppy: read.sloppy, ..WriteOptions::default() };
+    let write = WriteOptions {
+        consistency: read.consistency,
+        sloppy: read.sloppy,
+        ..WriteOptions::default()
+    };
     let held = match resolver {
         Resolver::Lww if merges => return merge_last_write(bucket, key, values, write).await,
         Resolver::Lww => Vec::new(),
@@ -310,8 +398,14 @@ async fn put(
     }
     for value in values {
         if !held.iter().any(|held| held.bytes == value.bytes) {
-            let options = WriteOptions { ttl: Some(ttl_of(value)), ..write.clone() };
-            bucket.put(key.clone(), value.bytes.clone()).options(options).await?;
+            let options = WriteOptions {
+                ttl: Some(ttl_of(value)),
+                ..write.clone()
+            };
+            bucket
+                .put(key.clone(), value.bytes.clone())
+                .options(options)
+                .await?;
         }
     }
     Ok(())
@@ -319,20 +413,42 @@ async fn put(
 
 /// Writes a value to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
 /// application in between stays as a sibling, and is then written again so that it wins.
-async fn merge_last_write(bucket: &Bucket, key: &Bytes, values: &[Value], write: WriteOptions) -> Result<()> {
-    let Some(mut written) = values.last().cloned() else { return Ok(()) };
+async fn merge_last_write(
+    bucket: &Bucket,
+    key: &Bytes,
+    values: &[Value],
+    write: WriteOptions,
+) -> Result<()> {
+    let Some(mut written) = values.last().cloned() else {
+        return Ok(());
+    };
     let mut is_first = true;
     loop {
-        let entry = bucket.read(key.clone()).options(majority(Kind::Eventual)).await?;
-        let hidden = entry.siblings.iter().rfind(|sibling| sibling.bytes != written.bytes);
+        let entry = bucket
+            .read(key.clone())
+            .options(majority(Kind::Eventual))
+            .await?;
+        let hidden = entry
+            .siblings
+            .iter()
+            .rfind(|sibling| sibling.bytes != written.bytes);
         written = match (entry.value()?, hidden) {
             (None, _) if is_first => written,
-            (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => hidden.clone(),
+            (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => {
+                hidden.clone()
+            }
             _ => return Ok(()),
         };
         let context = Some(entry.context().clone());
-        let options = WriteOptions { ttl: Some(ttl_of(&written)), context, ..write.clone() };
-        bucket.put(key.clone(), written.bytes.clone()).options(options).await?;
+        let options = WriteOptions {
+            ttl: Some(ttl_of(&written)),
+            context,
+            ..write.clone()
+        };
+        bucket
+            .put(key.clone(), written.bytes.clone())
+            .options(options)
+            .await?;
         is_first = false;
     }
 }

@@ -46,12 +46,22 @@ struct Backup {
 pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Result<()> {
     let target = path.clone();
     let unique = store.env().random();
-    let create = move || create(&target, unique).map_err(|error| Error::io(target.display(), error));
+    let create =
+        move || create(&target, unique).map_err(|error| Error::io(target.display(), error));
     let (file, replacement) = aside(&store, create).await?;
     let (topology, taken_ms) = topology_and_time(&store).await?;
     let file = Arc::new(file);
     let writer = Writer::new(taken_ms)?;
-    let mut backup = Backup { store, path, file, writer, progress, done: 0.0, keys: 0, bytes: 0 };
+    let mut backup = Backup {
+        store,
+        path,
+        file,
+        writer,
+        progress,
+        done: 0.0,
+        keys: 0,
+        bytes: 0,
+    };
     for bucket in topology.buckets.values() {
         let partitions: Vec<_> = topology.partitions_with(bucket.id, b"").collect();
         let part = share(1, (topology.buckets.len() * partitions.len()) as u64);
@@ -62,11 +72,18 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
             continue;
         }
         for partitions in partitions.chunks(CONCURRENCY) {
-            let shards =
-                partitions.iter().map(|partition| ShardId { partition: *partition, bucket: bucket.id });
+            let shards = partitions.iter().map(|partition| ShardId {
+                partition: *partition,
+                bucket: bucket.id,
+            });
             let shards: Vec<_> = shards.collect();
             // Idle shards elect their leaders together, which is faster than one after the other.
-            try_join_all(shards.iter().map(|shard| transact(&backup.store, *shard, &[]))).await?;
+            try_join_all(
+                shards
+                    .iter()
+                    .map(|shard| transact(&backup.store, *shard, &[])),
+            )
+            .await?;
             for shard in shards {
                 backup.shard(shard).await?;
                 backup.done += part;
@@ -77,7 +94,10 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
     backup.flush().await?;
     let Backup { store, path, .. } = backup;
     let finish = move || replacement.map_or(Ok(()), Replacement::finish);
-    aside(&store, move || finish().map_err(|error| Error::io(path.display(), error))).await
+    aside(&store, move || {
+        finish().map_err(|error| Error::io(path.display(), error))
+    })
+    .await
 }
 
 fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
@@ -93,8 +113,14 @@ fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
 
 /// Runs commands at the leader of a shard.
 async fn transact(store: &Store, shard: ShardId, calls: &[Call]) -> Result<Outcome> {
-    let send =
-        || store.driver().transact(TransactRequest::new(shard, calls, deadline(store), store.env().trace()));
+    let send = || {
+        store.driver().transact(TransactRequest::new(
+            shard,
+            calls,
+            deadline(store),
+            store.env().trace(),
+        ))
+    };
     Ok(retry(store, send).await?.only()?.outcome)
 }
 
@@ -127,7 +153,14 @@ impl Backup {
             };
             let page = Listed::decode(found.value)?;
             for (key, found) in page.items {
-                self.key(&key, &[Value { bytes: found.value, expires: found.expires }]).await?;
+                self.key(
+                    &key,
+                    &[Value {
+                        bytes: found.value,
+                        expires: found.expires,
+                    }],
+                )
+                .await?;
             }
             self.report();
             if !page.more {
@@ -140,7 +173,10 @@ impl Backup {
     async fn scan(&mut self, bucket: &BucketSettings) -> Result<()> {
         let store = self.store.clone();
         let read = majority(bucket.kind);
-        let mut scan = store.bucket(&bucket.name).scan(ScanOptions { read, ..ScanOptions::default() });
+        let mut scan = store.bucket(&bucket.name).scan(ScanOptions {
+            read,
+            ..ScanOptions::default()
+        });
         loop {
             let retries = Retries::new(&store);
             let item = loop {
@@ -168,13 +204,20 @@ impl Backup {
         let file = Arc::clone(&self.file);
         let path = self.path.clone();
         self.bytes += chunk.len();
-        let write = move || (&*file).write_all(&chunk).map_err(|error| Error::io(path.display(), error));
+        let write = move || {
+            (&*file)
+                .write_all(&chunk)
+                .map_err(|error| Error::io(path.display(), error))
+        };
         aside(&self.store, write).await?;
         self.report();
         Ok(())
     }
 
     fn report(&self) {
-        self.progress.set(self.done, format!("{} keys in {} bytes", self.keys, self.bytes));
+        self.progress.set(
+            self.done,
+            format!("{} keys in {} bytes", self.keys, self.bytes),
+        );
     }
 }

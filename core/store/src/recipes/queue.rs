@@ -96,7 +96,11 @@ impl Bucket {
     /// strong buckets.
     #[must_use]
     pub fn queue(&self, name: impl Into<Bytes>) -> Queue {
-        Queue { bucket: self.clone(), name: name.into(), attempts_max: ATTEMPTS_MAX }
+        Queue {
+            bucket: self.clone(),
+            name: name.into(),
+            attempts_max: ATTEMPTS_MAX,
+        }
     }
 
     /// Deletes a queue with all of its jobs, also the claimed and the dead ones. Returns their number. It takes several
@@ -108,7 +112,11 @@ impl Bucket {
     ) -> BoxFuture<'static, Result<u64>> {
         let bucket = self.clone();
         let call = Command::DeleteQueue.call([name.into()]);
-        let options = WriteOptions { timeout, event_loop: true, ..WriteOptions::default() };
+        let options = WriteOptions {
+            timeout,
+            event_loop: true,
+            ..WriteOptions::default()
+        };
         Box::pin(async move {
             let mut deleted = 0;
             loop {
@@ -135,12 +143,17 @@ impl Bucket {
     /// As for a scan.
     pub fn queues(&self, limit: u64) -> BoxFuture<'_, Result<Vec<(Bytes, QueueStats)>>> {
         Box::pin(async move {
-            let options =
-                ScanOptions { prefix: Inner::Queue.prefix(), limit: Some(limit), ..ScanOptions::default() };
+            let options = ScanOptions {
+                prefix: Inner::Queue.prefix(),
+                limit: Some(limit),
+                ..ScanOptions::default()
+            };
             let mut scan = self.scan(options);
             let mut queues = Vec::new();
             while let Some(item) = scan.next().await? {
-                queues.extend(inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))));
+                queues.extend(
+                    inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))),
+                );
             }
             queues.sort_by(|one, other| one.name.cmp(&other.name));
             let mut all = Vec::new();
@@ -154,7 +167,11 @@ impl Bucket {
 }
 
 fn delay_ms(delay: Duration) -> u64 {
-    if delay.is_zero() { 0 } else { milliseconds(delay) }
+    if delay.is_zero() {
+        0
+    } else {
+        milliseconds(delay)
+    }
 }
 
 /// The command that adds a job.
@@ -163,10 +180,15 @@ pub(crate) fn push(name: Bytes, value: Bytes, delay: Duration) -> Call {
 }
 
 fn parse_id(id: &str) -> Result<[u64; 2]> {
-    let parsed = id.split_once('-').and_then(|(due, serial)| Some([due.parse().ok()?, serial.parse().ok()?]));
+    let parsed = id
+        .split_once('-')
+        .and_then(|(due, serial)| Some([due.parse().ok()?, serial.parse().ok()?]));
     let shown = || id.chars().take(64).collect::<String>();
     parsed.ok_or_else(|| {
-        Error::invalid(format!("{:?} is not the id of a job: take it from the dead jobs", shown()))
+        Error::invalid(format!(
+            "{:?} is not the id of a job: take it from the dead jobs",
+            shown()
+        ))
     })
 }
 
@@ -186,7 +208,10 @@ impl Queue {
     /// this handle.
     #[must_use]
     pub fn max_attempts(self, attempts_max: u32) -> Self {
-        Self { attempts_max, ..self }
+        Self {
+            attempts_max,
+            ..self
+        }
     }
 
     /// Adds a job and returns its id.
@@ -201,19 +226,33 @@ impl Queue {
 
     /// Takes the oldest job that is ready. Returns `None` if there is none within the wait.
     pub fn claim(&self) -> ClaimJob {
-        ClaimJob { queue: self.clone(), lease: LEASE, wait: Duration::ZERO }
+        ClaimJob {
+            queue: self.clone(),
+            lease: LEASE,
+            wait: Duration::ZERO,
+        }
     }
 
     /// Returns the jobs for a worker's loop: `while let Some(job) = jobs.next().await? { … job.done().await … }`.
     #[must_use]
     pub fn jobs(&self) -> Jobs {
-        Jobs { queue: self.clone(), lease: LEASE }
+        Jobs {
+            queue: self.clone(),
+            lease: LEASE,
+        }
     }
 
     async fn command<const N: usize>(&self, command: Command, numbers: [u64; N]) -> Result<Reply> {
-        let call = command.call([self.name.clone()].into_iter().chain((N > 0).then(|| pack(numbers))));
+        let call = command.call(
+            [self.name.clone()]
+                .into_iter()
+                .chain((N > 0).then(|| pack(numbers))),
+        );
         // The caller may be an event loop's thread, which must not wait for the disk.
-        let options = WriteOptions { event_loop: true, ..WriteOptions::default() };
+        let options = WriteOptions {
+            event_loop: true,
+            ..WriteOptions::default()
+        };
         let deadline = self.bucket.deadline(None)?;
         loop {
             let reply = self.bucket.command(call.clone(), &options).await?;
@@ -236,9 +275,17 @@ impl Queue {
     /// # Errors
     /// As for a read.
     pub async fn stats(&self) -> Result<QueueStats> {
-        let counted = self.command(Command::QueueStats, []).await.and_then(|reply| numbers(&reply));
+        let counted = self
+            .command(Command::QueueStats, [])
+            .await
+            .and_then(|reply| numbers(&reply));
         let [waiting, claimed, dead, age_ms] = counted.map_err(|error| error.during("stats"))?;
-        Ok(QueueStats { waiting, claimed, dead, age: Duration::from_millis(age_ms) })
+        Ok(QueueStats {
+            waiting,
+            claimed,
+            dead,
+            age: Duration::from_millis(age_ms),
+        })
     }
 
     /// Lists the dead jobs after the one with this id, the oldest first. `limit` is between 1 and 1,000. A page also
@@ -249,11 +296,18 @@ impl Queue {
     pub async fn dead(&self, after: Option<&str>, limit: u32) -> Result<Vec<DeadJob>> {
         let listed = async {
             let [due, serial] = after.map_or(Ok([0, 0]), parse_id)?;
-            let Reply::Array(replies) = self.command(Command::DeadJobs, [due, serial, limit.into()]).await?
+            let Reply::Array(replies) = self
+                .command(Command::DeadJobs, [due, serial, limit.into()])
+                .await?
             else {
                 return Err(no_reply());
             };
-            replies.as_chunks().0.iter().map(|[head, value]| job(head, value)).collect()
+            replies
+                .as_chunks()
+                .0
+                .iter()
+                .map(|[head, value]| job(head, value))
+                .collect()
         };
         listed.await.map_err(|error: Error| error.during("dead"))
     }
@@ -263,7 +317,9 @@ impl Queue {
     /// # Errors
     /// As for a write.
     pub async fn retry(&self, id: &str) -> Result<bool> {
-        self.revive(id, true).await.map_err(|error| error.during("retry"))
+        self.revive(id, true)
+            .await
+            .map_err(|error| error.during("retry"))
     }
 
     /// Deletes a dead job. Returns whether it was dead.
@@ -271,13 +327,17 @@ impl Queue {
     /// # Errors
     /// As for a write.
     pub async fn discard(&self, id: &str) -> Result<bool> {
-        self.revive(id, false).await.map_err(|error| error.during("discard"))
+        self.revive(id, false)
+            .await
+            .map_err(|error| error.during("discard"))
     }
 
     async fn revive(&self, id: &str, again: bool) -> Result<bool> {
         let [due, serial] = parse_id(id)?;
         // To call it again is always safe, so its error needs no request.
-        let revived = self.command(Command::Revive, [due, serial, again.into()]).await;
+        let revived = self
+            .command(Command::Revive, [due, serial, again.into()])
+            .await;
         Ok(revived.map_err(|error| error.with_request(None))? == Reply::Integer(1))
     }
 }
@@ -295,9 +355,17 @@ impl IntoFuture for Push {
     type Output = Result<String>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
-        let Self { queue: Queue { bucket, name, .. }, value, delay, options } = self;
+        let Self {
+            queue: Queue { bucket, name, .. },
+            value,
+            delay,
+            options,
+        } = self;
         Box::pin(async move {
-            let pushed = bucket.command(push(name, value, delay), &options).await.and_then(|id| numbers(&id));
+            let pushed = bucket
+                .command(push(name, value, delay), &options)
+                .await
+                .and_then(|id| numbers(&id));
             pushed
                 .map(|[due, serial]| format!("{due}-{serial}"))
                 .map_err(|error| options.after_retry(error).during("push"))
@@ -317,7 +385,13 @@ impl Jobs {
     /// # Errors
     /// Those that are not retryable.
     pub async fn next(&self) -> Result<Option<Claim>> {
-        match self.queue.claim().lease(self.lease).wait(Duration::MAX).await {
+        match self
+            .queue
+            .claim()
+            .lease(self.lease)
+            .wait(Duration::MAX)
+            .await
+        {
             Err(error) if error.kind() == ErrorKind::Closed => Ok(None),
             claimed => claimed,
         }
@@ -340,15 +414,31 @@ impl ClaimJob {
     }
 
     async fn run(self) -> Result<Option<Claim>> {
-        let Self { queue: Queue { bucket, name, attempts_max }, lease, wait } = self;
+        let Self {
+            queue:
+                Queue {
+                    bucket,
+                    name,
+                    attempts_max,
+                },
+            lease,
+            wait,
+        } = self;
         check_ttl("lease", lease)?;
         if attempts_max == 0 {
-            return Err(Error::invalid("max_attempts=0: a job needs at least one attempt"));
+            return Err(Error::invalid(
+                "max_attempts=0: a job needs at least one attempt",
+            ));
         }
         let guard = Guard::new(bucket, name, lease, Subject::Job { attempts_max })?;
-        let Ok(_) = guard.acquire(Some(wait)).await? else { return Ok(None) };
+        let Ok(_) = guard.acquire(Some(wait)).await? else {
+            return Ok(None);
+        };
         let [head, value] = guard.deliver()?;
-        Ok(Some(Claim { job: job(&head, &value)?, guard }))
+        Ok(Some(Claim {
+            job: job(&head, &value)?,
+            guard,
+        }))
     }
 }
 
@@ -393,9 +483,12 @@ impl Claim {
     /// `ConditionFailed` if the lease was lost, so that the job is delivered again. After any other error, the
     /// request is repeated in the background.
     pub fn done(&self) -> BoxFuture<'_, Result<()>> {
-        Box::pin(
-            async move { self.guard.finish(Ending::Done, 0).await.map_err(|error| error.during("done")) },
-        )
+        Box::pin(async move {
+            self.guard
+                .finish(Ending::Done, 0)
+                .await
+                .map_err(|error| error.during("done"))
+        })
     }
 
     /// Gives the job back, to be delivered again after a delay. After its last attempt, it is dead instead.
@@ -418,7 +511,10 @@ impl Claim {
     /// The same as for `done`.
     pub fn stop(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.guard.finish(Ending::Stopped, 0).await.map_err(|error| error.during("release"))
+            self.guard
+                .finish(Ending::Stopped, 0)
+                .await
+                .map_err(|error| error.during("release"))
         })
     }
 

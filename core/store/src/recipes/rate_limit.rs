@@ -61,10 +61,20 @@ impl CheckRate {
     }
 
     async fn run(&self) -> Result<RateLimit> {
-        let period_ms = if self.per.is_zero() { 0 } else { milliseconds(self.per) };
-        let call = Command::RateLimit.call([self.key.clone(), pack([self.limit, period_ms, self.cost])]);
-        let [allowed, remaining, retry_ms] = numbers(&self.bucket.command(call, &self.options).await?)?;
-        Ok(RateLimit { allowed: allowed == 1, remaining, retry_after: Duration::from_millis(retry_ms) })
+        let period_ms = if self.per.is_zero() {
+            0
+        } else {
+            milliseconds(self.per)
+        };
+        let call =
+            Command::RateLimit.call([self.key.clone(), pack([self.limit, period_ms, self.cost])]);
+        let [allowed, remaining, retry_ms] =
+            numbers(&self.bucket.command(call, &self.options).await?)?;
+        Ok(RateLimit {
+            allowed: allowed == 1,
+            remaining,
+            retry_after: Duration::from_millis(retry_ms),
+        })
     }
 }
 
@@ -73,7 +83,9 @@ impl IntoFuture for CheckRate {
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            self.run().await.map_err(|error| self.options.after_retry(error).during("rate_limit"))
+            self.run()
+                .await
+                .map_err(|error| self.options.after_retry(error).during("rate_limit"))
         })
     }
 }

@@ -62,18 +62,26 @@ impl State {
             polling.incarnation = incarnation;
             polling.received = 0;
             let lost = std::mem::take(&mut polling.asleep);
-            lost.iter().filter_map(|waiter| self.signals.get(waiter)).for_each(|signal| signal.notify_one());
+            lost.iter()
+                .filter_map(|waiter| self.signals.get(waiter))
+                .for_each(|signal| signal.notify_one());
         }
         polling
     }
 
     /// Takes the reply to a poll.
     fn receive(&mut self, shard: ShardId, reply: &[u8]) {
-        let mut numbers = reply.as_chunks::<8>().0.iter().map(|bytes| u64::from_be_bytes(*bytes));
+        let mut numbers = reply
+            .as_chunks::<8>()
+            .0
+            .iter()
+            .map(|bytes| u64::from_be_bytes(*bytes));
         let incarnation = numbers.next().unwrap_or(0);
         let received = numbers.next().unwrap_or(0);
         self.follow(shard, incarnation).received = received;
-        numbers.filter_map(|waiter| self.signals.get(&waiter)).for_each(|signal| signal.notify_one());
+        numbers
+            .filter_map(|waiter| self.signals.get(&waiter))
+            .for_each(|signal| signal.notify_one());
     }
 }
 
@@ -92,19 +100,42 @@ impl Waiter {
     /// Creates a waiter with a number that is unique in its store.
     pub(crate) fn new(bucket: Bucket, number: u64) -> Self {
         let signal = Arc::new(Notify::new());
-        bucket.store.waiters.state.lock().signals.insert(number, Arc::clone(&signal));
-        Self { bucket, number, arrival: AtomicU64::new(0), place: Mutex::default(), signal }
+        bucket
+            .store
+            .waiters
+            .state
+            .lock()
+            .signals
+            .insert(number, Arc::clone(&signal));
+        Self {
+            bucket,
+            number,
+            arrival: AtomicU64::new(0),
+            place: Mutex::default(),
+            signal,
+        }
     }
 
     pub(crate) fn ticket(&self) -> Ticket {
-        let session = *self.bucket.store.waiters.session.get_or_init(|| self.bucket.env().random());
-        Ticket { arrival: self.arrival.load(Ordering::Relaxed), session, waiter: self.number }
+        let session = *self
+            .bucket
+            .store
+            .waiters
+            .session
+            .get_or_init(|| self.bucket.env().random());
+        Ticket {
+            arrival: self.arrival.load(Ordering::Relaxed),
+            session,
+            waiter: self.number,
+        }
     }
 
     /// Takes the part of a reply that says where it waits. Null if it does not.
     pub(crate) fn place(&self, shard: ShardId, reply: &Reply) -> Result<()> {
         let place = reply.bytes().map(|bytes| unpack(bytes)).transpose()?;
-        place.iter().for_each(|[arrival, _]| self.arrival.store(*arrival, Ordering::Relaxed));
+        place
+            .iter()
+            .for_each(|[arrival, _]| self.arrival.store(*arrival, Ordering::Relaxed));
         *self.place.lock() = place.map(|[_, incarnation]| (shard, incarnation));
         Ok(())
     }
@@ -119,13 +150,20 @@ impl Waiter {
 
     /// Waits for a signal. Returns at once without a place.
     pub(crate) async fn sleep(&self, deadline: Deadline) {
-        let Some((shard, incarnation)) = *self.place.lock() else { return };
+        let Some((shard, incarnation)) = *self.place.lock() else {
+            return;
+        };
         let store = &self.bucket.store;
         let env = self.bucket.env();
         {
             let mut state = store.waiters.state.lock();
             match state.polls.get(&shard) {
-                None => env.spawn(poll(Arc::downgrade(store), env.clone(), shard, self.ticket().session)),
+                None => env.spawn(poll(
+                    Arc::downgrade(store),
+                    env.clone(),
+                    shard,
+                    self.ticket().session,
+                )),
                 Some(polling) if polling.incarnation != incarnation => polling.restart.notify_one(),
                 Some(_) => {}
             }
@@ -137,7 +175,9 @@ impl Waiter {
 
     /// Gives up its place, so that the next waiter need not wait for the end of its grace.
     pub(crate) async fn leave(&self, deadline: Deadline) {
-        let Some((shard, _)) = self.place.lock().take() else { return };
+        let Some((shard, _)) = self.place.lock().take() else {
+            return;
+        };
         let call = Command::Leave.call([self.ticket().pack()]);
         let request = TransactRequest::new(shard, [call], deadline, self.bucket.env().trace());
         let _failed = self.bucket.store.driver.transact(request).await;
@@ -153,7 +193,11 @@ impl Places {
     /// Creates places that no leader knows yet.
     #[must_use]
     pub fn new(bucket: &Bucket, count: usize) -> Self {
-        Self((0..count).map(|_| Waiter::new(bucket.clone(), bucket.env().random())).collect())
+        Self(
+            (0..count)
+                .map(|_| Waiter::new(bucket.clone(), bucket.env().random()))
+                .collect(),
+        )
     }
 
     /// The tickets for the next attempt.
@@ -168,14 +212,21 @@ impl Places {
     pub fn note(&self, key: &[u8], replies: &[Reply]) -> Result<()> {
         self.0.iter().zip(replies).try_for_each(|(waiter, reply)| {
             let resolved = waiter.bucket.resolve()?;
-            waiter.place(ShardId { partition: resolved.partition(key), bucket: resolved.id }, reply)
+            waiter.place(
+                ShardId {
+                    partition: resolved.partition(key),
+                    bucket: resolved.id,
+                },
+                reply,
+            )
         })
     }
 
     /// Waits for a signal in any line.
     pub async fn sleep(&self, deadline: Deadline) {
         let placed = self.0.iter().filter(|waiter| waiter.has_place());
-        let mut sleeping: FuturesUnordered<_> = placed.map(|waiter| waiter.sleep(deadline)).collect();
+        let mut sleeping: FuturesUnordered<_> =
+            placed.map(|waiter| waiter.sleep(deadline)).collect();
         sleeping.next().await;
     }
 
@@ -189,7 +240,13 @@ impl Places {
 
 impl Drop for Waiter {
     fn drop(&mut self) {
-        self.bucket.store.waiters.state.lock().signals.remove(&self.number);
+        self.bucket
+            .store
+            .waiters
+            .state
+            .lock()
+            .signals
+            .remove(&self.number);
     }
 }
 
@@ -197,7 +254,16 @@ struct Asleep<'a>(&'a Waiter, ShardId);
 
 impl Drop for Asleep<'_> {
     fn drop(&mut self) {
-        if let Some(polling) = self.0.bucket.store.waiters.state.lock().polls.get_mut(&self.1) {
+        if let Some(polling) = self
+            .0
+            .bucket
+            .store
+            .waiters
+            .state
+            .lock()
+            .polls
+            .get_mut(&self.1)
+        {
             polling.asleep.remove(&self.0.number);
         }
     }
@@ -208,12 +274,19 @@ async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
     let mut backoff = BACKOFF;
     while let Some((driver, numbers, restart)) = store.upgrade().and_then(|store| {
         let polls = &mut store.waiters.state.lock().polls;
-        let Some(polling) = polls.get(&shard).filter(|polling| !polling.asleep.is_empty()) else {
+        let Some(polling) = polls
+            .get(&shard)
+            .filter(|polling| !polling.asleep.is_empty())
+        else {
             polls.remove(&shard);
             return None;
         };
         let numbers = [session, polling.incarnation, polling.received];
-        Some((Arc::clone(&store.driver), numbers, Arc::clone(&polling.restart)))
+        Some((
+            Arc::clone(&store.driver),
+            numbers,
+            Arc::clone(&polling.restart),
+        ))
     }) {
         let call = Command::Poll.call([pack(numbers)]);
         let request = TransactRequest::new(shard, [call], env.deadline(POLL_TIMEOUT), env.trace());
@@ -223,9 +296,11 @@ async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
             polled = driver.transact(request) => polled,
         };
         let reply = polled.and_then(|results| match results.only()?.outcome {
-            Outcome::Done { replies, .. } => {
-                replies.first().and_then(Reply::bytes).cloned().ok_or_else(no_reply)
-            }
+            Outcome::Done { replies, .. } => replies
+                .first()
+                .and_then(Reply::bytes)
+                .cloned()
+                .ok_or_else(no_reply),
             _ => Err(no_reply()),
         });
         let receive = |reply: &[u8]| {

@@ -21,9 +21,9 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId, JobWatch,
-    Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults,
-    WriteRequest, Written, cancel_job, find_job, follow,
+    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId,
+    JobWatch, Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TopologySource,
+    TransactRequest, TransactResults, WriteRequest, Written, cancel_job, find_job, follow,
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
@@ -78,19 +78,29 @@ impl Client {
     pub async fn reconnect(options: ConnectOptions, env: Env) -> Result<Self> {
         let (settings, transport) = Self::tcp(&options, &env)?;
         let client = Self::over(options, settings, env.clone(), transport, None)?;
-        match client.source.refresh(FIRST_EPOCH, env.deadline(RECONNECT_TIME)).await {
+        match client
+            .source
+            .refresh(FIRST_EPOCH, env.deadline(RECONNECT_TIME))
+            .await
+        {
             Err(error) if !error.retryable() => return Err(error),
             _ => {}
         }
-        env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
+        env.spawn(FetchedTopology::follow(
+            Arc::downgrade(&client.source),
+            env.clone(),
+        ));
         Ok(client)
     }
 
     fn tcp(options: &ConnectOptions, env: &Env) -> Result<(Settings, Arc<dyn Transport>)> {
         if options.secret.is_some() && options.token.is_some() {
-            return Err(Error::invalid("a secret gives all rights, and a token fewer: set only one of them"));
+            return Err(Error::invalid(
+                "a secret gives all rights, and a token fewer: set only one of them",
+            ));
         }
-        let tls = ringkeep_wire::certificates(&options.tls, options.secret.as_ref(), AccessLevel::Admin)?;
+        let tls =
+            ringkeep_wire::certificates(&options.tls, options.secret.as_ref(), AccessLevel::Admin)?;
         tls.check_client(options.token.is_some())?;
         let mut settings = Settings::default();
         settings.timeouts.close_ms = options.close_ms.unwrap_or(settings.timeouts.close_ms);
@@ -114,7 +124,10 @@ impl Client {
             client.source.refresh(FIRST_EPOCH, deadline).await?;
             client.check_defaults()?;
             let env = client.store.env();
-            env.spawn(FetchedTopology::follow(Arc::downgrade(&client.source), env.clone()));
+            env.spawn(FetchedTopology::follow(
+                Arc::downgrade(&client.source),
+                env.clone(),
+            ));
             Ok(client)
         })
     }
@@ -122,9 +135,15 @@ impl Client {
     /// Rejects defaults that would have no effect. They apply to the default bucket, and only if that is
     /// eventual.
     fn check_defaults(&self) -> Result<()> {
-        let Defaults { consistency, sloppy, .. } = self.store.0.defaults;
+        let Defaults {
+            consistency,
+            sloppy,
+            ..
+        } = self.store.0.defaults;
         let topology = self.source.current();
-        let bucket = topology.as_ref().and_then(|topology| topology.bucket_named(BUCKET_DEFAULT));
+        let bucket = topology
+            .as_ref()
+            .and_then(|topology| topology.bucket_named(BUCKET_DEFAULT));
         let strong = bucket.is_some_and(|bucket| bucket.kind == Kind::Strong);
         if strong && (consistency.is_some() || sloppy.is_some()) {
             return Err(Error::invalid(
@@ -141,7 +160,13 @@ impl Client {
     /// `InvalidArgument` for invalid options.
     pub fn at_socket(path: &str, settings: Settings, env: Env) -> Result<Self> {
         let transport = Arc::new(LocalTransport::new(&env, Limits::of(&settings)));
-        Self::over(ConnectOptions::default(), settings, env, transport, Some(path))
+        Self::over(
+            ConnectOptions::default(),
+            settings,
+            env,
+            transport,
+            Some(path),
+        )
     }
 
     fn over(
@@ -166,12 +191,24 @@ impl Client {
         let connect_timeout = Duration::from_millis(settings.timeouts.connect_ms);
         let limits = Limits::of(&settings);
         let check = Arc::new(move |theirs: &Hello| theirs.check_cluster_name(&cluster_name));
-        let pool = Pool::new(env.clone(), transport, introduce, check, None, limits, connect_timeout);
+        let pool = Pool::new(
+            env.clone(),
+            transport,
+            introduce,
+            check,
+            None,
+            limits,
+            connect_timeout,
+        );
         let peers = Arc::new(match relay {
             Some(address) => Peers::through(env.clone(), pool, address),
             None => Peers::new(env.clone(), pool),
         });
-        let source = Arc::new(FetchedTopology::new(env.clone(), Arc::clone(&peers), options.addresses));
+        let source = Arc::new(FetchedTopology::new(
+            env.clone(),
+            Arc::clone(&peers),
+            options.addresses,
+        ));
         let try_timeout = Duration::from_millis(settings.timeouts.peer_ms);
         let router = Router::new(
             env.clone(),
@@ -181,11 +218,21 @@ impl Client {
             try_timeout,
         );
         let closed = AtomicBool::new(false);
-        let core =
-            Arc::new(ClientCore { env, settings, peers, source, router, closed, unready: Mutex::default() });
+        let core = Arc::new(ClientCore {
+            env,
+            settings,
+            peers,
+            source,
+            router,
+            closed,
+            unready: Mutex::default(),
+        });
         let source = Arc::clone(&core.source);
         let driver = Driver::new(core.env.clone(), core.settings.clone(), Target::Fixed(core));
-        Ok(Self { store: Store::over(driver, options.defaults), source })
+        Ok(Self {
+            store: Store::over(driver, options.defaults),
+            source,
+        })
     }
 
     /// Asks one member for its view of the cluster and its own statistics.
@@ -193,7 +240,9 @@ impl Client {
     /// # Errors
     /// `InvalidArgument` if the member is unknown, `QuorumUnavailable` if it does not answer.
     pub async fn member_status(&self, id: &str, timeout: Duration) -> Result<MemberStatus> {
-        let asked = self.source.member_status(id, self.store.env().deadline(timeout));
+        let asked = self
+            .source
+            .member_status(id, self.store.env().deadline(timeout));
         asked.await.map_err(|error| error.during("status"))
     }
 
@@ -237,7 +286,10 @@ struct ClientCore {
 impl ClientCore {
     fn open(&self) -> Result<()> {
         if self.closed.load(Ordering::Acquire) {
-            return Err(Error::new(ErrorKind::Closed, "the store was closed: open it again"));
+            return Err(Error::new(
+                ErrorKind::Closed,
+                "the store was closed: open it again",
+            ));
         }
         Ok(())
     }
@@ -254,24 +306,38 @@ impl Backend for ClientCore {
         self.source.current()
     }
 
-    fn transact(self: Arc<Self>, request: TransactRequest) -> BoxFuture<'static, Result<TransactResults>> {
+    fn transact(
+        self: Arc<Self>,
+        request: TransactRequest,
+    ) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             self.open()?;
             self.router.transact(&request, None).await
         })
     }
 
-    fn read(self: Arc<Self>, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
+    fn read(
+        self: Arc<Self>,
+        request: ReadRequest,
+    ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             self.open()?;
-            Ok(self.router.coordinate(&request, None, None).await?.expect(NO_MEMBER))
+            Ok(self
+                .router
+                .coordinate(&request, None, None)
+                .await?
+                .expect(NO_MEMBER))
         })
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             self.open()?;
-            Ok(self.router.coordinate(&request, None, None).await?.expect(NO_MEMBER))
+            Ok(self
+                .router
+                .coordinate(&request, None, None)
+                .await?
+                .expect(NO_MEMBER))
         })
     }
 
@@ -300,7 +366,8 @@ impl Backend for ClientCore {
 
 impl Control for ClientCore {
     fn unready(&self) -> String {
-        let unknown = || "no member can read and write every key yet: run `ringkeep status`".to_owned();
+        let unknown =
+            || "no member can read and write every key yet: run `ringkeep status`".to_owned();
         self.unready.lock().clone().unwrap_or_else(unknown)
     }
 
@@ -311,7 +378,11 @@ impl Control for ClientCore {
         Box::pin(async move {
             loop {
                 self.open()?;
-                match self.source.unready(readiness, self.env.deadline(self.settings.timeout())).await {
+                match self
+                    .source
+                    .unready(readiness, self.env.deadline(self.settings.timeout()))
+                    .await
+                {
                     Ok(reason) if reason.is_empty() => return Ok(()),
                     Ok(reason) => *self.unready.lock() = Some(reason),
                     Err(error) if error.retryable() => {}
@@ -335,7 +406,9 @@ impl Control for ClientCore {
                     Arc::clone(&self).status(deadline).await
                 };
                 match status.await {
-                    Ok(status) if !status.available => *self.unready.lock() = status.notes.into_iter().next(),
+                    Ok(status) if !status.available => {
+                        *self.unready.lock() = status.notes.into_iter().next()
+                    }
                     // Try again: another member may answer, or this one later.
                     Err(error) if error.retryable() => {}
                     // Clients without permission to read the status can still read and write.
@@ -361,7 +434,10 @@ impl Control for ClientCore {
         })
     }
 
-    fn explain(self: Arc<Self>, request: ExplainRequest) -> BoxFuture<'static, Result<Explanation>> {
+    fn explain(
+        self: Arc<Self>,
+        request: ExplainRequest,
+    ) -> BoxFuture<'static, Result<Explanation>> {
         Box::pin(async move {
             self.open()?;
             self.source.explain(&request).await
@@ -393,14 +469,22 @@ impl Control for ClientCore {
         })
     }
 
-    fn watch_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+    fn watch_job(
+        self: Arc<Self>,
+        id: JobId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<JobWatch>> {
         Box::pin(async move {
             self.open()?;
             find_job(&self.env, &self.peers, id, deadline).await
         })
     }
 
-    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+    fn cancel_job(
+        self: Arc<Self>,
+        id: JobId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             self.open()?;
             cancel_job(&self.peers, id, deadline).await
@@ -413,7 +497,10 @@ impl Control for ClientCore {
 
     fn metrics(&self) -> Vec<(String, f64)> {
         #[expect(clippy::cast_precision_loss, reason = "an epoch is far below 2^53")]
-        let epoch = self.source.current().map_or(0.0, |topology| topology.epoch.number as f64);
+        let epoch = self
+            .source
+            .current()
+            .map_or(0.0, |topology| topology.epoch.number as f64);
         vec![("topology_epoch".to_owned(), epoch)]
     }
 

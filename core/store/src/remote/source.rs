@@ -13,11 +13,13 @@ use ringkeep_base::histogram::Distribution;
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobReport, Peers, TopologySource,
-    job_report,
+    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobReport, Peers,
+    TopologySource, job_report,
 };
 use ringkeep_ring::Topology;
-use ringkeep_wire::control::proto::{FetchTopology, JobReply, Peer, StartJob, StatusReply, TopologyReply};
+use ringkeep_wire::control::proto::{
+    FetchTopology, JobReply, Peer, StartJob, StatusReply, TopologyReply,
+};
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Request, Response};
 
@@ -68,7 +70,12 @@ impl Reason {
 
 impl FetchedTopology {
     pub(super) fn new(env: Env, peers: Arc<Peers>, seeds: Vec<String>) -> Self {
-        Self { env, peers, seeds, current: Watched::new(None) }
+        Self {
+            env,
+            peers,
+            seeds,
+            current: Watched::new(None),
+        }
     }
 
     /// Keeps the topology current. Requests alone do not: the members that a client knows may serve it until the last
@@ -76,7 +83,9 @@ impl FetchedTopology {
     pub(super) async fn follow(source: Weak<Self>, env: Env) {
         loop {
             env.sleep(FOLLOW_INTERVAL).await;
-            let Some(source) = source.upgrade() else { return };
+            let Some(source) = source.upgrade() else {
+                return;
+            };
             let _failed = source.fetch(env.deadline(FOLLOW_INTERVAL)).await;
         }
     }
@@ -103,8 +112,13 @@ impl FetchedTopology {
             .collect();
         known.sort_by_key(|(avoided, _)| *avoided);
         let mut addresses: Vec<String> = known.into_iter().map(|(_, address)| address).collect();
-        addresses
-            .extend(self.seeds.iter().filter(|seed| !addresses.contains(seed)).cloned().collect::<Vec<_>>());
+        addresses.extend(
+            self.seeds
+                .iter()
+                .filter(|seed| !addresses.contains(seed))
+                .cloned()
+                .collect::<Vec<_>>(),
+        );
         addresses
     }
 
@@ -156,7 +170,10 @@ impl FetchedTopology {
             if self.seeds.contains(&address) {
                 let found = self.peers.pool().expand(&address).await;
                 if found.len() > 1 {
-                    found.into_iter().rev().for_each(|address| addresses.push_front(address));
+                    found
+                        .into_iter()
+                        .rev()
+                        .for_each(|address| addresses.push_front(address));
                     continue;
                 }
             }
@@ -164,14 +181,20 @@ impl FetchedTopology {
             let request = Request::Control(control::encode(kind.clone()));
             let reply = self.peers.pool().call(&address, &request, deadline()).await;
             match reply.and_then(Response::into_result) {
-                Ok(Response::Control(bytes)) => match control::accept_reply(control::decode(&bytes)?) {
-                    Err(error) if error.retryable() || !changes && self.is_elsewhere(&error) => {
-                        maybe_applied |= changes && error.maybe_applied();
-                        reasons.push_str(&format!("; {address}: {error}"));
+                Ok(Response::Control(bytes)) => {
+                    match control::accept_reply(control::decode(&bytes)?) {
+                        Err(error)
+                            if error.retryable() || !changes && self.is_elsewhere(&error) =>
+                        {
+                            maybe_applied |= changes && error.maybe_applied();
+                            reasons.push_str(&format!("; {address}: {error}"));
+                        }
+                        reply => return reply,
                     }
-                    reply => return reply,
-                },
-                Ok(other) => reasons.push_str(&format!("; {address}: answered with {:?}", other.kind())),
+                }
+                Ok(other) => {
+                    reasons.push_str(&format!("; {address}: answered with {:?}", other.kind()))
+                }
                 Err(error) => {
                     maybe_applied |= changes && error.maybe_applied();
                     is_unauthorized |= error.kind() == ErrorKind::Unauthorized;
@@ -198,7 +221,10 @@ impl FetchedTopology {
     async fn fetch(&self, deadline: Deadline) -> Result<()> {
         let ours = self.current();
         let fetch = Kind::FetchTopology(FetchTopology {
-            cluster: ours.as_ref().map(|topology| topology.cluster.0.to_vec().into()).unwrap_or_default(),
+            cluster: ours
+                .as_ref()
+                .map(|topology| topology.cluster.0.to_vec().into())
+                .unwrap_or_default(),
             have: ours.map(|topology| topology.epoch.into()),
         });
         match self.ask(&fetch, deadline).await? {
@@ -220,12 +246,18 @@ impl FetchedTopology {
                 return Err(Error::invalid(text));
             }
             self.current.change(|current| {
-                if current.as_ref().is_none_or(|current| current.epoch < topology.epoch) {
+                if current
+                    .as_ref()
+                    .is_none_or(|current| current.epoch < topology.epoch)
+                {
                     *current = Some(Arc::new(topology));
                 }
             });
         }
-        for Peer { number, address, .. } in reply.peers {
+        for Peer {
+            number, address, ..
+        } in reply.peers
+        {
             self.peers.locate(NodeNumber(number), &address);
         }
         if let Some(topology) = self.current() {
@@ -244,21 +276,32 @@ impl FetchedTopology {
         operation: &AdminOperation,
         deadline: Deadline,
     ) -> Result<JobReport> {
-        let start = StartJob { epoch: self.epoch(), ..operation.try_into()? };
+        let start = StartJob {
+            epoch: self.epoch(),
+            ..operation.try_into()?
+        };
         let mut addresses = self.addresses();
         match operation {
             // In a network partition, the operator chooses the side on which the new era starts.
-            AdminOperation::Recover {} if self.peers.relay().is_none() => addresses.clone_from(&self.seeds),
-            AdminOperation::Leave { node_id: Some(id) } | AdminOperation::Remove { node_id: id, .. } => {
+            AdminOperation::Recover {} if self.peers.relay().is_none() => {
+                addresses.clone_from(&self.seeds)
+            }
+            AdminOperation::Leave { node_id: Some(id) }
+            | AdminOperation::Remove { node_id: id, .. } => {
                 // Asked last, because the job would end with this member.
                 let departing = self.address_of_member(id);
                 addresses.sort_by_key(|address| departing.as_ref() == Some(address));
             }
             _ => {}
         }
-        let mut reply = self.ask_each(addresses, &Kind::StartJob(start), || deadline).await?;
+        let mut reply = self
+            .ask_each(addresses, &Kind::StartJob(start), || deadline)
+            .await?;
         if let Kind::JobReply(JobReply { topology, .. }) = &mut reply {
-            self.take(TopologyReply { topology: topology.take(), ..TopologyReply::default() })?;
+            self.take(TopologyReply {
+                topology: topology.take(),
+                ..TopologyReply::default()
+            })?;
         }
         job_report(reply)
     }
@@ -269,7 +312,8 @@ impl FetchedTopology {
             key: request.key.clone(),
             epoch: self.current().map(|topology| topology.epoch.into()),
             // The member asks other nodes in turn. Leave enough time for a second attempt.
-            timeout_ms: u32::try_from(request.deadline.remaining().as_millis() / 3).unwrap_or(u32::MAX),
+            timeout_ms: u32::try_from(request.deadline.remaining().as_millis() / 3)
+                .unwrap_or(u32::MAX),
         });
         match self.ask(&explain, request.deadline).await? {
             Kind::ExplainReply(reply) => reply.try_into(),
@@ -279,7 +323,11 @@ impl FetchedTopology {
 
     /// Fetches events, preferably from the source of the last page. `patience` is added to the time to wait
     /// for an event.
-    pub(super) async fn events(&self, request: &EventsRequest, patience: Duration) -> Result<EventsPage> {
+    pub(super) async fn events(
+        &self,
+        request: &EventsRequest,
+        patience: Duration,
+    ) -> Result<EventsPage> {
         let began = self.env.now();
         let wait = Duration::from_millis(request.wait_ms.into());
         let fetch = Kind::FetchEvents(request.into());
@@ -288,7 +336,9 @@ impl FetchedTopology {
             addresses.retain(|address| *address != same);
             addresses.insert(0, same);
         }
-        let reply = self.ask_each(addresses, &fetch, || self.env.deadline(wait + patience)).await?;
+        let reply = self
+            .ask_each(addresses, &fetch, || self.env.deadline(wait + patience))
+            .await?;
         let Kind::EventsReply(reply) = reply else {
             return Err(control::unexpected_reply("a request for events"));
         };
@@ -311,12 +361,17 @@ impl FetchedTopology {
         if self.peers.relay().is_some() {
             return None;
         }
-        let address = self.peers.address(self.current()?.member_with_id(id)?.number)?;
+        let address = self
+            .peers
+            .address(self.current()?.member_with_id(id)?.number)?;
         Some(address.to_string())
     }
 
     pub(super) async fn status(&self, deadline: Deadline) -> Result<Status> {
-        match self.ask(&Kind::Status(control::proto::Status::default()), deadline).await? {
+        match self
+            .ask(&Kind::Status(control::proto::Status::default()), deadline)
+            .await?
+        {
             Kind::StatusReply(reply) => self.check_cluster(&reply).map(|()| status_of(reply)),
             _ => Err(control::unexpected_reply("a request for status")),
         }
@@ -324,7 +379,10 @@ impl FetchedTopology {
 
     /// Rejects the status of another cluster, to which a seed may lead by now.
     fn check_cluster(&self, reply: &StatusReply) -> Result<()> {
-        match self.current().filter(|ours| !reply.cluster.is_empty() && *reply.cluster != ours.cluster.0) {
+        match self
+            .current()
+            .filter(|ours| !reply.cluster.is_empty() && *reply.cluster != ours.cluster.0)
+        {
             None => Ok(()),
             Some(ours) => Err(Error::invalid(format!(
                 "this client belongs to cluster {}, but its addresses now lead to another one: connect again",
@@ -337,17 +395,30 @@ impl FetchedTopology {
     pub(super) async fn check_one_cluster(&self) -> Result<()> {
         let pool = self.peers.pool();
         let deadline = self.env.deadline(COMPARISON_TIME);
-        let expanded = deadline.limit(join_all(self.seeds.iter().map(|seed| pool.expand(seed)))).await;
+        let expanded = deadline
+            .limit(join_all(self.seeds.iter().map(|seed| pool.expand(seed))))
+            .await;
         let mut addresses = expanded.unwrap_or_default().concat();
         addresses.truncate(COMPARED_MAX);
-        join_all(addresses.iter().map(|address| pool.connection(address, deadline))).await;
+        join_all(
+            addresses
+                .iter()
+                .map(|address| pool.connection(address, deadline)),
+        )
+        .await;
         pool.check_one_cluster(&addresses)
     }
 
     /// Returns why the relay is not ready. Empty if it is.
     pub(super) async fn unready(&self, readiness: Readiness, deadline: Deadline) -> Result<String> {
-        let status = Kind::Status(control::proto::Status { ready: true, once: readiness == Readiness::Once });
-        match self.ask_each(self.addresses(), &status, || deadline).await? {
+        let status = Kind::Status(control::proto::Status {
+            ready: true,
+            once: readiness == Readiness::Once,
+        });
+        match self
+            .ask_each(self.addresses(), &status, || deadline)
+            .await?
+        {
             Kind::StatusReply(reply) => Ok(reply.unready),
             _ => Err(control::unexpected_reply("a request for status")),
         }
@@ -355,8 +426,11 @@ impl FetchedTopology {
 
     /// Asks only this member for its status.
     pub(super) async fn member_status(&self, id: &str, deadline: Deadline) -> Result<MemberStatus> {
-        let unknown =
-            || Error::invalid(format!("no member {id:?} has an address: `ringkeep status` shows the ids"));
+        let unknown = || {
+            Error::invalid(format!(
+                "no member {id:?} has an address: `ringkeep status` shows the ids"
+            ))
+        };
         let address = self.address_of_member(id).ok_or_else(unknown)?;
         let status = Kind::Status(control::proto::Status::default());
         match self.ask_each(vec![address], &status, || deadline).await? {
@@ -404,7 +478,10 @@ impl TopologySource for FetchedTopology {
             let mut reason = Reason::default();
             loop {
                 let fetched = self.fetch(deadline).await;
-                if self.current().is_some_and(|topology| topology.epoch >= least) {
+                if self
+                    .current()
+                    .is_some_and(|topology| topology.epoch >= least)
+                {
                     return Ok(());
                 }
                 let error = fetched.err().unwrap_or_else(|| {

@@ -44,14 +44,19 @@ impl ConnectOptions {
     pub fn parse(uri: &str) -> Result<Self> {
         let shown = without_secrets(uri);
         let fault = |what: &str| Error::invalid(format!("connection string {shown:?} {what}"));
-        let rest = uri.strip_prefix(SCHEME).ok_or_else(|| fault("does not begin with ringkeep://"))?;
+        let rest = uri
+            .strip_prefix(SCHEME)
+            .ok_or_else(|| fault("does not begin with ringkeep://"))?;
         let (hosts, parameters) = rest.split_once('?').unwrap_or((rest, ""));
         let hosts = hosts.strip_suffix('/').unwrap_or(hosts);
         if hosts.contains('/') {
             return Err(fault("has a path; a bucket is opened by its name"));
         }
         // An `@` after an equals sign may be part of a token.
-        if rest.find('@').is_some_and(|at| rest.find('=').is_none_or(|equals| at < equals)) {
+        if rest
+            .find('@')
+            .is_some_and(|at| rest.find('=').is_none_or(|equals| at < equals))
+        {
             return Err(fault("has credentials: a token is given as ?token="));
         }
         if hosts.contains(['&', '=']) {
@@ -110,9 +115,16 @@ impl ConnectOptions {
         }
         if self.secret.is_none() && !self.tls.is_set() {
             self.secret = settings.secret;
-            self.tls = TlsSettings { tokens: None, ..settings.tls };
+            self.tls = TlsSettings {
+                tokens: None,
+                ..settings.tls
+            };
         }
-        self.token = variables.get("token").map(Token::new).transpose()?.or(self.token);
+        self.token = variables
+            .get("token")
+            .map(Token::new)
+            .transpose()?
+            .or(self.token);
         Ok(self)
     }
 }
@@ -121,16 +133,26 @@ impl ConnectOptions {
 fn without_secrets(uri: &str) -> &str {
     let plain = uri.split('?').next().unwrap_or_default();
     if uri.contains('@') || plain.contains('=') {
-        return plain.split_inclusive("://").next().filter(|scheme| scheme.ends_with("://")).unwrap_or("…");
+        return plain
+            .split_inclusive("://")
+            .next()
+            .filter(|scheme| scheme.ends_with("://"))
+            .unwrap_or("…");
     }
     plain
 }
 
 fn with_port(host: &str) -> Result<String> {
     let bare = host.ends_with(']') || !host.contains(':');
-    let address = if bare { format!("{host}:{PORT}") } else { host.to_owned() };
+    let address = if bare {
+        format!("{host}:{PORT}")
+    } else {
+        host.to_owned()
+    };
     match parse_address(&address)? {
-        (_, 0) => Err(Error::invalid(format!("address {address:?} has port 0, which cannot be reached"))),
+        (_, 0) => Err(Error::invalid(format!(
+            "address {address:?} has port 0, which cannot be reached"
+        ))),
         _ => Ok(address),
     }
 }
@@ -139,13 +161,19 @@ fn parse_flag(name: &str, text: &str) -> Result<bool> {
     match text {
         "1" | "true" | "yes" => Ok(true),
         "0" | "false" | "no" => Ok(false),
-        _ => Err(Error::invalid(format!("{name}={text:?} is not 0, 1, true or false"))),
+        _ => Err(Error::invalid(format!(
+            "{name}={text:?} is not 0, 1, true or false"
+        ))),
     }
 }
 
 /// Parses a duration such as `500ms`, `2s`, `1.5s`, `1m`, or a plain number of seconds.
 fn parse_duration(text: &str) -> Result<Duration> {
-    let fault = || Error::invalid(format!("timeout {text:?} is not a duration such as 500ms or 2s"));
+    let fault = || {
+        Error::invalid(format!(
+            "timeout {text:?} is not a duration such as 500ms or 2s"
+        ))
+    };
     let (number, scale) = if let Some(number) = text.strip_suffix("ms") {
         (number, 0.001)
     } else if let Some(number) = text.strip_suffix('s') {
@@ -174,9 +202,15 @@ mod tests {
         assert_eq!(options.addresses, ["a:1", "[::1]:7400", "b:7400"]);
         assert_eq!(options.defaults.consistency, Some(Consistency::LocalQuorum));
         assert_eq!(options.defaults.timeout, Some(Duration::from_millis(1_500)));
-        assert_eq!((options.defaults.sloppy, options.location.as_str()), (Some(true), "x/y"));
+        assert_eq!(
+            (options.defaults.sloppy, options.location.as_str()),
+            (Some(true), "x/y")
+        );
         let options = ConnectOptions::parse("ringkeep://a?tls.ca=%2Fx%2Fca.pem").unwrap();
-        assert_eq!(options.tls.ca.as_deref(), Some(std::path::Path::new("/x/ca.pem")));
+        assert_eq!(
+            options.tls.ca.as_deref(),
+            Some(std::path::Path::new("/x/ca.pem"))
+        );
     }
 
     #[test]
@@ -187,9 +221,17 @@ mod tests {
             ("RINGKEEP_TIMEOUT_MS", "3000"),
             ("RINGKEEP_SEEDS", "a:1"),
         ]);
-        let options = |uri| ConnectOptions::parse(uri).unwrap().with_variables(&variables).unwrap();
+        let options = |uri| {
+            ConnectOptions::parse(uri)
+                .unwrap()
+                .with_variables(&variables)
+                .unwrap()
+        };
         let plain = options("ringkeep://a");
-        assert_eq!((plain.secret, plain.cluster_name.as_str()), (Some(Secret::new("s")), "shop"));
+        assert_eq!(
+            (plain.secret, plain.cluster_name.as_str()),
+            (Some(Secret::new("s")), "shop")
+        );
         assert_eq!(plain.defaults.timeout, Some(Duration::from_secs(3)));
         let own = options("ringkeep://a?tls.ca=ca.pem&cluster_name=own&timeout=1s");
         assert_eq!((own.secret, own.cluster_name.as_str()), (None, "own"));

@@ -54,14 +54,17 @@ struct Cache {
 impl Cache {
     /// The bytes that this node has to evict. A leader may exceed its part while the others leave room.
     fn excess(&self, limit: u64) -> u64 {
-        let own_excess = self.led_bytes.saturating_sub(part(limit, self.led, self.replicas));
+        let own_excess = self
+            .led_bytes
+            .saturating_sub(part(limit, self.led, self.replicas));
         own_excess.min(self.bytes.saturating_sub(limit))
     }
 }
 
 fn part(whole: u64, numerator: u64, denominator: u64) -> u64 {
     let part = (u128::from(whole) * u128::from(numerator)).checked_div(denominator.into());
-    part.and_then(|part| u64::try_from(part).ok()).unwrap_or(whole)
+    part.and_then(|part| u64::try_from(part).ok())
+        .unwrap_or(whole)
 }
 
 /// The next key of a cache to be sampled.
@@ -89,7 +92,10 @@ pub(crate) struct Evictor {
 
 impl Evictor {
     pub(crate) fn new(leader: &Arc<Leader>) -> Self {
-        Self { leader: Arc::clone(leader), hands: BTreeMap::new() }
+        Self {
+            leader: Arc::clone(leader),
+            hands: BTreeMap::new(),
+        }
     }
 
     fn caches(&self) -> &Caches {
@@ -97,7 +103,10 @@ impl Evictor {
     }
 
     fn deadline(&self) -> Deadline {
-        self.leader.deps.env.deadline(self.leader.limits.peer_timeout)
+        self.leader
+            .deps
+            .env
+            .deadline(self.leader.limits.peer_timeout)
     }
 
     pub(crate) async fn run(mut self, topologies: Topologies) {
@@ -107,9 +116,14 @@ impl Evictor {
             let is_due = |topology: &Arc<Topology>| {
                 had_caches || topology.buckets.values().any(|one| one.max_bytes.is_some())
             };
-            let topology = topologies.wait(|topology| topology.clone().filter(is_due)).await;
+            let topology = topologies
+                .wait(|topology| topology.clone().filter(is_due))
+                .await;
             self.hands.retain(|id, _| topology.buckets.contains_key(id));
-            self.caches().inflows.lock().retain(|id, _| topology.buckets.contains_key(id));
+            self.caches()
+                .inflows
+                .lock()
+                .retain(|id, _| topology.buckets.contains_key(id));
             let applied = deps.engine().stats().applied;
             let passed = self.pass(&topology).await;
             if passed.is_err() {
@@ -122,7 +136,13 @@ impl Evictor {
                 continue;
             }
             let idle = deps.env.deadline(IDLE_INTERVAL);
-            while deps.env.deadline(INTERVAL).limit(self.caches().pass_wanted.notified()).await.is_err() {
+            while deps
+                .env
+                .deadline(INTERVAL)
+                .limit(self.caches().pass_wanted.notified())
+                .await
+                .is_err()
+            {
                 if idle.passed() || deps.engine().stats().applied != applied {
                     break;
                 }
@@ -133,19 +153,33 @@ impl Evictor {
     /// Makes room for the writes so far. Returns whether more is to be done at once.
     async fn pass(&mut self, topology: &Topology) -> Result<bool> {
         let mut caches = Vec::new();
-        for bucket in topology.buckets.values().filter(|bucket| bucket.max_bytes.is_some()) {
-            let inflow = self.caches().inflows.lock().get(&bucket.id).map_or(0, |inflow| inflow.bytes);
+        for bucket in topology
+            .buckets
+            .values()
+            .filter(|bucket| bucket.max_bytes.is_some())
+        {
+            let inflow = self
+                .caches()
+                .inflows
+                .lock()
+                .get(&bucket.id)
+                .map_or(0, |inflow| inflow.bytes);
             self.hands.entry(bucket.id).or_default();
             caches.push((bucket, inflow, self.measure(bucket, topology)?));
         }
-        self.caches().bytes.store(caches.iter().map(|(.., cache)| cache.led_bytes).sum(), Ordering::Relaxed);
+        self.caches().bytes.store(
+            caches.iter().map(|(.., cache)| cache.led_bytes).sum(),
+            Ordering::Relaxed,
+        );
         let held = caches.iter().map(|(.., cache)| cache.bytes).sum();
         let room = self.leader.deps.engine().room_for_caches(held);
         let mut goes_on = false;
         for (bucket, inflow, cache) in caches {
             for id in &cache.uncounted {
-                let counted =
-                    self.leader.transact_own(*id, [Command::Measure.call([])], self.deadline()).await;
+                let counted = self
+                    .leader
+                    .transact_own(*id, [Command::Measure.call([])], self.deadline())
+                    .await;
                 goes_on |= matches!(counted, Ok(Answer::Transacted(_)));
                 tokio::task::yield_now().await;
             }
@@ -158,7 +192,8 @@ impl Evictor {
             let mut inflows = self.caches().inflows.lock();
             let left = inflows.entry(bucket.id).or_default();
             left.bytes = left.bytes.saturating_sub(inflow);
-            left.allowance = (cache.limit.min(room) / ALLOWANCE_PART).clamp(ALLOWANCE_MIN, ALLOWANCE_MAX);
+            left.allowance =
+                (cache.limit.min(room) / ALLOWANCE_PART).clamp(ALLOWANCE_MIN, ALLOWANCE_MAX);
         }
         Ok(goes_on)
     }
@@ -174,8 +209,13 @@ impl Evictor {
                 continue;
             }
             owned += 1;
-            let id = ShardId { partition, bucket: bucket.id };
-            let Some((generation, leads)) = replicas.peek(id)? else { continue };
+            let id = ShardId {
+                partition,
+                bucket: bucket.id,
+            };
+            let Some((generation, leads)) = replicas.peek(id)? else {
+                continue;
+            };
             let usage = Usage::load(id, generation, deps.engine())?;
             if leads && usage.uncounted.is_some() {
                 cache.uncounted.push(id);
@@ -196,7 +236,13 @@ impl Evictor {
     }
 
     /// Evicts this many bytes if it can, and returns them. A single value stays unless it exceeds `largest`.
-    async fn evict(&mut self, bucket: BucketId, cache: &Cache, wanted: u64, largest: u64) -> Result<u64> {
+    async fn evict(
+        &mut self,
+        bucket: BucketId,
+        cache: &Cache,
+        wanted: u64,
+        largest: u64,
+    ) -> Result<u64> {
         let mut freed = 0;
         while freed < wanted {
             let sample = self.sample(bucket, cache, wanted - freed).await?;
@@ -216,7 +262,12 @@ impl Evictor {
                     break;
                 }
             }
-            let deleted = join_all(victims.iter().map(|(shard, victims)| self.delete(*shard, victims))).await;
+            let deleted = join_all(
+                victims
+                    .iter()
+                    .map(|(shard, victims)| self.delete(*shard, victims)),
+            )
+            .await;
             let deleted: u64 = deleted.into_iter().sum();
             freed += deleted;
             // Only the next pass knows the size of the pages.
@@ -229,8 +280,11 @@ impl Evictor {
 
     /// Moves the hand over enough values to choose this many bytes from, but at most once around.
     async fn sample(&mut self, bucket: BucketId, cache: &Cache, wanted: u64) -> Result<Sample> {
-        let Hand { partition: first, key: start, usual_age_ms } =
-            self.hands.remove(&bucket).unwrap_or_default();
+        let Hand {
+            partition: first,
+            key: start,
+            usual_age_ms,
+        } = self.hands.remove(&bucket).unwrap_or_default();
         let first = PartitionId(first);
         let end = Bytes::from_static(inner::MARK);
         let later = cache.shards.range(first..).map(|shard| (shard, true));
@@ -238,30 +292,62 @@ impl Evictor {
         let mut sample = Sample::new(wanted, usual_age_ms);
         for ((&partition, &generation), is_later) in later.chain(earlier).collect::<Vec<_>>() {
             let id = ShardId { partition, bucket };
-            let mut from = if partition == first && is_later { start.clone() } else { Bytes::new() };
-            let to = if partition == first && !is_later { &start } else { &end };
+            let mut from = if partition == first && is_later {
+                start.clone()
+            } else {
+                Bytes::new()
+            };
+            let to = if partition == first && !is_later {
+                &start
+            } else {
+                &end
+            };
             while from < to {
                 let engine = self.leader.deps.engine();
                 let (records, more) = keys::scan(id, generation, [&from, to], PAGE_KEYS, engine)?;
-                from = records.last().filter(|_| more).map_or_else(|| to.clone(), |(key, _)| after(key));
-                for (key, record) in records.into_iter().filter(|(key, record)| size(key, record) > 0) {
+                from = records
+                    .last()
+                    .filter(|_| more)
+                    .map_or_else(|| to.clone(), |(key, _)| after(key));
+                for (key, record) in records
+                    .into_iter()
+                    .filter(|(key, record)| size(key, record) > 0)
+                {
                     sample.push(self.candidate(id, &key, &record));
                 }
                 if sample.is_complete() {
-                    self.hands.insert(bucket, Hand { partition: partition.0, key: from, usual_age_ms });
+                    self.hands.insert(
+                        bucket,
+                        Hand {
+                            partition: partition.0,
+                            key: from,
+                            usual_age_ms,
+                        },
+                    );
                     return Ok(sample);
                 }
                 tokio::task::yield_now().await;
             }
         }
-        self.hands.insert(bucket, Hand { usual_age_ms, ..Hand::default() });
+        self.hands.insert(
+            bucket,
+            Hand {
+                usual_age_ms,
+                ..Hand::default()
+            },
+        );
         Ok(sample)
     }
 
     fn candidate(&self, shard: ShardId, key: &[u8], record: &Record) -> Candidate {
         let now_ms = self.leader.deps.env.unix_ms();
         let written_ms = record.version.unix_ms();
-        let age_ms = match self.caches().recency.lock().last_read_ms(token(shard.bucket, key)) {
+        let age_ms = match self
+            .caches()
+            .recency
+            .lock()
+            .last_read_ms(token(shard.bucket, key))
+        {
             // Most values are never read, so those age twice as fast.
             None => 2 * now_ms.abs_diff(written_ms),
             Some(read_ms) => now_ms.abs_diff(read_ms).min(now_ms.abs_diff(written_ms)),
@@ -280,10 +366,19 @@ impl Evictor {
 
     /// Returns the bytes that were deleted. After a failure, the next pass tries again.
     async fn delete(&self, shard: ShardId, victims: &[Candidate]) -> u64 {
-        let evict = |victim: &Candidate| Command::Evict.call([victim.key.clone(), pack([victim.version.0])]);
+        let evict = |victim: &Candidate| {
+            Command::Evict.call([victim.key.clone(), pack([victim.version.0])])
+        };
         let calls: Vec<Call> = victims.iter().map(evict).collect();
-        let answer = self.leader.transact_own(shard, calls, self.deadline()).await;
-        let Ok(Answer::Transacted(Transacted { outcome: Outcome::Done { replies, .. }, .. })) = answer else {
+        let answer = self
+            .leader
+            .transact_own(shard, calls, self.deadline())
+            .await;
+        let Ok(Answer::Transacted(Transacted {
+            outcome: Outcome::Done { replies, .. },
+            ..
+        })) = answer
+        else {
             return 0;
         };
         let mut bytes = 0;
@@ -291,8 +386,10 @@ impl Evictor {
             if reply == Reply::Integer(1) {
                 self.caches().evictions.fetch_add(1, Ordering::Relaxed);
                 bytes += victim.bytes;
-                let _left_to_the_sweep =
-                    self.leader.expire(shard, victim.anchor.as_slice(), self.deadline()).await;
+                let _left_to_the_sweep = self
+                    .leader
+                    .expire(shard, victim.anchor.as_slice(), self.deadline())
+                    .await;
             }
         }
         bytes

@@ -38,7 +38,10 @@ struct Inflow {
 
 impl Default for Inflow {
     fn default() -> Self {
-        Self { bytes: 0, allowance: ALLOWANCE_MIN }
+        Self {
+            bytes: 0,
+            allowance: ALLOWANCE_MIN,
+        }
     }
 }
 
@@ -82,7 +85,9 @@ impl Caches {
     }
 
     fn note_use(&self, bucket: BucketId, key: &[u8]) {
-        self.recency.lock().note(token(bucket, key), self.deps.env.unix_ms());
+        self.recency
+            .lock()
+            .note(token(bucket, key), self.deps.env.unix_ms());
     }
 
     /// Notes the reads among the commands of a transaction.
@@ -98,7 +103,10 @@ impl Caches {
                     }
                 }
                 (
-                    Command::ExtensionRead | Command::ExtensionWrite | Command::GetRange | Command::Touch,
+                    Command::ExtensionRead
+                    | Command::ExtensionWrite
+                    | Command::GetRange
+                    | Command::Touch,
                     _,
                 ) => {
                     call.keys().for_each(|key| self.note_use(bucket, key));
@@ -116,14 +124,23 @@ impl Caches {
         max_bytes: u64,
         changes: &mut WriteSet,
     ) -> Result<()> {
-        let sizes = changes.0.iter().filter_map(|(key, record)| Some(usage::size(key, record.as_ref()?)));
+        let sizes = changes
+            .0
+            .iter()
+            .filter_map(|(key, record)| Some(usage::size(key, record.as_ref()?)));
         // It would evict all others, and then itself.
         if let Some(bytes) = sizes.max().filter(|bytes| *bytes > max_bytes) {
             return Err(Error::invalid(format!(
                 "the key and its value have {bytes} bytes, more than the whole bucket may have: raise its max_bytes"
             )));
         }
-        let written = usage::count(id, generation, changes, self.deps.env.unix_ms(), self.deps.engine())?;
+        let written = usage::count(
+            id,
+            generation,
+            changes,
+            self.deps.env.unix_ms(),
+            self.deps.engine(),
+        )?;
         let mut inflows = self.inflows.lock();
         let inflow = inflows.entry(id.bucket).or_default();
         inflow.bytes += written;
@@ -138,7 +155,11 @@ impl Caches {
         let patience = self.deps.env.deadline(deadline.remaining() / 2);
         loop {
             let ended = self.pass_ended.notified();
-            let has_room = self.inflows.lock().get(&bucket).is_none_or(|one| one.bytes <= 2 * one.allowance);
+            let has_room = self
+                .inflows
+                .lock()
+                .get(&bucket)
+                .is_none_or(|one| one.bytes <= 2 * one.allowance);
             if has_room || patience.limit(ended).await.is_err() {
                 return;
             }

@@ -15,7 +15,10 @@ pub(super) struct Recency {
 
 impl Recency {
     pub(super) fn new(bytes: usize) -> Self {
-        Self { sets: Vec::new(), length: (bytes / size_of::<[u64; WAYS]>()).max(1) }
+        Self {
+            sets: Vec::new(),
+            length: (bytes / size_of::<[u64; WAYS]>()).max(1),
+        }
     }
 
     fn index(&self, hash: u64) -> usize {
@@ -27,15 +30,20 @@ impl Recency {
             self.sets = vec![[0; WAYS]; self.length];
         }
         let index = self.index(hash);
-        let own_or_oldest =
-            self.sets[index].iter_mut().min_by_key(|entry| (!belongs(**entry, hash), **entry));
+        let own_or_oldest = self.sets[index]
+            .iter_mut()
+            .min_by_key(|entry| (!belongs(**entry, hash), **entry));
         if let Some(entry) = own_or_oldest {
             *entry = now_ms << HASH_BITS | hash & HASH_MASK;
         }
     }
 
     pub(super) fn last_read_ms(&self, hash: u64) -> Option<u64> {
-        let entry = self.sets.get(self.index(hash))?.iter().find(|entry| belongs(**entry, hash))?;
+        let entry = self
+            .sets
+            .get(self.index(hash))?
+            .iter()
+            .find(|entry| belongs(**entry, hash))?;
         Some(entry >> HASH_BITS)
     }
 }

@@ -38,7 +38,13 @@ pub(super) struct Sample {
 
 impl Sample {
     pub(super) fn new(wanted_bytes: u64, usual_age_ms: u64) -> Self {
-        Self { wanted_bytes, old_age_ms: usual_age_ms * 3 / 4, oldest: Vec::new(), seen: 0, seen_bytes: 0 }
+        Self {
+            wanted_bytes,
+            old_age_ms: usual_age_ms * 3 / 4,
+            oldest: Vec::new(),
+            seen: 0,
+            seen_bytes: 0,
+        }
     }
 
     pub(super) fn seen(&self) -> usize {
@@ -49,17 +55,23 @@ impl Sample {
         self.seen += 1;
         self.seen_bytes += candidate.bytes;
         let rank = |one: &Candidate| (Reverse(one.age_ms), one.version);
-        let at = self.oldest.partition_point(|one| rank(one) <= rank(&candidate));
+        let at = self
+            .oldest
+            .partition_point(|one| rank(one) <= rank(&candidate));
         self.oldest.insert(at, candidate);
         self.oldest.truncate(VICTIMS_MAX);
     }
 
     pub(super) fn is_complete(&self) -> bool {
         let has_choice = self.seen >= FACTOR * VICTIMS_MAX
-            || self.seen >= 2 * FACTOR && self.seen_bytes >= self.wanted_bytes * (FACTOR as u64 + 1);
-        let old = self.oldest.iter().filter(|one| one.age_ms >= self.old_age_ms);
-        let has_old =
-            old.clone().count() == VICTIMS_MAX || old.map(|one| one.bytes).sum::<u64>() >= self.wanted_bytes;
+            || self.seen >= 2 * FACTOR
+                && self.seen_bytes >= self.wanted_bytes * (FACTOR as u64 + 1);
+        let old = self
+            .oldest
+            .iter()
+            .filter(|one| one.age_ms >= self.old_age_ms);
+        let has_old = old.clone().count() == VICTIMS_MAX
+            || old.map(|one| one.bytes).sum::<u64>() >= self.wanted_bytes;
         has_choice && has_old || self.seen >= SEEN_MAX || self.seen_bytes >= SEEN_BYTES_MAX
     }
 

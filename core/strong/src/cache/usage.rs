@@ -27,8 +27,14 @@ pub(super) struct Usage {
 
 /// The bytes with which a record counts. Locks, queues and rate limits have none, and are never evicted.
 pub(super) fn size(key: &[u8], record: &Record) -> u64 {
-    let is_lock = record.expiry.is_some_and(|expiry| expiry.countdown.is_some());
-    if is_lock || !may_count(key) { 0 } else { (key.len() + record.value.len()) as u64 }
+    let is_lock = record
+        .expiry
+        .is_some_and(|expiry| expiry.countdown.is_some());
+    if is_lock || !may_count(key) {
+        0
+    } else {
+        (key.len() + record.value.len()) as u64
+    }
 }
 
 fn may_count(key: &[u8]) -> bool {
@@ -46,10 +52,14 @@ fn usage_key() -> Result<Bytes> {
 impl Usage {
     pub(super) fn load(id: ShardId, generation: u64, engine: &dyn Engine) -> Result<Self> {
         let Some(Record { value, .. }) = keys::read(id, generation, &usage_key()?, engine)? else {
-            return Ok(Self { bytes: 0, uncounted: Some(Bytes::new()) });
+            return Ok(Self {
+                bytes: 0,
+                uncounted: Some(Bytes::new()),
+            });
         };
-        let (bytes, key) =
-            value.split_first_chunk().ok_or_else(|| Error::corrupt("the size of a cache is damaged"))?;
+        let (bytes, key) = value
+            .split_first_chunk()
+            .ok_or_else(|| Error::corrupt("the size of a cache is damaged"))?;
         Ok(Self {
             bytes: u64::from_be_bytes(*bytes),
             uncounted: (!key.is_empty()).then(|| value.slice_ref(key)),
@@ -57,8 +67,16 @@ impl Usage {
     }
 
     fn record(&self) -> Record {
-        let value = [&self.bytes.to_be_bytes(), self.uncounted.as_deref().unwrap_or_default()].concat();
-        Record { version: Time(0), expiry: None, value: value.into() }
+        let value = [
+            &self.bytes.to_be_bytes(),
+            self.uncounted.as_deref().unwrap_or_default(),
+        ]
+        .concat();
+        Record {
+            version: Time(0),
+            expiry: None,
+            value: value.into(),
+        }
     }
 }
 
@@ -74,9 +92,17 @@ pub(super) fn count(
     let before = Usage::load(id, generation, engine)?;
     let mut usage = before.clone();
     if let Some(from) = usage.uncounted.take() {
-        let (records, more) =
-            keys::scan(id, generation, [&from, &Inner::Anchor.prefix()], PAGE_KEYS, engine)?;
-        usage.bytes += records.iter().map(|(key, record)| size(key, record)).sum::<u64>();
+        let (records, more) = keys::scan(
+            id,
+            generation,
+            [&from, &Inner::Anchor.prefix()],
+            PAGE_KEYS,
+            engine,
+        )?;
+        usage.bytes += records
+            .iter()
+            .map(|(key, record)| size(key, record))
+            .sum::<u64>();
         usage.uncounted = records.last().filter(|_| more).map(|(key, _)| after(key));
     }
     let mut written = 0;
@@ -85,7 +111,8 @@ pub(super) fn count(
         if may_count(key) && usage.uncounted.as_ref().is_none_or(|first| key < first) {
             let old = keys::read(id, generation, key, engine)?;
             replaced.extend(
-                pages_of(old.as_ref()).filter(|pages| pages_of(record.as_ref()).as_ref() != Some(pages)),
+                pages_of(old.as_ref())
+                    .filter(|pages| pages_of(record.as_ref()).as_ref() != Some(pages)),
             );
             let old = old.map_or(0, |record| size(key, &record));
             let new = record.as_ref().map_or(0, |record| size(key, record));
@@ -100,7 +127,17 @@ pub(super) fn count(
             && let Some(stored) = keys::read(id, generation, &anchor, engine)?
         {
             let value = anchor_value(now_ms, &anchor_owner(&stored.value));
-            changes.0.insert(at, (anchor, Some(Record { version: Time(0), expiry: None, value })));
+            changes.0.insert(
+                at,
+                (
+                    anchor,
+                    Some(Record {
+                        version: Time(0),
+                        expiry: None,
+                        value,
+                    }),
+                ),
+            );
         }
     }
     if usage != before

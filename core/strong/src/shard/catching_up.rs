@@ -65,23 +65,36 @@ impl State {
         engine: &dyn Engine,
     ) -> Result<Updated> {
         let position = self.backlog.position();
-        let fits =
-            |one: &Reported| (one.token, one.term, one.position) == (page.token, update.term, position);
+        let fits = |one: &Reported| {
+            (one.token, one.term, one.position) == (page.token, update.term, position)
+        };
         let mut reported = self.reported.take().filter(fits);
         if page.to.is_none() && reported.take_if(|reported| reported.is_sweep).is_some() {
             self.store_deletes(id, update, engine)?;
             self.sweeps.version = update.version;
-            return Ok(Updated::Behind { ends: self.backlog.ends() });
+            return Ok(Updated::Behind {
+                ends: self.backlog.ends(),
+            });
         }
         let mut is_sweep = reported.as_ref().is_some_and(|reported| reported.is_sweep);
         let (mut sections, from) = match (reported, &page.to) {
-            (Some(_), None) => return self.complete(id, update, page, engine).map(|()| Updated::Done),
+            (Some(_), None) => {
+                return self
+                    .complete(id, update, page, engine)
+                    .map(|()| Updated::Done);
+            }
             (Some(reported), Some(to)) if to.is_empty() => (reported.sections, to.clone()),
             (Some(reported), Some(to)) => {
-                let position = Position { term: update.term, version: update.version };
+                let position = Position {
+                    term: update.term,
+                    version: update.version,
+                };
                 let sections = advance(reported.sections, to, position);
-                if !is_sweep && let Err(error) = self.store_page(id, &update.records, &sections, engine) {
-                    is_sweep = error.kind() == ErrorKind::StorageFull && self.sweeps.begins(update.version);
+                if !is_sweep
+                    && let Err(error) = self.store_page(id, &update.records, &sections, engine)
+                {
+                    is_sweep = error.kind() == ErrorKind::StorageFull
+                        && self.sweeps.begins(update.version);
                     if !is_sweep {
                         return Err(error);
                     }
@@ -94,32 +107,67 @@ impl State {
             (None, _) if self.is_partial() => (self.sections.clone(), Bytes::new()),
             (None, _) => {
                 let is_readable = self.hard_state.replica_state != ReplicaState::Incomplete;
-                let position =
-                    Some(update.since).filter(|since| is_readable && self.backlog.since(*since).is_some());
+                let position = Some(update.since)
+                    .filter(|since| is_readable && self.backlog.since(*since).is_some());
                 if position.is_none() && is_readable && update.since != Position::default() {
-                    return Ok(Updated::Behind { ends: self.backlog.ends() });
+                    return Ok(Updated::Behind {
+                        ends: self.backlog.ends(),
+                    });
                 }
-                (vec![Section { from: Bytes::new(), position }], Bytes::new())
+                (
+                    vec![Section {
+                        from: Bytes::new(),
+                        position,
+                    }],
+                    Bytes::new(),
+                )
             }
         };
-        let diverged = sections.last_mut().map(|last| self.diverged(last)).unwrap_or_default();
-        let is_new = matches!(&*sections, [one] if one.position.is_none_or(|at| at == Position::default()));
-        let digest = || catch_up::digest((id, self.hard_state.generation), from, page.urgent, engine);
+        let diverged = sections
+            .last_mut()
+            .map(|last| self.diverged(last))
+            .unwrap_or_default();
+        let is_new =
+            matches!(&*sections, [one] if one.position.is_none_or(|at| at == Position::default()));
+        let digest =
+            || catch_up::digest((id, self.hard_state.generation), from, page.urgent, engine);
         let digest = (page.compare || is_new).then(digest).transpose()?;
         // Every change of the replica's data changes this number. A late page of a sweep must not pass for another.
         let token = 2 * (engine.stats().applied.0 + 1) + u64::from(is_sweep);
-        self.reported =
-            Some(Reported { token, term: update.term, position, sections: sections.clone(), is_sweep });
-        Ok(Updated::CatchingUp(Box::new(Progress { token, sections, diverged, digest })))
+        self.reported = Some(Reported {
+            token,
+            term: update.term,
+            position,
+            sections: sections.clone(),
+            is_sweep,
+        });
+        Ok(Updated::CatchingUp(Box::new(Progress {
+            token,
+            sections,
+            diverged,
+            digest,
+        })))
     }
 
     /// The keys that this replica has changed after the position of its last section.
     fn diverged(&self, last: &mut Section) -> Vec<Bytes> {
-        let Some(later) = last.position.and_then(|position| self.backlog.since(position)) else {
+        let Some(later) = last
+            .position
+            .and_then(|position| self.backlog.since(position))
+        else {
             return Vec::new();
         };
-        let keys = || later.clone().flat_map(BatchInfo::keys).filter(|key| **key >= *last.from);
-        if keys().map(|key| backlog::RECORD_BYTES + key.len()).sum::<usize>() > DIVERGED_BYTES_MAX {
+        let keys = || {
+            later
+                .clone()
+                .flat_map(BatchInfo::keys)
+                .filter(|key| **key >= *last.from)
+        };
+        if keys()
+            .map(|key| backlog::RECORD_BYTES + key.len())
+            .sum::<usize>()
+            > DIVERGED_BYTES_MAX
+        {
             last.position = None;
             return Vec::new();
         }
@@ -134,7 +182,10 @@ impl State {
         engine: &dyn Engine,
     ) -> Result<()> {
         let mut batch = self.page_batch(id, records, engine);
-        batch.put(keys::sections(id, self.hard_state.generation), Section::encode_all(sections));
+        batch.put(
+            keys::sections(id, self.hard_state.generation),
+            Section::encode_all(sections),
+        );
         self.written = Some(engine.apply(batch)?);
         self.sections = sections.to_vec();
         Ok(())
@@ -145,30 +196,70 @@ impl State {
         let mut deletes = Vec::new();
         for (key, record) in &update.records {
             let stored = engine.get(&keys::record(id, self.hard_state.generation, key))?;
-            if stored.is_some_and(|stored| stored.len() > 2 * record.as_ref().map_or(0, Bytes::len)) {
+            if stored.is_some_and(|stored| stored.len() > 2 * record.as_ref().map_or(0, Bytes::len))
+            {
                 deletes.push((key.clone(), None));
             }
         }
         if deletes.is_empty() {
             return Ok(());
         }
-        self.store_page(id, &deletes, &[Section { from: Bytes::new(), position: None }], engine)
+        self.store_page(
+            id,
+            &deletes,
+            &[Section {
+                from: Bytes::new(),
+                position: None,
+            }],
+            engine,
+        )
     }
 
-    fn page_batch(&self, id: ShardId, records: &[(Bytes, Option<Bytes>)], engine: &dyn Engine) -> Batch {
+    fn page_batch(
+        &self,
+        id: ShardId,
+        records: &[(Bytes, Option<Bytes>)],
+        engine: &dyn Engine,
+    ) -> Batch {
         let mut batch = Batch::new();
         for (key, record) in records {
-            keys::put_record(&mut batch, id, self.hard_state.generation, key, record.clone());
+            keys::put_record(
+                &mut batch,
+                id,
+                self.hard_state.generation,
+                key,
+                record.clone(),
+            );
         }
-        if self.frees_space(id, records, engine) { batch.freeing_space() } else { batch }
+        if self.frees_space(id, records, engine) {
+            batch.freeing_space()
+        } else {
+            batch
+        }
     }
 
     /// Stores the last page. The replica then has all that the leader has, and continues its log.
-    fn complete(&mut self, id: ShardId, update: &Update, page: &Page, engine: &dyn Engine) -> Result<()> {
+    fn complete(
+        &mut self,
+        id: ShardId,
+        update: &Update,
+        page: &Page,
+        engine: &dyn Engine,
+    ) -> Result<()> {
         let mut backlog = Backlog::after(update.since);
-        update.batches.iter().for_each(|info| backlog.push(info.clone()));
-        self.replace_log(id, backlog, self.page_batch(id, &update.records, engine), engine)?;
-        page.outcomes.iter().for_each(|info| self.outcomes.note(info));
+        update
+            .batches
+            .iter()
+            .for_each(|info| backlog.push(info.clone()));
+        self.replace_log(
+            id,
+            backlog,
+            self.page_batch(id, &update.records, engine),
+            engine,
+        )?;
+        page.outcomes
+            .iter()
+            .for_each(|info| self.outcomes.note(info));
         Ok(())
     }
 
@@ -183,18 +274,26 @@ impl State {
         let generation = self.hard_state.generation;
         let is_damaged = self.hard_state.replica_state == ReplicaState::Incomplete;
         if is_damaged || self.backlog.position() != Position::default() {
-            (0..backlog::STORED as u64).for_each(|number| batch.delete(keys::batch(id, generation, number)));
+            (0..backlog::STORED as u64)
+                .for_each(|number| batch.delete(keys::batch(id, generation, number)));
         }
         let base = BatchInfo::new(backlog.base(), [].iter(), None);
         let base = Some(&base).filter(|base| base.position() != Position::default());
-        let entries = base.into_iter().chain(backlog.later_than(Time(0))).rev().take(backlog::STORED);
+        let entries = base
+            .into_iter()
+            .chain(backlog.later_than(Time(0)))
+            .rev()
+            .take(backlog::STORED);
         for (number, info) in (0..backlog.next()).rev().zip(entries) {
             keys::put_entry(&mut batch, id, generation, number, info);
         }
         batch.delete(keys::sections(id, generation));
         let void = (is_damaged || self.changed.is_stored())
             .then(|| ChangedKeys::give_up(id, generation, &mut batch));
-        let hard_state = HardState { replica_state: ReplicaState::Whole, ..self.hard_state };
+        let hard_state = HardState {
+            replica_state: ReplicaState::Whole,
+            ..self.hard_state
+        };
         if hard_state != self.hard_state {
             batch.put(keys::hard_state(id), hard_state.encode());
         }
@@ -214,8 +313,16 @@ impl State {
 
 /// The sections after a page that has brought all keys before `to` to a position.
 fn advance(mut sections: Vec<Section>, to: &Bytes, position: Position) -> Vec<Section> {
-    let passed = sections.partition_point(|section| section.from <= *to).saturating_sub(1);
-    sections.splice(..passed, [Section { from: Bytes::new(), position: Some(position) }]);
+    let passed = sections
+        .partition_point(|section| section.from <= *to)
+        .saturating_sub(1);
+    sections.splice(
+        ..passed,
+        [Section {
+            from: Bytes::new(),
+            position: Some(position),
+        }],
+    );
     if let Some(rest) = sections.get_mut(1) {
         rest.from = to.clone();
     }

@@ -14,7 +14,12 @@ use ringkeep_wire::strong::{BatchInfo, Update, Updated};
 
 impl State {
     /// Applies an update that is no page of a catch-up, or answers what this replica lacks.
-    pub(super) fn follow(&mut self, id: ShardId, update: &Update, engine: &dyn Engine) -> Result<Updated> {
+    pub(super) fn follow(
+        &mut self,
+        id: ShardId,
+        update: &Update,
+        engine: &dyn Engine,
+    ) -> Result<Updated> {
         let position = self.backlog.position();
         let has_it = position.term == update.term && position.version >= update.version;
         match self.hard_state.replica_state {
@@ -29,21 +34,34 @@ impl State {
         }
         let mut batch = Batch::new();
         // The leader has every committed batch. A replica that has caught up with it lacks nothing.
-        let replica_state = if update.latest { ReplicaState::Whole } else { self.hard_state.replica_state };
-        let hard_state = HardState { replica_state, ..self.hard_state };
+        let replica_state = if update.latest {
+            ReplicaState::Whole
+        } else {
+            self.hard_state.replica_state
+        };
+        let hard_state = HardState {
+            replica_state,
+            ..self.hard_state
+        };
         if self.hard_state != hard_state {
             batch.put(keys::hard_state(id), hard_state.encode());
         }
         self.apply(id, update, batch, engine)?;
         self.hard_state = hard_state;
-        Ok(if replica_state == ReplicaState::Doubted { Updated::Doubted } else { Updated::Done })
+        Ok(if replica_state == ReplicaState::Doubted {
+            Updated::Doubted
+        } else {
+            Updated::Done
+        })
     }
 
     /// Whether an update can be applied to the state of this replica.
     fn check(&self, update: &Update) -> Updated {
         planted!(SkipsBatches if self.backlog.since(update.since).is_none() => return Updated::Done);
         let Some(later) = self.backlog.since(update.since) else {
-            return Updated::Behind { ends: self.backlog.ends() };
+            return Updated::Behind {
+                ends: self.backlog.ends(),
+            };
         };
         let brought = |key: &[u8]| update.records.iter().any(|(brought, _)| brought == key);
         let keys = later.flat_map(BatchInfo::keys).filter(|key| !brought(key));
@@ -51,11 +69,21 @@ impl State {
         keys.sort_unstable();
         keys.dedup();
         planted!(DivergedKeysStay => keys.clear());
-        if keys.is_empty() { Updated::Done } else { Updated::Diverged { keys } }
+        if keys.is_empty() {
+            Updated::Done
+        } else {
+            Updated::Diverged { keys }
+        }
     }
 
     /// Stores the records and batches of an update that passed `check`. Removes the batches that it replaces.
-    fn apply(&mut self, id: ShardId, update: &Update, mut batch: Batch, engine: &dyn Engine) -> Result<()> {
+    fn apply(
+        &mut self,
+        id: ShardId,
+        update: &Update,
+        mut batch: Batch,
+        engine: &dyn Engine,
+    ) -> Result<()> {
         let generation = self.hard_state.generation;
         let taken_back = self.backlog.since(update.since).map_or(0, Iterator::count) as u64;
         let first = self.backlog.next() - taken_back;
@@ -86,8 +114,9 @@ impl State {
         records: &[(Bytes, Option<Bytes>)],
         engine: &dyn Engine,
     ) -> bool {
-        let adding =
-            records.iter().filter(|(key, record)| !ringkeep_commands::frees_space(key, record.is_none()));
+        let adding = records
+            .iter()
+            .filter(|(key, record)| !ringkeep_commands::frees_space(key, record.is_none()));
         let added: usize = adding.map(bytes_of).sum();
         if added == 0 || !engine.stats().is_full {
             return added == 0;
@@ -95,7 +124,8 @@ impl State {
         let mut deleted = 0;
         let mut shrunk = 0;
         for (key, record) in records {
-            let Ok(Some(stored)) = engine.get(&keys::record(id, self.hard_state.generation, key)) else {
+            let Ok(Some(stored)) = engine.get(&keys::record(id, self.hard_state.generation, key))
+            else {
                 continue;
             };
             match record {
@@ -125,13 +155,23 @@ impl State {
             && position != Position::default()
             && update.since == position
             && update.committed <= self.committed
-            && if update.batches.is_empty() { confirms } else { extends && !self.must_note(&update.batches) }
+            && if update.batches.is_empty() {
+                confirms
+            } else {
+                extends && !self.must_note(&update.batches)
+            }
     }
 
     /// Adds an update that `continues` the log to an engine batch.
     pub(crate) fn add_update(&self, id: ShardId, update: &Update, batch: &mut Batch) {
         self.delete_surplus(id, batch);
-        put_update(id, self.hard_state.generation, self.backlog.next(), update, batch);
+        put_update(
+            id,
+            self.hard_state.generation,
+            self.backlog.next(),
+            update,
+            batch,
+        );
     }
 
     /// Records that an update is stored.

@@ -53,7 +53,11 @@ impl Connection {
         answers: &mut Answers,
     ) {
         let Some(handler) = &self.handler else {
-            return self.reply(id, &Response::Failed(Error::invalid("this side answers no requests")), None);
+            return self.reply(
+                id,
+                &Response::Failed(Error::invalid("this side answers no requests")),
+                None,
+            );
         };
         let requests_max = self.limits.requests_in_flight_max;
         if self.answering.load(Ordering::Relaxed) >= requests_max {
@@ -61,13 +65,23 @@ impl Connection {
                 "{requests_max} requests of this connection are in flight: try again, with fewer at once"
             );
             handler.refused("requests", &text);
-            return self.reply(id, &Response::Failed(Error::new(ErrorKind::Overloaded, text)), None);
+            return self.reply(
+                id,
+                &Response::Failed(Error::new(ErrorKind::Overloaded, text)),
+                None,
+            );
         }
         let is_short = is_short(request.kind());
         let ends_with_client = self.theirs.role == Role::Client && !writes(&request);
         let response = Some(handler.handle(self, request));
         self.answering.fetch_add(1, Ordering::Relaxed);
-        let mut answer = Answer { connection: Arc::clone(self), id, response, admitted, ends_with_client };
+        let mut answer = Answer {
+            connection: Arc::clone(self),
+            id,
+            response,
+            admitted,
+            ends_with_client,
+        };
         if is_short {
             answers.push(answer);
             poll_fn(|context| {
@@ -88,7 +102,11 @@ impl Connection {
     }
 
     /// Waits for a future, and meanwhile sends the responses that become ready.
-    pub(super) async fn answer_during<T>(&self, answers: &mut Answers, future: impl Future<Output = T>) -> T {
+    pub(super) async fn answer_during<T>(
+        &self,
+        answers: &mut Answers,
+        future: impl Future<Output = T>,
+    ) -> T {
         let mut future = pin!(future);
         poll_fn(|context| {
             if !answers.is_empty() {
@@ -103,7 +121,9 @@ impl Connection {
 
     /// Sends a response. Its values are charged to `account` until they have left this node.
     pub(super) fn reply(&self, id: u64, response: &Response, account: Option<&Arc<Account>>) {
-        let Err(error) = self.send_response(id, response, account) else { return };
+        let Err(error) = self.send_response(id, response, account) else {
+            return;
+        };
         if error.kind() == ErrorKind::Closed {
             return self.end(Some(error));
         }
@@ -117,10 +137,17 @@ impl Connection {
         }
     }
 
-    fn send_response(&self, id: u64, response: &Response, account: Option<&Arc<Account>>) -> Result<()> {
+    fn send_response(
+        &self,
+        id: u64,
+        response: &Response,
+        account: Option<&Arc<Account>>,
+    ) -> Result<()> {
         with_scratch(|head| {
             // The operation has ended, so nothing else covers the values and their copy.
-            let mut copying = account.filter(|_| response.is_copied()).map(Account::results);
+            let mut copying = account
+                .filter(|_| response.is_copied())
+                .map(Account::results);
             if let Some(charge) = &mut copying {
                 charge.force(2 * response.content_bytes());
             }
@@ -130,14 +157,25 @@ impl Connection {
             }
             let tail = response.encode(head);
             let bytes = head.len() + tail.len();
-            let account = account.inspect(|account| account.work(bytes)).filter(|_| bytes >= LARGE_BYTES);
-            let Some(account) = account else { return self.send(response.kind(), id, head, tail) };
+            let account = account
+                .inspect(|account| account.work(bytes))
+                .filter(|_| bytes >= LARGE_BYTES);
+            let Some(account) = account else {
+                return self.send(response.kind(), id, head, tail);
+            };
             if !response.is_copied() {
-                return self.send(response.kind(), id, head, &account.results().attach(bytes, tail.clone()));
+                return self.send(
+                    response.kind(),
+                    id,
+                    head,
+                    &account.results().attach(bytes, tail.clone()),
+                );
             }
             head.extend_from_slice(tail);
             drop(copying);
-            let body = account.results().attach(head.capacity(), Bytes::from(std::mem::take(head)));
+            let body = account
+                .results()
+                .attach(head.capacity(), Bytes::from(std::mem::take(head)));
             self.send(response.kind(), id, &[], &body)
         })
     }
@@ -147,7 +185,13 @@ impl Connection {
 fn is_short(kind: Kind) -> bool {
     matches!(
         kind,
-        Kind::Transact | Kind::Replicate | Kind::Write | Kind::Read | Kind::Apply | Kind::Fetch | Kind::Feed
+        Kind::Transact
+            | Kind::Replicate
+            | Kind::Write
+            | Kind::Read
+            | Kind::Apply
+            | Kind::Fetch
+            | Kind::Feed
     )
 }
 
@@ -169,7 +213,10 @@ impl Future for Answer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let scope = self.admitted.as_ref().map(|admitted| admitted.scope.clone());
+        let scope = self
+            .admitted
+            .as_ref()
+            .map(|admitted| admitted.scope.clone());
         if let Some(response) = &mut self.response {
             let poll = || Scope::enter(scope, || response.as_mut().poll(context));
             // A panic must not end the other requests of this task.
@@ -178,7 +225,10 @@ impl Future for Answer {
                 Err(_) => failed(ErrorKind::Internal, "the request caused a panic"),
             };
             self.response = None;
-            let account = self.admitted.as_ref().map(|admitted| admitted.scope.account());
+            let account = self
+                .admitted
+                .as_ref()
+                .map(|admitted| admitted.scope.account());
             self.connection.reply(self.id, &response, account);
         }
         Poll::Ready(())

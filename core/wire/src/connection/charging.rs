@@ -43,7 +43,10 @@ impl Admitted {
     /// Adds the commands of a decoded request and their replies, which are much larger than in the frame.
     pub(super) fn add_calls(&mut self, request: &Request) {
         if let Request::Transact(batch) = request {
-            let calls = batch.calls().map(|call| call.arguments.len().max(2)).sum::<usize>();
+            let calls = batch
+                .calls()
+                .map(|call| call.arguments.len().max(2))
+                .sum::<usize>();
             let items = calls + 4 * (batch.transactions.len() - 1);
             self.charge.force(self.charge.bytes() + items * ITEM_BYTES);
             self.scope.account().work(items * REQUEST_WORK / 2);
@@ -57,8 +60,14 @@ pub(super) struct NoRoom;
 impl Connection {
     /// Charges a request before it is decoded. `origin` is the client for which a member sends it. The work
     /// that members do among themselves has no account.
-    pub(super) fn admit(&self, frame: &Frame, origin: Option<Principal>) -> Result<Option<Admitted>, NoRoom> {
-        let (Some(own), Some(handler)) = (&self.account, &self.handler) else { return Ok(None) };
+    pub(super) fn admit(
+        &self,
+        frame: &Frame,
+        origin: Option<Principal>,
+    ) -> Result<Option<Admitted>, NoRoom> {
+        let (Some(own), Some(handler)) = (&self.account, &self.handler) else {
+            return Ok(None);
+        };
         let scope = match (self.theirs.role, origin) {
             (Role::Client, _) => Scope::waiting(Arc::clone(own), ROOM_WAIT_MAX),
             // Requests of members never wait for room, because two members could wait for each other.
@@ -66,16 +75,28 @@ impl Connection {
                 Some(accounts) => Scope::waiting(accounts.of(origin), Duration::ZERO),
                 None => return Ok(None),
             },
-            (_, None) if frame.kind.is_coordinated() => Scope::waiting(Arc::clone(own), Duration::ZERO),
+            (_, None) if frame.kind.is_coordinated() => {
+                Scope::waiting(Arc::clone(own), Duration::ZERO)
+            }
             (_, None) => return Ok(None),
         };
         let account = scope.account();
         // A client at its limit of requests can still ask for the topology and the status.
-        let charge = if frame.kind.is_coordinated() { account.request() } else { Some(account.input()) };
+        let charge = if frame.kind.is_coordinated() {
+            account.request()
+        } else {
+            Some(account.input())
+        };
         let mut charge = charge.ok_or(NoRoom)?;
         // A control message is decoded into a copy.
-        let copies = if frame.kind == Kind::ControlRequest { 2 } else { 1 };
-        charge.set(REQUEST_BYTES + copies * frame.body.len()).map_err(|_| NoRoom)?;
+        let copies = if frame.kind == Kind::ControlRequest {
+            2
+        } else {
+            1
+        };
+        charge
+            .set(REQUEST_BYTES + copies * frame.body.len())
+            .map_err(|_| NoRoom)?;
         account.work(frame.body.len());
         Ok(Some(Admitted { scope, charge }))
     }
@@ -101,14 +122,18 @@ impl Connection {
 pub(super) fn charging(scope: Scope, request: &Request, done: Done) -> Done {
     let writes = writes(request);
     Box::new(move |result| {
-        done(result.map(|response| match &response {
-            // The write may have taken effect, so its caller needs the result.
-            _ if writes => response,
-            _ if is_overloaded(&response) => {
-                scope.note_lack(1);
-                response
+        done(result.map(|response| {
+            match &response {
+                // The write may have taken effect, so its caller needs the result.
+                _ if writes => response,
+                _ if is_overloaded(&response) => {
+                    scope.note_lack(1);
+                    response
+                }
+                _ => scope
+                    .hold(response.held_bytes())
+                    .map_or_else(Response::Failed, |()| response),
             }
-            _ => scope.hold(response.held_bytes()).map_or_else(Response::Failed, |()| response),
         }));
     })
 }
@@ -118,9 +143,9 @@ fn is_overloaded(response: &Response) -> bool {
     let lacks_room = |error: &Error| error.kind() == ErrorKind::Overloaded;
     match response {
         Response::Failed(error) => lacks_room(error),
-        Response::Transacted(answers) => {
-            answers.iter().all(|answer| matches!(answer, Answer::Failed(error) if lacks_room(error)))
-        }
+        Response::Transacted(answers) => answers
+            .iter()
+            .all(|answer| matches!(answer, Answer::Failed(error) if lacks_room(error))),
         _ => false,
     }
 }

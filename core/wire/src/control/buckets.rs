@@ -145,7 +145,11 @@ impl TryFrom<Bucket> for BucketSettings {
         let bucket = Self {
             id: BucketId(message.id),
             name: message.name,
-            kind: if message.strong { Kind::Strong } else { Kind::Eventual },
+            kind: if message.strong {
+                Kind::Strong
+            } else {
+                Kind::Eventual
+            },
             n,
             r: decode_level("r", message.r)?,
             w: decode_level("w", message.w)?,
@@ -162,7 +166,11 @@ impl TryFrom<Bucket> for BucketSettings {
             local_reads: message.local_reads,
             has_had_local_reads: message.has_had_local_reads || message.local_reads,
             changed: super::epoch(message.changed),
-            earlier: message.earlier.into_iter().map(decode_earlier).collect::<Result<_>>()?,
+            earlier: message
+                .earlier
+                .into_iter()
+                .map(decode_earlier)
+                .collect::<Result<_>>()?,
         };
         bucket.validate()?;
         Ok(bucket)
@@ -173,7 +181,9 @@ impl From<BucketLevel> for Level {
     fn from(level: BucketLevel) -> Self {
         let level = match level {
             BucketLevel::Count(count) => level::Level::Count(count.into()),
-            BucketLevel::Consistency(consistency) => level::Level::Consistency(consistency.code().into()),
+            BucketLevel::Consistency(consistency) => {
+                level::Level::Consistency(consistency.code().into())
+            }
         };
         Self { level: Some(level) }
     }
@@ -191,12 +201,20 @@ fn decode_level(what: &str, message: Option<Level>) -> Result<BucketLevel> {
 
 impl From<&BTreeMap<String, u8>> for PerDataCentre {
     fn from(counts: &BTreeMap<String, u8>) -> Self {
-        Self { counts: counts.iter().map(|(name, count)| (name.clone(), u32::from(*count))).collect_map() }
+        Self {
+            counts: counts
+                .iter()
+                .map(|(name, count)| (name.clone(), u32::from(*count)))
+                .collect_map(),
+        }
     }
 }
 
 fn per_data_centre(map: PerDataCentre) -> Result<Replicas> {
-    let counts = map.counts.into_iter().map(|(name, n)| Ok((name, small("n", n)?)));
+    let counts = map
+        .counts
+        .into_iter()
+        .map(|(name, n)| Ok((name, small("n", n)?)));
     counts.collect::<Result<_>>().map(Replicas::PerDc)
 }
 
@@ -205,14 +223,19 @@ fn encode_earlier((n, partitions): (&Replicas, &BTreeSet<PartitionId>)) -> Earli
         Replicas::Count(count) => earlier::N::Count(u32::from(*count)),
         Replicas::PerDc(counts) => earlier::N::PerDataCentre(counts.into()),
     };
-    let last = partitions.last().map_or(0, |partition| usize::from(partition.0) / 8);
+    let last = partitions
+        .last()
+        .map_or(0, |partition| usize::from(partition.0) / 8);
     let mut bits = vec![0_u8; last + 1];
     for partition in partitions {
         if let Some(byte) = bits.get_mut(usize::from(partition.0) / 8) {
             *byte |= 1 << (partition.0 % 8);
         }
     }
-    Earlier { n: Some(n), partitions: bits.into() }
+    Earlier {
+        n: Some(n),
+        partitions: bits.into(),
+    }
 }
 
 fn decode_earlier(message: Earlier) -> Result<(Replicas, BTreeSet<PartitionId>)> {

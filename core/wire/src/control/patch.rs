@@ -14,9 +14,13 @@ impl Patch {
     /// Creates the patch that turns `old` into `new`.
     #[must_use]
     pub fn between(old: &[u8], new: &[u8]) -> Self {
-        let compress = |(index, piece)| block::compress_with_dict(piece, dictionary(old, index)).into();
+        let compress =
+            |(index, piece)| block::compress_with_dict(piece, dictionary(old, index)).into();
         let pieces = new.chunks(PIECE_BYTES).enumerate().map(compress).collect();
-        Self { pieces, checksum: xxhash_rust::xxh3::xxh3_64(new) }
+        Self {
+            pieces,
+            checksum: xxhash_rust::xxh3::xxh3_64(new),
+        }
     }
 
     /// Returns the new bytes. `None` if the patch is invalid, or was made for other bytes than `old`.
@@ -24,7 +28,9 @@ impl Patch {
     pub fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
         let mut new = Vec::new();
         for (index, piece) in self.pieces.iter().enumerate().take(PIECES_MAX) {
-            new.extend(block::decompress_with_dict(piece, PIECE_BYTES, dictionary(old, index)).ok()?);
+            new.extend(
+                block::decompress_with_dict(piece, PIECE_BYTES, dictionary(old, index)).ok()?,
+            );
         }
         (xxhash_rust::xxh3::xxh3_64(&new) == self.checksum).then_some(new)
     }
@@ -33,7 +39,8 @@ impl Patch {
 /// The piece of `old` with this index, and those before and after it.
 fn dictionary(old: &[u8], index: usize) -> &[u8] {
     let end = old.len().min((index + 2) * PIECE_BYTES);
-    old.get(end.saturating_sub(3 * PIECE_BYTES)..end).unwrap_or_default()
+    old.get(end.saturating_sub(3 * PIECE_BYTES)..end)
+        .unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -44,7 +51,9 @@ mod tests {
 
     /// Bytes that cannot be compressed.
     fn noise(words: u64) -> Vec<u8> {
-        (0..words).flat_map(|word| xxhash_rust::xxh3::xxh3_64(&word.to_le_bytes()).to_le_bytes()).collect()
+        (0..words)
+            .flat_map(|word| xxhash_rust::xxh3::xxh3_64(&word.to_le_bytes()).to_le_bytes())
+            .collect()
     }
 
     #[test]
@@ -55,7 +64,11 @@ mod tests {
         new[150_000] ^= 1;
         let patch = Patch::between(&old, &new);
         assert_eq!(patch.apply(&old), Some(new));
-        assert!(patch.encoded_len() < old.len() / 20, "{} bytes", patch.encoded_len());
+        assert!(
+            patch.encoded_len() < old.len() / 20,
+            "{} bytes",
+            patch.encoded_len()
+        );
     }
 
     #[test]

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ringkeep_base::ids::Time;
 use ringkeep_base::{
-    Capabilities, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result, VersionRange,
+    Capabilities, ClusterId, CollectMap, Epoch, Error, NodeNumber, PartitionId, Result,
+    VersionRange,
 };
 use ringkeep_ring::buckets::BUCKETS_MAX;
 use ringkeep_ring::hash::PARTITIONS_MAX;
@@ -27,23 +28,40 @@ impl From<&Topology> for proto::Topology {
             members: topology.members.values().map(proto::Member::from).collect(),
             data_centres: data_centres(&topology.placement),
             order: order_of(&topology.placement),
-            changed_eras: if eras.clone().all(|era| era == 0) { Vec::new() } else { eras.collect() },
+            changed_eras: if eras.clone().all(|era| era == 0) {
+                Vec::new()
+            } else {
+                eras.collect()
+            },
             changed_numbers: topology.changed.iter().map(|epoch| epoch.number).collect(),
             buckets: topology.buckets.values().map(proto::Bucket::from).collect(),
             voters: topology.voters.iter().map(|voter| voter.0).collect(),
             next_node: topology.next_node,
             next_bucket: topology.next_bucket,
             sealed: topology.sealed,
-            lost: topology.lost.iter().map(|partition| partition.0.into()).collect(),
+            lost: topology
+                .lost
+                .iter()
+                .map(|partition| partition.0.into())
+                .collect(),
             restoring: topology.restoring,
             version_floor: topology.version_floor.0,
             uses_redis: topology.uses_redis,
             moved: topology.moved,
             version: topology.version.into(),
-            rebuilt_from: (topology.rebuilt_from != Epoch::default()).then(|| topology.rebuilt_from.into()),
-            target_centres: topology.target.as_ref().map(data_centres).unwrap_or_default(),
+            rebuilt_from: (topology.rebuilt_from != Epoch::default())
+                .then(|| topology.rebuilt_from.into()),
+            target_centres: topology
+                .target
+                .as_ref()
+                .map(data_centres)
+                .unwrap_or_default(),
             target_order: topology.target.as_ref().map(order_of).unwrap_or_default(),
-            moves: topology.moves.iter().map(|(partition, stage)| move_of(*partition, stage)).collect(),
+            moves: topology
+                .moves
+                .iter()
+                .map(|(partition, stage)| move_of(*partition, stage))
+                .collect(),
             departing: topology
                 .departing
                 .iter()
@@ -55,7 +73,10 @@ impl From<&Topology> for proto::Topology {
             relocating: topology
                 .relocating
                 .iter()
-                .map(|(number, to)| proto::Relocating { number: number.0, location: to.as_str().to_owned() })
+                .map(|(number, to)| proto::Relocating {
+                    number: number.0,
+                    location: to.as_str().to_owned(),
+                })
                 .collect(),
             departed: topology.departed.iter().copied().collect(),
         }
@@ -92,12 +113,18 @@ impl TryFrom<proto::Topology> for Topology {
             buckets.insert(bucket.id, bucket);
         }
         if (members.len(), buckets.len()) != count {
-            return Err(Error::invalid("a topology that lists a member or bucket twice"));
+            return Err(Error::invalid(
+                "a topology that lists a member or bucket twice",
+            ));
         }
         let target = if message.target_centres.is_empty() {
             None
         } else {
-            Some(placement(message.target_centres, &message.target_order, partitions)?)
+            Some(placement(
+                message.target_centres,
+                &message.target_order,
+                partitions,
+            )?)
         };
         let topology = Self {
             cluster: ClusterId(sixteen(&message.cluster)?),
@@ -110,7 +137,11 @@ impl TryFrom<proto::Topology> for Topology {
             target,
             moves: moves(message.moves)?,
             departing: message.departing.into_iter().map(departing).collect_map(),
-            relocating: message.relocating.iter().map(relocating).collect::<Result<_>>()?,
+            relocating: message
+                .relocating
+                .iter()
+                .map(relocating)
+                .collect::<Result<_>>()?,
             departed: message.departed.into_iter().collect(),
             changed: changed(&message.changed_eras, &message.changed_numbers)?,
             buckets,
@@ -143,7 +174,8 @@ const NO_DATA_CENTRE: u32 = 65_535;
 fn data_centres(placement: &Placement) -> Vec<proto::DataCentre> {
     let data_centre = |(name, lists): (&String, &Vec<Vec<NodeNumber>>)| {
         let positions = lists.iter().map(Vec::len).max().unwrap_or(0);
-        let row = |list: &Vec<NodeNumber>| padded(list.iter().map(|node| node.0), positions, NO_NODE);
+        let row =
+            |list: &Vec<NodeNumber>| padded(list.iter().map(|node| node.0), positions, NO_NODE);
         proto::DataCentre {
             name: name.clone(),
             positions: u32::try_from(positions).unwrap_or(u32::MAX),
@@ -155,7 +187,13 @@ fn data_centres(placement: &Placement) -> Vec<proto::DataCentre> {
 
 fn order_of(placement: &Placement) -> Vec<u32> {
     let longest = placement.order.iter().map(Vec::len).max().unwrap_or(0);
-    let row = |row: &Vec<u16>| padded(row.iter().map(|index| u32::from(*index)), longest, NO_DATA_CENTRE);
+    let row = |row: &Vec<u16>| {
+        padded(
+            row.iter().map(|index| u32::from(*index)),
+            longest,
+            NO_DATA_CENTRE,
+        )
+    };
     placement.order.iter().flat_map(row).collect()
 }
 
@@ -163,7 +201,11 @@ fn padded(row: impl Iterator<Item = u32>, length: usize, with: u32) -> Vec<u32> 
     row.chain(std::iter::repeat(with)).take(length).collect()
 }
 
-fn placement(centres: Vec<proto::DataCentre>, order: &[u32], partitions: usize) -> Result<Placement> {
+fn placement(
+    centres: Vec<proto::DataCentre>,
+    order: &[u32],
+    partitions: usize,
+) -> Result<Placement> {
     let count = centres.len();
     let mut lists = BTreeMap::new();
     for data_centre in centres {
@@ -173,7 +215,10 @@ fn placement(centres: Vec<proto::DataCentre>, order: &[u32], partitions: usize) 
     if lists.len() != count {
         return Err(Error::invalid("a topology that lists a data centre twice"));
     }
-    Ok(Placement { lists, order: rows_of_order(order, partitions)? })
+    Ok(Placement {
+        lists,
+        order: rows_of_order(order, partitions)?,
+    })
 }
 
 fn rows(data_centre: &proto::DataCentre, partitions: usize) -> Result<Vec<Vec<NodeNumber>>> {
@@ -181,14 +226,22 @@ fn rows(data_centre: &proto::DataCentre, partitions: usize) -> Result<Vec<Vec<No
     if positions == 0 && data_centre.nodes.is_empty() {
         return Ok(vec![Vec::new(); partitions]);
     }
-    if positions == 0 || positions > POSITIONS_MAX || data_centre.nodes.len() != positions * partitions {
+    if positions == 0
+        || positions > POSITIONS_MAX
+        || data_centre.nodes.len() != positions * partitions
+    {
         return Err(Error::invalid(format!(
             "the lists of data centre {:?} have the wrong length",
             data_centre.name
         )));
     }
     let row = |nodes: &[u32]| {
-        nodes.iter().copied().take_while(|node| *node != NO_NODE).map(NodeNumber).collect::<Vec<_>>()
+        nodes
+            .iter()
+            .copied()
+            .take_while(|node| *node != NO_NODE)
+            .map(NodeNumber)
+            .collect::<Vec<_>>()
     };
     Ok(data_centre.nodes.chunks(positions).map(row).collect())
 }
@@ -203,7 +256,9 @@ fn rows_of_order(order: &[u32], partitions: usize) -> Result<Vec<Vec<u16>>> {
     }
     let row = |indexes: &[u32]| {
         let there = indexes.iter().take_while(|index| **index != NO_DATA_CENTRE);
-        there.map(|index| u16::try_from(*index).map_err(|_| fault())).collect()
+        there
+            .map(|index| u16::try_from(*index).map_err(|_| fault()))
+            .collect()
     };
     order.chunks(order.len() / partitions).map(row).collect()
 }
@@ -213,7 +268,10 @@ fn move_of(partition: PartitionId, stage: &Stage) -> proto::Move {
         Stage::Joint => Vec::new(),
         Stage::Dropping(leavers) => leavers.iter().map(|node| node.0).collect(),
     };
-    proto::Move { partition: partition.0.into(), leavers }
+    proto::Move {
+        partition: partition.0.into(),
+        leavers,
+    }
 }
 
 fn moves(moves: Vec<proto::Move>) -> Result<BTreeMap<PartitionId, Stage>> {
@@ -221,33 +279,61 @@ fn moves(moves: Vec<proto::Move>) -> Result<BTreeMap<PartitionId, Stage>> {
         let partition = u16::try_from(entry.partition)
             .map_err(|_| Error::invalid(format!("a move of partition {}", entry.partition)))?;
         let leavers: BTreeSet<_> = entry.leavers.into_iter().map(NodeNumber).collect();
-        let stage = if leavers.is_empty() { Stage::Joint } else { Stage::Dropping(leavers) };
+        let stage = if leavers.is_empty() {
+            Stage::Joint
+        } else {
+            Stage::Dropping(leavers)
+        };
         Ok((PartitionId(partition), stage))
     };
     moves.into_iter().map(one).collect()
 }
 
 fn departing(message: proto::Departing) -> (NodeNumber, Departure) {
-    let departure = if message.removed { Departure::Removed } else { Departure::Leaving };
+    let departure = if message.removed {
+        Departure::Removed
+    } else {
+        Departure::Leaving
+    };
     (NodeNumber(message.number), departure)
 }
 
 fn relocating(message: &proto::Relocating) -> Result<(NodeNumber, Location)> {
-    Ok((NodeNumber(message.number), Location::parse(&message.location)?))
+    Ok((
+        NodeNumber(message.number),
+        Location::parse(&message.location)?,
+    ))
 }
 
 fn changed(eras: &[u32], numbers: &[u64]) -> Result<Vec<Epoch>> {
     if eras.is_empty() {
-        return Ok(numbers.iter().map(|number| Epoch { era: 0, number: *number }).collect());
+        return Ok(numbers
+            .iter()
+            .map(|number| Epoch {
+                era: 0,
+                number: *number,
+            })
+            .collect());
     }
     if eras.len() != numbers.len() {
-        return Err(Error::invalid("the epochs of change do not fit the partitions"));
+        return Err(Error::invalid(
+            "the epochs of change do not fit the partitions",
+        ));
     }
-    Ok(eras.iter().zip(numbers).map(|(era, number)| Epoch { era: *era, number: *number }).collect())
+    Ok(eras
+        .iter()
+        .zip(numbers)
+        .map(|(era, number)| Epoch {
+            era: *era,
+            number: *number,
+        })
+        .collect())
 }
 
 fn sixteen(bytes: &[u8]) -> Result<[u8; 16]> {
-    bytes.try_into().map_err(|_| Error::invalid(format!("{} bytes where 16 belong", bytes.len())))
+    bytes
+        .try_into()
+        .map_err(|_| Error::invalid(format!("{} bytes where 16 belong", bytes.len())))
 }
 
 impl From<&Member> for proto::Member {
@@ -284,7 +370,10 @@ impl TryFrom<proto::Member> for Member {
             location: Location::parse(&message.location)?,
             capacity: message.capacity,
             durable: message.durable,
-            capabilities: Capabilities { versions, redis: !message.lacks_redis },
+            capabilities: Capabilities {
+                versions,
+                redis: !message.lacks_redis,
+            },
             ephemeral: message.ephemeral,
             on_probation: message.on_probation,
             machine: message.machine,
@@ -314,9 +403,14 @@ mod tests {
             capacity: 1.5,
             ..Member::named(id)
         };
-        let members = vec![member("a", "aws/eu/1"), member("b", "aws/eu/2"), member("c", "gcp/us/1")];
+        let members = vec![
+            member("a", "aws/eu/1"),
+            member("b", "aws/eu/2"),
+            member("c", "gcp/us/1"),
+        ];
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
-        let topology = Topology::found(ClusterId([7; 16]), [9; 16], 8, bucket, members, false).unwrap();
+        let topology =
+            Topology::found(ClusterId([7; 16]), [9; 16], 8, bucket, members, false).unwrap();
         let counts = BTreeMap::from([("eu".to_owned(), 2), ("us".to_owned(), 1)]);
         let mut carts = BucketSettings::eventual("carts", Replicas::PerDc(counts));
         carts.resolver = Resolver::Siblings;
@@ -328,42 +422,79 @@ mod tests {
     #[test]
     fn a_topology_survives_the_wire() {
         let topology = sample();
-        assert_eq!(decode_topology(&encode_topology(&topology)).unwrap(), topology);
+        assert_eq!(
+            decode_topology(&encode_topology(&topology)).unwrap(),
+            topology
+        );
     }
 
     #[test]
     fn a_topology_whose_partitions_move_survives_the_wire() {
         let join = |topology: &Topology, id: &str, location: &str| {
             let location = Location::parse(location).unwrap();
-            let member = Member { location, ..Member::named(id) };
+            let member = Member {
+                location,
+                ..Member::named(id)
+            };
             topology.next().with_member(member).unwrap().0
         };
-        let mut topology = join(&join(&sample().next().with_seal(), "d", "gcp/us/2"), "e", "do/asia/1");
-        for (bucket, n) in [(0, Replicas::Count(1)), (1, Replicas::Count(2)), (0, Replicas::Count(4))] {
+        let mut topology = join(
+            &join(&sample().next().with_seal(), "d", "gcp/us/2"),
+            "e",
+            "do/asia/1",
+        );
+        for (bucket, n) in [
+            (0, Replicas::Count(1)),
+            (1, Replicas::Count(2)),
+            (0, Replicas::Count(4)),
+        ] {
             let bucket = topology.buckets[&BucketId(bucket)].clone();
-            topology = topology.next().with_altered_bucket(BucketSettings { n, ..bucket }).unwrap();
+            topology = topology
+                .next()
+                .with_altered_bucket(BucketSettings { n, ..bucket })
+                .unwrap();
         }
-        let reports =
-            topology.members.keys().map(|node| (*node, ringkeep_ring::moves::Report::default())).collect();
+        let reports = topology
+            .members
+            .keys()
+            .map(|node| (*node, ringkeep_ring::moves::Report::default()))
+            .collect();
         topology = topology
             .next()
             .with_advance(&ringkeep_ring::MovePlanner::new(&topology, &reports).advance())
             .unwrap();
-        assert!(topology.buckets.values().all(|bucket| !bucket.earlier.is_empty()));
+        assert!(
+            topology
+                .buckets
+                .values()
+                .all(|bucket| !bucket.earlier.is_empty())
+        );
         topology.voters.truncate(1);
-        topology = topology.with_era(NodeNumber(3), &[NodeNumber(3)].into()).unwrap();
+        topology = topology
+            .with_era(NodeNumber(3), &[NodeNumber(3)].into())
+            .unwrap();
         let first = *topology.moves.keys().next().unwrap();
-        topology.moves.insert(first, Stage::Dropping([NodeNumber(1)].into()));
+        topology
+            .moves
+            .insert(first, Stage::Dropping([NodeNumber(1)].into()));
         topology.departing.insert(NodeNumber(2), Departure::Removed);
-        topology.relocating.insert(NodeNumber(1), Location::parse("do/asia/2").unwrap());
+        topology
+            .relocating
+            .insert(NodeNumber(1), Location::parse("do/asia/2").unwrap());
         topology.departed.insert(u64::MAX);
         assert!(topology.moves.len() > 1 && topology.target.is_some());
         topology.validate().unwrap();
-        assert_eq!(decode_topology(&encode_topology(&topology)).unwrap(), topology);
+        assert_eq!(
+            decode_topology(&encode_topology(&topology)).unwrap(),
+            topology
+        );
     }
 
     fn earlier(n: u32, partitions: &'static [u8]) -> proto::Earlier {
-        proto::Earlier { n: Some(proto::earlier::N::Count(n)), partitions: partitions.into() }
+        proto::Earlier {
+            n: Some(proto::earlier::N::Count(n)),
+            partitions: partitions.into(),
+        }
     }
 
     #[test]
@@ -389,14 +520,34 @@ mod tests {
             |t| t.rebuilt_from = t.epoch,
             |t| t.voters = vec![1, 1],
             |t| t.next_node = 0,
-            |t| t.moves = vec![proto::Move { partition: 0, leavers: Vec::new() }],
-            |t| t.moves = vec![proto::Move { partition: 99, leavers: vec![1] }],
-            |t| t.departing = (1..4).map(|number| proto::Departing { number, removed: true }).collect(),
+            |t| {
+                t.moves = vec![proto::Move {
+                    partition: 0,
+                    leavers: Vec::new(),
+                }]
+            },
+            |t| {
+                t.moves = vec![proto::Move {
+                    partition: 99,
+                    leavers: vec![1],
+                }]
+            },
+            |t| {
+                t.departing = (1..4)
+                    .map(|number| proto::Departing {
+                        number,
+                        removed: true,
+                    })
+                    .collect()
+            },
         ];
         for (at, spoil) in spoil.iter().enumerate() {
             let mut message = sound.clone();
             spoil(&mut message);
-            assert!(decode_topology(&message.encode_to_vec()).is_err(), "case {at}");
+            assert!(
+                decode_topology(&message.encode_to_vec()).is_err(),
+                "case {at}"
+            );
         }
     }
 }

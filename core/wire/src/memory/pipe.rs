@@ -56,13 +56,23 @@ fn pipe(net: &Arc<Net>, from: &str, to: &str, dialed: bool) -> Arc<Pipe> {
     };
     let from = from.to_owned();
     let to = to.to_owned();
-    Arc::new(Pipe { net: Arc::clone(net), from, to, dialed, state: Mutex::new(flow), wake: Notify::new() })
+    Arc::new(Pipe {
+        net: Arc::clone(net),
+        from,
+        to,
+        dialed,
+        state: Mutex::new(flow),
+        wake: Notify::new(),
+    })
 }
 
 fn duplex(out: &Arc<Pipe>, into: &Arc<Pipe>) -> Duplex {
     Duplex {
         sender: Arc::new(PipeSender(Arc::clone(out))),
-        receiver: Box::new(PipeReceiver { pipe: Arc::clone(into), ended: false }),
+        receiver: Box::new(PipeReceiver {
+            pipe: Arc::clone(into),
+            ended: false,
+        }),
         remote: out.to.clone(),
         grant: None,
     }
@@ -72,7 +82,9 @@ impl Pipe {
     /// Queues a frame, or the end of the stream. Returns false if it is lost.
     fn put(&self, flow: &mut Flow, item: Option<Frame>) -> bool {
         let bytes = item.as_ref().map_or(0, |frame| frame.body.len());
-        let Fate::Arrives { after, reorder } = self.net.fate(&self.from, &self.to, self.dialed, bytes) else {
+        let Fate::Arrives { after, reorder } =
+            self.net.fate(&self.from, &self.to, self.dialed, bytes)
+        else {
             return false;
         };
         let mut at = self.net.env.now() + after;
@@ -119,18 +131,29 @@ impl FrameSender for PipeSender {
             flow.closed = true;
         }
         if flow.closed {
-            return Err(Error::new(ErrorKind::Closed, format!("the connection to {} is closed", pipe.to)));
+            return Err(Error::new(
+                ErrorKind::Closed,
+                format!("the connection to {} is closed", pipe.to),
+            ));
         }
         let bytes = u64::try_from(frame.byte_len()).unwrap_or(u64::MAX);
         let most = pipe.net.limits.peer_bytes_in_flight_max;
         if flow.bytes > 0 && flow.bytes.saturating_add(bytes) > most {
-            let text = format!("{} bytes are queued to {}, of {most} at most", flow.bytes, pipe.to);
+            let text = format!(
+                "{} bytes are queued to {}, of {most} at most",
+                flow.bytes, pipe.to
+            );
             return Err(Error::new(ErrorKind::Overloaded, text));
         }
         let mut body = BytesMut::with_capacity(frame.head.len() + frame.tail.len());
         body.put_slice(frame.head);
         body.put_slice(frame.tail);
-        let arriving = Frame { version: frame.version, kind: frame.kind, id: frame.id, body: body.freeze() };
+        let arriving = Frame {
+            version: frame.version,
+            kind: frame.kind,
+            id: frame.id,
+            body: body.freeze(),
+        };
         if pipe.put(&mut flow, Some(arriving.clone())) {
             flow.bytes += bytes;
         } else {
@@ -228,7 +251,10 @@ impl FrameReceiver for PipeReceiver {
             self.wait(&mut frames, 1).await;
             match frames.pop() {
                 Some(frame) if HEADER_BYTES + frame.body.len() > FIRST_BYTES_MAX => {
-                    Err(Error::corrupt(format!("hello with {} bytes exceeds its limit", frame.body.len())))
+                    Err(Error::corrupt(format!(
+                        "hello with {} bytes exceeds its limit",
+                        frame.body.len()
+                    )))
                 }
                 frame => Ok(frame),
             }

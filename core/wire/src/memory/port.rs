@@ -55,7 +55,10 @@ impl Listener for MemoryListener {
                 match next {
                     Some(duplex) => {
                         let proving = Box::pin(std::future::ready(Ok(duplex)));
-                        return Ok(Arriving { address: None, proving });
+                        return Ok(Arriving {
+                            address: None,
+                            proving,
+                        });
                     }
                     None => self.port.wake.notified().await,
                 }

@@ -21,7 +21,12 @@ impl Request {
     /// Appends the message to `head`, except for a large last field, which is returned and follows `head`.
     pub fn encode<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
         match self {
-            Self::Apply { route, key, captured, record } => {
+            Self::Apply {
+                route,
+                key,
+                captured,
+                record,
+            } => {
                 route.put(head);
                 head.put_u64_le(captured.0);
                 put_short_bytes(head, key);
@@ -32,7 +37,12 @@ impl Request {
                 head.put_u8(u8::from(*full));
                 put_short_bytes(head, key);
             }
-            Self::Read { route, key, need, timeout_ms } => {
+            Self::Read {
+                route,
+                key,
+                need,
+                timeout_ms,
+            } => {
                 route.put(head);
                 need.put(head);
                 head.put_u32_le(*timeout_ms);
@@ -63,7 +73,17 @@ impl Request {
     }
 
     fn encode_write<'a>(&'a self, head: &mut Vec<u8>) -> &'a Bytes {
-        let Self::Write { route, key, change, expires, context, need, floor, timeout_ms } = self else {
+        let Self::Write {
+            route,
+            key,
+            change,
+            expires,
+            context,
+            need,
+            floor,
+            timeout_ms,
+        } = self
+        else {
             return &EMPTY;
         };
         route.put(head);
@@ -112,7 +132,11 @@ impl Request {
             Kind::Page => Self::Page(Layout::read(&mut reader)?),
             Kind::Scan => Self::Scan(Layout::read(&mut reader)?),
             Kind::Collect => match GcRequest::read(&mut reader)? {
-                GcRequest { confirmed: None, order: Some(_), .. } => {
+                GcRequest {
+                    confirmed: None,
+                    order: Some(_),
+                    ..
+                } => {
                     return Err(Error::corrupt(
                         "message requests the removal of keys that were not confirmed",
                     ));
@@ -120,13 +144,17 @@ impl Request {
                 request => Self::Collect(request),
             },
             Kind::Merkle => Self::Merkle(MerkleRequest::read(&mut reader)?),
-            Kind::Ship => Self::Ship(Shipment { raw_bytes: reader.u32()?, packed: reader.rest(usize::MAX)? }),
+            Kind::Ship => Self::Ship(Shipment {
+                raw_bytes: reader.u32()?,
+                packed: reader.rest(usize::MAX)?,
+            }),
             Kind::Ingest => Self::Ingest(Ingest::read(&mut reader)?),
             Kind::ControlRequest => Self::Control(reader.rest(usize::MAX)?),
             Kind::Transact => Self::Transact(Transact::read(&mut reader)?),
-            Kind::Replicate => {
-                Self::Replicate { epoch: reader.epoch()?, updates: read_updates(&mut reader)? }
-            }
+            Kind::Replicate => Self::Replicate {
+                epoch: reader.epoch()?,
+                updates: read_updates(&mut reader)?,
+            },
             Kind::Ballot => Self::Ballot(Ballot::read(&mut reader)?),
             Kind::Lease => Self::Lease(Layout::read(&mut reader)?),
             Kind::Feed => Self::Feed(Layout::read(&mut reader)?),
@@ -145,7 +173,11 @@ impl Request {
             timeout_ms: reader.u32()?,
             expires: read_expiry(reader)?,
             key: reader.short_bytes(KEY_BYTES_MAX)?,
-            context: if reader.bool()? { Some(reader.short_bytes(usize::MAX)?) } else { None },
+            context: if reader.bool()? {
+                Some(reader.short_bytes(usize::MAX)?)
+            } else {
+                None
+            },
             change: if reader.bool()? {
                 Payload::Value(reader.rest(crate::VALUE_BYTES_MAX)?)
             } else {

@@ -67,15 +67,20 @@ impl Buffers {
             return;
         }
         // Tiny reads are not worthwhile.
-        if room >= missing.max(self.read_bytes / 4) || self.current.try_reclaim(self.read_bytes.max(missing))
+        if room >= missing.max(self.read_bytes / 4)
+            || self.current.try_reclaim(self.read_bytes.max(missing))
         {
             return;
         }
         let wanted = self.read_bytes.max(missing) + self.current.len();
-        let free =
-            (0..self.used.len()).find(|at| self.used.get_mut(*at).is_some_and(|b| b.try_reclaim(wanted)));
-        let mut next =
-            free.and_then(|at| self.used.remove(at)).unwrap_or_else(|| BytesMut::with_capacity(wanted));
+        let free = (0..self.used.len()).find(|at| {
+            self.used
+                .get_mut(*at)
+                .is_some_and(|b| b.try_reclaim(wanted))
+        });
+        let mut next = free
+            .and_then(|at| self.used.remove(at))
+            .unwrap_or_else(|| BytesMut::with_capacity(wanted));
         next.extend_from_slice(&self.current);
         let mut last = std::mem::replace(&mut self.current, next);
         last.clear();
@@ -98,7 +103,9 @@ impl Buffers {
         let read = read.map_err(|error| broken(format!("reading from {remote}"), error))?;
         if read == 0 && !buffer.is_empty() {
             let bytes = buffer.len();
-            return Err(Error::corrupt(format!("the stream ends {bytes} bytes into a frame")));
+            return Err(Error::corrupt(format!(
+                "the stream ends {bytes} bytes into a frame"
+            )));
         }
         self.filled(read, room);
         Ok(read > 0)
@@ -169,7 +176,13 @@ where
 impl<R: AsyncRead + Unpin> TcpReceiver<R> {
     /// Reads available data. Returns false at the end of the stream.
     async fn fill(&mut self) -> Result<bool> {
-        let Self { buffers, reader, remote, env, .. } = self;
+        let Self {
+            buffers,
+            reader,
+            remote,
+            env,
+            ..
+        } = self;
         let mut missing = self.decoder.missing();
         let Some(charge) = &mut self.charge else {
             if buffers.is_large(missing)
@@ -202,12 +215,23 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
             while more && charge.account().is_overdrawn() {
                 env.sleep(ROOM_INTERVAL).await;
             }
-            charge.account().turn_to_receive(buffers.current.len() - before).await;
+            charge
+                .account()
+                .turn_to_receive(buffers.current.len() - before)
+                .await;
             Ok(more)
         };
-        let late = |what: &str| Error::new(ErrorKind::Timeout, format!("{remote} did not {what} in time"));
+        let late = |what: &str| {
+            Error::new(
+                ErrorKind::Timeout,
+                format!("{remote} did not {what} in time"),
+            )
+        };
         if let Some(deadline) = self.deadline {
-            return deadline.limit(arriving).await.map_err(|_| late("finish a frame"))?;
+            return deadline
+                .limit(arriving)
+                .await
+                .map_err(|_| late("finish a frame"))?;
         }
         if let Some(unread) = &mut self.unread {
             tokio::select! {
@@ -224,7 +248,9 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
         let skipped = self.skipped.min(self.buffers.current.len());
         self.buffers.current.advance(skipped);
         self.skipped -= skipped;
-        let Some(mut frame) = self.decoder.decode(&mut self.buffers.current)? else { return Ok(None) };
+        let Some(mut frame) = self.decoder.decode(&mut self.buffers.current)? else {
+            return Ok(None);
+        };
         self.deadline = None;
         self.reserved = None;
         let is_large = std::mem::take(&mut self.buffers.has_own);
@@ -247,7 +273,8 @@ impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
     fn charge_to(&mut self, account: &Arc<Account>) {
         self.charge = Some(account.input());
         // A client does not know a lower limit of this node. Its request gets an error that names the limit.
-        self.decoder.set_frame_bytes_max(Limits::default().frame_bytes_max as usize);
+        self.decoder
+            .set_frame_bytes_max(Limits::default().frame_bytes_max as usize);
         // The charge for a connection covers one small buffer.
         self.buffers.used_max = 0;
         self.buffers.read_bytes_max = READ_BYTES_MIN;
@@ -312,7 +339,10 @@ mod tests {
             // One frame that is kept during two more reads, and the beginning of the next frame.
             held.push_back(buffers.current.split_to(4_000).freeze());
             if held.len() > 2 {
-                assert!(held.pop_front().is_some_and(|frame| frame.iter().all(|byte| *byte == 7)));
+                assert!(
+                    held.pop_front()
+                        .is_some_and(|frame| frame.iter().all(|byte| *byte == 7))
+                );
             }
             assert_eq!(buffers.current[..], [7; 1_000]);
             buffers.current.clear();
@@ -321,20 +351,42 @@ mod tests {
     }
 
     fn env() -> Env {
-        Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new())
+        Env::new(
+            tokio::runtime::Handle::current(),
+            Arc::new(SystemClock),
+            1,
+            String::new(),
+        )
     }
 
     /// Returns the receiver of a client that sends the first `percent` of a 12 MB frame.
-    async fn sent_by_client(env: &Env, account: &Arc<Account>, percent: usize) -> impl FrameReceiver + use<> {
+    async fn sent_by_client(
+        env: &Env,
+        account: &Arc<Account>,
+        percent: usize,
+    ) -> impl FrameReceiver + use<> {
         let (mut client, server) = duplex(64 << 10);
         let mut receiver = open(env, server, 16 << 20, "a client", Arc::default());
         let mut frame = Vec::new();
         let body = vec![7; 12_000_000].into();
-        Outgoing { version: 0, kind: Kind::Write, id: 1, head: &[], tail: &body }.append_to(&mut frame);
+        Outgoing {
+            version: 0,
+            kind: Kind::Write,
+            id: 1,
+            head: &[],
+            tail: &body,
+        }
+        .append_to(&mut frame);
         frame.truncate(frame.len() * percent / 100);
         let mut hello = Vec::new();
-        Outgoing { version: 0, kind: Kind::Hello, id: 0, head: &[], tail: &Bytes::new() }
-            .append_to(&mut hello);
+        Outgoing {
+            version: 0,
+            kind: Kind::Hello,
+            id: 0,
+            head: &[],
+            tail: &Bytes::new(),
+        }
+        .append_to(&mut hello);
         client.write_all(&hello).await.unwrap();
         receiver.receive_hello().await.unwrap();
         receiver.charge_to(account);
@@ -353,15 +405,31 @@ mod tests {
         let mut frames = Vec::new();
         for (id, bytes) in (0..).zip([0, 1 << 20, 10, 1 << 20]) {
             let tail = &vec![7; bytes].into();
-            Outgoing { version: 0, kind: Kind::Record, id, head: &[], tail }.append_to(&mut sent);
+            Outgoing {
+                version: 0,
+                kind: Kind::Record,
+                id,
+                head: &[],
+                tail,
+            }
+            .append_to(&mut sent);
         }
         peer.write_all(&sent).await.unwrap();
         drop(peer);
         receiver.receive_hello().await.unwrap();
-        let admit = |id, _| if id == 1 { Admission::Skip } else { Admission::Receive(None) };
+        let admit = |id, _| {
+            if id == 1 {
+                Admission::Skip
+            } else {
+                Admission::Receive(None)
+            }
+        };
         receiver.ask_before_responses(Box::new(admit));
         while receiver.receive(&mut frames).await.unwrap() {}
-        let frames: Vec<_> = frames.iter().map(|frame| (frame.id, frame.body.len())).collect();
+        let frames: Vec<_> = frames
+            .iter()
+            .map(|frame| (frame.id, frame.body.len()))
+            .collect();
         assert_eq!(frames, [(2, 10), (3, 1 << 20)]);
     }
 
@@ -382,10 +450,21 @@ mod tests {
         env.sleep(CLIENT_TIME / 2).await;
 
         let mut frames = Vec::new();
-        sent_by_client(&env, &accounts.of_stranger(), 100).await.receive(&mut frames).await.unwrap();
-        assert!(env.now() - begun < CLIENT_TIME, "another client does not wait");
+        sent_by_client(&env, &accounts.of_stranger(), 100)
+            .await
+            .receive(&mut frames)
+            .await
+            .unwrap();
+        assert!(
+            env.now() - begun < CLIENT_TIME,
+            "another client does not wait"
+        );
         // The account has no room for this frame until the first one times out.
-        sent_by_client(&env, &account, 100).await.receive(&mut frames).await.unwrap();
+        sent_by_client(&env, &account, 100)
+            .await
+            .receive(&mut frames)
+            .await
+            .unwrap();
         assert_eq!(frames.len(), 2);
         assert!(env.now() - begun > CLIENT_TIME);
     }

@@ -17,7 +17,9 @@ static SOCKETS: [AtomicU64; NUMBERS] = [const { AtomicU64::new(0) }; NUMBERS];
 /// same number has another inode. On macOS, TCP sockets have no inode and stay open in children.
 pub fn close_in_children(socket: &impl AsFd) {
     let socket = socket.as_fd();
-    let slot = usize::try_from(socket.as_raw_fd()).ok().and_then(|number| SOCKETS.get(number));
+    let slot = usize::try_from(socket.as_raw_fd())
+        .ok()
+        .and_then(|number| SOCKETS.get(number));
     if let (Some(slot), Ok(stat)) = (slot, fstat(socket)) {
         slot.store(stat.st_ino, Ordering::Release);
     }
@@ -26,16 +28,18 @@ pub fn close_in_children(socket: &impl AsFd) {
 /// Closes all registered sockets. Call it only in a forked child, which cannot use them. `own` returns the
 /// file with a number. All steps are async-signal-safe: they read atomics and make system calls.
 pub fn close_inherited(own: fn(RawFd) -> OwnedFd) {
-    let Ok(nothing) = open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else { return };
+    let Ok(nothing) = open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else {
+        return;
+    };
     for (number, inode) in (0..).zip(&SOCKETS) {
         let inode = inode.load(Ordering::Acquire);
         if inode == 0 {
             continue;
         }
         let mut file = own(number);
-        if fstat(&file)
-            .is_ok_and(|stat| FileType::from_raw_mode(stat.st_mode).is_socket() && stat.st_ino == inode)
-        {
+        if fstat(&file).is_ok_and(|stat| {
+            FileType::from_raw_mode(stat.st_mode).is_socket() && stat.st_ino == inode
+        }) {
             // Inherited objects still refer to the number, so no other file may get it.
             let replaced = dup2(&nothing, &mut file);
             let _best_effort = replaced.and_then(|()| fcntl_setfd(&file, FdFlags::CLOEXEC));

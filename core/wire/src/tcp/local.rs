@@ -52,7 +52,10 @@ impl SocketPath {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         if path.as_os_str().as_bytes().len() <= PATH_BYTES_MAX {
-            return Ok(Self { path: path.to_owned(), _directory: None });
+            return Ok(Self {
+                path: path.to_owned(),
+                _directory: None,
+            });
         }
         let directory = if Path::new(OPEN_FILES).exists() {
             let flags = OFlags::DIRECTORY | OFlags::CLOEXEC;
@@ -60,7 +63,10 @@ impl SocketPath {
         } else {
             ShortDirectory::link(directory)?
         };
-        Ok(Self { path: directory.path().join(name), _directory: Some(directory) })
+        Ok(Self {
+            path: directory.path().join(name),
+            _directory: Some(directory),
+        })
     }
 }
 
@@ -70,7 +76,8 @@ impl ShortDirectory {
         let directory = std::path::absolute(directory)?;
         loop {
             let number = COUNT.fetch_add(1, Ordering::Relaxed);
-            let link = std::env::temp_dir().join(format!("ringkeep-{}-{number}", std::process::id()));
+            let link =
+                std::env::temp_dir().join(format!("ringkeep-{}-{number}", std::process::id()));
             match symlink(&directory, &link) {
                 // A killed process with the same id has left its link.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
@@ -117,7 +124,8 @@ impl LocalTransport {
     fn duplex(&self, stream: UnixStream, remote: &str) -> Duplex {
         close_in_children(&stream);
         let (reader, writer) = stream.into_split();
-        self.0.plain(reader, Plain::Local(writer), remote.to_owned())
+        self.0
+            .plain(reader, Plain::Local(writer), remote.to_owned())
     }
 }
 
@@ -134,9 +142,13 @@ impl Transport for LocalTransport {
     fn listen<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = bind(Path::new(path));
-            let listener = listener.map_err(|error| Error::io(format!("listening on {path}"), error))?;
-            Ok(Box::new(Accepting { transport: self.clone(), listener, path: path.to_owned() })
-                as Box<dyn Listener>)
+            let listener =
+                listener.map_err(|error| Error::io(format!("listening on {path}"), error))?;
+            Ok(Box::new(Accepting {
+                transport: self.clone(),
+                listener,
+                path: path.to_owned(),
+            }) as Box<dyn Listener>)
         })
     }
 }
@@ -169,11 +181,14 @@ impl Listener for Accepting {
     fn accept(&mut self) -> BoxFuture<'_, Result<Arriving>> {
         Box::pin(async move {
             let accepted = self.listener.accept().await;
-            let (stream, _) =
-                accepted.map_err(|error| Error::io(format!("accepting on {}", self.path), error))?;
+            let (stream, _) = accepted
+                .map_err(|error| Error::io(format!("accepting on {}", self.path), error))?;
             check_descriptors(&stream)?;
             let duplex = self.transport.duplex(stream, "a process of this machine");
-            Ok(Arriving { address: None, proving: Box::pin(std::future::ready(Ok(duplex))) })
+            Ok(Arriving {
+                address: None,
+                proving: Box::pin(std::future::ready(Ok(duplex))),
+            })
         })
     }
 }

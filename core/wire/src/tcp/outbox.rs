@@ -69,7 +69,11 @@ impl Batch {
         self.copied.clear();
         self.large.clear();
         self.large_bytes = 0;
-        let kept = if self.charge.is_some() { CLIENT_KEPT_BYTES_MAX } else { KEPT_BYTES_MAX };
+        let kept = if self.charge.is_some() {
+            CLIENT_KEPT_BYTES_MAX
+        } else {
+            KEPT_BYTES_MAX
+        };
         if self.copied.capacity() > kept {
             self.copied = Vec::new();
             self.large = Vec::new();
@@ -86,8 +90,11 @@ impl Batch {
     /// Returns the bytes after the first `skip`, in order and in pieces.
     fn parts(&self, mut skip: usize) -> impl Iterator<Item = &[u8]> {
         let mut from = 0;
-        let cuts =
-            self.large.iter().map(|(at, bytes)| (*at, &bytes[..])).chain([(self.copied.len(), &[][..])]);
+        let cuts = self
+            .large
+            .iter()
+            .map(|(at, bytes)| (*at, &bytes[..]))
+            .chain([(self.copied.len(), &[][..])]);
         cuts.flat_map(move |(at, bytes)| {
             let copied = self.copied.get(from..at).unwrap_or_default();
             from = at;
@@ -129,7 +136,11 @@ impl Outbox {
     /// leaves them to the writing task.
     fn write_directly(&self, mut queue: MutexGuard<'_, Queue>) {
         let is_small = queue.batch.large.is_empty() && queue.batch.byte_len() <= KEPT_BYTES_MAX;
-        let Some(socket) = queue.socket.clone().filter(|_| is_small && queue.writing == 0) else {
+        let Some(socket) = queue
+            .socket
+            .clone()
+            .filter(|_| is_small && queue.writing == 0)
+        else {
             return self.wake_writer(queue);
         };
         let frames = std::mem::take(&mut queue.batch.copied);
@@ -190,8 +201,12 @@ impl FrameSender for OutboxSender {
         }
         let queued = queue.batch.byte_len() + queue.writing;
         let most = self.0.bytes_max;
-        if queued > 0 && !u64::try_from(queued + frame.byte_len()).is_ok_and(|bytes| bytes <= most) {
-            let text = format!("{queued} bytes are queued to {}, of {most} at most", self.0.remote);
+        if queued > 0 && !u64::try_from(queued + frame.byte_len()).is_ok_and(|bytes| bytes <= most)
+        {
+            let text = format!(
+                "{queued} bytes are queued to {}, of {most} at most",
+                self.0.remote
+            );
             return Err(Error::new(ErrorKind::Overloaded, text));
         }
         match header {
@@ -274,8 +289,16 @@ pub(super) fn open(
         Socket::Plain(socket) => Some(Arc::clone(socket)),
         Socket::Secured(_) => None,
     };
-    let queue = Mutex::new(Queue { socket: plain, ..Queue::default() });
-    let outbox = Arc::new(Outbox { queue, wake: Notify::new(), bytes_max, remote });
+    let queue = Mutex::new(Queue {
+        socket: plain,
+        ..Queue::default()
+    });
+    let outbox = Arc::new(Outbox {
+        queue,
+        wake: Notify::new(),
+        bytes_max,
+        remote,
+    });
     let writing = Arc::clone(&outbox);
     let clock = env.clone();
     env.spawn(async move {
@@ -349,7 +372,10 @@ fn take(outbox: &Outbox, batch: &mut Batch) -> Option<bool> {
     queue.writing = batch.byte_len();
     queue.woken = false;
     if queue.batch.charge.is_none() {
-        queue.batch.charge = batch.charge.as_ref().map(|charge| charge.account().results());
+        queue.batch.charge = batch
+            .charge
+            .as_ref()
+            .map(|charge| charge.account().results());
     }
     Some(queue.closed)
 }

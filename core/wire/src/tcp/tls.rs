@@ -78,7 +78,9 @@ impl Files {
     fn load(&self) -> Result<Configs> {
         let mut roots = RootCertStore::empty();
         for authority in certificates(&self.ca, "ca")? {
-            roots.add(authority).map_err(|error| fault("ca", &self.ca, &error))?;
+            roots
+                .add(authority)
+                .map_err(|error| fault("ca", &self.ca, &error))?;
         }
         let roots = Arc::new(roots);
         let provider = Arc::new(ring::default_provider());
@@ -89,7 +91,11 @@ impl Files {
             .with_root_certificates(Arc::clone(&roots));
         let Some((cert, key)) = &self.own else {
             let dialing = Arc::new(dialing.with_no_client_auth());
-            return Ok(Configs { accepting: None, dialing, expires_ms: None });
+            return Ok(Configs {
+                accepting: None,
+                dialing,
+                expires_ms: None,
+            });
         };
         let unfit = |error: rustls::Error| fault("cert", cert, &error);
         let chain = certificates(cert, "cert")?;
@@ -97,24 +103,43 @@ impl Files {
         let secret = PrivateKeyDer::from_pem_slice(&read(key, "key")?)
             .map_err(|_| fault("key", key, &"it contains no private key in PEM format"))?;
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
-        let verifier = if self.tokens { verifier.allow_unauthenticated() } else { verifier };
-        let verifier = verifier.build().map_err(|error| fault("ca", &self.ca, &error))?;
+        let verifier = if self.tokens {
+            verifier.allow_unauthenticated()
+        } else {
+            verifier
+        };
+        let verifier = verifier
+            .build()
+            .map_err(|error| fault("ca", &self.ca, &error))?;
         let accepting = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13])
             .map_err(unusable)?
             .with_client_cert_verifier(Arc::clone(&verifier))
             .with_single_cert(chain.clone(), secret.clone_key())
             .map_err(unfit)?;
-        let (own, above) = chain.split_first().ok_or_else(|| fault("cert", cert, &"it is empty"))?;
+        let (own, above) = chain
+            .split_first()
+            .ok_or_else(|| fault("cert", cert, &"it is empty"))?;
         let expiry = |at: UnixTime| expiry(verifier.verify_client_cert(own, above, at).err());
-        if accepting.time_provider.current_time().and_then(expiry).is_some() {
+        if accepting
+            .time_provider
+            .current_time()
+            .and_then(expiry)
+            .is_some()
+        {
             // Peers would refuse the connection with an alert that names no file.
             return Err(fault("cert", cert, &"it has expired"));
         }
         let expires_ms =
             expiry(UnixTime::since_unix_epoch(FAR_FUTURE)).map(|expires| expires.as_secs() * 1_000);
-        let dialing = dialing.with_client_auth_cert(chain.clone(), secret).map_err(unfit)?;
-        Ok(Configs { accepting: Some(Arc::new(accepting)), dialing: Arc::new(dialing), expires_ms })
+        let dialing = dialing
+            .with_client_auth_cert(chain.clone(), secret)
+            .map_err(unfit)?;
+        Ok(Configs {
+            accepting: Some(Arc::new(accepting)),
+            dialing: Arc::new(dialing),
+            expires_ms,
+        })
     }
 }
 
@@ -124,11 +149,20 @@ impl Tls {
     /// # Errors
     /// `InvalidArgument` with the setting, the file and the fault.
     pub(super) fn open(settings: &TlsSettings) -> Result<Option<Self>> {
-        let Some(ca) = settings.ca.clone() else { return Ok(None) };
+        let Some(ca) = settings.ca.clone() else {
+            return Ok(None);
+        };
         let own = settings.cert.clone().zip(settings.key.clone());
         let watched = own.iter().flat_map(|(cert, key)| [cert, key]).chain([&ca]);
-        let watched = watched.filter(|value| pem_text(value).is_none()).cloned().collect();
-        let files = Files { ca, own, tokens: settings.tokens.is_some() };
+        let watched = watched
+            .filter(|value| pem_text(value).is_none())
+            .cloned()
+            .collect();
+        let files = Files {
+            ca,
+            own,
+            tokens: settings.tokens.is_some(),
+        };
         let configs = Reread::new(watched, || files.load())?;
         Ok(Some(Self { files, configs }))
     }
@@ -144,18 +178,26 @@ impl Tls {
 
     /// Performs the handshake of the dialing side. The peer must have a member's certificate.
     pub(super) async fn dial(&self, stream: TcpStream, remote: &str) -> Result<Secured> {
-        let name = ServerName::try_from(AccessLevel::Member.name()).expect("the name is a DNS name");
+        let name =
+            ServerName::try_from(AccessLevel::Member.name()).expect("the name is a DNS name");
         let connector = TlsConnector::from(self.configs().dialing);
         let secured = connector.connect(name, Quiet(stream)).await;
-        secured.map(TlsStream::from).map_err(|error| broken(format!("securing {remote}"), error))
+        secured
+            .map(TlsStream::from)
+            .map_err(|error| broken(format!("securing {remote}"), error))
     }
 
     /// Performs the handshake of the accepting side.
     pub(super) async fn accept(&self, stream: TcpStream, remote: &str) -> Result<Secured> {
-        let config = self.configs().accepting.ok_or_else(|| Error::invalid(TlsSettings::INCOMPLETE))?;
+        let config = self
+            .configs()
+            .accepting
+            .ok_or_else(|| Error::invalid(TlsSettings::INCOMPLETE))?;
         let acceptor = TlsAcceptor::from(config);
         let secured = acceptor.accept(Quiet(stream)).await;
-        secured.map(TlsStream::from).map_err(|error| broken(format!("securing {remote}"), error))
+        secured
+            .map(TlsStream::from)
+            .map_err(|error| broken(format!("securing {remote}"), error))
     }
 }
 
@@ -188,38 +230,65 @@ impl SecurePort {
 
 /// Reads the access rights from the peer's certificate.
 pub(super) fn grant(stream: &Secured) -> Grant {
-    let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let certificate = stream
+        .get_ref()
+        .1
+        .peer_certificates()
+        .and_then(<[_]>::first);
     let id = principal_id("certificate", certificate.map_or(&[][..], AsRef::as_ref));
-    let certificate = certificate.and_then(|certificate| webpki::EndEntityCert::try_from(certificate).ok());
+    let certificate =
+        certificate.and_then(|certificate| webpki::EndEntityCert::try_from(certificate).ok());
     let named = |level: &AccessLevel| {
         let name = ServerName::try_from(level.name()).ok();
         certificate
             .as_ref()
             .zip(name)
-            .is_some_and(|(certificate, name)| certificate.verify_is_valid_for_subject_name(&name).is_ok())
+            .is_some_and(|(certificate, name)| {
+                certificate.verify_is_valid_for_subject_name(&name).is_ok()
+            })
     };
-    let level = AccessLevel::ALL.into_iter().find(named).unwrap_or(AccessLevel::Nobody);
-    let mut names = certificate.iter().flat_map(|certificate| certificate.valid_dns_names());
-    let node = names.find_map(|name| name.strip_suffix(NODE_SUFFIX)).map(Arc::from);
-    Grant { id, node, ..Grant::of(level) }
+    let level = AccessLevel::ALL
+        .into_iter()
+        .find(named)
+        .unwrap_or(AccessLevel::Nobody);
+    let mut names = certificate
+        .iter()
+        .flat_map(|certificate| certificate.valid_dns_names());
+    let node = names
+        .find_map(|name| name.strip_suffix(NODE_SUFFIX))
+        .map(Arc::from);
+    Grant {
+        id,
+        node,
+        ..Grant::of(level)
+    }
 }
 
 /// Converts a socket error. Certificate errors become `Unauthorized`.
 pub(super) fn broken(context: String, error: io::Error) -> Error {
-    if let Some(refusal) = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+    if let Some(refusal) = error
+        .get_ref()
+        .and_then(|inner| inner.downcast_ref::<rustls::Error>())
+    {
         let advice = match refusal {
             rustls::Error::InvalidCertificate(
                 CertificateError::BadSignature | CertificateError::UnknownIssuer,
             )
-            | rustls::Error::AlertReceived(AlertDescription::DecryptError | AlertDescription::UnknownCA) => {
-                ". Both sides need the same secret or certificate authority"
-            }
+            | rustls::Error::AlertReceived(
+                AlertDescription::DecryptError | AlertDescription::UnknownCA,
+            ) => ". Both sides need the same secret or certificate authority",
             _ => "",
         };
-        return Error::new(ErrorKind::Unauthorized, format!("{context}: {error}{advice}"));
+        return Error::new(
+            ErrorKind::Unauthorized,
+            format!("{context}: {error}{advice}"),
+        );
     }
     if error.kind() == io::ErrorKind::UnexpectedEof {
-        return Error::new(ErrorKind::Closed, format!("{context}: the other side ended the connection"));
+        return Error::new(
+            ErrorKind::Closed,
+            format!("{context}: the other side ended the connection"),
+        );
     }
     Error::io(context, error)
 }
@@ -229,9 +298,15 @@ fn read(path: &Path, setting: &str) -> Result<Vec<u8>> {
         // Many tools cannot put a line break into an environment variable.
         return Ok(text.trim().replace("\\n", "\n").into_bytes());
     }
-    let length = fs::metadata(path).map_err(|error| fault(setting, path, &error))?.len();
+    let length = fs::metadata(path)
+        .map_err(|error| fault(setting, path, &error))?
+        .len();
     if length > FILE_BYTES_MAX {
-        return Err(fault(setting, path, &format!("a certificate cannot have {length} bytes")));
+        return Err(fault(
+            setting,
+            path,
+            &format!("a certificate cannot have {length} bytes"),
+        ));
     }
     fs::read(path).map_err(|error| fault(setting, path, &error))
 }
@@ -246,7 +321,9 @@ fn certificates(path: &Path, setting: &str) -> Result<Vec<CertificateDer<'static
 
 /// Returns the expiry time from the error for an expired certificate.
 fn expiry(error: Option<rustls::Error>) -> Option<UnixTime> {
-    let Some(rustls::Error::InvalidCertificate(error)) = error else { return None };
+    let Some(rustls::Error::InvalidCertificate(error)) = error else {
+        return None;
+    };
     match error {
         CertificateError::ExpiredContext { not_after, .. } => Some(not_after),
         // This error has no time. Treat the certificate as expired since 1970.
@@ -256,7 +333,11 @@ fn expiry(error: Option<rustls::Error>) -> Option<UnixTime> {
 }
 
 fn fault(setting: &str, path: &Path, reason: &dyn fmt::Display) -> Error {
-    let shown = if pem_text(path).is_some() { Path::new("(PEM text)") } else { path };
+    let shown = if pem_text(path).is_some() {
+        Path::new("(PEM text)")
+    } else {
+        path
+    };
     Error::invalid(format!("tls.{setting} {}: {reason}", shown.display()))
 }
 

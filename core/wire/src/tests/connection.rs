@@ -8,8 +8,8 @@ use bytes::Bytes;
 use super::{CLUSTER, Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
 use crate::origin::{principal_at, principal_id};
 use crate::{
-    Connection, Handler, Hello, Kind, Limits, LinkQuality, MemoryNetwork, Response, Role, TcpTransport,
-    Transport, serve,
+    Connection, Handler, Hello, Kind, Limits, LinkQuality, MemoryNetwork, Response, Role,
+    TcpTransport, Transport, serve,
 };
 use ringkeep_base::account::Principal;
 use ringkeep_base::error::ErrorKind;
@@ -48,19 +48,27 @@ async fn replies_out_of_order_find_their_requests() {
     let network = MemoryNetwork::new(&env, 1, limits);
     let address = serve_echo(&env, &*network.transport("n1"), "n1:7400", limits).await;
     let connection = dial(&env, &*network.transport("n2"), &address, limits).await;
-    let texts: Vec<_> = (0..200_u64).map(|n| format!("wait:{}:{n}", n * 7919 % 500)).collect();
+    let texts: Vec<_> = (0..200_u64)
+        .map(|n| format!("wait:{}:{n}", n * 7919 % 500))
+        .collect();
     let requests: Vec<_> = texts.iter().map(|text| control(text.clone())).collect();
     let calls: Vec<_> = requests
         .iter()
         .map(|request| {
             let (sender, receiver) = tokio::sync::oneshot::channel();
-            connection.submit(request, soon(&env), Box::new(|result| sender.send(result).unwrap()));
+            connection.submit(
+                request,
+                soon(&env),
+                Box::new(|result| sender.send(result).unwrap()),
+            );
             receiver
         })
         .collect();
     assert_eq!(connection.waiting(), 200);
     for (call, text) in calls.into_iter().zip(&texts) {
-        let Response::Control(found) = call.await.unwrap().unwrap() else { panic!() };
+        let Response::Control(found) = call.await.unwrap().unwrap() else {
+            panic!()
+        };
         assert_eq!(found, text.as_bytes());
     }
     assert_eq!(connection.waiting(), 0);
@@ -103,11 +111,27 @@ async fn a_request_refused_as_late_closes_the_connection() {
     let connection = dial(&env, &*network.transport("n2"), &address, limits).await;
     echo(&env, &connection, Bytes::from_static(b"in time")).await;
     let delay = limits.control_late_max * 2;
-    network.set_link("n2", "n1", LinkQuality { delay, ..LinkQuality::default() });
-    let answered = connection.call(&control("x"), env.deadline(delay * 2)).await;
+    network.set_link(
+        "n2",
+        "n1",
+        LinkQuality {
+            delay,
+            ..LinkQuality::default()
+        },
+    );
+    let answered = connection
+        .call(&control("x"), env.deadline(delay * 2))
+        .await;
     let refused = answered.and_then(Response::into_result).unwrap_err();
-    assert_eq!((refused.kind(), refused.maybe_applied()), (ErrorKind::Timeout, false), "{refused}");
-    assert!(refused.message().contains("ms late") && !connection.is_open(), "{refused}");
+    assert_eq!(
+        (refused.kind(), refused.maybe_applied()),
+        (ErrorKind::Timeout, false),
+        "{refused}"
+    );
+    assert!(
+        refused.message().contains("ms late") && !connection.is_open(),
+        "{refused}"
+    );
     connection.closed().await;
 }
 
@@ -119,12 +143,21 @@ async fn close_fails_what_waits_and_says_whether_it_was_sent() {
     let address = serve_echo(&env, &*network.transport("n1"), "n1:7400", limits).await;
     let connection = dial(&env, &*network.transport("n2"), &address, limits).await;
     let never = control("never");
-    let (error, ()) = tokio::join!(async { connection.call(&never, soon(&env)).await.unwrap_err() }, async {
-        connection.close();
-    });
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Closed, true));
+    let (error, ()) = tokio::join!(
+        async { connection.call(&never, soon(&env)).await.unwrap_err() },
+        async {
+            connection.close();
+        }
+    );
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::Closed, true)
+    );
     let error = connection.call(&never, soon(&env)).await.unwrap_err();
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Closed, false));
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::Closed, false)
+    );
     assert!(!connection.is_open());
 }
 
@@ -137,12 +170,17 @@ async fn a_stopped_environment_ends_connections_on_both_sides() {
     let address = serve_echo(&theirs, &*network.transport("n1"), "n1:7400", limits).await;
     let connection = dial(&ours, &*network.transport("n2"), &address, limits).await;
     let never = control("never");
-    let (error, ()) =
-        tokio::join!(async { connection.call(&never, soon(&ours)).await.unwrap_err() }, async {
+    let (error, ()) = tokio::join!(
+        async { connection.call(&never, soon(&ours)).await.unwrap_err() },
+        async {
             theirs.stop();
             theirs.drained().await;
-        });
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Closed, true));
+        }
+    );
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::Closed, true)
+    );
     assert!(!connection.is_open());
 }
 
@@ -153,10 +191,17 @@ async fn a_dropped_answer_is_a_failure_that_may_be_applied() {
     let network = MemoryNetwork::new(&env, 1, limits);
     let address = serve_echo(&env, &*network.transport("n1"), "n1:7400", limits).await;
     let connection = dial(&env, &*network.transport("n2"), &address, limits).await;
-    let Response::Failed(error) = connection.call(&control("panic"), soon(&env)).await.unwrap() else {
+    let Response::Failed(error) = connection
+        .call(&control("panic"), soon(&env))
+        .await
+        .unwrap()
+    else {
         panic!()
     };
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Internal, true));
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::Internal, true)
+    );
     echo(&env, &connection, Bytes::from_static(b"still open")).await;
 }
 
@@ -182,13 +227,28 @@ async fn both_sides_may_ask() {
     let env = env();
     let limits = Limits::default();
     let network = MemoryNetwork::new(&env, 1, limits);
-    let listener = crate::Transport::listen(&*network.transport("n1"), "n1:7400").await.unwrap();
+    let listener = crate::Transport::listen(&*network.transport("n1"), "n1:7400")
+        .await
+        .unwrap();
     serve(&env, listener, Arc::new(AskBack(Echo::new(&env))), limits);
     let transport = network.transport("n2");
     let handler: Arc<dyn Handler> = Echo::new(&env);
-    let dialed =
-        Connection::dial(&env, &*transport, "n1:7400", hello(), Some(handler), limits, soon(&env)).await;
-    echo(&env, &dialed.unwrap(), Bytes::from_static(b"there and back")).await;
+    let dialed = Connection::dial(
+        &env,
+        &*transport,
+        "n1:7400",
+        hello(),
+        Some(handler),
+        limits,
+        soon(&env),
+    )
+    .await;
+    echo(
+        &env,
+        &dialed.unwrap(),
+        Bytes::from_static(b"there and back"),
+    )
+    .await;
 }
 
 #[tokio::test(start_paused = true)]
@@ -198,10 +258,23 @@ async fn a_connection_to_another_cluster_is_refused() {
     let network = MemoryNetwork::new(&env, 1, limits);
     serve_echo(&env, &*network.transport("n1"), "n1:7400", limits).await;
     let transport = network.transport("n2");
-    let foreign = Hello { cluster: Some(ClusterId([8; 16])), ..hello() };
-    let dialed = Connection::dial(&env, &*transport, "n1:7400", foreign, None, limits, soon(&env)).await;
+    let foreign = Hello {
+        cluster: Some(ClusterId([8; 16])),
+        ..hello()
+    };
+    let dialed = Connection::dial(
+        &env,
+        &*transport,
+        "n1:7400",
+        foreign,
+        None,
+        limits,
+        soon(&env),
+    )
+    .await;
     assert_eq!(dialed.unwrap_err().kind(), ErrorKind::Unauthorized);
-    let dialed = Connection::dial(&env, &*transport, "n1:1", hello(), None, limits, soon(&env)).await;
+    let dialed =
+        Connection::dial(&env, &*transport, "n1:1", hello(), None, limits, soon(&env)).await;
     assert_eq!(dialed.unwrap_err().kind(), ErrorKind::Io);
 }
 
@@ -213,26 +286,59 @@ async fn both_ends_speak_the_newest_version_that_they_share() {
     serve_echo(&env, &*network.transport("n1"), "n1:7400", limits).await;
     let transport = network.transport("n2");
     for (least, most, agreed) in [(1, 1, 1), (1, 2, 2), (2, 3, 2), (1, 255, 2)] {
-        let hello = Hello { versions: VersionRange { least, most }, ..hello() };
-        let dialed = Connection::dial(&env, &*transport, "n1:7400", hello, None, limits, soon(&env)).await;
+        let hello = Hello {
+            versions: VersionRange { least, most },
+            ..hello()
+        };
+        let dialed = Connection::dial(
+            &env,
+            &*transport,
+            "n1:7400",
+            hello,
+            None,
+            limits,
+            soon(&env),
+        )
+        .await;
         let connection = dialed.unwrap();
         assert_eq!(connection.version(), agreed, "{least} to {most}");
         echo(&env, &connection, Bytes::from_static(b"understood")).await;
     }
     for (least, most) in [(0, 0), (3, 3), (9, 11), (2, 1)] {
-        let hello = Hello { versions: VersionRange { least, most }, ..hello() };
-        let dialed = Connection::dial(&env, &*transport, "n1:7400", hello, None, limits, soon(&env)).await;
+        let hello = Hello {
+            versions: VersionRange { least, most },
+            ..hello()
+        };
+        let dialed = Connection::dial(
+            &env,
+            &*transport,
+            "n1:7400",
+            hello,
+            None,
+            limits,
+            soon(&env),
+        )
+        .await;
         let error = dialed.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::VersionMismatch);
-        let both = ["versions 1 to 2", &format!("the other side {least} to {most}")];
-        assert!(both.iter().all(|range| error.message().contains(range)), "{error}");
+        let both = [
+            "versions 1 to 2",
+            &format!("the other side {least} to {most}"),
+        ];
+        assert!(
+            both.iter().all(|range| error.message().contains(range)),
+            "{error}"
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn too_many_requests_are_refused_on_either_side() {
     let env = env();
-    let few = Limits { requests_in_flight_max: 3, ..Limits::default() };
+    let few = Limits {
+        requests_in_flight_max: 3,
+        ..Limits::default()
+    };
     let network = MemoryNetwork::new(&env, 1, few);
     let address = serve_echo(&env, &*network.transport("n1"), "n1:7400", few).await;
     for limits in [few, Limits::default()] {
@@ -240,16 +346,25 @@ async fn too_many_requests_are_refused_on_either_side() {
         for _ in 0..3 {
             connection.submit(&control("never"), soon(&env), Box::new(|_| {}));
         }
-        let answered = connection.call(&control("x"), soon(&env)).await.and_then(Response::into_result);
+        let answered = connection
+            .call(&control("x"), soon(&env))
+            .await
+            .and_then(Response::into_result);
         let error = answered.unwrap_err();
-        assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Overloaded, false));
+        assert_eq!(
+            (error.kind(), error.maybe_applied()),
+            (ErrorKind::Overloaded, false)
+        );
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn connections_past_the_limit_are_refused_until_one_ends() {
     let env = env();
-    let limits = Limits { connections_max: 2, ..Limits::default() };
+    let limits = Limits {
+        connections_max: 2,
+        ..Limits::default()
+    };
     let network = MemoryNetwork::new(&env, 1, limits);
     let echo = Echo::new(&env);
     let address = "n1:7400";
@@ -258,7 +373,16 @@ async fn connections_past_the_limit_are_refused_until_one_ends() {
     let transport = network.transport("n2");
     let first = dial(&env, &*transport, address, limits).await;
     let _second = dial(&env, &*transport, address, limits).await;
-    let third = Connection::dial(&env, &*transport, address, hello(), None, limits, soon(&env)).await;
+    let third = Connection::dial(
+        &env,
+        &*transport,
+        address,
+        hello(),
+        None,
+        limits,
+        soon(&env),
+    )
+    .await;
     assert_eq!(third.unwrap_err().kind(), ErrorKind::Overloaded);
     assert_eq!(*echo.refused.lock(), ["connections"]);
     first.close();
@@ -274,37 +398,71 @@ async fn an_overloaded_node_reads_requests_of_a_client_more_slowly() {
     let network = MemoryNetwork::new(&env, 1, limits);
     let listener = network.transport("n1").listen("n1:7400").await.unwrap();
     serve(&env, listener, Arc::clone(&echo) as _, limits);
-    let mut requests = samples::requests(TraceId(7)).into_iter().map(|(_, request)| request);
-    let read = requests.find(|request| request.kind() == Kind::Read).unwrap();
+    let mut requests = samples::requests(TraceId(7))
+        .into_iter()
+        .map(|(_, request)| request);
+    let read = requests
+        .find(|request| request.kind() == Kind::Read)
+        .unwrap();
     // Use up the requests of both peers.
-    let member = Principal { id: principal_id("member", hello().id.as_bytes()), writes: true };
-    let accounts = [principal_at(None), member].map(|principal| echo.accounts().unwrap().of(principal));
-    let busy: Vec<_> = accounts.iter().flat_map(|account| std::iter::from_fn(|| account.request())).collect();
+    let member = Principal {
+        id: principal_id("member", hello().id.as_bytes()),
+        writes: true,
+    };
+    let accounts =
+        [principal_at(None), member].map(|principal| echo.accounts().unwrap().of(principal));
+    let busy: Vec<_> = accounts
+        .iter()
+        .flat_map(|account| std::iter::from_fn(|| account.request()))
+        .collect();
     let ask = async |connection: &Connection, times: u32| {
         let began = env.now();
         let mut refused = 0;
         for _ in 0..times {
-            let answered = connection.call(&read, soon(&env)).await.and_then(Response::into_result);
-            refused += u32::from(answered.is_err_and(|error| error.kind() == ErrorKind::Overloaded));
+            let answered = connection
+                .call(&read, soon(&env))
+                .await
+                .and_then(Response::into_result);
+            refused +=
+                u32::from(answered.is_err_and(|error| error.kind() == ErrorKind::Overloaded));
         }
         (refused, env.now() - began)
     };
     let transport = network.transport("n2");
     let dial = async |role| {
         let hello = Hello { role, ..hello() };
-        Connection::dial(&env, &*transport, "n1:7400", hello, None, limits, soon(&env)).await.unwrap()
+        Connection::dial(
+            &env,
+            &*transport,
+            "n1:7400",
+            hello,
+            None,
+            limits,
+            soon(&env),
+        )
+        .await
+        .unwrap()
     };
     let client = dial(Role::Client).await;
     let member = dial(Role::Member).await;
     let (refused, took) = ask(&client, 8).await;
     let pauses = Duration::from_millis(4 + 8 + 16 + 32 + 64 + 64 + 64);
-    assert!(refused == 8 && took >= pauses && took < pauses * 2, "{refused} in {took:?}");
+    assert!(
+        refused == 8 && took >= pauses && took < pauses * 2,
+        "{refused} in {took:?}"
+    );
     // Members are not paused, because their frames may be responses that others wait for.
     let (refused, took) = ask(&member, 8).await;
-    assert!(refused == 8 && took < Duration::from_millis(50), "{refused} in {took:?}");
+    assert!(
+        refused == 8 && took < Duration::from_millis(50),
+        "{refused} in {took:?}"
+    );
     drop(busy);
     let (refused, took) = ask(&client, 100).await;
-    assert!(refused == 0 && took < Duration::from_millis(500), "{refused} in {took:?}");
+    assert!(
+        refused == 0 && took < Duration::from_millis(500),
+        "{refused} in {took:?}"
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -313,21 +471,34 @@ async fn reads_end_when_their_client_has_gone_and_writes_continue() {
     let limits = Limits::default();
     let echo = Echo::new(&env);
     let network = MemoryNetwork::new(&env, 1, limits);
-    serve(&env, network.transport("n1").listen("n1:7400").await.unwrap(), Arc::clone(&echo) as _, limits);
-    let sample =
-        |kind| samples::requests(TraceId(7)).into_iter().find(|(_, one)| one.kind() == kind).unwrap().1;
+    serve(
+        &env,
+        network.transport("n1").listen("n1:7400").await.unwrap(),
+        Arc::clone(&echo) as _,
+        limits,
+    );
+    let sample = |kind| {
+        samples::requests(TraceId(7))
+            .into_iter()
+            .find(|(_, one)| one.kind() == kind)
+            .unwrap()
+            .1
+    };
     let transaction = |call| {
         let mut request = sample(Kind::Transact);
         if let crate::Request::Transact(batch) = &mut request {
-            batch.transactions = [crate::strong::Transaction::new(Default::default(), [call])].into();
+            batch.transactions =
+                [crate::strong::Transaction::new(Default::default(), [call])].into();
         }
         request
     };
     let get = Call::get("k");
     let delete = Call::delete("k");
-    for (request, ends) in
-        [(sample(Kind::Scan), true), (transaction(get), true), (transaction(delete), false)]
-    {
+    for (request, ends) in [
+        (sample(Kind::Scan), true),
+        (transaction(get), true),
+        (transaction(delete), false),
+    ] {
         let connection = dial(&env, &*network.transport("n2"), "n1:7400", limits).await;
         connection.submit(&request, soon(&env), Box::new(drop));
         env.sleep(Duration::from_secs(1)).await;

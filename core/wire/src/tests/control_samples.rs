@@ -41,15 +41,24 @@ fn joiner() -> proto::Member {
 }
 
 fn count(count: u32) -> Option<proto::Level> {
-    Some(proto::Level { level: Some(proto::level::Level::Count(count)) })
+    Some(proto::Level {
+        level: Some(proto::level::Level::Count(count)),
+    })
 }
 
 fn consistency(code: u32) -> Option<proto::Level> {
-    Some(proto::Level { level: Some(proto::level::Level::Consistency(code)) })
+    Some(proto::Level {
+        level: Some(proto::level::Level::Consistency(code)),
+    })
 }
 
 fn per_data_centre(counts: &[(&str, u32)]) -> proto::PerDataCentre {
-    proto::PerDataCentre { counts: counts.iter().map(|(name, count)| ((*name).to_owned(), *count)).collect() }
+    proto::PerDataCentre {
+        counts: counts
+            .iter()
+            .map(|(name, count)| ((*name).to_owned(), *count))
+            .collect(),
+    }
 }
 
 fn default_bucket() -> proto::Bucket {
@@ -73,13 +82,18 @@ fn default_bucket() -> proto::Bucket {
 
 fn carts() -> proto::Bucket {
     let earlier = proto::Earlier {
-        n: Some(proto::earlier::N::PerDataCentre(per_data_centre(&[("eu", 1)]))),
+        n: Some(proto::earlier::N::PerDataCentre(per_data_centre(&[(
+            "eu", 1,
+        )]))),
         partitions: Bytes::from_static(&[2]),
     };
     proto::Bucket {
         id: 1,
         name: "carts".to_owned(),
-        n: Some(proto::bucket::N::PerDataCentre(per_data_centre(&[("eu", 2), ("us", 1)]))),
+        n: Some(proto::bucket::N::PerDataCentre(per_data_centre(&[
+            ("eu", 2),
+            ("us", 1),
+        ]))),
         r: count(1),
         w: consistency(5),
         resolver: 2,
@@ -134,10 +148,19 @@ pub(super) fn topology() -> proto::Topology {
         target_centres: vec![centre("eu", [1, 2, 1, 2]), centre("us", [4, 3, 4, 3])],
         target_order: vec![0, 1, 0, 1, 1, 0, 1, 0],
         moves: vec![
-            proto::Move { partition: 0, leavers: Vec::new() },
-            proto::Move { partition: 1, leavers: vec![2] },
+            proto::Move {
+                partition: 0,
+                leavers: Vec::new(),
+            },
+            proto::Move {
+                partition: 1,
+                leavers: vec![2],
+            },
         ],
-        departing: vec![proto::Departing { number: 2, removed: true }],
+        departing: vec![proto::Departing {
+            number: 2,
+            removed: true,
+        }],
         relocating: Vec::new(),
         departed: vec![0x0123_4567_89ab_cdef],
         lost: vec![3, 7],
@@ -151,7 +174,11 @@ pub(super) fn topology() -> proto::Topology {
 }
 
 fn peers() -> Vec<proto::Peer> {
-    vec![proto::Peer { number: 3, address: "db3.example:7400".to_owned(), start: 12 }]
+    vec![proto::Peer {
+        number: 3,
+        address: "db3.example:7400".to_owned(),
+        start: 12,
+    }]
 }
 
 fn failure() -> proto::Failure {
@@ -164,7 +191,12 @@ fn failure() -> proto::Failure {
 }
 
 fn agreement() -> Vec<(&'static str, Kind)> {
-    let decree = || Some(proto::Decree { cluster: cluster(), epoch: Some(EPOCH) });
+    let decree = || {
+        Some(proto::Decree {
+            cluster: cluster(),
+            epoch: Some(EPOCH),
+        })
+    };
     let ballot = Some(BALLOT);
     let promised = Some(LATER_BALLOT);
     let value = || Bytes::from(topology().encode_to_vec());
@@ -172,41 +204,99 @@ fn agreement() -> Vec<(&'static str, Kind)> {
         decree: decree(),
         ballot,
         promised,
-        accepted: Some(proto::Vote { ballot, value: value() }),
+        accepted: Some(proto::Vote {
+            ballot,
+            value: value(),
+        }),
         founder: Some(joiner()),
     };
     vec![
-        ("prepare", Kind::Prepare(proto::Prepare { decree: decree(), ballot, addresses: 7 })),
+        (
+            "prepare",
+            Kind::Prepare(proto::Prepare {
+                decree: decree(),
+                ballot,
+                addresses: 7,
+            }),
+        ),
         ("promise", Kind::Promise(promise)),
-        ("accept", Kind::Accept(proto::Accept { decree: decree(), ballot, value: value() })),
-        ("accepted", Kind::Accepted(proto::Accepted { decree: decree(), ballot, promised })),
+        (
+            "accept",
+            Kind::Accept(proto::Accept {
+                decree: decree(),
+                ballot,
+                value: value(),
+            }),
+        ),
+        (
+            "accepted",
+            Kind::Accepted(proto::Accepted {
+                decree: decree(),
+                ballot,
+                promised,
+            }),
+        ),
     ]
 }
 
 fn topologies() -> Vec<(&'static str, Kind)> {
     let epoch = Some(EPOCH);
     let topology = Some(topology());
-    let reply = proto::TopologyReply { epoch, topology: topology.clone(), peers: peers() };
+    let reply = proto::TopologyReply {
+        epoch,
+        topology: topology.clone(),
+        peers: peers(),
+    };
     let join = proto::Join {
         member: Some(joiner()),
         address: "db5.example:7400".to_owned(),
         replace: "p0zd".to_owned(),
         under_name: false,
     };
-    let relocating = vec![proto::Relocating { number: 3, location: "aws/eu/c".to_owned() }];
-    let relocated = topology.clone().map(|topology| proto::Topology { relocating, ..topology });
-    let relocating = proto::TopologyReply { epoch, topology: relocated, peers: peers() };
+    let relocating = vec![proto::Relocating {
+        number: 3,
+        location: "aws/eu/c".to_owned(),
+    }];
+    let relocated = topology.clone().map(|topology| proto::Topology {
+        relocating,
+        ..topology
+    });
+    let relocating = proto::TopologyReply {
+        epoch,
+        topology: relocated,
+        peers: peers(),
+    };
     let restored = topology.clone().map(|topology| proto::Topology {
         restoring: Some(0x1122_3344),
         version_floor: 77,
         ..topology
     });
-    let restoring = proto::TopologyReply { epoch, topology: restored, peers: peers() };
-    let with_redis = topology.clone().map(|topology| proto::Topology { uses_redis: true, ..topology });
-    let uses_redis = proto::TopologyReply { epoch, topology: with_redis, peers: peers() };
-    let lacks_redis =
-        proto::Join { member: Some(proto::Member { lacks_redis: true, ..joiner() }), ..join.clone() };
-    let joined = proto::JoinReply { number: 5, topology: topology.clone(), peers: peers() };
+    let restoring = proto::TopologyReply {
+        epoch,
+        topology: restored,
+        peers: peers(),
+    };
+    let with_redis = topology.clone().map(|topology| proto::Topology {
+        uses_redis: true,
+        ..topology
+    });
+    let uses_redis = proto::TopologyReply {
+        epoch,
+        topology: with_redis,
+        peers: peers(),
+    };
+    let lacks_redis = proto::Join {
+        member: Some(proto::Member {
+            lacks_redis: true,
+            ..joiner()
+        }),
+        ..join.clone()
+    };
+    let joined = proto::JoinReply {
+        number: 5,
+        topology: topology.clone(),
+        peers: peers(),
+    };
     vec![
         (
             "learn",
@@ -215,16 +305,31 @@ fn topologies() -> Vec<(&'static str, Kind)> {
                 peers: peers(),
                 recipients: vec![4, 300],
                 epoch: Some(proto::Epoch { era: 0, number: 7 }),
-                patch: Some(proto::Patch::between(b"the old topology", b"the new topology")),
+                patch: Some(proto::Patch::between(
+                    b"the old topology",
+                    b"the new topology",
+                )),
             }),
         ),
-        ("fetch_topology", Kind::FetchTopology(proto::FetchTopology { cluster: cluster(), have: epoch })),
+        (
+            "fetch_topology",
+            Kind::FetchTopology(proto::FetchTopology {
+                cluster: cluster(),
+                have: epoch,
+            }),
+        ),
         ("topology_reply", Kind::TopologyReply(reply)),
         ("join", Kind::Join(join)),
         ("join_reply", Kind::JoinReply(joined)),
-        ("topology_reply: relocating", Kind::TopologyReply(relocating)),
+        (
+            "topology_reply: relocating",
+            Kind::TopologyReply(relocating),
+        ),
         ("topology_reply: restoring", Kind::TopologyReply(restoring)),
-        ("topology_reply: uses_redis", Kind::TopologyReply(uses_redis)),
+        (
+            "topology_reply: uses_redis",
+            Kind::TopologyReply(uses_redis),
+        ),
         ("join: lacks_redis", Kind::Join(lacks_redis)),
     ]
 }
@@ -246,15 +351,27 @@ fn gossip() -> Vec<(&'static str, Kind)> {
         problems: vec!["the disk is full".to_owned()],
         system_ms: 99,
     };
-    let digest = proto::Digest { number: 4, start: 5, heartbeat: 6, version: 7 };
-    let gossip = proto::Gossip { cluster: cluster(), self_: Some(state(3)), digests: vec![digest] };
+    let digest = proto::Digest {
+        number: 4,
+        start: 5,
+        heartbeat: 6,
+        version: 7,
+    };
+    let gossip = proto::Gossip {
+        cluster: cluster(),
+        self_: Some(state(3)),
+        digests: vec![digest],
+    };
     let reply = proto::GossipReply {
         self_: Some(state(1)),
         states: vec![state(2), state(4)],
         wanted: vec![3, 300],
         digests: vec![digest],
     };
-    let delta = proto::GossipDelta { cluster: cluster(), states: vec![state(3)] };
+    let delta = proto::GossipDelta {
+        cluster: cluster(),
+        states: vec![state(3)],
+    };
     vec![
         ("gossip", Kind::Gossip(gossip)),
         ("gossip_reply", Kind::GossipReply(reply)),
@@ -264,7 +381,12 @@ fn gossip() -> Vec<(&'static str, Kind)> {
 
 fn moves_and_status() -> Vec<(&'static str, Kind)> {
     let epoch = Some(EPOCH);
-    let reached = |partition| vec![proto::Reached { partition, since: Some(EARLIER) }];
+    let reached = |partition| {
+        vec![proto::Reached {
+            partition,
+            since: Some(EARLIER),
+        }]
+    };
     let moves = proto::MovesReply {
         epoch,
         copied: reached(258),
@@ -312,7 +434,13 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
         ("status_reply", Kind::StatusReply(status)),
         ("error", Kind::Error(failure())),
         ("persist", Kind::Persist(proto::Persist {})),
-        ("persist_reply", Kind::PersistReply(proto::PersistReply { start: 12, losses: 1 })),
+        (
+            "persist_reply",
+            Kind::PersistReply(proto::PersistReply {
+                start: 12,
+                losses: 1,
+            }),
+        ),
     ]
 }
 
@@ -355,7 +483,11 @@ fn explanation() -> proto::ExplainReply {
 fn inquiries() -> Vec<(&'static str, Kind)> {
     let key = bytes("user:1");
     let epoch = Some(EPOCH);
-    let inspected = proto::InspectReply { record: bytes("record"), recovering: true, owed: vec![2, 4] };
+    let inspected = proto::InspectReply {
+        record: bytes("record"),
+        recovering: true,
+        owed: vec![2, 4],
+    };
     let fetch = proto::FetchEvents {
         after: Some(0),
         max: 50,
@@ -379,9 +511,24 @@ fn inquiries() -> Vec<(&'static str, Kind)> {
         now_ms: 8,
     };
     vec![
-        ("inspect", Kind::Inspect(proto::Inspect { bucket: 1, key: key.clone(), epoch })),
+        (
+            "inspect",
+            Kind::Inspect(proto::Inspect {
+                bucket: 1,
+                key: key.clone(),
+                epoch,
+            }),
+        ),
         ("inspect_reply", Kind::InspectReply(inspected)),
-        ("explain", Kind::Explain(proto::Explain { bucket: 1, key, epoch, timeout_ms: 5_000 })),
+        (
+            "explain",
+            Kind::Explain(proto::Explain {
+                bucket: 1,
+                key,
+                epoch,
+                timeout_ms: 5_000,
+            }),
+        ),
         ("explain_reply", Kind::ExplainReply(explanation())),
         ("fetch_events", Kind::FetchEvents(fetch)),
         ("events_reply", Kind::EventsReply(events)),
@@ -403,17 +550,33 @@ fn jobs() -> Vec<(&'static str, Kind)> {
         topology: Some(topology()),
     };
     vec![
-        ("start_job", Kind::StartJob(proto::StartJob { operation, epoch })),
+        (
+            "start_job",
+            Kind::StartJob(proto::StartJob { operation, epoch }),
+        ),
         ("job_status", Kind::JobStatus(proto::JobStatus { id })),
         ("cancel_job", Kind::CancelJob(proto::CancelJob { id })),
         ("job_reply", Kind::JobReply(reply)),
-        ("sweep_status", Kind::SweepStatus(proto::SweepStatus { epoch })),
-        ("sweep_reply", Kind::SweepReply(proto::SweepReply { swept: true })),
+        (
+            "sweep_status",
+            Kind::SweepStatus(proto::SweepStatus { epoch }),
+        ),
+        (
+            "sweep_reply",
+            Kind::SweepReply(proto::SweepReply { swept: true }),
+        ),
     ]
 }
 
 /// At least one named sample of every kind.
 pub(super) fn messages() -> Vec<(&'static str, Kind)> {
-    let parts = [agreement(), topologies(), gossip(), moves_and_status(), inquiries(), jobs()];
+    let parts = [
+        agreement(),
+        topologies(),
+        gossip(),
+        moves_and_status(),
+        inquiries(),
+        jobs(),
+    ];
     parts.into_iter().flatten().collect()
 }

@@ -17,22 +17,33 @@ use ringkeep_ring::Topology;
 
 const TRACE: TraceId = TraceId(0x1122_3344_5566_7788);
 
-const PRINCIPAL: Principal = Principal { id: 0x0102_0304_0506_0708, writes: true };
+const PRINCIPAL: Principal = Principal {
+    id: 0x0102_0304_0506_0708,
+    writes: true,
+};
 
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors")
 }
 
 fn read(path: &Path) -> BTreeMap<String, String> {
-    let text = std::fs::read_to_string(path)
-        .unwrap_or_else(|error| panic!("{}: {error}; create it with UPDATE_VECTORS=1", path.display()));
+    let text = std::fs::read_to_string(path).unwrap_or_else(|error| {
+        panic!(
+            "{}: {error}; create it with UPDATE_VECTORS=1",
+            path.display()
+        )
+    });
     serde_json::from_str(&text).unwrap()
 }
 
 fn write(path: &Path, vectors: &BTreeMap<String, String>) {
     // Other tests may read the file at the same time.
     let draft = path.with_extension("draft");
-    std::fs::write(&draft, serde_json::to_string_pretty(vectors).unwrap() + "\n").unwrap();
+    std::fs::write(
+        &draft,
+        serde_json::to_string_pretty(vectors).unwrap() + "\n",
+    )
+    .unwrap();
     std::fs::rename(draft, path).unwrap();
 }
 
@@ -48,8 +59,18 @@ fn hex(bytes: &[u8]) -> String {
 pub(super) fn frame(kind: Kind, id: u64, encode: impl FnOnce(&mut Vec<u8>) -> Bytes) -> Vec<u8> {
     let mut head = Vec::new();
     let tail = encode(&mut head);
-    let version = if kind == Kind::Hello { 0 } else { VersionRange::SUPPORTED.most };
-    let frame = Outgoing { version, kind, id, head: &head, tail: &tail };
+    let version = if kind == Kind::Hello {
+        0
+    } else {
+        VersionRange::SUPPORTED.most
+    };
+    let frame = Outgoing {
+        version,
+        kind,
+        id,
+        head: &head,
+        tail: &tail,
+    };
     let mut bytes = Vec::new();
     frame.append_to(&mut bytes);
     assert_eq!(bytes, [&frame.header(), &head[..], &tail[..]].concat());
@@ -59,7 +80,10 @@ pub(super) fn frame(kind: Kind, id: u64, encode: impl FnOnce(&mut Vec<u8>) -> By
 fn encoded() -> BTreeMap<String, String> {
     let mut vectors = BTreeMap::new();
     let mut add = |name: &str, frame: Vec<u8>| {
-        assert!(vectors.insert(name.to_owned(), hex(&frame)).is_none(), "{name} twice");
+        assert!(
+            vectors.insert(name.to_owned(), hex(&frame)).is_none(),
+            "{name} twice"
+        );
     };
     let hello = |head: &mut Vec<u8>| {
         samples::hello().encode(head);
@@ -68,7 +92,10 @@ fn encoded() -> BTreeMap<String, String> {
     add("hello", frame(Kind::Hello, 0, hello));
     for (name, request) in samples::requests(TRACE) {
         let encode = |head: &mut Vec<u8>| request.encode(head).clone();
-        add(&format!("request: {name}"), frame(request.kind(), 0x0102_0304_0506_0708, encode));
+        add(
+            &format!("request: {name}"),
+            frame(request.kind(), 0x0102_0304_0506_0708, encode),
+        );
     }
     let forwarded = |head: &mut Vec<u8>| {
         origin::put(head, PRINCIPAL, Kind::ControlRequest);
@@ -77,13 +104,19 @@ fn encoded() -> BTreeMap<String, String> {
     add("forwarded", frame(Kind::Forwarded, 9, forwarded));
     for (name, response) in samples::responses() {
         let encode = |head: &mut Vec<u8>| response.encode(head).clone();
-        add(&format!("response: {name}"), frame(response.kind(), 9, encode));
+        add(
+            &format!("response: {name}"),
+            frame(response.kind(), 9, encode),
+        );
     }
     vectors
 }
 
 fn bytes_of(hex: &str) -> BytesMut {
-    (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
+    (0..hex.len())
+        .step_by(2)
+        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
+        .collect()
 }
 
 fn described(frame: Frame) -> String {
@@ -112,18 +145,33 @@ fn golden_bytes_decode_to_their_messages() {
     let mut kinds = std::collections::BTreeSet::new();
     let mut found = BTreeMap::new();
     for (name, hex) in golden() {
-        let frame = FrameDecoder::new(1 << 20).decode(&mut bytes_of(&hex)).unwrap().unwrap();
+        let frame = FrameDecoder::new(1 << 20)
+            .decode(&mut bytes_of(&hex))
+            .unwrap()
+            .unwrap();
         kinds.insert(frame.kind);
         found.insert(name, described(frame));
     }
-    assert_eq!(kinds.into_iter().collect::<Vec<_>>(), Kind::ALL, "every kind has a vector");
-    let forwarded = format!("{:?} {:?}", Some(PRINCIPAL), Request::Control(Bytes::from_static(b"inside")));
-    let hello =
-        [("hello".to_owned(), format!("{:?}", samples::hello())), ("forwarded".to_owned(), forwarded)];
-    let requests =
-        samples::requests(TRACE).into_iter().map(|(n, m)| (format!("request: {n}"), format!("{m:?}")));
-    let responses =
-        samples::responses().into_iter().map(|(n, m)| (format!("response: {n}"), format!("{m:?}")));
+    assert_eq!(
+        kinds.into_iter().collect::<Vec<_>>(),
+        Kind::ALL,
+        "every kind has a vector"
+    );
+    let forwarded = format!(
+        "{:?} {:?}",
+        Some(PRINCIPAL),
+        Request::Control(Bytes::from_static(b"inside"))
+    );
+    let hello = [
+        ("hello".to_owned(), format!("{:?}", samples::hello())),
+        ("forwarded".to_owned(), forwarded),
+    ];
+    let requests = samples::requests(TRACE)
+        .into_iter()
+        .map(|(n, m)| (format!("request: {n}"), format!("{m:?}")));
+    let responses = samples::responses()
+        .into_iter()
+        .map(|(n, m)| (format!("response: {n}"), format!("{m:?}")));
     let expected: BTreeMap<_, _> = hello.into_iter().chain(requests).chain(responses).collect();
     assert_eq!(found, expected);
 }
@@ -134,17 +182,28 @@ fn control_messages_keep_their_golden_bytes_and_these_decode_to_them() {
     let messages = control_samples::messages();
     if std::env::var_os("UPDATE_VECTORS").is_some() {
         // Existing vectors come from released versions. Only add new ones.
-        let mut vectors = if path.exists() { read(&path) } else { BTreeMap::new() };
+        let mut vectors = if path.exists() {
+            read(&path)
+        } else {
+            BTreeMap::new()
+        };
         for (name, message) in &messages {
-            vectors.entry((*name).to_owned()).or_insert_with(|| hex(&control::encode(message.clone())));
+            vectors
+                .entry((*name).to_owned())
+                .or_insert_with(|| hex(&control::encode(message.clone())));
         }
         write(&path, &vectors);
     }
     let golden = read(&path);
     for (name, message) in &messages {
-        let stored =
-            golden.get(*name).unwrap_or_else(|| panic!("{name} is missing: add it with UPDATE_VECTORS=1"));
-        assert_eq!(&control::decode(&bytes_of(stored).freeze()).unwrap(), message, "{name}");
+        let stored = golden
+            .get(*name)
+            .unwrap_or_else(|| panic!("{name} is missing: add it with UPDATE_VECTORS=1"));
+        assert_eq!(
+            &control::decode(&bytes_of(stored).freeze()).unwrap(),
+            message,
+            "{name}"
+        );
         assert_eq!(&hex(&control::encode(message.clone())), stored, "{name}");
     }
     assert_eq!(golden.len(), messages.len(), "every vector has its message");
@@ -161,8 +220,17 @@ fn every_kind_of_control_message_has_a_sample() {
         .filter_map(|line| line.trim().split_once("(super::"))
         .map(|(name, _)| name.to_lowercase())
         .collect();
-    let shown = |kind: &control::Kind| format!("{kind:?}").split('(').next().unwrap().to_lowercase();
-    let sampled: BTreeSet<String> = control_samples::messages().iter().map(|(_, kind)| shown(kind)).collect();
+    let shown = |kind: &control::Kind| {
+        format!("{kind:?}")
+            .split('(')
+            .next()
+            .unwrap()
+            .to_lowercase()
+    };
+    let sampled: BTreeSet<String> = control_samples::messages()
+        .iter()
+        .map(|(_, kind)| shown(kind))
+        .collect();
     assert!(kinds.len() > 30);
     assert_eq!(sampled, kinds);
 }

@@ -11,8 +11,8 @@ use super::{Echo, control, dial, echo, env, hello, samples, serve_echo, soon};
 use crate::feed::{FeedAction, FeedRequest};
 use crate::merkle::{MerkleRequest, RECORDS_MAX, REGIONS_MAX, ROOTS_MAX};
 use crate::{
-    Arriving, Duplex, FIRST_BYTES_MAX, FrameDecoder, Grant, HEADER_BYTES, Hello, Kind, Limits, Listener,
-    Request, Response, Role, TcpTransport, Transport, serve,
+    Arriving, Duplex, FIRST_BYTES_MAX, FrameDecoder, Grant, HEADER_BYTES, Hello, Kind, Limits,
+    Listener, Request, Response, Role, TcpTransport, Transport, serve,
 };
 use crate::{GcRequest, PageRequest, ScanPageRequest};
 use ringkeep_base::AccessLevel;
@@ -39,7 +39,10 @@ fn a_frame_torn_at_any_byte_waits_for_the_rest() {
         let mut decoder = FrameDecoder::new(1 << 20);
         assert_eq!(decoder.decode(&mut buffer).unwrap(), None, "{cut}");
         buffer.extend_from_slice(&whole[cut..]);
-        assert_eq!(decoder.decode(&mut buffer).unwrap().unwrap().body, &b"a body"[..]);
+        assert_eq!(
+            decoder.decode(&mut buffer).unwrap().unwrap().body,
+            &b"a body"[..]
+        );
         assert!(buffer.is_empty());
     }
 }
@@ -53,8 +56,14 @@ fn a_changed_byte_at_any_place_is_noticed() {
             bytes[at] ^= flip;
             // A longer length makes the decoder wait for more bytes. Every other change is an error.
             let found = FrameDecoder::new(1 << 10).decode(&mut BytesMut::from(&bytes[..]));
-            assert!(matches!(found, Err(_) | Ok(None)), "byte {at} with {flip:#x}");
-            assert!(found.is_err() || (4..8).contains(&at), "byte {at} with {flip:#x}");
+            assert!(
+                matches!(found, Err(_) | Ok(None)),
+                "byte {at} with {flip:#x}"
+            );
+            assert!(
+                found.is_err() || (4..8).contains(&at),
+                "byte {at} with {flip:#x}"
+            );
         }
     }
 }
@@ -101,11 +110,18 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 *after = vec![0; 4_101].into();
                 true
             }
-            Request::Write { change: ringkeep_causality::Payload::Value(value), .. } => {
+            Request::Write {
+                change: ringkeep_causality::Payload::Value(value),
+                ..
+            } => {
                 *value = vec![0; (8 << 20) + 1].into();
                 true
             }
-            Request::Collect(GcRequest { confirmed, order: Some(_), .. }) => {
+            Request::Collect(GcRequest {
+                confirmed,
+                order: Some(_),
+                ..
+            }) => {
                 *confirmed = None;
                 true
             }
@@ -138,22 +154,33 @@ fn keys_values_and_times_over_their_limits_are_refused() {
                 request.shards = vec![request.shards[0]; crate::strong::LEASED_SHARDS_MAX + 1];
                 true
             }
-            Request::Feed(FeedRequest { action: FeedAction::Follow { topics, .. }, .. }) => {
+            Request::Feed(FeedRequest {
+                action: FeedAction::Follow { topics, .. },
+                ..
+            }) => {
                 *topics = vec![topics[0].clone(); crate::feed::TOPICS_MAX + 1];
                 true
             }
             Request::Replicate { .. } | Request::Ballot(_) | Request::Feed(_) => false,
-            Request::Write { .. } | Request::Merkle(_) | Request::Ship(_) | Request::Control(_) => false,
+            Request::Write { .. } | Request::Merkle(_) | Request::Ship(_) | Request::Control(_) => {
+                false
+            }
         };
         let kind = request.kind();
-        assert_eq!(Request::decode(kind, encode(&request)).is_err(), broken, "{kind:?}");
+        assert_eq!(
+            Request::decode(kind, encode(&request)).is_err(),
+            broken,
+            "{kind:?}"
+        );
     }
 }
 
 async fn read_to_end(socket: &mut TcpStream) -> usize {
     let mut bytes = Vec::new();
     // A reset also ends the connection.
-    tokio::io::AsyncReadExt::read_to_end(socket, &mut bytes).await.unwrap_or_default()
+    tokio::io::AsyncReadExt::read_to_end(socket, &mut bytes)
+        .await
+        .unwrap_or_default()
 }
 
 /// Performs the handshake of a client on a raw socket and returns the socket.
@@ -163,7 +190,10 @@ async fn greeted(address: &str) -> TcpStream {
 
 async fn greeted_as(role: Role, address: &str) -> TcpStream {
     let mut socket = TcpStream::connect(address).await.unwrap();
-    socket.write_all(&hello_frame(&Hello { role, ..hello() })).await.unwrap();
+    socket
+        .write_all(&hello_frame(&Hello { role, ..hello() }))
+        .await
+        .unwrap();
     let mut header = [0; HEADER_BYTES];
     socket.read_exact(&mut header).await.unwrap();
     let length = u32::from_le_bytes([header[4], header[5], header[6], header[7]]) as usize;
@@ -172,7 +202,10 @@ async fn greeted_as(role: Role, address: &str) -> TcpStream {
 }
 
 async fn server(env: &Env) -> (TcpTransport, String, Limits) {
-    let limits = Limits { frame_bytes_max: 1 << 20, ..Limits::default() };
+    let limits = Limits {
+        frame_bytes_max: 1 << 20,
+        ..Limits::default()
+    };
     let transport = TcpTransport::new(env, limits);
     let address = serve_echo(env, &transport, "127.0.0.1:0", limits).await;
     (transport, address, limits)
@@ -198,7 +231,11 @@ async fn a_bad_frame_closes_its_connection_and_no_other() {
         socket.read_exact(&mut answer).await.unwrap();
         assert_eq!(&answer[HEADER_BYTES..], b"good");
         socket.write_all(&bad).await.unwrap();
-        assert_eq!(read_to_end(&mut socket).await, 0, "the connection is closed without further data");
+        assert_eq!(
+            read_to_end(&mut socket).await,
+            0,
+            "the connection is closed without further data"
+        );
         echo(&env, &bystander, Bytes::from_static(b"untouched")).await;
     }
 }
@@ -210,7 +247,10 @@ async fn whole_frames_before_a_bad_one_are_answered() {
     let mut socket = greeted(&address).await;
     let mut bad = echo_frame(2, b"bad");
     bad[HEADER_BYTES] ^= 1;
-    socket.write_all(&[echo_frame(1, b"good"), bad].concat()).await.unwrap();
+    socket
+        .write_all(&[echo_frame(1, b"good"), bad].concat())
+        .await
+        .unwrap();
     assert_eq!(read_to_end(&mut socket).await, HEADER_BYTES + 4);
 }
 
@@ -237,7 +277,11 @@ async fn peers_that_are_no_members_must_finish_their_frames() {
         socket.write_all(&whole[..whole.len() - 1]).await.unwrap();
         // From now on, time passes only while nothing else happens.
         tokio::time::pause();
-        assert_eq!(soon(&env).limit(read_to_end(&mut socket)).await.unwrap(), 0, "{role:?}");
+        assert_eq!(
+            soon(&env).limit(read_to_end(&mut socket)).await.unwrap(),
+            0,
+            "{role:?}"
+        );
         tokio::time::resume();
     }
 }
@@ -257,9 +301,13 @@ async fn nothing_but_a_hello_of_its_one_size_is_taken_first() {
         Bytes::new()
     });
     let foreign = frame(Kind::Hello, 0, |_| Bytes::from_static(b"GET / HTTP/1.1"));
-    for first in
-        [not_hello, large, short, foreign, b"GET / HTTP/1.1\r\nHost: ringkeep.example\r\n\r\n".to_vec()]
-    {
+    for first in [
+        not_hello,
+        large,
+        short,
+        foreign,
+        b"GET / HTTP/1.1\r\nHost: ringkeep.example\r\n\r\n".to_vec(),
+    ] {
         let mut socket = TcpStream::connect(&address).await.unwrap();
         socket.write_all(&first).await.unwrap();
         assert_eq!(read_to_end(&mut socket).await, 0);
@@ -271,7 +319,10 @@ async fn nothing_but_a_hello_of_its_one_size_is_taken_first() {
 #[tokio::test]
 async fn a_peer_without_a_hello_is_disconnected_at_the_deadline() {
     let env = env();
-    let limits = Limits { handshake: Duration::from_millis(50), ..Limits::default() };
+    let limits = Limits {
+        handshake: Duration::from_millis(50),
+        ..Limits::default()
+    };
     let transport = TcpTransport::new(&env, limits);
     let address = serve_echo(&env, &transport, "127.0.0.1:0", limits).await;
     let mut silent = TcpStream::connect(&address).await.unwrap();
@@ -284,15 +335,24 @@ async fn a_message_over_the_frame_limit_is_refused_before_it_is_sent() {
     let (transport, address, limits) = server(&env).await;
     let connection = dial(&env, &transport, &address, limits).await;
     let long = control(vec![0; 1 << 20]);
-    let error = connection.call(&long, env.deadline(Duration::from_secs(5))).await.unwrap_err();
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::InvalidArgument, false));
+    let error = connection
+        .call(&long, env.deadline(Duration::from_secs(5)))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::InvalidArgument, false)
+    );
     echo(&env, &connection, Bytes::from_static(b"still open")).await;
 }
 
 #[tokio::test]
 async fn a_peer_that_reads_nothing_is_overloaded_not_buffered_for_ever() {
     let env = env();
-    let limits = Limits { peer_bytes_in_flight_max: 1 << 20, ..Limits::default() };
+    let limits = Limits {
+        peer_bytes_in_flight_max: 1 << 20,
+        ..Limits::default()
+    };
     let transport = TcpTransport::new(&env, limits);
     // A server that reads nothing after the handshake.
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -306,10 +366,17 @@ async fn a_peer_that_reads_nothing_is_overloaded_not_buffered_for_ever() {
     for _ in 0..200 {
         let (sender, mut receiver) = tokio::sync::oneshot::channel();
         let request = control(vec![0; 256 << 10]);
-        connection.submit(&request, soon(&env), Box::new(|result| drop(sender.send(result))));
+        connection.submit(
+            &request,
+            soon(&env),
+            Box::new(|result| drop(sender.send(result))),
+        );
         tokio::task::yield_now().await;
         if let Ok(Err(error)) = receiver.try_recv() {
-            assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Overloaded, false));
+            assert_eq!(
+                (error.kind(), error.maybe_applied()),
+                (ErrorKind::Overloaded, false)
+            );
             refused += 1;
         }
     }
@@ -328,8 +395,14 @@ impl Listener for ForReaders {
     fn accept(&mut self) -> BoxFuture<'_, Result<Arriving>> {
         Box::pin(async move {
             let Arriving { address, proving } = self.0.accept().await?;
-            let granted = |duplex| Duplex { grant: Some(Grant::of(AccessLevel::Reader)), ..duplex };
-            Ok(Arriving { address, proving: Box::pin(async move { proving.await.map(granted) }) })
+            let granted = |duplex| Duplex {
+                grant: Some(Grant::of(AccessLevel::Reader)),
+                ..duplex
+            };
+            Ok(Arriving {
+                address,
+                proving: Box::pin(async move { proving.await.map(granted) }),
+            })
         })
     }
 }
@@ -341,13 +414,28 @@ async fn a_large_request_of_a_reader_is_answered() {
     let transport = TcpTransport::new(&env, limits);
     let listener = transport.listen("127.0.0.1:0").await.unwrap();
     let address = listener.address();
-    serve(&env, Box::new(ForReaders(listener)), Echo::new(&env), limits);
+    serve(
+        &env,
+        Box::new(ForReaders(listener)),
+        Echo::new(&env),
+        limits,
+    );
     let connection = dial(&env, &transport, &address, limits).await;
     for (_, mut request) in samples::requests(TraceId(7)) {
-        let Request::Write { change, .. } = &mut request else { continue };
+        let Request::Write { change, .. } = &mut request else {
+            continue;
+        };
         *change = ringkeep_causality::Payload::Value(vec![0; 8 << 20].into());
-        let error = connection.call(&request, soon(&env)).await.unwrap().into_result().unwrap_err();
-        assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Unauthorized, false));
+        let error = connection
+            .call(&request, soon(&env))
+            .await
+            .unwrap()
+            .into_result()
+            .unwrap_err();
+        assert_eq!(
+            (error.kind(), error.maybe_applied()),
+            (ErrorKind::Unauthorized, false)
+        );
     }
     assert!(connection.is_open());
 }

@@ -33,12 +33,18 @@ async fn a_cut_in_either_direction_loses_frames_until_it_heals() {
     for (from, to) in [("n1", "n2"), ("n2:7400", "n1:7400")] {
         network.cut(from, to);
         assert!(network.is_cut(from, to));
-        assert_eq!(asked(&env, &connection, "x", 100).await, Err(ErrorKind::Timeout));
+        assert_eq!(
+            asked(&env, &connection, "x", 100).await,
+            Err(ErrorKind::Timeout)
+        );
         network.heal(from, to);
         assert_eq!(asked(&env, &connection, "x", 100).await, Ok(()));
     }
     network.cut_both("n1", "n2");
-    assert_eq!(asked(&env, &connection, "x", 100).await, Err(ErrorKind::Timeout));
+    assert_eq!(
+        asked(&env, &connection, "x", 100).await,
+        Err(ErrorKind::Timeout)
+    );
     network.heal_all();
     assert_eq!(asked(&env, &connection, "x", 100).await, Ok(()));
 }
@@ -51,8 +57,16 @@ async fn connections_across_a_cut_time_out() {
     for (from, to) in [("n1", "n2"), ("n2", "n1")] {
         network.cut(from, to);
         let deadline = env.deadline(MS * 100);
-        let dialed =
-            Connection::dial(&env, &*transport, "n1:7400", hello(), None, Limits::default(), deadline).await;
+        let dialed = Connection::dial(
+            &env,
+            &*transport,
+            "n1:7400",
+            hello(),
+            None,
+            Limits::default(),
+            deadline,
+        )
+        .await;
         assert_eq!(dialed.unwrap_err().kind(), ErrorKind::Timeout);
         network.heal_both(from, to);
     }
@@ -63,14 +77,21 @@ async fn connections_across_a_cut_time_out() {
 async fn a_frame_under_way_when_its_link_is_cut_is_lost() {
     let env = env();
     let (network, connection) = two_hosts(&env, 1).await;
-    network.set_usual(LinkQuality { delay: MS * 20, ..LinkQuality::default() });
+    network.set_usual(LinkQuality {
+        delay: MS * 20,
+        ..LinkQuality::default()
+    });
     network.record();
     let (answer, ()) = tokio::join!(asked(&env, &connection, "x", 200), async {
         env.sleep(MS * 10).await;
         network.cut("n2", "n1");
     });
     assert_eq!(answer, Err(ErrorKind::Timeout));
-    let arrived: Vec<bool> = network.take_log().into_iter().map(|delivery| delivery.arrived).collect();
+    let arrived: Vec<bool> = network
+        .take_log()
+        .into_iter()
+        .map(|delivery| delivery.arrived)
+        .collect();
     assert_eq!(arrived, [false]);
 }
 
@@ -79,7 +100,12 @@ async fn delayed_frames_keep_their_order_unless_reordering_is_on() {
     let env = env();
     let (network, connection) = two_hosts(&env, 1).await;
     for reorder in [false, true] {
-        let quality = LinkQuality { delay: MS * 10, jitter: MS * 50, reorder, ..LinkQuality::default() };
+        let quality = LinkQuality {
+            delay: MS * 10,
+            jitter: MS * 50,
+            reorder,
+            ..LinkQuality::default()
+        };
         network.set_link("n2", "n1", quality);
         network.record();
         // Each request is one byte longer than the last, which identifies it in the log.
@@ -87,7 +113,10 @@ async fn delayed_frames_keep_their_order_unless_reordering_is_on() {
             connection.submit(&control(vec![0; bytes]), soon(&env), Box::new(|_| {}));
         }
         env.sleep(MS * 100).await;
-        let arrived = network.take_log().into_iter().filter(|frame| frame.to == "n1");
+        let arrived = network
+            .take_log()
+            .into_iter()
+            .filter(|frame| frame.to == "n1");
         let (times, sizes): (Vec<_>, Vec<_>) = arrived.map(|frame| (frame.at, frame.bytes)).unzip();
         assert!(times.iter().all(|at| *at >= MS * 10), "{times:?}");
         assert_eq!(sizes.len(), 100);
@@ -99,13 +128,24 @@ async fn delayed_frames_keep_their_order_unless_reordering_is_on() {
 async fn a_lossy_link_loses_about_its_share() {
     let env = env();
     let (network, connection) = two_hosts(&env, 1).await;
-    network.set_link("n2", "n1", LinkQuality { lost_per_million: 200_000, ..LinkQuality::default() });
+    network.set_link(
+        "n2",
+        "n1",
+        LinkQuality {
+            lost_per_million: 200_000,
+            ..LinkQuality::default()
+        },
+    );
     network.record();
     for _ in 0..1_000 {
         connection.submit(&control("x"), env.deadline(MS), Box::new(|_| {}));
     }
     env.sleep(MS * 100).await;
-    let lost = network.take_log().iter().filter(|delivery| !delivery.arrived).count();
+    let lost = network
+        .take_log()
+        .iter()
+        .filter(|delivery| !delivery.arrived)
+        .count();
     assert!((120..280).contains(&lost), "{lost}");
     assert_eq!(connection.waiting(), 0);
 }
@@ -139,8 +179,11 @@ async fn deliveries(seed: u64) -> Vec<Delivery> {
 }
 
 fn on_paused_clock(seed: u64) -> Vec<Delivery> {
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .unwrap();
     runtime.block_on(deliveries(seed))
 }
 
@@ -159,12 +202,23 @@ async fn a_port_is_taken_once_and_free_again_when_its_listener_goes() {
     let transport = network.transport("n1");
     let listener = transport.listen("n1:7400").await.unwrap();
     assert!(transport.listen("n1:7400").await.is_err());
-    assert!(transport.listen("n2:7400").await.is_err(), "the address belongs to another host");
+    assert!(
+        transport.listen("n2:7400").await.is_err(),
+        "the address belongs to another host"
+    );
     assert_ne!(transport.listen("n1:0").await.unwrap().address(), "n1:0");
     drop(listener);
     let deadline = soon(&env);
-    let dialed =
-        Connection::dial(&env, &*transport, "n1:7400", hello(), None, Limits::default(), deadline).await;
+    let dialed = Connection::dial(
+        &env,
+        &*transport,
+        "n1:7400",
+        hello(),
+        None,
+        Limits::default(),
+        deadline,
+    )
+    .await;
     assert_eq!(dialed.unwrap_err().kind(), ErrorKind::Io);
     transport.listen("n1:7400").await.unwrap();
 }
@@ -180,10 +234,19 @@ async fn a_peer_that_died_behind_a_cut_is_noticed_at_the_next_request_after_it()
     network.cut_both("n1", "n2");
     theirs.stop();
     theirs.drained().await;
-    assert_eq!(asked(&ours, &connection, "x", 50).await, Err(ErrorKind::Timeout));
+    assert_eq!(
+        asked(&ours, &connection, "x", 50).await,
+        Err(ErrorKind::Timeout)
+    );
     network.heal_all();
     assert!(connection.is_open());
-    let error = connection.call(&control("x"), soon(&ours)).await.unwrap_err();
-    assert_eq!((error.kind(), error.maybe_applied()), (ErrorKind::Closed, false));
+    let error = connection
+        .call(&control("x"), soon(&ours))
+        .await
+        .unwrap_err();
+    assert_eq!(
+        (error.kind(), error.maybe_applied()),
+        (ErrorKind::Closed, false)
+    );
     assert!(!connection.is_open());
 }

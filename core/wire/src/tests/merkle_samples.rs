@@ -18,16 +18,43 @@ pub(super) fn requests(epoch: Epoch) -> Vec<(&'static str, MerkleRequest)> {
     let partition = PartitionId(258);
     let bucket = BucketId(7);
     let from = NodeNumber(3);
-    let regions = Regions { partition, bucket, bits: 4, indexes: vec![1, 15] };
+    let regions = Regions {
+        partition,
+        bucket,
+        bits: 4,
+        indexes: vec![1, 15],
+    };
     let roots = vec![
-        Root { partition, counts: true, sum: SUM },
-        Root { partition: PartitionId(259), counts: false, sum: 0 },
+        Root {
+            partition,
+            counts: true,
+            sum: SUM,
+        },
+        Root {
+            partition: PartitionId(259),
+            counts: false,
+            sum: 0,
+        },
     ];
     vec![
         ("roots", MerkleRequest::Roots { epoch, from, roots }),
         ("trees", MerkleRequest::Trees { epoch, partition }),
-        ("sums", MerkleRequest::Sums { epoch, regions: regions.clone(), parts_bits: 8 }),
-        ("leaves", MerkleRequest::Leaves { epoch, regions, after: bytes("user:1") }),
+        (
+            "sums",
+            MerkleRequest::Sums {
+                epoch,
+                regions: regions.clone(),
+                parts_bits: 8,
+            },
+        ),
+        (
+            "leaves",
+            MerkleRequest::Leaves {
+                epoch,
+                regions,
+                after: bytes("user:1"),
+            },
+        ),
         (
             "records",
             MerkleRequest::Records {
@@ -43,15 +70,58 @@ pub(super) fn requests(epoch: Epoch) -> Vec<(&'static str, MerkleRequest)> {
 
 /// At least one named response of every kind.
 pub(super) fn responses() -> Vec<(&'static str, MerkleResponse)> {
-    let state = |equal, known, counts| RootState { equal, known, counts };
-    let tree = TreeRoot { bucket: BucketId(7), bits: 9, keys: 1_000, sum: SUM };
-    let states = vec![state(true, true, true), state(false, true, false), state(false, false, true)];
+    let state = |equal, known, counts| RootState {
+        equal,
+        known,
+        counts,
+    };
+    let tree = TreeRoot {
+        bucket: BucketId(7),
+        bits: 9,
+        keys: 1_000,
+        sum: SUM,
+    };
+    let states = vec![
+        state(true, true, true),
+        state(false, true, false),
+        state(false, false, true),
+    ];
     vec![
-        ("roots", MerkleResponse::Roots { now: Time(99 << 16), states }),
-        ("trees", MerkleResponse::Trees { counts: true, trees: Some(vec![tree]) }),
-        ("no trees", MerkleResponse::Trees { counts: false, trees: None }),
-        ("sums", MerkleResponse::Sums { counts: true, sums: Some(vec![1, u64::MAX]) }),
-        ("no sums", MerkleResponse::Sums { counts: true, sums: None }),
+        (
+            "roots",
+            MerkleResponse::Roots {
+                now: Time(99 << 16),
+                states,
+            },
+        ),
+        (
+            "trees",
+            MerkleResponse::Trees {
+                counts: true,
+                trees: Some(vec![tree]),
+            },
+        ),
+        (
+            "no trees",
+            MerkleResponse::Trees {
+                counts: false,
+                trees: None,
+            },
+        ),
+        (
+            "sums",
+            MerkleResponse::Sums {
+                counts: true,
+                sums: Some(vec![1, u64::MAX]),
+            },
+        ),
+        (
+            "no sums",
+            MerkleResponse::Sums {
+                counts: true,
+                sums: None,
+            },
+        ),
         (
             "leaves",
             MerkleResponse::Leaves {
@@ -69,7 +139,9 @@ fn any_key(random: &mut SmallRng) -> Bytes {
 }
 
 fn list<T>(random: &mut SmallRng, item: impl Fn(&mut SmallRng) -> T) -> Vec<T> {
-    (0..random.random_range(0..8)).map(|_| item(random)).collect()
+    (0..random.random_range(0..8))
+        .map(|_| item(random))
+        .collect()
 }
 
 /// Returns a random request.
@@ -78,7 +150,12 @@ pub(super) fn any_request(epoch: Epoch, seed: u64) -> MerkleRequest {
     let from = NodeNumber(random.random());
     let partition = PartitionId(random.random());
     let bucket = BucketId(random.random());
-    let regions = Regions { partition, bucket, bits: random.random(), indexes: list(random, Rng::random) };
+    let regions = Regions {
+        partition,
+        bucket,
+        bits: random.random(),
+        indexes: list(random, Rng::random),
+    };
     match random.random_range(0..5) {
         0 => MerkleRequest::Roots {
             epoch,
@@ -90,8 +167,16 @@ pub(super) fn any_request(epoch: Epoch, seed: u64) -> MerkleRequest {
             }),
         },
         1 => MerkleRequest::Trees { epoch, partition },
-        2 => MerkleRequest::Sums { epoch, regions, parts_bits: random.random() },
-        3 => MerkleRequest::Leaves { epoch, regions, after: any_key(random) },
+        2 => MerkleRequest::Sums {
+            epoch,
+            regions,
+            parts_bits: random.random(),
+        },
+        3 => MerkleRequest::Leaves {
+            epoch,
+            regions,
+            after: any_key(random),
+        },
         _ => MerkleRequest::Records {
             epoch,
             partition,
@@ -126,9 +211,10 @@ pub(super) fn any_response(seed: u64) -> MerkleResponse {
                 })
             }),
         },
-        2 => {
-            MerkleResponse::Sums { counts, sums: random.random::<bool>().then(|| list(random, Rng::random)) }
-        }
+        2 => MerkleResponse::Sums {
+            counts,
+            sums: random.random::<bool>().then(|| list(random, Rng::random)),
+        },
         _ => MerkleResponse::Leaves {
             counts,
             until: any_key(random),

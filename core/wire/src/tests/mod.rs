@@ -30,11 +30,19 @@ const CLUSTER: ClusterId = ClusterId([7; 16]);
 
 /// An environment on the current runtime.
 fn env() -> Env {
-    Env::new(tokio::runtime::Handle::current(), Arc::new(SystemClock), 1, String::new())
+    Env::new(
+        tokio::runtime::Handle::current(),
+        Arc::new(SystemClock),
+        1,
+        String::new(),
+    )
 }
 
 fn hello() -> Hello {
-    Hello { cluster: Some(CLUSTER), ..Hello::client(1) }
+    Hello {
+        cluster: Some(CLUSTER),
+        ..Hello::client(1)
+    }
 }
 
 fn soon(env: &Env) -> Deadline {
@@ -57,7 +65,11 @@ struct Echo {
 impl Echo {
     fn new(env: &Env) -> Arc<Self> {
         let accounts = Some(Accounts::new(env, &Settings::default()));
-        Arc::new(Self { env: Mutex::new(Some(env.clone())), accounts, ..Self::default() })
+        Arc::new(Self {
+            env: Mutex::new(Some(env.clone())),
+            accounts,
+            ..Self::default()
+        })
     }
 }
 
@@ -98,7 +110,11 @@ impl Handler for Echo {
             return Err(Error::new(ErrorKind::Unauthorized, "another cluster"));
         }
         // Like a later release, so that tests see the negotiation.
-        Ok(Hello { role: Role::Member, versions: VersionRange { least: 1, most: 2 }, ..hello() })
+        Ok(Hello {
+            role: Role::Member,
+            versions: VersionRange { least: 1, most: 2 },
+            ..hello()
+        })
     }
 }
 
@@ -110,12 +126,23 @@ async fn serve_echo(env: &Env, transport: &dyn Transport, address: &str, limits:
     address
 }
 
-async fn dial(env: &Env, transport: &dyn Transport, address: &str, limits: Limits) -> Arc<Connection> {
-    Connection::dial(env, transport, address, hello(), None, limits, soon(env)).await.unwrap()
+async fn dial(
+    env: &Env,
+    transport: &dyn Transport,
+    address: &str,
+    limits: Limits,
+) -> Arc<Connection> {
+    Connection::dial(env, transport, address, hello(), None, limits, soon(env))
+        .await
+        .unwrap()
 }
 
 async fn echo(env: &Env, connection: &Connection, bytes: Bytes) {
-    match connection.call(&control(bytes.clone()), soon(env)).await.unwrap() {
+    match connection
+        .call(&control(bytes.clone()), soon(env))
+        .await
+        .unwrap()
+    {
         Response::Control(found) => assert_eq!(found, bytes),
         other => panic!("{other:?}"),
     }

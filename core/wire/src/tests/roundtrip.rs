@@ -16,7 +16,9 @@ pub(super) fn body(encode: impl FnOnce(&mut Vec<u8>) -> Bytes) -> Bytes {
 }
 
 fn detail_of(response: &Response) -> Option<String> {
-    let Response::Failed(error) = response else { return None };
+    let Response::Failed(error) = response else {
+        return None;
+    };
     let detail: &Detail = Error::detail(error);
     Some(format!("{detail:?} {}", error.maybe_applied()))
 }

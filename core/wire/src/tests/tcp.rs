@@ -19,14 +19,20 @@ async fn names_and_ipv6_addresses_are_dialed() {
     let transport = TcpTransport::new(&env, limits);
     for listen in ["localhost:0", "[::1]:0"] {
         let Ok(listener) = transport.listen(listen).await else {
-            assert_eq!(listen, "[::1]:0", "the machine may lack IPv6, but it must resolve localhost");
+            assert_eq!(
+                listen, "[::1]:0",
+                "the machine may lack IPv6, but it must resolve localhost"
+            );
             continue;
         };
         let address = listener.address();
         serve(&env, listener, Echo::new(&env), limits);
         let port = address.rsplit(':').next().unwrap();
-        let dialed =
-            if listen.starts_with('[') { format!("[::1]:{port}") } else { format!("localhost:{port}") };
+        let dialed = if listen.starts_with('[') {
+            format!("[::1]:{port}")
+        } else {
+            format!("localhost:{port}")
+        };
         let connection = dial(&env, &transport, &dialed, limits).await;
         echo(&env, &connection, Bytes::from_static(b"hi")).await;
     }
@@ -46,8 +52,12 @@ async fn a_port_where_nobody_listens_is_refused_and_a_bad_address_named() {
     let silent = tokio::net::TcpSocket::new_v4().unwrap();
     silent.bind("127.0.0.1:0".parse().unwrap()).unwrap();
     let silent_address = silent.local_addr().unwrap().to_string();
-    for (address, kind) in [(&*silent_address, ErrorKind::Io), ("nowhere", ErrorKind::InvalidArgument)] {
-        let dialed = Connection::dial(&env, &transport, address, hello(), None, limits, soon(&env)).await;
+    for (address, kind) in [
+        (&*silent_address, ErrorKind::Io),
+        ("nowhere", ErrorKind::InvalidArgument),
+    ] {
+        let dialed =
+            Connection::dial(&env, &transport, address, hello(), None, limits, soon(&env)).await;
         let error = dialed.unwrap_err();
         assert_eq!(error.kind(), kind);
         assert!(error.message().contains(address), "{error}");
@@ -55,7 +65,10 @@ async fn a_port_where_nobody_listens_is_refused_and_a_bad_address_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[expect(clippy::disallowed_methods, reason = "the test needs threads outside the runtime")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the test needs threads outside the runtime"
+)]
 async fn threads_outside_the_runtime_and_tasks_share_a_connection() {
     const REQUESTS: usize = 500;
     let env = env();
@@ -65,22 +78,26 @@ async fn threads_outside_the_runtime_and_tasks_share_a_connection() {
     let connection = dial(&env, &transport, &address, limits).await;
     let answered = Arc::new(AtomicUsize::new(0));
     // Some sizes are copied, others written in place. They overflow the socket buffer: writes are partial.
-    let submit =
-        |env: &ringkeep_base::Env, connection: &Connection, answered: &Arc<AtomicUsize>, seed: usize| {
-            for number in 0..REQUESTS {
-                let size = [10, 100, 5_000, 20_000, 60_000][(number * 7 + seed) % 5];
-                let sent: Bytes = vec![u8::try_from(number % 251).unwrap(); size].into();
-                let answered = Arc::clone(answered);
-                let request = control(sent.clone());
-                let deadline = env.deadline(Duration::from_secs(120));
-                let done = move |result| {
-                    let Ok(Response::Control(found)) = result else { panic!("{result:?}") };
-                    assert_eq!(found, sent);
-                    answered.fetch_add(1, Ordering::Relaxed);
+    let submit = |env: &ringkeep_base::Env,
+                  connection: &Connection,
+                  answered: &Arc<AtomicUsize>,
+                  seed: usize| {
+        for number in 0..REQUESTS {
+            let size = [10, 100, 5_000, 20_000, 60_000][(number * 7 + seed) % 5];
+            let sent: Bytes = vec![u8::try_from(number % 251).unwrap(); size].into();
+            let answered = Arc::clone(answered);
+            let request = control(sent.clone());
+            let deadline = env.deadline(Duration::from_secs(120));
+            let done = move |result| {
+                let Ok(Response::Control(found)) = result else {
+                    panic!("{result:?}")
                 };
-                connection.submit(&request, deadline, Box::new(done));
-            }
-        };
+                assert_eq!(found, sent);
+                answered.fetch_add(1, Ordering::Relaxed);
+            };
+            connection.submit(&request, deadline, Box::new(done));
+        }
+    };
     let threads: Vec<_> = (0..3)
         .map(|seed| {
             let env = env.clone();
@@ -93,14 +110,17 @@ async fn threads_outside_the_runtime_and_tasks_share_a_connection() {
         let env = env.clone();
         let connection = Arc::clone(&connection);
         let answered = Arc::clone(&answered);
-        env.clone().spawn(async move { submit(&env, &connection, &answered, 3) });
+        env.clone()
+            .spawn(async move { submit(&env, &connection, &answered, 3) });
     }
     let deadline = env.deadline(Duration::from_secs(120));
     while answered.load(Ordering::Relaxed) < 4 * REQUESTS {
         assert!(!deadline.passed() && connection.is_open(), "{connection:?}");
         env.sleep(Duration::from_millis(1)).await;
     }
-    threads.into_iter().for_each(|thread| thread.join().unwrap());
+    threads
+        .into_iter()
+        .for_each(|thread| thread.join().unwrap());
     assert_eq!(connection.waiting(), 0);
 }
 
@@ -125,12 +145,19 @@ async fn a_closed_connection_still_sends_what_was_queued() {
     super::super::connection::send_hello(&*dialed.sender, &hello()).unwrap();
     (0..5).for_each(|id| dialed.sender.send(frame(id)).unwrap());
     dialed.sender.close();
-    assert_eq!(dialed.sender.send(frame(9)).unwrap_err().kind(), ErrorKind::Closed);
+    assert_eq!(
+        dialed.sender.send(frame(9)).unwrap_err().kind(),
+        ErrorKind::Closed
+    );
     assert!(accepted.receiver.receive_hello().await.unwrap().is_some());
     let mut frames = Vec::new();
     while accepted.receiver.receive(&mut frames).await.unwrap() {}
     assert_eq!(frames.len(), 5);
-    assert!(frames.iter().all(|frame| frame.body.len() == 4 + tail.len()));
+    assert!(
+        frames
+            .iter()
+            .all(|frame| frame.body.len() == 4 + tail.len())
+    );
 }
 
 #[tokio::test]
@@ -149,7 +176,16 @@ async fn queued_answers_are_charged_until_the_client_has_read_them() {
     let tail = Bytes::from(vec![9; 1_000]);
     // More than the sockets buffer.
     for _ in 0..30_000 {
-        accepted.sender.send(crate::Outgoing { version: 1, kind, id: 0, head: b"", tail: &tail }).unwrap();
+        accepted
+            .sender
+            .send(crate::Outgoing {
+                version: 1,
+                kind,
+                id: 0,
+                head: b"",
+                tail: &tail,
+            })
+            .unwrap();
     }
     assert!(account.held() > 10_000_000, "{}", account.held());
     assert!(client.receiver.receive_hello().await.unwrap().is_some());
@@ -176,8 +212,21 @@ async fn a_client_that_does_not_read_its_answers_is_disconnected() {
     accepted.receiver.charge_to(&account);
     let tail = Bytes::from(vec![9; 15 << 20]);
     let kind = crate::Kind::ControlResponse;
-    accepted.sender.send(crate::Outgoing { version: 1, kind, id: 0, head: b"", tail: &tail }).unwrap();
-    let error = accepted.receiver.receive(&mut Vec::new()).await.unwrap_err();
+    accepted
+        .sender
+        .send(crate::Outgoing {
+            version: 1,
+            kind,
+            id: 0,
+            head: b"",
+            tail: &tail,
+        })
+        .unwrap();
+    let error = accepted
+        .receiver
+        .receive(&mut Vec::new())
+        .await
+        .unwrap_err();
     assert_eq!(error.kind(), ErrorKind::Timeout);
     drop(client);
 }
@@ -185,7 +234,10 @@ async fn a_client_that_does_not_read_its_answers_is_disconnected() {
 #[tokio::test]
 async fn an_answer_may_be_longer_than_what_may_be_queued() {
     let env = env();
-    let limits = Limits { peer_bytes_in_flight_max: 1 << 20, ..Limits::default() };
+    let limits = Limits {
+        peer_bytes_in_flight_max: 1 << 20,
+        ..Limits::default()
+    };
     let transport = TcpTransport::new(&env, limits);
     let address = serve_echo(&env, &transport, "127.0.0.1:0", limits).await;
     let connection = dial(&env, &transport, &address, limits).await;
@@ -200,5 +252,16 @@ async fn a_dropped_duplex_ends_the_stream() {
     let address = listener.address();
     let (dialed, accepted) = tokio::join!(transport.dial(&address), listener.accept());
     drop(dialed.unwrap());
-    assert_eq!(accepted.unwrap().proving.await.unwrap().receiver.receive_hello().await.unwrap(), None);
+    assert_eq!(
+        accepted
+            .unwrap()
+            .proving
+            .await
+            .unwrap()
+            .receiver
+            .receive_hello()
+            .await
+            .unwrap(),
+        None
+    );
 }

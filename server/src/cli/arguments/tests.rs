@@ -13,27 +13,50 @@ const DOCUMENT: &str = include_str!("../../../../docs/CLI.md");
 /// All documents, with their paths.
 fn documents() -> Vec<(PathBuf, String)> {
     let top = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let folders = ["", "docs", "docs/guides", "docs/decisions", "python", "node"];
-    let files = folders.iter().flat_map(|folder| std::fs::read_dir(top.join(folder)).unwrap());
+    let folders = [
+        "",
+        "docs",
+        "docs/guides",
+        "docs/decisions",
+        "python",
+        "node",
+    ];
+    let files = folders
+        .iter()
+        .flat_map(|folder| std::fs::read_dir(top.join(folder)).unwrap());
     let paths = files.map(|file| file.unwrap().path());
     let documents = paths.filter(|path| path.extension().is_some_and(|ending| ending == "md"));
-    documents.map(|path| (path.clone(), std::fs::read_to_string(path).unwrap())).collect()
+    documents
+        .map(|path| (path.clone(), std::fs::read_to_string(path).unwrap()))
+        .collect()
 }
 
 /// Returns a command and all its subcommands.
 fn all(command: &Command) -> Vec<&Command> {
-    std::iter::once(command).chain(command.get_subcommands().flat_map(all)).collect()
+    std::iter::once(command)
+        .chain(command.get_subcommands().flat_map(all))
+        .collect()
 }
 
 #[test]
 fn the_document_has_every_command_and_no_unknown_option() {
     let mut grammar = Arguments::command();
     grammar.build();
-    for command in grammar.get_subcommands().map(Command::get_name).filter(|name| *name != "help") {
-        assert!(DOCUMENT.contains(&format!("`{command}`")), "{command} is missing");
+    for command in grammar
+        .get_subcommands()
+        .map(Command::get_name)
+        .filter(|name| *name != "help")
+    {
+        assert!(
+            DOCUMENT.contains(&format!("`{command}`")),
+            "{command} is missing"
+        );
     }
-    let known: BTreeSet<_> =
-        all(&grammar).into_iter().flat_map(Command::get_arguments).filter_map(Arg::get_long).collect();
+    let known: BTreeSet<_> = all(&grammar)
+        .into_iter()
+        .flat_map(Command::get_arguments)
+        .filter_map(Arg::get_long)
+        .collect();
     let words = DOCUMENT.split(|letter: char| !letter.is_ascii_lowercase() && letter != '-');
     let options = words.filter_map(|word| word.strip_prefix("--"));
     for option in options.filter(|option| option.starts_with(|letter: char| letter != '-')) {
@@ -46,7 +69,9 @@ fn the_documents_contain_only_valid_commands() {
     let mut parsed = 0;
     for (path, text) in documents() {
         let code = text.lines().filter_map(|line| line.strip_prefix("    "));
-        let lines = code.map(|line| line.trim_start_matches("$ ")).flat_map(|line| line.split(" | "));
+        let lines = code
+            .map(|line| line.trim_start_matches("$ "))
+            .flat_map(|line| line.split(" | "));
         for line in lines.filter(|line| line.starts_with("ringkeep ")) {
             // The placeholder of a number.
             let words = shlex::split(&line.replace("VERSION", "1")).unwrap();

@@ -14,13 +14,22 @@ async fn metrics_show_dead_members_lost_quorums_and_failed_requests() {
     while !ring[1..].iter().all(|other| healthy.contains(&up(other))) {
         healthy = ring[0].get("/metrics").await.body;
     }
-    assert!(healthy.contains("\nringkeep_partitions_available 256\n"), "{healthy}");
+    assert!(
+        healthy.contains("\nringkeep_partitions_available 256\n"),
+        "{healthy}"
+    );
     let mut alerts = vec!["\nringkeep_partitions_available 0\n".to_owned()];
     for other in &ring[1..] {
-        alerts.push(format!("ringkeep_member_up{{member=\"{}\"}} 0\n", other.node.id()));
+        alerts.push(format!(
+            "ringkeep_member_up{{member=\"{}\"}} 0\n",
+            other.node.id()
+        ));
         other.node.kill();
     }
-    let put = node.default_bucket().put("k", "v").timeout(Duration::from_millis(100));
+    let put = node
+        .default_bucket()
+        .put("k", "v")
+        .timeout(Duration::from_millis(100));
     put.await.unwrap_err();
     alerts.push("_count{operation=\"put\",outcome=\"failed\"} 1\n".to_owned());
     let deadline = node.env().deadline(Duration::from_secs(60));

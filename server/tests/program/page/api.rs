@@ -15,29 +15,50 @@ fn the_description_names_everything_that_is_served_and_nothing_else() {
     let description = description();
     let mut described = BTreeSet::new();
     for (path, methods) in description["paths"].as_object().unwrap() {
-        described
-            .extend(methods.as_object().unwrap().keys().map(|method| (method.to_uppercase(), path.as_str())));
+        described.extend(
+            methods
+                .as_object()
+                .unwrap()
+                .keys()
+                .map(|method| (method.to_uppercase(), path.as_str())),
+        );
     }
-    let page =
-        |path: &str| path == "/" || [".svg", ".txt", "openapi.json"].iter().any(|end| path.ends_with(*end));
-    let served =
-        ROUTES.iter().filter(|route| !page(route.path)).map(|route| (route.method.to_owned(), route.path));
+    let page = |path: &str| {
+        path == "/"
+            || [".svg", ".txt", "openapi.json"]
+                .iter()
+                .any(|end| path.ends_with(*end))
+    };
+    let served = ROUTES
+        .iter()
+        .filter(|route| !page(route.path))
+        .map(|route| (route.method.to_owned(), route.path));
     assert_eq!(described, served.collect());
-    assert!(ROUTES.iter().all(|route| (route.method == "POST") == (route.right == Right::Administer)));
+    assert!(
+        ROUTES
+            .iter()
+            .all(|route| (route.method == "POST") == (route.right == Right::Administer))
+    );
 }
 
 #[tokio::test]
 async fn the_page_links_to_documents_that_the_node_serves() {
     let node = Served::open(settings()).await;
     let page = node.get("/").await.body;
-    let links: Vec<&str> =
-        page.split("href=\"/docs/").skip(1).filter_map(|rest| rest.split('"').next()).collect();
+    let links: Vec<&str> = page
+        .split("href=\"/docs/")
+        .skip(1)
+        .filter_map(|rest| rest.split('"').next())
+        .collect();
     assert_eq!(links.len(), 8, "{links:?}");
     for link in links {
         let (document, text) = link.split_once("#:~:text=").unwrap();
         let answer = node.get(&format!("/docs/{document}")).await;
         assert_eq!(answer.status, 200, "{answer:?}");
-        assert!(answer.body.contains(&text.replace("%20", " ")), "{document} has no {text}");
+        assert!(
+            answer.body.contains(&text.replace("%20", " ")),
+            "{document} has no {text}"
+        );
     }
 }
 
@@ -67,7 +88,12 @@ async fn every_answer_is_as_described() {
     ] {
         let answer = ring[0].get(&format!("{path}{query}")).await;
         assert_eq!(answer.status, 200, "{answer:?}");
-        check(&description, answer_to(&description, "get", path), &answer.json(), path);
+        check(
+            &description,
+            answer_to(&description, "get", path),
+            &answer.json(),
+            path,
+        );
         seen.push(answer.json());
     }
     assert_eq!(seen[0]["members"].as_array().unwrap().len(), 2);
@@ -76,9 +102,18 @@ async fn every_answer_is_as_described() {
     assert_eq!(seen[0]["members"][1]["id"], ring[1].node.id());
     assert_eq!(seen[1]["owners"].as_array().unwrap().len(), 256);
     assert_eq!(seen[5]["replicas"][1]["record"]["values"], 3);
-    assert_eq!((&seen[6]["looked_at"], &seen[6]["keys"][0]["siblings"]), (&2.into(), &3.into()));
+    assert_eq!(
+        (&seen[6]["looked_at"], &seen[6]["keys"][0]["siblings"]),
+        (&2.into(), &3.into())
+    );
     assert!(seen[6]["keys"][1].is_null() && seen[6]["next"].is_null());
-    assert_eq!(ring[0].get("/api/v1/siblings?bucket=carts&after_hex=6b").await.json()["looked_at"], 0);
+    assert_eq!(
+        ring[0]
+            .get("/api/v1/siblings?bucket=carts&after_hex=6b")
+            .await
+            .json()["looked_at"],
+        0
+    );
 }
 
 #[tokio::test]
@@ -97,10 +132,16 @@ async fn the_keys_that_have_changed_last_are_listed_with_their_values() {
         }
     };
     let description = description();
-    check(&description, answer_to(&description, "get", "/api/v1/changes"), &listed, path);
+    check(
+        &description,
+        answer_to(&description, "get", "/api/v1/changes"),
+        &listed,
+        path,
+    );
     let rows = listed.as_array().unwrap().iter();
-    let mut rows: Vec<_> =
-        rows.map(|row| (row["key"].as_str(), row["value"].as_str().map(str::len))).collect();
+    let mut rows: Vec<_> = rows
+        .map(|row| (row["key"].as_str(), row["value"].as_str().map(str::len)))
+        .collect();
     rows.sort_unstable();
     assert_eq!(rows, [(Some("job:1"), None), (Some("job:2"), Some(200))]);
 }
@@ -110,14 +151,28 @@ async fn the_ring_names_the_leaders_of_a_strong_bucket() {
     let ring = Served::ring(2).await;
     let carts = BucketSettings::eventual("carts", Replicas::Count(3));
     ring[0].node.create_bucket(carts).await.unwrap();
-    ring[0].node.default_bucket().put("seat", "Ada").await.unwrap();
+    ring[0]
+        .node
+        .default_bucket()
+        .put("seat", "Ada")
+        .await
+        .unwrap();
     let leaders = async |path: &str| match &ring[0].get(path).await.json()["leaders"] {
         Value::Array(leaders) if leaders.len() == 256 => leaders.clone(),
         other => panic!("{path} gives {other}"),
     };
     // The first elections may take longer than a request waits.
-    while !leaders("/api/v1/ring").await.iter().all(|leader| *leader == 1 || *leader == 2) {}
-    assert!(leaders("/api/v1/ring?bucket=carts").await.iter().all(Value::is_null));
+    while !leaders("/api/v1/ring")
+        .await
+        .iter()
+        .all(|leader| *leader == 1 || *leader == 2)
+    {}
+    assert!(
+        leaders("/api/v1/ring?bucket=carts")
+            .await
+            .iter()
+            .all(Value::is_null)
+    );
 }
 
 #[tokio::test]
@@ -126,11 +181,19 @@ async fn members_are_repaired_sent_away_and_removed() {
     let description = description();
     for (path, body) in [
         ("/api/v1/repair", "{}".to_owned()),
-        ("/api/v1/leave", format!("{{\"id\": {:?}}}", ring[1].node.id())),
+        (
+            "/api/v1/leave",
+            format!("{{\"id\": {:?}}}", ring[1].node.id()),
+        ),
     ] {
         let answer = ring[0].post(path, &body).await;
         assert_eq!(answer.status, 202, "{answer:?}");
-        check(&description, answer_to(&description, "post", path), &answer.json(), path);
+        check(
+            &description,
+            answer_to(&description, "post", path),
+            &answer.json(),
+            path,
+        );
     }
     let id = ring[2].node.id();
     while ring[0].node.status().await.unwrap().members.len() > 2 {
@@ -148,7 +211,10 @@ async fn members_are_repaired_sent_away_and_removed() {
     loop {
         let status = ring[0].get("/api/v1/status").await.json();
         let jobs = status["jobs"].as_array().unwrap();
-        if jobs.iter().any(|found| found["id"] == job && found["state"] == "done") {
+        if jobs
+            .iter()
+            .any(|found| found["id"] == job && found["state"] == "done")
+        {
             assert_eq!(status["members"].as_array().unwrap().len(), 1);
             return;
         }
@@ -159,7 +225,13 @@ async fn members_are_repaired_sent_away_and_removed() {
 #[tokio::test]
 async fn a_node_is_ready_once_it_serves_its_quorums() {
     let alone = Served::open(settings()).await;
-    assert_eq!((alone.get("/health").await.status, alone.get("/ready").await.status), (200, 200));
+    assert_eq!(
+        (
+            alone.get("/health").await.status,
+            alone.get("/ready").await.status
+        ),
+        (200, 200)
+    );
     let nowhere = ringkeep::Settings {
         listen: Some("127.0.0.1:0".to_owned()),
         seeds: vec!["127.0.0.1:1".to_owned()],
@@ -167,10 +239,25 @@ async fn a_node_is_ready_once_it_serves_its_quorums() {
     };
     let waiting = Served::open(nowhere).await;
     assert_eq!(waiting.get("/health").await.status, 200);
-    assert_eq!((alone.get("/healthy").await.status, waiting.get("/healthy").await.status), (200, 503));
-    assert_eq!((alone.get("/started").await.status, waiting.get("/started").await.status), (200, 503));
+    assert_eq!(
+        (
+            alone.get("/healthy").await.status,
+            waiting.get("/healthy").await.status
+        ),
+        (200, 503)
+    );
+    assert_eq!(
+        (
+            alone.get("/started").await.status,
+            waiting.get("/started").await.status
+        ),
+        (200, 503)
+    );
     let ready = waiting.get("/ready").await;
     assert_eq!(ready.status, 503, "{ready:?}");
     assert!(ready.body.starts_with("not ready: "), "{ready:?}");
-    assert_eq!(waiting.get("/api/v1/ring").await.json()["error"], "QUORUM_UNAVAILABLE");
+    assert_eq!(
+        waiting.get("/api/v1/ring").await.json()["error"],
+        "QUORUM_UNAVAILABLE"
+    );
 }

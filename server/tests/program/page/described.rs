@@ -34,7 +34,10 @@ pub(crate) fn check(description: &Value, schema: &Value, value: &Value, place: &
         return check(description, found, value, place);
     }
     if let Some(choices) = schema["oneOf"].as_array() {
-        let choice = choices.iter().find(|choice| value.is_null() == (choice["type"] == "null")).unwrap();
+        let choice = choices
+            .iter()
+            .find(|choice| value.is_null() == (choice["type"] == "null"))
+            .unwrap();
         return check(description, choice, value, place);
     }
     let kinds = match &schema["type"] {
@@ -46,18 +49,36 @@ pub(crate) fn check(description: &Value, schema: &Value, value: &Value, place: &
         "{place} is {value}, not {kinds:?}"
     );
     if let Some(values) = schema["enum"].as_array() {
-        assert!(values.contains(value), "{place} is {value}, not one of {values:?}");
+        assert!(
+            values.contains(value),
+            "{place} is {value}, not one of {values:?}"
+        );
     }
     for (at, item) in value.as_array().into_iter().flatten().enumerate() {
-        check(description, &schema["items"], item, &format!("{place}[{at}]"));
+        check(
+            description,
+            &schema["items"],
+            item,
+            &format!("{place}[{at}]"),
+        );
     }
-    let Some(fields) = value.as_object() else { return };
+    let Some(fields) = value.as_object() else {
+        return;
+    };
     for name in schema["required"].as_array().into_iter().flatten() {
-        assert!(fields.contains_key(name.as_str().unwrap()), "{place} lacks {name}");
+        assert!(
+            fields.contains_key(name.as_str().unwrap()),
+            "{place} lacks {name}"
+        );
     }
     for (name, field) in fields {
-        let schema = schema["properties"].get(name).unwrap_or(&schema["additionalProperties"]);
-        assert!(!schema.is_null() && schema != false, "{place}.{name} is not described");
+        let schema = schema["properties"]
+            .get(name)
+            .unwrap_or(&schema["additionalProperties"]);
+        assert!(
+            !schema.is_null() && schema != false,
+            "{place}.{name} is not described"
+        );
         check(description, schema, field, &format!("{place}.{name}"));
     }
 }

@@ -29,33 +29,60 @@ impl Answer {
 }
 
 pub(crate) fn settings() -> Settings {
-    Settings { admin: Some("127.0.0.1:0".to_owned()), ..Settings::default() }
+    Settings {
+        admin: Some("127.0.0.1:0".to_owned()),
+        ..Settings::default()
+    }
 }
 
 impl Served {
     pub(crate) async fn open(settings: Settings) -> Self {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let (node, page) = admin::open(settings, env).await.unwrap();
-        Self { node, page: page.unwrap() }
+        Self {
+            node,
+            page: page.unwrap(),
+        }
     }
 
     /// Starts a healthy cluster of `size` members that all know each other.
     pub(crate) async fn ring(size: usize) -> Vec<Self> {
         let listen = Some("127.0.0.1:0".to_owned());
         // A busy machine can stand still for seconds.
-        let mut own = Settings { listen, timeout_ms: 60_000, ..settings() };
+        let mut own = Settings {
+            listen,
+            timeout_ms: 60_000,
+            ..settings()
+        };
         own.timeouts.peer_ms = 20_000;
         own.timeouts.gossip_interval_ms = 50;
-        let mut members = vec![Self::open(Settings { create: true, ..own.clone() }).await];
+        let mut members = vec![
+            Self::open(Settings {
+                create: true,
+                ..own.clone()
+            })
+            .await,
+        ];
         let seeds = vec![members[0].node.address().unwrap().to_owned()];
         while members.len() < size {
-            let member = Self::open(Settings { seeds: seeds.clone(), ..own.clone() }).await;
-            member.node.ready(Some(Duration::from_secs(120))).await.unwrap();
+            let member = Self::open(Settings {
+                seeds: seeds.clone(),
+                ..own.clone()
+            })
+            .await;
+            member
+                .node
+                .ready(Some(Duration::from_secs(120)))
+                .await
+                .unwrap();
             members.push(member);
         }
         loop {
             let status = members[0].node.status().await.unwrap();
-            if status.health == "healthy" && status.members.len() == size && status.partitions_moving == 0 {
+            if status.health == "healthy"
+                && status.members.len() == size
+                && status.partitions_moving == 0
+            {
                 return members;
             }
             members[0].node.env().sleep(Duration::from_millis(20)).await;
@@ -70,9 +97,15 @@ impl Served {
         let mut heard = Vec::new();
         let _ended = stream.read_to_end(&mut heard).await;
         let heard = String::from_utf8(heard).unwrap();
-        let (head, body) = heard.split_once("\r\n\r\n").unwrap_or_else(|| panic!("no answer: {heard:?}"));
+        let (head, body) = heard
+            .split_once("\r\n\r\n")
+            .unwrap_or_else(|| panic!("no answer: {heard:?}"));
         let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-        Answer { status, head: head.to_ascii_lowercase(), body: body.to_owned() }
+        Answer {
+            status,
+            head: head.to_ascii_lowercase(),
+            body: body.to_owned(),
+        }
     }
 
     pub(crate) async fn ask(&self, method: &str, path: &str, headers: &str, body: &str) -> Answer {
@@ -84,11 +117,20 @@ impl Served {
     }
 
     pub(crate) async fn get(&self, path: &str) -> Answer {
-        self.ask("GET", path, &format!("host: {}\r\n", self.page.address()), "").await
+        self.ask(
+            "GET",
+            path,
+            &format!("host: {}\r\n", self.page.address()),
+            "",
+        )
+        .await
     }
 
     pub(crate) async fn post(&self, path: &str, body: &str) -> Answer {
-        let headers = format!("host: {}\r\ncontent-type: application/json\r\n", self.page.address());
+        let headers = format!(
+            "host: {}\r\ncontent-type: application/json\r\n",
+            self.page.address()
+        );
         self.ask("POST", path, &headers, body).await
     }
 }

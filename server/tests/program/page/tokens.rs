@@ -28,7 +28,11 @@ pub(crate) fn guarded(folder: &Path) -> (Serving, String, String) {
     let made = |arguments: &[&str]| Ran::from(command(arguments).output().unwrap()).ok();
     made(&["certs", &path("certs")]);
     let file = path("tokens.toml");
-    let token = |name, role| made(&["token", name, "--role", role, "--file", &file]).trim().to_owned();
+    let token = |name, role| {
+        made(&["token", name, "--role", role, "--file", &file])
+            .trim()
+            .to_owned()
+    };
     let (eyes, boss) = (token("eyes", "reader"), token("boss", "admin"));
     let settings = [
         format!("tls.tokens={file}"),
@@ -37,7 +41,9 @@ pub(crate) fn guarded(folder: &Path) -> (Serving, String, String) {
         format!("tls.key={}", path("certs/member.key.pem")),
     ];
     let mut serve = vec!["--create"];
-    settings.iter().for_each(|setting| serve.extend(["--set", setting]));
+    settings
+        .iter()
+        .for_each(|setting| serve.extend(["--set", setting]));
     (Serving::start(&serve), eyes, boss)
 }
 
@@ -46,9 +52,16 @@ fn tokens_grant_viewing_or_commands_and_commands_are_logged() {
     let folder = tempfile::tempdir().unwrap();
     let (mut node, eyes, boss) = guarded(folder.path());
     let looks = |token: &str| asked(&node, "GET /api/v1/status", token, "");
-    assert_eq!([looks("guessed"), looks(&eyes), looks(&boss)], [401, 200, 200]);
+    assert_eq!(
+        [looks("guessed"), looks(&eyes), looks(&boss)],
+        [401, 200, 200]
+    );
     let acts = |token: &str| asked(&node, "POST /api/v1/repair", token, "{}");
     assert_eq!([acts("guessed"), acts(&eyes)], [401, 403]);
     assert!((200..300).contains(&acts(&boss)));
-    while !node.wait_for("log")["detail"].as_str().unwrap().contains("token boss by the page") {}
+    while !node.wait_for("log")["detail"]
+        .as_str()
+        .unwrap()
+        .contains("token boss by the page")
+    {}
 }

@@ -13,18 +13,35 @@ use super::gateway::{TIMEOUT, Talk, alone, served, sharded};
 
 /// Number of operations that the node has carried out.
 fn operations(node: &Node) -> u64 {
-    node.operations().iter().map(|(_, measured)| measured.done.count()).sum()
+    node.operations()
+        .iter()
+        .map(|(_, measured)| measured.done.count())
+        .sum()
 }
 
 /// Returns a gateway with short time limits. The charge leaves no room for large things in the account of this
 /// machine's address.
 pub(super) async fn crowded() -> (Node, Gateway, Charge) {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let node = Node::open(Settings { timeout_ms: 5_000, ..Settings::default() }, env).await.unwrap();
+    let node = Node::open(
+        Settings {
+            timeout_ms: 5_000,
+            ..Settings::default()
+        },
+        env,
+    )
+    .await
+    .unwrap();
     let room_wait_max = Duration::from_millis(50);
-    let settings = GatewaySettings { room_wait_max, ..sharded() };
+    let settings = GatewaySettings {
+        room_wait_max,
+        ..sharded()
+    };
     let gateway = Gateway::open(&node, settings).await.unwrap();
-    let mut unread = node.accounts().of(principal_at(Some([127, 0, 0, 1].into()))).results();
+    let mut unread = node
+        .accounts()
+        .of(principal_at(Some([127, 0, 0, 1].into())))
+        .results();
     unread.force(unread.account().bytes_max() / 16 * 15);
     (node, gateway, unread)
 }
@@ -32,11 +49,19 @@ pub(super) async fn crowded() -> (Node, Gateway, Charge) {
 /// Returns a gateway with the tokens `reader` and `writer`.
 async fn with_tokens(node: &Node) -> Gateway {
     let tokens = tempfile::NamedTempFile::new().unwrap();
-    let entry =
-        |role| format!("[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n", hash(&Token::new(role).unwrap()));
+    let entry = |role| {
+        format!(
+            "[{role}]\nsha256 = \"{}\"\nrole = \"{role}\"\n",
+            hash(&Token::new(role).unwrap())
+        )
+    };
     std::fs::write(tokens.path(), entry("reader") + &entry("writer")).unwrap();
     let tokens = tokens.into_temp_path().keep().unwrap();
-    let settings = GatewaySettings { tokens: Some(tokens.clone()), handshake: TIMEOUT, ..sharded() };
+    let settings = GatewaySettings {
+        tokens: Some(tokens.clone()),
+        handshake: TIMEOUT,
+        ..sharded()
+    };
     let gateway = Gateway::open(node, settings).await.unwrap();
     // Without the file, the tokens stay valid.
     std::fs::remove_file(tokens).unwrap();
@@ -62,7 +87,11 @@ async fn commands_that_read_many_values_stop_when_the_account_is_used_up() {
     let (node, gateway, _unread) = crowded().await;
     let keys: Vec<_> = (0..50).map(|number| format!("{{t}}{number}")).collect();
     for key in &keys {
-        node.default_bucket().put(key.clone(), vec![b'v'; 100_000]).timeout(TIMEOUT).await.unwrap();
+        node.default_bucket()
+            .put(key.clone(), vec![b'v'; 100_000])
+            .timeout(TIMEOUT)
+            .await
+            .unwrap();
     }
     let mut talk = Talk::to(&gateway).await;
     talk.send(&format!("MGET {}\r\n", keys.join(" "))).await;
@@ -70,7 +99,10 @@ async fn commands_that_read_many_values_stop_when_the_account_is_used_up() {
     let gets: String = keys.iter().map(|key| format!("GET {key}\r\n")).collect();
     talk.send(&format!("MULTI\r\n{gets}EXEC\r\n")).await;
     let result = talk.lines(keys.len() + 2).await;
-    assert!(result[keys.len() + 1].starts_with("-OVERLOADED "), "{result:?}");
+    assert!(
+        result[keys.len() + 1].starts_with("-OVERLOADED "),
+        "{result:?}"
+    );
     talk.ask("SET k v\r\nGET k\r\n", "+OK\r\n$1\r\nv\r\n").await;
 }
 
@@ -78,7 +110,9 @@ async fn commands_that_read_many_values_stop_when_the_account_is_used_up() {
 async fn a_request_that_finds_no_room_in_time_ends_its_connection() {
     let (_node, gateway, _unread) = crowded().await;
     let mut large = Talk::to(&gateway).await;
-    large.send("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n").await;
+    large
+        .send("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n")
+        .await;
     assert!(large.rest().await.starts_with("-OVERLOADED "));
 }
 
@@ -86,11 +120,18 @@ async fn a_request_that_finds_no_room_in_time_ends_its_connection() {
 async fn a_client_with_too_many_unread_replies_is_disconnected() {
     let (node, gateway, mut unread) = crowded().await;
     unread.force(unread.account().bytes_max() / 2);
-    node.default_bucket().put("k", vec![b'v'; 8_000_000]).timeout(TIMEOUT).await.unwrap();
+    node.default_bucket()
+        .put("k", vec![b'v'; 8_000_000])
+        .timeout(TIMEOUT)
+        .await
+        .unwrap();
     let mut slow = Talk::to(&gateway).await;
     // More than the sockets buffer.
     slow.ask(&"GET k\r\n".repeat(12), "$8000000").await;
-    until(&node, "its memory is free", || node.accounts().held() == unread.bytes()).await;
+    until(&node, "its memory is free", || {
+        node.accounts().held() == unread.bytes()
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -103,16 +144,31 @@ async fn the_replies_of_session_commands_count_towards_the_size_of_a_transaction
         "-ERR a client's name has at most 1024 bytes\r\n",
     )
     .await;
-    talk.ask(&format!("CLIENT SETNAME {}\r\nMULTI\r\n", "a".repeat(1_000)), "+OK\r\n+OK\r\n").await;
-    talk.ask(&"CLIENT GETNAME\r\n".repeat(20_000), &"+QUEUED\r\n".repeat(20_000)).await;
-    talk.ask("EXEC\r\n", "-ERR the values of the transaction have more than").await;
+    talk.ask(
+        &format!("CLIENT SETNAME {}\r\nMULTI\r\n", "a".repeat(1_000)),
+        "+OK\r\n+OK\r\n",
+    )
+    .await;
+    talk.ask(
+        &"CLIENT GETNAME\r\n".repeat(20_000),
+        &"+QUEUED\r\n".repeat(20_000),
+    )
+    .await;
+    talk.ask(
+        "EXEC\r\n",
+        "-ERR the values of the transaction have more than",
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn open_transactions_of_a_reader_use_up_only_its_own_account() {
     let node = alone().await;
     let gateway = with_tokens(&node).await;
-    let echo = format!("*2\r\n$4\r\nECHO\r\n$1000000\r\n{}\r\n", "x".repeat(1_000_000));
+    let echo = format!(
+        "*2\r\n$4\r\nECHO\r\n$1000000\r\n{}\r\n",
+        "x".repeat(1_000_000)
+    );
     let (mut open, mut queued) = (Vec::new(), 0);
     for _ in 0..30 {
         let mut talk = log_in(&gateway, "reader").await;
@@ -122,10 +178,16 @@ async fn open_transactions_of_a_reader_use_up_only_its_own_account() {
         open.push(talk);
     }
     assert!((10..20).contains(&queued), "{queued}");
-    let set = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8000000\r\n{}\r\n", "v".repeat(8_000_000));
+    let set = format!(
+        "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8000000\r\n{}\r\n",
+        "v".repeat(8_000_000)
+    );
     log_in(&gateway, "writer").await.ask(&set, "+OK\r\n").await;
     drop(open);
-    until(&node, "the accounts are empty", || node.accounts().held() == 0).await;
+    until(&node, "the accounts are empty", || {
+        node.accounts().held() == 0
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -134,10 +196,15 @@ async fn a_reader_gets_more_large_values_than_fit_into_its_account() {
     let gateway = with_tokens(&node).await;
     let value = "v".repeat(8_000_000);
     node.default_bucket().put("k", value.clone()).await.unwrap();
-    let (mut talk, reply) = (log_in(&gateway, "reader").await, format!("$8000000\r\n{value}\r\n"));
+    let (mut talk, reply) = (
+        log_in(&gateway, "reader").await,
+        format!("$8000000\r\n{value}\r\n"),
+    );
     talk.ask(&"GET k\r\n".repeat(12), &reply.repeat(12)).await;
-    talk.ask("MGET k k\r\n", &format!("*2\r\n{reply}{reply}")).await;
-    talk.ask("MGET k k k\r\n", "-ERR the values have more than").await;
+    talk.ask("MGET k k\r\n", &format!("*2\r\n{reply}{reply}"))
+        .await;
+    talk.ask("MGET k k k\r\n", "-ERR the values have more than")
+        .await;
 }
 
 #[tokio::test]
@@ -147,7 +214,11 @@ async fn a_long_read_ends_when_its_client_has_gone() {
     let gateway = with_tokens(&node).await;
     node.default_bucket().put("k", "v").await.unwrap();
     let (mut talk, before) = (log_in(&gateway, "reader").await, operations(&node));
-    let exists = format!("*{}\r\n$6\r\nEXISTS\r\n{}", KEYS + 1, "$1\r\nk\r\n".repeat(KEYS));
+    let exists = format!(
+        "*{}\r\n$6\r\nEXISTS\r\n{}",
+        KEYS + 1,
+        "$1\r\nk\r\n".repeat(KEYS)
+    );
     talk.send(&format!("PING\r\n{exists}")).await;
     // All tasks share one thread, so the command has only begun after this.
     while operations(&node) == before {
@@ -155,7 +226,10 @@ async fn a_long_read_ends_when_its_client_has_gone() {
     }
     // The unread reply makes the kernel reset the connection.
     drop(talk);
-    until(&node, "the account is empty", || node.accounts().held() == 0).await;
+    until(&node, "the account is empty", || {
+        node.accounts().held() == 0
+    })
+    .await;
     assert!(operations(&node) - before < KEYS as u64 / 2);
 }
 
@@ -163,11 +237,18 @@ async fn a_long_read_ends_when_its_client_has_gone() {
 async fn commands_of_a_client_that_has_gone_run_only_if_they_write() {
     let (node, gateway) = served().await;
     let db = node.default_bucket();
-    db.put("large", vec![b'v'; 8_000_000]).timeout(TIMEOUT).await.unwrap();
+    db.put("large", vec![b'v'; 8_000_000])
+        .timeout(TIMEOUT)
+        .await
+        .unwrap();
     let before = operations(&node);
     let mut talk = Talk::to(&gateway).await;
     // The first reply does not fit into the sockets, so the other commands have to wait.
-    talk.send(&format!("{}SET last done\r\n", "GET large\r\n".repeat(1_000))).await;
+    talk.send(&format!(
+        "{}SET last done\r\n",
+        "GET large\r\n".repeat(1_000)
+    ))
+    .await;
     talk.lines(1).await;
     drop(talk);
     let deadline = node.env().deadline(Duration::from_secs(60));
@@ -186,10 +267,18 @@ async fn other_clients_are_served_while_a_command_reads_many_keys() {
     const KEYS: usize = 100_000;
     let (_node, gateway) = served().await;
     let (mut busy, mut other) = (Talk::to(&gateway).await, Talk::to(&gateway).await);
-    busy.send(&format!("*{}\r\n$6\r\nEXISTS\r\n{}", KEYS + 1, "$1\r\nk\r\n".repeat(KEYS))).await;
+    busy.send(&format!(
+        "*{}\r\n$6\r\nEXISTS\r\n{}",
+        KEYS + 1,
+        "$1\r\nk\r\n".repeat(KEYS)
+    ))
+    .await;
     other.ask("PING\r\n", "+PONG\r\n").await;
     let mut reply = pin!(busy.lines(1));
     let arrived = poll_once(reply.as_mut()).await;
-    assert_eq!(arrived, None, "the other client had to wait for the whole command");
+    assert_eq!(
+        arrived, None,
+        "the other client had to wait for the whole command"
+    );
     assert_eq!(reply.await, [":0"]);
 }

@@ -10,12 +10,23 @@ use super::limits::crowded;
 
 /// Starts a gateway for an eventual bucket.
 async fn eventual(node: &Node, settings: GatewaySettings) -> Gateway {
-    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3))).await.unwrap();
-    Gateway::open(node, GatewaySettings { bucket: Some("carts".to_owned()), ..settings }).await.unwrap()
+    node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(3)))
+        .await
+        .unwrap();
+    Gateway::open(
+        node,
+        GatewaySettings {
+            bucket: Some("carts".to_owned()),
+            ..settings
+        },
+    )
+    .await
+    .unwrap()
 }
 
 const MULTI: &str = "-ERR MULTI needs a strong bucket; the bucket \"carts\" is eventual\r\n";
-const REFUSED: &str = "-ERR not executed, because MULTI was refused. End the transaction with DISCARD\r\n";
+const REFUSED: &str =
+    "-ERR not executed, because MULTI was refused. End the transaction with DISCARD\r\n";
 const ABORTED: &str = "-EXECABORT Transaction discarded because of previous errors.\r\n";
 
 #[tokio::test]
@@ -24,9 +35,21 @@ async fn no_command_of_a_transaction_is_carried_out() {
     let node = alone().await;
     let gateway = eventual(&node, sharded()).await;
     let mut talk = Talk::to(&gateway).await;
-    talk.ask("MULTI\r\nSET k v\r\nEXEC\r\nGET k\r\n", &format!("{MULTI}{REFUSED}{ABORTED}$-1\r\n")).await;
-    talk.ask("multi\r\nSET k v\r\ndiscard\r\nGET k\r\n", &format!("{MULTI}{REFUSED}+OK\r\n$-1\r\n")).await;
-    talk.ask("MULTI\r\nRESET\r\nSET k v\r\n", &format!("{MULTI}+RESET\r\n+OK\r\n")).await;
+    talk.ask(
+        "MULTI\r\nSET k v\r\nEXEC\r\nGET k\r\n",
+        &format!("{MULTI}{REFUSED}{ABORTED}$-1\r\n"),
+    )
+    .await;
+    talk.ask(
+        "multi\r\nSET k v\r\ndiscard\r\nGET k\r\n",
+        &format!("{MULTI}{REFUSED}+OK\r\n$-1\r\n"),
+    )
+    .await;
+    talk.ask(
+        "MULTI\r\nRESET\r\nSET k v\r\n",
+        &format!("{MULTI}+RESET\r\n+OK\r\n"),
+    )
+    .await;
     talk.send("MULTI\r\nQUIT\r\n").await;
     assert_eq!(talk.rest().await, format!("{MULTI}+OK\r\n"));
 }
@@ -35,23 +58,46 @@ async fn no_command_of_a_transaction_is_carried_out() {
 async fn a_client_can_authenticate_after_a_refused_transaction() {
     let tokens = tempfile::NamedTempFile::new().unwrap();
     let entry = |name: &str, role: &str| {
-        format!("[{name}]\nsha256 = \"{}\"\nrole = \"{role}\"\n", hash(&Token::new(name).unwrap()))
+        format!(
+            "[{name}]\nsha256 = \"{}\"\nrole = \"{role}\"\n",
+            hash(&Token::new(name).unwrap())
+        )
     };
-    std::fs::write(tokens.path(), entry("shop", "writer") + &entry("look", "reader")).unwrap();
+    std::fs::write(
+        tokens.path(),
+        entry("shop", "writer") + &entry("look", "reader"),
+    )
+    .unwrap();
     let node = alone().await;
-    let settings = GatewaySettings { tokens: Some(tokens.path().to_owned()), ..sharded() };
+    let settings = GatewaySettings {
+        tokens: Some(tokens.path().to_owned()),
+        ..sharded()
+    };
     let unknown = "-NOAUTH Authentication required.\r\n";
     let carts = eventual(&node, settings.clone()).await;
     let mut talk = Talk::to(&carts).await;
     // Without authentication, no transaction begins.
-    talk.ask("MULTI\r\nAUTH shop\r\nSET k v\r\n", &format!("{unknown}+OK\r\n+OK\r\n")).await;
-    talk.ask("MULTI\r\nAUTH shop\r\nSET k w\r\n", &format!("{MULTI}+OK\r\n{REFUSED}")).await;
+    talk.ask(
+        "MULTI\r\nAUTH shop\r\nSET k v\r\n",
+        &format!("{unknown}+OK\r\n+OK\r\n"),
+    )
+    .await;
+    talk.ask(
+        "MULTI\r\nAUTH shop\r\nSET k w\r\n",
+        &format!("{MULTI}+OK\r\n{REFUSED}"),
+    )
+    .await;
 
     let gateway = Gateway::open(&node, settings).await.unwrap();
     let mut look = Talk::to(&gateway).await;
     look.ask("AUTH look\r\nMULTI\r\n", "+OK\r\n+OK\r\n").await;
-    look.ask("SET k v\r\n", "-NOPERM this token has no permission to run the 'set' command\r\n").await;
-    look.ask("GET k\r\nEXEC\r\n", &format!("+QUEUED\r\n{ABORTED}")).await;
+    look.ask(
+        "SET k v\r\n",
+        "-NOPERM this token has no permission to run the 'set' command\r\n",
+    )
+    .await;
+    look.ask("GET k\r\nEXEC\r\n", &format!("+QUEUED\r\n{ABORTED}"))
+        .await;
 }
 
 #[tokio::test]
@@ -69,37 +115,67 @@ async fn an_eventual_bucket_refuses_updates_that_could_get_lost() {
         ("SET k x NX", "SET with NX or XX"),
         ("WATCH k", "WATCH"),
     ] {
-        let refused = format!("-ERR {name} needs a strong bucket; the bucket \"carts\" is eventual\r\n");
+        let refused =
+            format!("-ERR {name} needs a strong bucket; the bucket \"carts\" is eventual\r\n");
         talk.ask(&format!("{command}\r\n"), &refused).await;
     }
     // These read and then write.
-    talk.ask("SET k v GET\r\nGETSET k w\r\nEXPIRE k 100\r\n", "$-1\r\n$1\r\nv\r\n:1\r\n").await;
-    talk.ask("SET k x KEEPTTL\r\nPERSIST k\r\nPERSIST k\r\n", "+OK\r\n:1\r\n:0\r\n").await;
-    talk.ask("GETEX k EXAT 1\r\nGETDEL k\r\nDEL k\r\n", "$1\r\nx\r\n$-1\r\n:0\r\n").await;
+    talk.ask(
+        "SET k v GET\r\nGETSET k w\r\nEXPIRE k 100\r\n",
+        "$-1\r\n$1\r\nv\r\n:1\r\n",
+    )
+    .await;
+    talk.ask(
+        "SET k x KEEPTTL\r\nPERSIST k\r\nPERSIST k\r\n",
+        "+OK\r\n:1\r\n:0\r\n",
+    )
+    .await;
+    talk.ask(
+        "GETEX k EXAT 1\r\nGETDEL k\r\nDEL k\r\n",
+        "$1\r\nx\r\n$-1\r\n:0\r\n",
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn an_expiry_that_overflows_is_refused() {
     let (_node, gateway) = served().await;
     let mut talk = Talk::to(&gateway).await;
-    for command in
-        ["psetex k 9223372036854775807 v", "setex k 9223372036854775 v", "set k v PX 9223372036854775807"]
-    {
+    for command in [
+        "psetex k 9223372036854775807 v",
+        "setex k 9223372036854775 v",
+        "set k v PX 9223372036854775807",
+    ] {
         let name = command.split(' ').next().unwrap();
-        talk.ask(&format!("{command}\r\n"), &format!("-ERR invalid expire time in '{name}' command\r\n"))
-            .await;
+        talk.ask(
+            &format!("{command}\r\n"),
+            &format!("-ERR invalid expire time in '{name}' command\r\n"),
+        )
+        .await;
     }
 }
 
 #[tokio::test]
 async fn a_website_cannot_send_commands() {
     let (_node, gateway) = served().await;
-    for head in ["POST / HTTP/1.1\r\n", "PUT / HTTP/1.1\r\nhost: localhost\r\n"] {
+    for head in [
+        "POST / HTTP/1.1\r\n",
+        "PUT / HTTP/1.1\r\nhost: localhost\r\n",
+    ] {
         let mut browser = Talk::to(&gateway).await;
-        browser.send(&format!("{head}Content-Type: text/plain\r\n\r\nSET k stolen\r\n")).await;
+        browser
+            .send(&format!(
+                "{head}Content-Type: text/plain\r\n\r\nSET k stolen\r\n"
+            ))
+            .await;
         let heard = browser.rest().await;
         assert_eq!(heard.lines().count(), head.lines().count(), "{heard}");
-        assert!(heard.lines().all(|line| line.starts_with("-ERR unknown command")), "{heard}");
+        assert!(
+            heard
+                .lines()
+                .all(|line| line.starts_with("-ERR unknown command")),
+            "{heard}"
+        );
     }
     Talk::to(&gateway).await.ask("EXISTS k\r\n", ":0\r\n").await;
 }
@@ -110,21 +186,37 @@ async fn an_error_after_some_keys_were_changed_says_so() {
     let mut talk = Talk::to(&gateway).await;
     let long = "k".repeat(5_000);
     let refused = "-ERR the key has 5000 bytes, more than 4096";
-    talk.ask(&format!("MSET {long} 1\r\n"), &format!("{refused}\r\n")).await;
-    talk.ask(&format!("MSET a 1 {long} 1\r\n"), &format!("{refused} (it may have been applied)\r\n")).await;
-    talk.ask(&format!("DEL b {long}\r\n"), &format!("{refused}\r\n")).await;
-    talk.ask(&format!("DEL a {long}\r\n"), &format!("{refused} (it may have been applied)\r\n")).await;
+    talk.ask(&format!("MSET {long} 1\r\n"), &format!("{refused}\r\n"))
+        .await;
+    talk.ask(
+        &format!("MSET a 1 {long} 1\r\n"),
+        &format!("{refused} (it may have been applied)\r\n"),
+    )
+    .await;
+    talk.ask(&format!("DEL b {long}\r\n"), &format!("{refused}\r\n"))
+        .await;
+    talk.ask(
+        &format!("DEL a {long}\r\n"),
+        &format!("{refused} (it may have been applied)\r\n"),
+    )
+    .await;
 }
 
 #[tokio::test]
 async fn a_write_whose_reply_finds_no_room_changes_nothing() {
     let (node, gateway, unread) = crowded().await;
-    node.default_bucket().put("k", vec![b'v'; 3 << 20]).await.unwrap();
+    node.default_bucket()
+        .put("k", vec![b'v'; 3 << 20])
+        .await
+        .unwrap();
     let mut talk = Talk::to(&gateway).await;
     talk.send("GETDEL k\r\nMULTI\r\nGETDEL k\r\nEXEC\r\n").await;
     let replies = talk.lines(4).await;
     for refusal in [&replies[0], &replies[3]] {
-        assert!(refusal.starts_with("-OVERLOADED ") && !refusal.contains("applied"), "{refusal}");
+        assert!(
+            refusal.starts_with("-OVERLOADED ") && !refusal.contains("applied"),
+            "{refusal}"
+        );
     }
     drop(unread);
     assert!(node.default_bucket().get("k").await.unwrap().is_some());

@@ -13,7 +13,10 @@ fn parsed(pieces: &[&[u8]], limits: RequestLimits) -> (Vec<Vec<Bytes>>, Option<M
         loop {
             match parser.next(&mut input) {
                 Ok(Some(request)) => {
-                    assert!(!request.is_empty(), "a request has at least the command name");
+                    assert!(
+                        !request.is_empty(),
+                        "a request has at least the command name"
+                    );
                     requests.push(request.to_vec());
                 }
                 Ok(None) => break,
@@ -101,8 +104,15 @@ mod fuzz {
 }
 
 fn fault(bytes: &[u8]) -> String {
-    let limits = RequestLimits { arguments: 4, argument_bytes: 100, bytes: 150 };
-    parsed(&[bytes], limits).1.map(|fault| fault.to_string()).unwrap_or_default()
+    let limits = RequestLimits {
+        arguments: 4,
+        argument_bytes: 100,
+        bytes: 150,
+    };
+    parsed(&[bytes], limits)
+        .1
+        .map(|fault| fault.to_string())
+        .unwrap_or_default()
 }
 
 #[test]
@@ -115,16 +125,32 @@ fn protocol_errors_have_the_same_text_as_in_redis() {
         ("*1\r\n$-1\r\n", "invalid bulk length"),
         ("*1\r\n:1\r\n", "expected '$', got ':'"),
         ("*1\r\n\r\n", "expected '$', got '\\r'"),
-        ("*1\r\n$1\r\nab\r\n", "a bulk string is longer than its length"),
+        (
+            "*1\r\n$1\r\nab\r\n",
+            "a bulk string is longer than its length",
+        ),
         ("\"a\r\n", "unbalanced quotes in request"),
         ("'a'b\r\n", "unbalanced quotes in request"),
     ] {
-        assert_eq!(fault(bytes.as_bytes()), format!("Protocol error: {expected}"), "{bytes:?}");
+        assert_eq!(
+            fault(bytes.as_bytes()),
+            format!("Protocol error: {expected}"),
+            "{bytes:?}"
+        );
     }
     let long = "a".repeat(70_000);
-    assert_eq!(fault(long.as_bytes()), "Protocol error: too big inline request");
-    assert_eq!(fault(format!("*{long}").as_bytes()), "Protocol error: too big mbulk count string");
-    assert_eq!(fault(format!("*1\r\n${long}").as_bytes()), "Protocol error: too big bulk count string");
+    assert_eq!(
+        fault(long.as_bytes()),
+        "Protocol error: too big inline request"
+    );
+    assert_eq!(
+        fault(format!("*{long}").as_bytes()),
+        "Protocol error: too big mbulk count string"
+    );
+    assert_eq!(
+        fault(format!("*1\r\n${long}").as_bytes()),
+        "Protocol error: too big bulk count string"
+    );
     let two = format!("*2\r\n$90\r\n{}\r\n$90\r\n", "a".repeat(90));
     assert_eq!(
         fault(two.as_bytes()),
@@ -138,14 +164,21 @@ fn inline_commands_are_split_as_redis_splits_them() {
     let words = |line: &str| -> Vec<Vec<u8>> {
         let (requests, fault) = parsed(&[line.as_bytes()], RequestLimits::default());
         assert_eq!(fault, None, "{line}");
-        requests.into_iter().flatten().map(|word| word.to_vec()).collect()
+        requests
+            .into_iter()
+            .flatten()
+            .map(|word| word.to_vec())
+            .collect()
     };
     assert_eq!(words("  GET   a \r\n"), [b"GET".to_vec(), b"a".to_vec()]);
     assert_eq!(
         words("SET \"a\\n\\x00b\" 'it\\'s'\n"),
         [b"SET".to_vec(), b"a\n\0b".to_vec(), b"it's".to_vec()]
     );
-    assert_eq!(words("SET \"\" ''\n"), [b"SET".to_vec(), Vec::new(), Vec::new()]);
+    assert_eq!(
+        words("SET \"\" ''\n"),
+        [b"SET".to_vec(), Vec::new(), Vec::new()]
+    );
     assert!(words("\r\n\n  \n").is_empty());
 }
 

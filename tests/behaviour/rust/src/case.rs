@@ -87,12 +87,16 @@ fn main_store() -> String {
 impl Step {
     /// Returns a required argument.
     pub(crate) fn argument(&self, name: &str) -> Result<&Value, String> {
-        self.arguments.get(name).ok_or_else(|| format!("{} lacks its argument {name}", self.op))
+        self.arguments
+            .get(name)
+            .ok_or_else(|| format!("{} lacks its argument {name}", self.op))
     }
 
     /// Returns a required text argument.
     pub(crate) fn text(&self, name: &str) -> Result<&str, String> {
-        self.argument(name)?.as_str().ok_or_else(|| format!("{name} of {} is no text", self.op))
+        self.argument(name)?
+            .as_str()
+            .ok_or_else(|| format!("{name} of {} is no text", self.op))
     }
 
     /// Returns a required BYTES argument.
@@ -117,12 +121,18 @@ impl Step {
 
     /// Returns a required list argument.
     pub(crate) fn list(&self, name: &str) -> Result<&Vec<Value>, String> {
-        self.argument(name)?.as_array().ok_or_else(|| format!("{name} of {} is no list", self.op))
+        self.argument(name)?
+            .as_array()
+            .ok_or_else(|| format!("{name} of {} is no list", self.op))
     }
 
     /// Fails if the step has an argument that its operation does not support.
     pub(crate) fn only(&self, names: &[&str]) -> Result<(), String> {
-        match self.arguments.keys().find(|name| !names.contains(&name.as_str())) {
+        match self
+            .arguments
+            .keys()
+            .find(|name| !names.contains(&name.as_str()))
+        {
             Some(unknown) => Err(format!("{} has no argument {unknown}", self.op)),
             None => Ok(()),
         }
@@ -137,21 +147,31 @@ pub(crate) fn bytes(value: &Value) -> Result<Bytes, String> {
     }
     let object = value.as_object().ok_or_else(fault)?;
     if let Some(hex) = object.get("hex").and_then(Value::as_str) {
-        let digits: Option<Vec<u8>> =
-            (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok()).collect();
+        let digits: Option<Vec<u8>> = (0..hex.len())
+            .step_by(2)
+            .map(|at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok())
+            .collect();
         return digits.map(Bytes::from).ok_or_else(fault);
     }
-    match (object.get("repeat").and_then(Value::as_str), object.get("count").and_then(Value::as_u64)) {
-        (Some(part), Some(count)) => {
-            Ok(Bytes::from(part.repeat(usize::try_from(count).map_err(|e| e.to_string())?)))
-        }
+    match (
+        object.get("repeat").and_then(Value::as_str),
+        object.get("count").and_then(Value::as_u64),
+    ) {
+        (Some(part), Some(count)) => Ok(Bytes::from(
+            part.repeat(usize::try_from(count).map_err(|e| e.to_string())?),
+        )),
         _ => Err(fault()),
     }
 }
 
 /// Converts a list of BYTES.
 pub(crate) fn bytes_list(value: &Value) -> Result<Vec<Bytes>, String> {
-    value.as_array().ok_or_else(|| format!("{value} is no list"))?.iter().map(bytes).collect()
+    value
+        .as_array()
+        .ok_or_else(|| format!("{value} is no list"))?
+        .iter()
+        .map(bytes)
+        .collect()
 }
 
 /// Converts an item: a key and a value.
@@ -164,15 +184,23 @@ pub(crate) fn pair(item: &Value) -> Result<(Bytes, Bytes), String> {
 
 /// Loads all cases of a directory, sorted by file.
 pub(crate) fn load(directory: &Path) -> Result<Vec<(String, Case)>, String> {
-    let listed = std::fs::read_dir(directory).map_err(|e| format!("{}: {e}", directory.display()))?;
-    let mut paths: Vec<_> = listed.filter_map(|entry| entry.ok().map(|entry| entry.path())).collect();
+    let listed =
+        std::fs::read_dir(directory).map_err(|e| format!("{}: {e}", directory.display()))?;
+    let mut paths: Vec<_> = listed
+        .filter_map(|entry| entry.ok().map(|entry| entry.path()))
+        .collect();
     paths.retain(|path| path.extension().is_some_and(|ending| ending == "json"));
     paths.sort();
     let mut cases = Vec::new();
     for path in paths {
-        let text = std::fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
-        let suite: Suite = serde_json::from_str(&text).map_err(|e| format!("{}: {e}", path.display()))?;
-        let file = path.file_stem().map(|stem| stem.to_string_lossy().into_owned()).unwrap_or_default();
+        let text =
+            std::fs::read_to_string(&path).map_err(|e| format!("{}: {e}", path.display()))?;
+        let suite: Suite =
+            serde_json::from_str(&text).map_err(|e| format!("{}: {e}", path.display()))?;
+        let file = path
+            .file_stem()
+            .map(|stem| stem.to_string_lossy().into_owned())
+            .unwrap_or_default();
         cases.extend(suite.cases.into_iter().map(|case| (file.clone(), case)));
     }
     Ok(cases)

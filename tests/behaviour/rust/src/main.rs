@@ -29,14 +29,19 @@ const CASE: Duration = Duration::from_secs(400);
 fn main() -> ExitCode {
     let arguments = Arguments::from_args();
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .enable_all()
+        .build();
     let (runtime, cases) = match (runtime, case::load(&directory)) {
         (Ok(runtime), Ok(cases)) => (runtime, cases),
         (Err(error), _) => return fault(&error.to_string()),
         (_, Err(error)) => return fault(&error),
     };
     let trials = cases.into_iter().map(|(file, case)| {
-        let (name, skipped) = (format!("{file}::{}", case.name), case.skip.contains_key("rust"));
+        let (name, skipped) = (
+            format!("{file}::{}", case.name),
+            case.skip.contains_key("rust"),
+        );
         let runtime = runtime.handle().clone();
         let test = move || {
             let ran = runtime.block_on(async { tokio::time::timeout(CASE, run(&case)).await });
@@ -71,7 +76,9 @@ async fn attempt(world: &mut World, step: &Step) -> Result<(), String> {
     let began = Instant::now();
     loop {
         let outcome = steps::perform(world, step).await?;
-        let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let since = SystemTime::now()
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default();
         let now = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
         let checked = expect::check(step.expect.as_ref(), &outcome, now, world);
         if checked.is_ok() || !step.until || began.elapsed() > UNTIL {

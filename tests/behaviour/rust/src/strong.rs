@@ -20,18 +20,29 @@ pub(crate) async fn about_values(
     Ok(match step.op.as_str() {
         "incr" => {
             step.only(&["key", "by"])?;
-            let by = step.arguments.get("by").map_or(Some(1), Value::as_i64).ok_or("by is no number")?;
+            let by = step
+                .arguments
+                .get("by")
+                .map_or(Some(1), Value::as_i64)
+                .ok_or("by is no number")?;
             let sum = bucket.incr(step.bytes("key")?, by).options(write).await;
             sum.map(|sum| Gave::Count(sum.into()))
         }
         "append" => {
             step.only(&["key", "value"])?;
-            let length = bucket.append(step.bytes("key")?, step.bytes("value")?).options(write).await;
+            let length = bucket
+                .append(step.bytes("key")?, step.bytes("value")?)
+                .options(write)
+                .await;
             length.map(|length| Gave::Count(length.into()))
         }
         "touch" => {
             step.only(&["key", "ttl_ms"])?;
-            let ttl = Duration::from_millis(step.argument("ttl_ms")?.as_u64().ok_or("ttl_ms is no number")?);
+            let ttl = Duration::from_millis(
+                step.argument("ttl_ms")?
+                    .as_u64()
+                    .ok_or("ttl_ms is no number")?,
+            );
             let exists = bucket.touch(step.bytes("key")?, ttl).options(write).await;
             exists.map(|exists| Gave::Count(u64::from(exists).into()))
         }
@@ -40,7 +51,9 @@ pub(crate) async fn about_values(
             let end = step.arguments.get("append").map(bytes).transpose()?;
             let update = bucket.update(step.bytes("key")?, move |before| {
                 let before = before.cloned().unwrap_or_default();
-                Ok(end.as_ref().map(|end| [before, end.clone()].concat().into()))
+                Ok(end
+                    .as_ref()
+                    .map(|end| [before, end.clone()].concat().into()))
             });
             update.options(write).await.map(Gave::Value)
         }
@@ -49,7 +62,11 @@ pub(crate) async fn about_values(
     })
 }
 
-async fn transaction(bucket: &Bucket, step: &Step, retry: Option<String>) -> Result<Outcome, String> {
+async fn transaction(
+    bucket: &Bucket,
+    step: &Step,
+    retry: Option<String>,
+) -> Result<Outcome, String> {
     step.only(&["get", "put", "delete", "push", "meanwhile"])?;
     if step.options.keys().any(|name| name != "retry") {
         return Err("a transaction takes only the option retry here".to_owned());
@@ -57,7 +74,11 @@ async fn transaction(bucket: &Bucket, step: &Step, retry: Option<String>) -> Res
     let keys = |name: &str| step.arguments.get(name).map_or(Ok(Vec::new()), bytes_list);
     let (read, deleted) = (keys("get")?, keys("delete")?);
     let pairs = |name: &str| match step.arguments.get(name) {
-        Some(_) => step.list(name)?.iter().map(pair).collect::<Result<Vec<(Bytes, Bytes)>, _>>(),
+        Some(_) => step
+            .list(name)?
+            .iter()
+            .map(pair)
+            .collect::<Result<Vec<(Bytes, Bytes)>, _>>(),
         None => Ok(Vec::new()),
     };
     let (written, pushed) = (pairs("put")?, pairs("push")?);
@@ -84,7 +105,10 @@ async fn transaction(bucket: &Bucket, step: &Step, retry: Option<String>) -> Res
         Ok::<_, Error>(values)
     };
     let ended = match retry {
-        Some(request) => bucket.retry_transaction(&request, run).await.map(Option::unwrap_or_default),
+        Some(request) => bucket
+            .retry_transaction(&request, run)
+            .await
+            .map(Option::unwrap_or_default),
         None => bucket.transaction(run).await,
     };
     Ok(ended.map(|values| Gave::Transaction { values, runs }))
@@ -98,8 +122,15 @@ pub(crate) async fn about_locks(world: &mut World, step: &Step) -> Result<Outcom
     }
     step.only(&["lock"])?;
     let name = step.text("lock")?;
-    let lock = world.locks.get(name).ok_or_else(|| format!("there is no lock {name:?}"))?;
-    let ended = if step.op == "check_lock" { lock.check() } else { lock.release().await };
+    let lock = world
+        .locks
+        .get(name)
+        .ok_or_else(|| format!("there is no lock {name:?}"))?;
+    let ended = if step.op == "check_lock" {
+        lock.check()
+    } else {
+        lock.release().await
+    };
     Ok(ended.map(|()| Gave::Nothing))
 }
 
@@ -128,5 +159,9 @@ async fn take_lock(world: &mut World, step: &Step) -> Result<Outcome, String> {
 }
 
 pub(crate) fn no_options(step: &Step) -> Result<(), String> {
-    if step.options.is_empty() { Ok(()) } else { Err(format!("{} takes no options here", step.op)) }
+    if step.options.is_empty() {
+        Ok(())
+    } else {
+        Err(format!("{} takes no options here", step.op))
+    }
 }

@@ -50,7 +50,11 @@ pub(crate) async fn perform(world: &mut World, step: &Step) -> Result<Outcome, S
     }
 }
 
-async fn about_the_bucket(handles: &mut Handles, bucket: &Bucket, step: &Step) -> Result<Outcome, String> {
+async fn about_the_bucket(
+    handles: &mut Handles,
+    bucket: &Bucket,
+    step: &Step,
+) -> Result<Outcome, String> {
     let name = step.text("as").map(str::to_owned);
     Ok(match step.op.as_str() {
         "get_or_set" => {
@@ -64,20 +68,33 @@ async fn about_the_bucket(handles: &mut Handles, bucket: &Bucket, step: &Step) -
         }
         "rate_limit" => {
             step.only(&["key", "limit", "per_ms", "cost"])?;
-            let (limit, per) =
-                step.number("limit").zip(step.time("per_ms")).ok_or("limit or per_ms is missing")?;
-            let call =
-                bucket.rate_limit(step.bytes("key")?, limit, per).cost(step.number("cost").unwrap_or(1));
+            let (limit, per) = step
+                .number("limit")
+                .zip(step.time("per_ms"))
+                .ok_or("limit or per_ms is missing")?;
+            let call = bucket
+                .rate_limit(step.bytes("key")?, limit, per)
+                .cost(step.number("cost").unwrap_or(1));
             call.await.map(|found| {
                 let waits = !found.retry_after.is_zero();
-                Gave::Fields(json!({"allowed": found.allowed, "remaining": found.remaining, "waits": waits}))
+                Gave::Fields(
+                    json!({"allowed": found.allowed, "remaining": found.remaining, "waits": waits}),
+                )
             })
         }
         "watch_keys" => {
             step.only(&["as", "key", "prefix"])?;
-            let (key, prefix) =
-                (step.arguments.get("key").map(bytes).transpose()?, step.bytes_or_empty("prefix")?);
-            let watch = bucket.watch(WatchOptions { key, prefix, ..WatchOptions::default() }).await;
+            let (key, prefix) = (
+                step.arguments.get("key").map(bytes).transpose()?,
+                step.bytes_or_empty("prefix")?,
+            );
+            let watch = bucket
+                .watch(WatchOptions {
+                    key,
+                    prefix,
+                    ..WatchOptions::default()
+                })
+                .await;
             keep(&mut handles.feeds, name?, watch.map(Feed::Watch))
         }
         "subscribe" => {
@@ -85,40 +102,70 @@ async fn about_the_bucket(handles: &mut Handles, bucket: &Bucket, step: &Step) -
             keep(
                 &mut handles.feeds,
                 name?,
-                bucket.subscribe(step.bytes("channel")?).await.map(Feed::Subscription),
+                bucket
+                    .subscribe(step.bytes("channel")?)
+                    .await
+                    .map(Feed::Subscription),
             )
         }
         "publish" => {
             step.only(&["channel", "value"])?;
-            bucket.publish(step.bytes("channel")?, step.bytes("value")?).await.map(|()| Gave::Nothing)
+            bucket
+                .publish(step.bytes("channel")?, step.bytes("value")?)
+                .await
+                .map(|()| Gave::Nothing)
         }
         "mirror" => {
             step.only(&["as", "prefix", "max_bytes"])?;
             let (prefix, max_bytes) = (step.bytes("prefix")?, step.number("max_bytes"));
-            let mirror = bucket.mirror(MirrorOptions { prefix, max_bytes, ..MirrorOptions::default() }).await;
+            let mirror = bucket
+                .mirror(MirrorOptions {
+                    prefix,
+                    max_bytes,
+                    ..MirrorOptions::default()
+                })
+                .await;
             keep(&mut handles.mirrors, name?, mirror)
         }
         op => return Err(format!("{op} lacks an argument")),
     })
 }
 
-async fn about_queues(handles: &mut Handles, bucket: &Bucket, step: &Step) -> Result<Outcome, String> {
-    step.only(&["as", "queue", "value", "claim", "delay_ms", "lease_ms", "wait_ms", "max_attempts"])?;
+async fn about_queues(
+    handles: &mut Handles,
+    bucket: &Bucket,
+    step: &Step,
+) -> Result<Outcome, String> {
+    step.only(&[
+        "as",
+        "queue",
+        "value",
+        "claim",
+        "delay_ms",
+        "lease_ms",
+        "wait_ms",
+        "max_attempts",
+    ])?;
     let mut queue = bucket.queue(step.bytes("queue")?);
     if let Some(most) = step.number("max_attempts") {
         queue = queue.max_attempts(most);
     }
-    let job =
-        |value: &Bytes, attempts: u32| Gave::Fields(json!({"value": text(value), "attempts": attempts}));
+    let job = |value: &Bytes, attempts: u32| {
+        Gave::Fields(json!({"value": text(value), "attempts": attempts}))
+    };
     let counted = |found: bool| Gave::Count(u64::from(found).into());
     Ok(match step.op.as_str() {
         "push" => {
-            let push = queue.push(step.bytes("value")?).delay(step.time("delay_ms").unwrap_or_default());
+            let push = queue
+                .push(step.bytes("value")?)
+                .delay(step.time("delay_ms").unwrap_or_default());
             push.await.map(|_| Gave::Nothing)
         }
         "claim" => {
-            let (name, mut claim) =
-                (step.text("as")?, queue.claim().wait(step.time("wait_ms").unwrap_or_default()));
+            let (name, mut claim) = (
+                step.text("as")?,
+                queue.claim().wait(step.time("wait_ms").unwrap_or_default()),
+            );
             if let Some(lease) = step.time("lease_ms") {
                 claim = claim.lease(lease);
             }
@@ -130,40 +177,61 @@ async fn about_queues(handles: &mut Handles, bucket: &Bucket, step: &Step) -> Re
             })
         }
         "queue_stats" => queue.stats().await.map(|stats| {
-            Gave::Fields(json!({"waiting": stats.waiting, "claimed": stats.claimed, "dead": stats.dead}))
+            Gave::Fields(
+                json!({"waiting": stats.waiting, "claimed": stats.claimed, "dead": stats.dead}),
+            )
         }),
         "dead_jobs" => {
             let dead = queue.dead(None, 1).await;
-            dead.map(|dead| dead.first().map_or(ABSENT, |first| job(&first.value, first.attempts)))
+            dead.map(|dead| {
+                dead.first()
+                    .map_or(ABSENT, |first| job(&first.value, first.attempts))
+            })
         }
-        "retry_job" => queue.retry(named(&handles.claims, step, "claim")?.id()).await.map(counted),
-        "discard_job" => queue.discard(named(&handles.claims, step, "claim")?.id()).await.map(counted),
-        "delete_queue" => {
-            bucket.delete_queue(step.bytes("queue")?, None).await.map(|count| Gave::Count(count.into()))
-        }
+        "retry_job" => queue
+            .retry(named(&handles.claims, step, "claim")?.id())
+            .await
+            .map(counted),
+        "discard_job" => queue
+            .discard(named(&handles.claims, step, "claim")?.id())
+            .await
+            .map(counted),
+        "delete_queue" => bucket
+            .delete_queue(step.bytes("queue")?, None)
+            .await
+            .map(|count| Gave::Count(count.into())),
         op => return Err(format!("{op} has no argument queue")),
     })
 }
 
 async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String> {
     step.only(&["claim", "feed", "mirror", "key", "delay_ms", "wait_ms"])?;
-    let (claim, feed) = (named(&handles.claims, step, "claim"), named(&handles.feeds, step, "feed"));
+    let (claim, feed) = (
+        named(&handles.claims, step, "claim"),
+        named(&handles.feeds, step, "feed"),
+    );
     let mirror = named(&handles.mirrors, step, "mirror");
     let wait = Some(step.time("wait_ms").unwrap_or(UNTIL));
     Ok(match step.op.as_str() {
         "check_claim" => claim?.check().map(|()| Gave::Nothing),
         "done" => claim?.done().await.map(|()| Gave::Nothing),
-        "give_back" => {
-            claim?.release(step.time("delay_ms").unwrap_or_default()).await.map(|()| Gave::Nothing)
-        }
+        "give_back" => claim?
+            .release(step.time("delay_ms").unwrap_or_default())
+            .await
+            .map(|()| Gave::Nothing),
         "next" => match feed? {
             Feed::Watch(watch) => watch.next(wait).await.map(|change| {
                 let Some(change) = change else { return ABSENT };
-                let (value, versioned) = (change.value.as_ref().map(text), change.version.is_some());
-                Gave::Fields(json!({"key": text(&change.key), "value": value, "versioned": versioned}))
+                let (value, versioned) =
+                    (change.value.as_ref().map(text), change.version.is_some());
+                Gave::Fields(
+                    json!({"key": text(&change.key), "value": value, "versioned": versioned}),
+                )
             }),
             Feed::Subscription(subscription) => subscription.next(wait).await.map(|message| {
-                let Some(message) = message else { return ABSENT };
+                let Some(message) = message else {
+                    return ABSENT;
+                };
                 let (key, value) = (text(&message.channel), text(&message.value));
                 Gave::Fields(json!({"key": key, "value": value, "missed": message.missed}))
             }),
@@ -178,20 +246,34 @@ async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String
         "mirror_get" => mirror?.get(&step.bytes("key")?).map(Gave::Value),
         "mirror_sync" => {
             let mirror = mirror?;
-            mirror.sync(None).await.and_then(|()| mirror.len()).map(|keys| Gave::Count(keys.into()))
+            mirror
+                .sync(None)
+                .await
+                .and_then(|()| mirror.len())
+                .map(|keys| Gave::Count(keys.into()))
         }
         op => return Err(format!("{op} takes no handle")),
     })
 }
 
-fn keep<T>(handles: &mut BTreeMap<String, T>, name: String, started: ringkeep::Result<T>) -> Outcome {
+fn keep<T>(
+    handles: &mut BTreeMap<String, T>,
+    name: String,
+    started: ringkeep::Result<T>,
+) -> Outcome {
     handles.insert(name, started?);
     Ok(Gave::Nothing)
 }
 
-fn named<'a, T>(handles: &'a BTreeMap<String, T>, step: &Step, argument: &str) -> Result<&'a T, String> {
+fn named<'a, T>(
+    handles: &'a BTreeMap<String, T>,
+    step: &Step,
+    argument: &str,
+) -> Result<&'a T, String> {
     let name = step.text(argument)?;
-    handles.get(name).ok_or_else(|| format!("there is no {argument} {name:?}"))
+    handles
+        .get(name)
+        .ok_or_else(|| format!("there is no {argument} {name:?}"))
 }
 
 fn text(bytes: &Bytes) -> Value {

@@ -65,7 +65,10 @@ impl World {
             cluster: None,
             _directory: directory,
         };
-        world.set_up(setup).await.map_err(|error| format!("setup: {error:?}"))?;
+        world
+            .set_up(setup)
+            .await
+            .map_err(|error| format!("setup: {error:?}"))?;
         Ok(world)
     }
 
@@ -73,11 +76,19 @@ impl World {
         match setup.store {
             Kind::None => return Ok(()),
             Kind::Memory => self.open("main", None, &setup.settings).await?,
-            Kind::Durable => self.open("main", Some("${dir}/main"), &setup.settings).await?,
+            Kind::Durable => {
+                self.open("main", Some("${dir}/main"), &setup.settings)
+                    .await?
+            }
             Kind::Cluster => {
-                let options = ClusterOptions { size: setup.size, n: setup.n, ..ClusterOptions::default() };
+                let options = ClusterOptions {
+                    size: setup.size,
+                    n: setup.n,
+                    ..ClusterOptions::default()
+                };
                 let cluster = Cluster::start(options).await?;
-                self.stores.insert("main".to_owned(), Opened::Client(cluster.client().await?));
+                self.stores
+                    .insert("main".to_owned(), Opened::Client(cluster.client().await?));
                 self.cluster = Some(cluster);
                 self.take_nodes();
             }
@@ -86,7 +97,10 @@ impl World {
             opened.store().ready(Some(UNTIL)).await?;
         }
         for bucket_settings in &setup.buckets {
-            self.store("main")?.store().create_bucket(bucket_settings.clone()).await?;
+            self.store("main")?
+                .store()
+                .create_bucket(bucket_settings.clone())
+                .await?;
         }
         Ok(())
     }
@@ -97,7 +111,8 @@ impl World {
             for (index, node) in cluster.nodes().into_iter().enumerate() {
                 // The handle of a killed node stays registered and returns errors.
                 if let Some(node) = node {
-                    self.stores.insert(format!("node{index}"), Opened::Node(node));
+                    self.stores
+                        .insert(format!("node{index}"), Opened::Node(node));
                 }
             }
         }
@@ -127,7 +142,9 @@ impl World {
 
     /// Returns a store by name.
     pub(crate) fn store(&self, name: &str) -> Result<&Opened> {
-        self.stores.get(name).ok_or_else(|| Error::invalid(format!("the case has no store {name:?}")))
+        self.stores
+            .get(name)
+            .ok_or_else(|| Error::invalid(format!("the case has no store {name:?}")))
     }
 
     /// Returns the address on which a node listens.
@@ -141,12 +158,17 @@ impl World {
     /// Returns the bucket of a step.
     pub(crate) fn bucket(&self, step: &Step) -> Result<Bucket> {
         let store = self.store(&step.store)?.store();
-        Ok(step.bucket.as_deref().map_or_else(|| store.default_bucket(), |name| store.bucket(name)))
+        Ok(step
+            .bucket
+            .as_deref()
+            .map_or_else(|| store.default_bucket(), |name| store.bucket(name)))
     }
 
     /// Returns a saved context.
     pub(crate) fn context(&self, name: &str) -> Result<&Context, String> {
-        self.contexts.get(name).ok_or_else(|| format!("no context was saved as {name:?}"))
+        self.contexts
+            .get(name)
+            .ok_or_else(|| format!("no context was saved as {name:?}"))
     }
 
     /// Saves a context.
@@ -156,7 +178,10 @@ impl World {
 
     /// Returns a saved version, or the fence of a lock.
     pub(crate) fn version(&self, name: &str) -> Result<Version, String> {
-        self.versions.get(name).copied().ok_or_else(|| format!("no version was saved as {name:?}"))
+        self.versions
+            .get(name)
+            .copied()
+            .ok_or_else(|| format!("no version was saved as {name:?}"))
     }
 
     /// Saves a version, or the fence of a lock.

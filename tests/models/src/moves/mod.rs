@@ -109,11 +109,18 @@ impl World {
     }
 
     fn answer(&self, state: &mut State, node: usize) {
-        let Some(mut request) = state.request else { return };
+        let Some(mut request) = state.request else {
+            return;
+        };
         if !self.admits(state, node, request.under) {
             return;
         }
-        request.answered |= bit(node) & if request.writes { ALL } else { !state.recovering };
+        request.answered |= bit(node)
+            & if request.writes {
+                ALL
+            } else {
+                !state.recovering
+            };
         if request.writes {
             state.holds |= bit(node);
         } else {
@@ -128,8 +135,16 @@ impl World {
         if !self.at(request.under).answers[usize::from(request.answered)] {
             return request;
         }
-        let with = if request.with == request.answered { ALL } else { request.with };
-        Request { answered: ALL, with, ..request }
+        let with = if request.with == request.answered {
+            ALL
+        } else {
+            request.with
+        };
+        Request {
+            answered: ALL,
+            with,
+            ..request
+        }
     }
 
     fn end(&self, state: &mut State) {
@@ -137,7 +152,11 @@ impl World {
         let at = usize::from(request.at);
         let (under, known) = (self.at(request.under), self.at(state.knows[at]));
         if known.changed() > under.epoch() && self.play.flaw != Flaw::NeverLooksAgain {
-            let again = Request { under: state.knows[at], answered: bit(at), ..request };
+            let again = Request {
+                under: state.knows[at],
+                answered: bit(at),
+                ..request
+            };
             state.request = request.writes.then(|| self.counted(again));
             return;
         }
@@ -176,15 +195,19 @@ impl World {
         }
         state.latest = next;
         // The requests of a lost coordinator end.
-        if state.request.is_some_and(|request| self.is_gone(state, usize::from(request.at))) {
+        if state
+            .request
+            .is_some_and(|request| self.is_gone(state, usize::from(request.at)))
+        {
             state.request = None;
         }
     }
 
     fn advance(&self, state: &State) -> Option<u8> {
         let since = self.at(state.latest).changed();
-        let confirmed = (0..NODES)
-            .filter(|node| !self.is_gone(state, *node) && self.at(state.knows[*node]).epoch() >= since);
+        let confirmed = (0..NODES).filter(|node| {
+            !self.is_gone(state, *node) && self.at(state.knows[*node]).epoch() >= since
+        });
         let confirmed: usize = confirmed.map(|node| 1 << node).sum();
         self.at(state.latest).next[confirmed * SETS + usize::from(state.copied)]
     }
@@ -199,7 +222,8 @@ fn swapped(mut state: State, one: usize, other: usize) -> State {
     state.knows.swap(one, other);
     state.sources.swap(one, other);
     state.sources = state.sources.map(swap);
-    (state.holds, state.copied, state.dropped) = (swap(state.holds), swap(state.copied), swap(state.dropped));
+    (state.holds, state.copied, state.dropped) =
+        (swap(state.holds), swap(state.copied), swap(state.dropped));
     state.request = state.request.map(|request| {
         let at = match usize::from(request.at) {
             at if at == one => other,
@@ -207,7 +231,12 @@ fn swapped(mut state: State, one: usize, other: usize) -> State {
             at => at,
         };
         let (answered, with) = (swap(request.answered), swap(request.with));
-        Request { at: u8::try_from(at).unwrap(), answered, with, ..request }
+        Request {
+            at: u8::try_from(at).unwrap(),
+            answered,
+            with,
+            ..request
+        }
     });
     state
 }
@@ -216,7 +245,11 @@ impl World {
     /// Symmetry reduction: states that differ only in the order of equivalent nodes become one.
     fn represent(&self, state: State) -> State {
         let mut least = state;
-        let pairs: &[(usize, usize)] = if self.play.leaving == 2 { &[(1, 2), (3, 4)] } else { &[(0, 1)] };
+        let pairs: &[(usize, usize)] = if self.play.leaving == 2 {
+            &[(1, 2), (3, 4)]
+        } else {
+            &[(0, 1)]
+        };
         for (one, other) in pairs {
             least = least.min(swapped(least, *one, *other));
         }
@@ -251,7 +284,8 @@ impl Model for World {
             actions.push(Action::Learn(node));
             actions.extend((state.recovering & bit(node) != 0).then_some(Action::Recover(node)));
             let newcomer = self.at(state.knows[node]).newcomers & bit(node) != 0;
-            let drops = self.play.flaw == Flaw::DropsBeforeCopying && state.dropped & bit(node) == 0;
+            let drops =
+                self.play.flaw == Flaw::DropsBeforeCopying && state.dropped & bit(node) == 0;
             actions.extend((newcomer && drops).then_some(Action::Drop(node)));
             if state.crashes < self.play.crashes {
                 actions.push(Action::Crash(node));
@@ -271,7 +305,8 @@ impl Model for World {
             let stage = self.at(state.knows[node]);
             if newcomer && !drops && state.copied & bit(node) == 0 {
                 let present = stage.owners & !stage.newcomers;
-                let from = (0..3).filter(|from| present & bit(*from) != 0 && !self.is_gone(state, *from));
+                let from =
+                    (0..3).filter(|from| present & bit(*from) != 0 && !self.is_gone(state, *from));
                 actions.extend(from.map(|from| Action::Copy(node, from)));
             }
         }
@@ -296,15 +331,23 @@ impl Model for World {
             }
             Action::Read(node) => state.request = Some(begin(node, false)),
             Action::Answer(node) => {
-                if last.request.is_some_and(|request| request.answered & bit(node) == 0) {
+                if last
+                    .request
+                    .is_some_and(|request| request.answered & bit(node) == 0)
+                {
                     self.answer(&mut state, node);
                 }
             }
             Action::WriteBack(node) => {
-                let request = last.request.filter(|request| !request.writes && request.with != 0)?;
+                let request = last
+                    .request
+                    .filter(|request| !request.writes && request.with != 0)?;
                 if request.answered == ALL && self.admits(&mut state, node, request.under) {
                     state.holds |= bit(node);
-                    state.request = Some(Request { with: request.with | bit(node), ..request });
+                    state.request = Some(Request {
+                        with: request.with | bit(node),
+                        ..request
+                    });
                 }
             }
             Action::End => self.end(&mut state),
@@ -320,7 +363,11 @@ impl Model for World {
                 for other in (0..NODES).filter(|other| owners & bit(*other) != 0) {
                     self.confirm(&mut state, other, last.knows[node]);
                 }
-                state.holds |= if last.holds & owners == 0 { 0 } else { bit(node) };
+                state.holds |= if last.holds & owners == 0 {
+                    0
+                } else {
+                    bit(node)
+                };
                 state.recovering &= !bit(node);
             }
             Action::Advance => self.enter(&mut state, self.advance(last)),
@@ -329,7 +376,9 @@ impl Model for World {
                 state.crashes += 1;
                 state.sources[node] = 0;
                 state.dropped &= !bit(node);
-                state.request = last.request.filter(|request| usize::from(request.at) != node);
+                state.request = last
+                    .request
+                    .filter(|request| usize::from(request.at) != node);
             }
         }
         let state = self.represent(state);
@@ -342,17 +391,27 @@ impl Model for World {
                 "later reads show every value that was acknowledged or shown",
                 |_, state: &State| !state.lost,
             ),
-            Property::sometimes("the next owners come into force", |world: &Self, state: &State| {
-                state.known
-                    && world.at(state.latest).owners & bit(3) != 0
-                    && world.at(state.latest).newcomers == 0
-            }),
+            Property::sometimes(
+                "the next owners come into force",
+                |world: &Self, state: &State| {
+                    state.known
+                        && world.at(state.latest).owners & bit(3) != 0
+                        && world.at(state.latest).newcomers == 0
+                },
+            ),
         ]
     }
 }
 
 /// One of three owners leaves.
-const ONE: Play = Play { leaving: 1, lost: false, back: false, skips: false, crashes: 0, flaw: Flaw::None };
+const ONE: Play = Play {
+    leaving: 1,
+    lost: false,
+    back: false,
+    skips: false,
+    crashes: 0,
+    flaw: Flaw::None,
+};
 /// Two of three owners leave at once.
 const TWO: Play = Play { leaving: 2, ..ONE };
 /// One owner is lost and replaced.
@@ -392,8 +451,16 @@ fn nothing_is_lost_while_two_owners_are_replaced() {
 #[test]
 #[ignore = "takes minutes: scripts/soak models runs it"]
 fn nothing_is_lost_under_all_faults_while_one_owner_is_replaced() {
-    exhausts(Play { back: true, crashes: 1, ..ONE });
-    exhausts(Play { back: true, crashes: 1, ..LOST });
+    exhausts(Play {
+        back: true,
+        crashes: 1,
+        ..ONE
+    });
+    exhausts(Play {
+        back: true,
+        crashes: 1,
+        ..LOST
+    });
 }
 
 #[test]
@@ -411,17 +478,28 @@ fn nothing_is_lost_while_two_owners_are_replaced_at_the_second_attempt() {
 #[test]
 #[ignore = "takes minutes: scripts/soak models runs it"]
 fn nothing_is_lost_under_all_faults_while_two_owners_are_replaced() {
-    exhausts(Play { back: true, crashes: 1, ..TWO });
+    exhausts(Play {
+        back: true,
+        crashes: 1,
+        ..TWO
+    });
 }
 
 fn is_seen(flaw: Flaw) {
-    let checker = World::new(Play { flaw, skips: flaw == Flaw::CountsUncopied, ..ONE })
-        .checker()
-        .finish_when(HasDiscoveries::AnyFailures)
-        .spawn_bfs()
-        .join();
+    let checker = World::new(Play {
+        flaw,
+        skips: flaw == Flaw::CountsUncopied,
+        ..ONE
+    })
+    .checker()
+    .finish_when(HasDiscoveries::AnyFailures)
+    .spawn_bfs()
+    .join();
     let lost = "later reads show every value that was acknowledged or shown";
-    assert!(checker.discovery(lost).is_some(), "the checker did not find {flaw:?}");
+    assert!(
+        checker.discovery(lost).is_some(),
+        "the checker did not find {flaw:?}"
+    );
 }
 
 #[test]

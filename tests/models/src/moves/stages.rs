@@ -10,7 +10,9 @@ use ringkeep_eventual::coordinator::quorum::Requirement;
 use ringkeep_ring::MovePlanner;
 use ringkeep_ring::moves::{MoveStep, Report, Reports};
 use ringkeep_ring::preference::Nodes;
-use ringkeep_ring::{BucketSettings, Consistency, Level, Member, Replicas, Stage as Moving, Topology};
+use ringkeep_ring::{
+    BucketSettings, Consistency, Level, Member, Replicas, Stage as Moving, Topology,
+};
 
 /// Number of nodes. The first three are the old owners; the others replace some of them.
 pub(crate) const NODES: usize = 5;
@@ -87,11 +89,16 @@ pub(crate) fn bit(node: usize) -> Set {
 
 fn nodes_of(set: usize) -> Nodes {
     let in_set = (0..NODES).filter(|node| set >> node & 1 == 1);
-    in_set.map(|node| NodeNumber(u32::try_from(node).unwrap() + 1)).collect()
+    in_set
+        .map(|node| NodeNumber(u32::try_from(node).unwrap() + 1))
+        .collect()
 }
 
 fn set_of(nodes: &Nodes) -> Set {
-    nodes.iter().map(|node| bit(usize::try_from(node.0).unwrap() - 1)).sum()
+    nodes
+        .iter()
+        .map(|node| bit(usize::try_from(node.0).unwrap() - 1))
+        .sum()
 }
 
 fn member(index: usize) -> Member {
@@ -107,10 +114,15 @@ pub(crate) struct World {
 
 impl World {
     pub(crate) fn new(play: Play) -> Self {
-        let mut world = Self { play, stages: Vec::new(), returned: !play.back };
+        let mut world = Self {
+            play,
+            stages: Vec::new(),
+            returned: !play.back,
+        };
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
         let members = (0..3).map(member).collect();
-        let mut first = Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket, members, true).unwrap();
+        let mut first =
+            Topology::found(ClusterId([1; 16]), [2; 16], 1, bucket, members, true).unwrap();
         if play.lost {
             world.add(&first);
             first = first.next().with_replacement(member(3), "node2").unwrap().0;
@@ -131,13 +143,21 @@ impl World {
 
     /// Adds an epoch and every epoch that can follow it. Returns its index.
     fn add(&mut self, topology: &Topology) -> u8 {
-        if let Some(known) = self.stages.iter().position(|stage| stage.topology == *topology) {
+        if let Some(known) = self
+            .stages
+            .iter()
+            .position(|stage| stage.topology == *topology)
+        {
             return u8::try_from(known).unwrap();
         }
         let at = self.stages.len();
         self.stages.push(self.stage(topology));
-        let is_last = topology.moves.is_empty() && quorum(topology).owners().contains(&NodeNumber(4))
-            || topology.moves.values().any(|stage| matches!(stage, Moving::Dropping(_)));
+        let is_last = topology.moves.is_empty()
+            && quorum(topology).owners().contains(&NodeNumber(4))
+            || topology
+                .moves
+                .values()
+                .any(|stage| matches!(stage, Moving::Dropping(_)));
         let mut next = vec![None; SETS * SETS];
         for (index, next) in next.iter_mut().enumerate().filter(|_| !is_last) {
             let reports = reports(topology, index / SETS, index % SETS, self.play.skips);
@@ -148,8 +168,15 @@ impl World {
         }
         self.stages[at].next = next;
         if self.stages[at].newcomers != 0 && !std::mem::replace(&mut self.returned, true) {
-            let back = MoveStep { base: topology.epoch, abandon: [PARTITION].into(), ..MoveStep::default() };
-            self.stages[at].back = topology.next().with_advance(&back).map(|back| self.add(&back));
+            let back = MoveStep {
+                base: topology.epoch,
+                abandon: [PARTITION].into(),
+                ..MoveStep::default()
+            };
+            self.stages[at].back = topology
+                .next()
+                .with_advance(&back)
+                .map(|back| self.add(&back));
         }
         u8::try_from(at).unwrap()
     }
@@ -157,8 +184,15 @@ impl World {
     fn stage(&self, topology: &Topology) -> Stage {
         let both = quorum(topology);
         // The old owners are the owners without any moves.
-        let still = quorum(&Topology { moves: BTreeMap::new(), ..topology.clone() });
-        let asked = if self.play.flaw == Flaw::AsksOneSet { &still } else { &both };
+        let still = quorum(&Topology {
+            moves: BTreeMap::new(),
+            ..topology.clone()
+        });
+        let asked = if self.play.flaw == Flaw::AsksOneSet {
+            &still
+        } else {
+            &both
+        };
         let (present, held) = (still.owners(), asked.held_enough());
         let enough = |from: usize| match self.play.flaw {
             Flaw::CopiesFromOne => from & usize::from(set_of(&present)) != 0,
@@ -194,12 +228,27 @@ fn quorum(topology: &Topology) -> Requirement {
 
 /// Reports of the nodes in `confirmed`. Those also in `copied` report the partition as copied.
 fn reports(topology: &Topology, confirmed: usize, copied: usize, skips: bool) -> Reports {
-    let missed = nodes_of(if skips { !confirmed } else { 0 }).into_iter().map(|node| (node, Duration::MAX));
+    let missed = nodes_of(if skips { !confirmed } else { 0 })
+        .into_iter()
+        .map(|node| (node, Duration::MAX));
     let missed: BTreeMap<_, _> = missed.collect();
     let report_of = |node: NodeNumber| {
         let since = [(PARTITION, topology.changed_at(PARTITION))];
-        let copied = nodes_of(copied).contains(&node).then_some(since).into_iter().flatten().collect();
-        (node, Report { epoch: topology.epoch, copied, missed: missed.clone(), ..Report::default() })
+        let copied = nodes_of(copied)
+            .contains(&node)
+            .then_some(since)
+            .into_iter()
+            .flatten()
+            .collect();
+        (
+            node,
+            Report {
+                epoch: topology.epoch,
+                copied,
+                missed: missed.clone(),
+                ..Report::default()
+            },
+        )
     };
     nodes_of(confirmed).into_iter().map(report_of).collect()
 }

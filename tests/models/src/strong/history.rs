@@ -84,7 +84,11 @@ impl History {
         if self.0[op].progress == Progress::New {
             let returned = (0..OPS).filter(|other| self.0[*other].progress == Progress::Returned);
             let after = returned.map(|other| 1 << other).sum();
-            self.0[op] = Call { progress: Progress::Pending, after, ..Call::default() };
+            self.0[op] = Call {
+                progress: Progress::Pending,
+                after,
+                ..Call::default()
+            };
         }
     }
 
@@ -131,6 +135,9 @@ fn a_history_needs_one_order_for_all_answers() {
         history.is_linearizable(&ops)
     };
     assert!(seen(nothing, created) && seen(created, created) && seen(nothing, nothing));
-    assert!(!seen(created, nothing), "a value that was read has vanished");
+    assert!(
+        !seen(created, nothing),
+        "a value that was read has vanished"
+    );
     assert!(!seen(nothing, Pair::new(1, 0)), "half a transaction");
 }

@@ -15,7 +15,11 @@ impl World {
         state.elections += 1;
         state.depose(node);
         let term = self.stage(stage).epoch << 4 | state.elections;
-        state.leaders[node] = Leader { term, stage, ..Leader::default() };
+        state.leaders[node] = Leader {
+            term,
+            stage,
+            ..Leader::default()
+        };
     }
 
     /// Whether the candidate has enough votes to lead.
@@ -29,17 +33,29 @@ impl World {
     /// Whether these nodes suffice to commit a batch of this leader, or to confirm that it still
     /// leads.
     pub(super) fn suffices(&self, leader: &Leader, nodes: Set) -> bool {
-        let Stage { present, next, removed, learning, .. } = *self.stage(leader.stage);
+        let Stage {
+            present,
+            next,
+            removed,
+            learning,
+            ..
+        } = *self.stage(leader.stage);
         let agrees = |set: Set| count(nodes & set & !removed) >= majority(count(set & !removed));
-        agrees(present) && (next == 0 || learning || self.flaw == Flaw::OneSetCommits || agrees(next))
+        agrees(present)
+            && (next == 0 || learning || self.flaw == Flaw::OneSetCommits || agrees(next))
     }
 
     pub(super) fn is_committed(&self, state: &State, leader: &Leader, batch: u8) -> bool {
-        let reached = |node: &usize| state.position(leader.acknowledged[*node]) >= state.position(batch);
+        let reached =
+            |node: &usize| state.position(leader.acknowledged[*node]) >= state.position(batch);
         let lacks = |holder: usize| state.leaders[holder].term != leader.term && !reached(&holder);
         let waits = leader.awaits_holder && lacks(usize::from(state.lease.holder) - 1);
         leader.committed != 0 && state.position(leader.committed) >= state.position(batch)
-            || !waits && self.suffices(leader, (0..NODES).filter(reached).map(|node| 1 << node).sum())
+            || !waits
+                && self.suffices(
+                    leader,
+                    (0..NODES).filter(reached).map(|node| 1 << node).sum(),
+                )
     }
 
     /// Whether this leader has committed a batch of its own.
@@ -53,7 +69,12 @@ impl World {
         let before = state.replicas[node].data.last;
         let continues = state.batch(before).term == term;
         let batch = numbered(term, if continues { number(before) + 1 } else { 1 });
-        state.batches[usize::from(batch)] = Changes { term, before, values, request };
+        state.batches[usize::from(batch)] = Changes {
+            term,
+            before,
+            values,
+            request,
+        };
         let data = &mut state.replicas[node].data;
         (data.last, data.values) = (batch, values);
         if !self.waits_for_disk(state) {
@@ -102,14 +123,21 @@ impl World {
     fn carry_out(&self, state: &mut State, node: usize, op: usize, attempt: Attempt) -> Waiting {
         let request = u8::try_from(op).unwrap() + 1;
         let Data { last, values, .. } = state.replicas[node].data;
-        let earlier = state.between(0, last).find(|batch| state.batch(*batch).request == request);
+        let earlier = state
+            .between(0, last)
+            .find(|batch| state.batch(*batch).request == request);
         let earlier = earlier.filter(|_| self.flaw != Flaw::ForgetsRepeats);
         let leader = numbered_node(node);
-        let mut waiting = Waiting { leader, found: values, ..Waiting::default() };
+        let mut waiting = Waiting {
+            leader,
+            found: values,
+            ..Waiting::default()
+        };
         let next = self.ops[op].apply(request, values);
         if let Some(earlier) = earlier {
             waiting.found = state.batch(state.batch(earlier).before).values;
-        } else if next.is_some() || attempt == Attempt::Again && self.flaw != Flaw::ForgetsRefusals {
+        } else if next.is_some() || attempt == Attempt::Again && self.flaw != Flaw::ForgetsRefusals
+        {
             // A request without effect is only stored if an earlier attempt may still arrive and
             // change something.
             self.write(state, node, next.unwrap_or(values), request);
@@ -160,11 +188,21 @@ impl World {
         let may_follow = |other: &usize| state.replicas[*other].promised <= leader.term;
         let mut reach: Set = (0..NODES).filter(may_follow).map(|other| 1 << other).sum();
         if !leader.elected {
-            return self.elects(&Leader { votes: reach | leader.votes, doubted: 0, ..leader });
+            return self.elects(&Leader {
+                votes: reach | leader.votes,
+                doubted: 0,
+                ..leader
+            });
         }
-        let asked = state.waiting.iter().filter(|waiting| usize::from(waiting.leader) == node + 1);
+        let asked = state
+            .waiting
+            .iter()
+            .filter(|waiting| usize::from(waiting.leader) == node + 1);
         reach |= asked.fold(0, |set, waiting| set | waiting.confirmed);
         let acknowledged = (0..NODES).filter(|other| leader.acknowledged[*other] != 0);
-        self.suffices(&leader, reach | acknowledged.map(|other| 1 << other).sum::<Set>())
+        self.suffices(
+            &leader,
+            reach | acknowledged.map(|other| 1 << other).sum::<Set>(),
+        )
     }
 }

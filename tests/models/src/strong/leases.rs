@@ -10,18 +10,29 @@ impl World {
     /// An owner asks for a lease in the term that it follows.
     pub(super) fn ask_for_lease(&self, state: &mut State, node: usize) {
         let term = state.replicas[node].promised;
-        let Some(stage) = self.stages.iter().find(|stage| stage.epoch == term >> 4) else { return };
+        let Some(stage) = self.stages.iter().find(|stage| stage.epoch == term >> 4) else {
+            return;
+        };
         let is_joint = stage.next != 0 && !stage.learning && self.flaw != Flaw::LeasesOfJointTerms;
         if term != 0 && has(stage.present, node) && !is_joint {
             state.leases += 1;
-            state.lease = Lease { holder: numbered_node(node), term, ..Lease::default() };
+            state.lease = Lease {
+                holder: numbered_node(node),
+                term,
+                ..Lease::default()
+            };
             self.grant(state, node);
         }
     }
 
     /// An owner grants the lease. The leader also names its latest batch, and waits for the holder from now on.
     pub(super) fn grant(&self, state: &mut State, node: usize) {
-        let State { lease, replicas, leaders, .. } = state;
+        let State {
+            lease,
+            replicas,
+            leaders,
+            ..
+        } = state;
         if replicas[node].promised != lease.term && self.flaw != Flaw::GrantsInLaterTerms {
             return;
         }
@@ -42,7 +53,10 @@ impl World {
         if self.flaw != Flaw::HolderOutlastsGrantors {
             state.lease = Lease::default();
         }
-        state.leaders.iter_mut().for_each(|leader| leader.awaits_holder = false);
+        state
+            .leaders
+            .iter_mut()
+            .for_each(|leader| leader.awaits_holder = false);
     }
 
     /// A node restarts. Its own lease is gone. It has forgotten those of others, so its votes name all owners.
@@ -56,12 +70,25 @@ impl World {
 
     /// Whether the holder may answer a read of both keys.
     pub(super) fn may_read_locally(&self, state: &State) -> bool {
-        let Lease { holder, term, batch, grants, .. } = state.lease;
-        let Some(replica) = usize::from(holder).checked_sub(1).map(|node| state.replicas[node]) else {
+        let Lease {
+            holder,
+            term,
+            batch,
+            grants,
+            ..
+        } = state.lease;
+        let Some(replica) = usize::from(holder)
+            .checked_sub(1)
+            .map(|node| state.replicas[node])
+        else {
             return false;
         };
         let (data, flaw) = (replica.data, self.flaw);
-        let owners = self.stages.iter().find(|stage| stage.epoch == term >> 4).map_or(0, |one| one.present);
+        let owners = self
+            .stages
+            .iter()
+            .find(|stage| stage.epoch == term >> 4)
+            .map_or(0, |one| one.present);
         let has_majority = count(grants & owners) >= majority(count(owners));
         let has_batch = state.position(data.last) >= (term, batch);
         let uncommitted = state.changed(state.common(state.announced, data.last), data.last);
@@ -76,7 +103,13 @@ impl World {
 
     pub(super) fn read_locally(&self, state: &mut State, op: usize) {
         state.history.begin(op);
-        self.finish(state, op, state.replicas[usize::from(state.lease.holder) - 1].data.values);
+        self.finish(
+            state,
+            op,
+            state.replicas[usize::from(state.lease.holder) - 1]
+                .data
+                .values,
+        );
         state.has_shortcut = true;
     }
 
@@ -84,8 +117,11 @@ impl World {
     pub(super) fn note_commits(&self, state: &mut State) {
         for node in 0..NODES {
             let (leader, last) = (state.leaders[node], state.replicas[node].data.last);
-            let own = state.between(0, last).take_while(|batch| state.batch(*batch).term == leader.term);
-            let committed = own.filter(|batch| leader.elected && self.is_committed(state, &leader, *batch));
+            let own = state
+                .between(0, last)
+                .take_while(|batch| state.batch(*batch).term == leader.term);
+            let committed =
+                own.filter(|batch| leader.elected && self.is_committed(state, &leader, *batch));
             if let Some(batch) = committed.max() {
                 state.leaders[node].committed = batch;
                 if state.position(batch) > state.position(state.announced) {

@@ -214,7 +214,10 @@ impl Model for World {
     type Action = Action;
 
     fn init_states(&self) -> Vec<State> {
-        vec![State { stage: self.first_stage, ..State::default() }]
+        vec![State {
+            stage: self.first_stage,
+            ..State::default()
+        }]
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
@@ -230,8 +233,16 @@ impl Model for World {
             Action::Vote { candidate, voter } => self.vote(&mut state, candidate, voter),
             Action::Follow { node, term, last } => self.follow(&mut state, node, term, last),
             Action::Acknowledge { leader, node } => self.acknowledge(&mut state, leader, node),
-            Action::Page { leader, node, is_last } => self.page(&mut state, leader, node, is_last),
-            Action::Execute { leader, op, attempt } => self.execute(&mut state, leader, op, attempt),
+            Action::Page {
+                leader,
+                node,
+                is_last,
+            } => self.page(&mut state, leader, node, is_last),
+            Action::Execute {
+                leader,
+                op,
+                attempt,
+            } => self.execute(&mut state, leader, op, attempt),
             Action::Damage(node) => self.damage(&mut state, node),
             Action::Sync(node) => self.sync(&mut state, node),
             Action::LosePower(node) => self.lose_power(&mut state, node),
@@ -254,7 +265,10 @@ impl Model for World {
         }
         self.answer(&mut state);
         if state.committed == 0 && self.stages.iter().any(|stage| stage.learning) {
-            let leader = state.leaders.iter().find(|leader| self.has_committed(&state, leader));
+            let leader = state
+                .leaders
+                .iter()
+                .find(|leader| self.has_committed(&state, leader));
             state.committed = leader.map_or(0, |leader| state::numbered(leader.term, 1));
         }
         self.tidy(&mut state);
@@ -269,9 +283,12 @@ impl Model for World {
                 let mut calls = state.history.0.iter().take(world.ops.len());
                 calls.all(|call| call.progress == Progress::Returned)
             }),
-            Property::sometimes("a holder or a sender answers", |world: &Self, state: &State| {
-                state.has_shortcut || world.leases == 0 && world.senders == 0
-            }),
+            Property::sometimes(
+                "a holder or a sender answers",
+                |world: &Self, state: &State| {
+                    state.has_shortcut || world.leases == 0 && world.senders == 0
+                },
+            ),
             Property::sometimes("the last owners commit", |world: &Self, state: &State| {
                 let is_last = |stage: u8| usize::from(stage) + 1 == world.stages.len();
                 let mut leaders = state.leaders.iter();

@@ -11,7 +11,8 @@ impl World {
         let stage = self.stage(state.stage);
         let agrees = |leader: &Leader| {
             let learns = self.stage(leader.stage).learning && self.flaw == Flaw::LearnersTakeOver;
-            let present = leader.term >> 4 == stage.epoch || learns || self.flaw == Flaw::OldLeadersAgree;
+            let present =
+                leader.term >> 4 == stage.epoch || learns || self.flaw == Flaw::OldLeadersAgree;
             present && self.has_committed(state, leader)
         };
         let unused = count(state.unused) >= stage.votes_needed(self.flaw);
@@ -28,7 +29,11 @@ impl World {
         if asked && data.last == 0 && data.replica_state == ReplicaState::Whole {
             state.unused |= 1 << node;
             if self.flaw != Flaw::UnawareOwnersAgree {
-                let first = self.stages.iter().find(|stage| stage.learning).unwrap_or(stage);
+                let first = self
+                    .stages
+                    .iter()
+                    .find(|stage| stage.learning)
+                    .unwrap_or(stage);
                 self.promise(state, node, promised.max(first.epoch << 4));
             }
         }
@@ -37,7 +42,9 @@ impl World {
     /// The next topology is decided. If the owners change, they must have agreed before.
     pub(super) fn advance(&self, state: &mut State) {
         let now = self.stage(state.stage);
-        let Some(then) = self.stages.get(usize::from(state.stage) + 1) else { return };
+        let Some(then) = self.stages.get(usize::from(state.stage) + 1) else {
+            return;
+        };
         if then.present == now.present || state.agreed || self.flaw == Flaw::MovesEarly {
             (state.stage, state.agreed, state.unused) = (state.stage + 1, false, 0);
         }
@@ -52,8 +59,15 @@ impl World {
         if promised >> 4 <= self.stage(stage).epoch || self.flaw == Flaw::DropsLate {
             // The node knows the current stage, and refuses leaders of earlier ones.
             let known = self.stage(state.stage).epoch << 4;
-            let promised = if self.flaw == Flaw::FormerOwnersVote { 0 } else { known };
-            state.replicas[node] = Replica { promised, ..Replica::default() };
+            let promised = if self.flaw == Flaw::FormerOwnersVote {
+                0
+            } else {
+                known
+            };
+            state.replicas[node] = Replica {
+                promised,
+                ..Replica::default()
+            };
             state.depose(node);
         }
     }

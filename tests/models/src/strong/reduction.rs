@@ -18,7 +18,10 @@ impl World {
                 }
             }
         }
-        if matches!(self.flaw, Flaw::FollowsOldLeaders | Flaw::ForgetsPromise | Flaw::FormerOwnersVote) {
+        if matches!(
+            self.flaw,
+            Flaw::FollowsOldLeaders | Flaw::ForgetsPromise | Flaw::FormerOwnersVote
+        ) {
             return;
         }
         let reads_alone = matches!(self.flaw, Flaw::ReadsUnconfirmed | Flaw::OldConfirmations);
@@ -80,8 +83,15 @@ impl World {
     fn are_alike(&self, node: usize) -> bool {
         let alike = |set: Set| has(set, node) == has(set, node + 1);
         let in_stage =
-            |Stage { present, next, removed, .. }: &Stage| alike(*present) && alike(*next) && alike(*removed);
-        [self.candidates, self.holders, self.senders].into_iter().all(alike)
+            |Stage {
+                 present,
+                 next,
+                 removed,
+                 ..
+             }: &Stage| alike(*present) && alike(*next) && alike(*removed);
+        [self.candidates, self.holders, self.senders]
+            .into_iter()
+            .all(alike)
             && self.stages.iter().all(in_stage)
     }
 }
@@ -95,11 +105,23 @@ fn key(state: &State, node: usize) -> impl Ord {
         let heard = votes | u32::from(number(other.acknowledged[node])) << 2;
         notified |= heard << (6 * (other.term & 15));
     }
-    let confirmed =
-        state.waiting.iter().fold(0, |all, waiting| all << 1 | u8::from(has(waiting.confirmed, node)));
-    let lease = (state.lease.holder == numbered_node(node), has(state.lease.grants, node));
+    let confirmed = state.waiting.iter().fold(0, |all, waiting| {
+        all << 1 | u8::from(has(waiting.confirmed, node))
+    });
+    let lease = (
+        state.lease.holder == numbered_node(node),
+        has(state.lease.grants, node),
+    );
     let sent = state.sent.map(|sent| sent.sender == numbered_node(node));
-    (state.replicas[node], leader.term, notified, confirmed, has(state.unused, node), lease, sent)
+    (
+        state.replicas[node],
+        leader.term,
+        notified,
+        confirmed,
+        has(state.unused, node),
+        lease,
+        sent,
+    )
 }
 
 fn swap(state: &mut State, one: usize, other: usize) {
@@ -115,7 +137,10 @@ fn swap(state: &mut State, one: usize, other: usize) {
     renumber(&mut state.lease.holder);
     swap_in(&mut state.lease.grants);
     swap_in(&mut state.lease.remembered);
-    state.sent.iter_mut().for_each(|sent| renumber(&mut sent.sender));
+    state
+        .sent
+        .iter_mut()
+        .for_each(|sent| renumber(&mut sent.sender));
     state.replicas.swap(one, other);
     state.leaders.swap(one, other);
     swap_in(&mut state.unused);

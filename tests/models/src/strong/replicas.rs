@@ -10,7 +10,9 @@ impl World {
     pub(super) fn promise(&self, state: &mut State, node: usize, term: Term) -> bool {
         let removed = self.stage(state.replicas[node].knows).removed;
         let leads = |leader: &usize| state.leaders[*leader].term == term;
-        let is_removed = (0..NODES).find(leads).is_some_and(|leader| has(removed, leader));
+        let is_removed = (0..NODES)
+            .find(leads)
+            .is_some_and(|leader| has(removed, leader));
         if is_removed && self.flaw != Flaw::FollowsRemoved {
             return false;
         }
@@ -29,7 +31,12 @@ impl World {
     /// leader.
     pub(super) fn vote(&self, state: &mut State, candidate: usize, voter: usize) {
         let (leader, own) = (state.leaders[candidate], state.replicas[candidate].data);
-        let Replica { promised, data, knows, .. } = state.replicas[voter];
+        let Replica {
+            promised,
+            data,
+            knows,
+            ..
+        } = state.replicas[voter];
         let removed = has(self.stage(knows).removed, candidate);
         let forgets = data.partial.is_some() && self.flaw == Flaw::PartialReplicasForget;
         let behind = state.position(own.last) < state.position(data.last) && !forgets;
@@ -71,9 +78,17 @@ impl World {
     /// replica shares with the leader, and ends at `last`, which need not be the leader's latest
     /// batch.
     pub(super) fn follow(&self, state: &mut State, node: usize, term: Term, last: Batch) {
-        let Data { last: own, replica_state, partial, .. } = state.replicas[node].data;
+        let Data {
+            last: own,
+            replica_state,
+            partial,
+            ..
+        } = state.replicas[node].data;
         let newest = last == state.newest(term);
-        let leads = state.leaders.iter().any(|leader| leader.elected && leader.term == term);
+        let leads = state
+            .leaders
+            .iter()
+            .any(|leader| leader.elected && leader.term == term);
         // Updates do not survive a restart of their receiver.
         let late = replica_state == ReplicaState::Doubted && !leads;
         if late || !self.promise(state, node, term) || partial.is_some() {
@@ -91,7 +106,11 @@ impl World {
         if self.flaw != Flaw::DivergedKeysStay {
             keys |= state.changed(since, own);
         }
-        let source = if self.flaw == Flaw::EndsEarly { state.newest(term) } else { last };
+        let source = if self.flaw == Flaw::EndsEarly {
+            state.newest(term)
+        } else {
+            last
+        };
         let values = state.batch(source).values;
         let data = &mut state.replicas[node].data;
         (data.last, data.values) = (last, data.values.with(values, keys));
@@ -104,7 +123,8 @@ impl World {
     /// A follower acknowledges its last batch, and confirms that it still follows the leader.
     pub(super) fn acknowledge(&self, state: &mut State, leader: usize, node: usize) {
         let Replica { data, disk, .. } = state.replicas[node];
-        let stored = !self.waits_for_disk(state) || disk == data || self.flaw == Flaw::AcknowledgesUnsynced;
+        let stored =
+            !self.waits_for_disk(state) || disk == data || self.flaw == Flaw::AcknowledgesUnsynced;
         let (term, own) = (state.leaders[leader].term, state.replicas[leader].data.last);
         let is_whole = data.replica_state == ReplicaState::Whole && data.partial.is_none();
         if !is_whole || !stored || !self.promise(state, node, term) {
@@ -116,7 +136,11 @@ impl World {
         if state.batch(data.last).term == term || self.flaw == Flaw::NoFirstBatch {
             state.leaders[leader].acknowledged[node] = data.last;
         }
-        for waiting in state.waiting.iter_mut().filter(|waiting| usize::from(waiting.leader) == leader + 1) {
+        for waiting in state
+            .waiting
+            .iter_mut()
+            .filter(|waiting| usize::from(waiting.leader) == leader + 1)
+        {
             waiting.confirmed |= u8::from(waiting.reads) << node;
         }
     }
@@ -139,13 +163,29 @@ impl World {
         if let Some(since) = own.partial {
             let shared = state.common(since, last);
             let is_known = shared == since || self.flaw == Flaw::UncommittedPagesStay;
-            keys = keys & 2 | if is_known { state.changed(shared, last) } else { compared } & 1;
+            keys = keys & 2
+                | if is_known {
+                    state.changed(shared, last)
+                } else {
+                    compared
+                } & 1;
         }
-        let values = own.values.with(values, if is_last { keys } else { keys & 1 });
+        let values = own
+            .values
+            .with(values, if is_last { keys } else { keys & 1 });
         state.replicas[node].data = if is_last || self.flaw == Flaw::AdoptsPartOfACopy {
-            Data { last, values, replica_state: ReplicaState::Whole, partial: None }
+            Data {
+                last,
+                values,
+                replica_state: ReplicaState::Whole,
+                partial: None,
+            }
         } else {
-            Data { values, partial: Some(last), ..own }
+            Data {
+                values,
+                partial: Some(last),
+                ..own
+            }
         };
     }
 
@@ -153,7 +193,10 @@ impl World {
     pub(super) fn damage(&self, state: &mut State, node: usize) {
         state.damages += 1;
         let replica = &mut state.replicas[node];
-        let lost = Data { replica_state: ReplicaState::Incomplete, ..Data::default() };
+        let lost = Data {
+            replica_state: ReplicaState::Incomplete,
+            ..Data::default()
+        };
         let data = replica.data;
         (replica.data, replica.disk) = (lost, lost);
         match self.flaw {

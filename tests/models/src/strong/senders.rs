@@ -11,7 +11,11 @@ impl World {
         let term = state.replicas[node].promised;
         if term != 0 && state.leaders[node].term == 0 {
             state.history.begin(op);
-            state.sent[op] = Sent { sender: numbered_node(node), term, ..Sent::default() };
+            state.sent[op] = Sent {
+                sender: numbered_node(node),
+                term,
+                ..Sent::default()
+            };
         }
     }
 
@@ -37,26 +41,46 @@ impl World {
     /// The leader answers before the commit, if only the sender's copy is missing for that.
     pub(super) fn answer_early(&self, state: &mut State, op: usize) {
         let (sent, waiting) = (state.sent[op], state.waiting[op]);
-        let Some(node) = usize::from(waiting.leader).checked_sub(1).filter(|_| sent.is_executed) else {
+        let Some(node) = usize::from(waiting.leader)
+            .checked_sub(1)
+            .filter(|_| sent.is_executed)
+        else {
             return;
         };
         let leader = state.leaders[node];
-        let is_stored = leader.acknowledged[node] >= waiting.until || self.flaw == Flaw::AnswersEarlyUnsynced;
-        let has_holder = leader.awaits_holder && ![sent.sender, waiting.leader].contains(&state.lease.holder);
+        let is_stored =
+            leader.acknowledged[node] >= waiting.until || self.flaw == Flaw::AnswersEarlyUnsynced;
+        let has_holder =
+            leader.awaits_holder && ![sent.sender, waiting.leader].contains(&state.lease.holder);
         if is_stored
             && !waiting.reads
             && self.suffices(&leader, 1 << node | 1 << (sent.sender - 1))
             && (!has_holder || self.flaw == Flaw::AnswersEarlyDespiteLease)
         {
-            state.sent[op] = Sent { until: waiting.until, found: waiting.found, ..sent };
+            state.sent[op] = Sent {
+                until: waiting.until,
+                found: waiting.found,
+                ..sent
+            };
             state.waiting[op] = Waiting::default();
         }
     }
 
     /// The sender passes an early answer on, once it has stored the batch and still follows the same term.
     pub(super) fn pass_on(&self, state: &mut State, op: usize) {
-        let Sent { sender, term, until, found, .. } = state.sent[op];
-        let Replica { promised, data, disk, .. } = state.replicas[usize::from(sender) - 1];
+        let Sent {
+            sender,
+            term,
+            until,
+            found,
+            ..
+        } = state.sent[op];
+        let Replica {
+            promised,
+            data,
+            disk,
+            ..
+        } = state.replicas[usize::from(sender) - 1];
         let has_batch = state.position(data.last) >= (term, until)
             && data.replica_state == ReplicaState::Whole
             && data.partial.is_none()

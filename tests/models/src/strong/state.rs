@@ -169,7 +169,11 @@ pub(crate) struct State {
 
 /// The number of a batch within its term, from 1.
 pub(crate) fn number(batch: Batch) -> u8 {
-    if batch == 0 { 0 } else { (batch - 1) % LENGTH + 1 }
+    if batch == 0 {
+        0
+    } else {
+        (batch - 1) % LENGTH + 1
+    }
 }
 
 /// The batch of a term with this number.
@@ -204,13 +208,20 @@ impl State {
     /// The batches after `since` up to `last`, latest first.
     pub(crate) fn between(&self, since: Batch, last: Batch) -> impl Iterator<Item = Batch> + '_ {
         let next = |batch: &Batch| Some(self.batch(*batch).before);
-        std::iter::successors(Some(last), next).take_while(move |batch| *batch != since && *batch != 0)
+        std::iter::successors(Some(last), next)
+            .take_while(move |batch| *batch != since && *batch != 0)
     }
 
     /// The keys that these batches changed.
     pub(crate) fn changed(&self, since: Batch, last: Batch) -> u8 {
-        let change = |batch| self.batch(batch).values.changed(self.batch(self.batch(batch).before).values);
-        self.between(since, last).map(change).fold(0, |keys, more| keys | more)
+        let change = |batch| {
+            self.batch(batch)
+                .values
+                .changed(self.batch(self.batch(batch).before).values)
+        };
+        self.between(since, last)
+            .map(change)
+            .fold(0, |keys, more| keys | more)
     }
 
     /// The last batch of the leader of a term.
@@ -218,9 +229,13 @@ impl State {
         let mut all = (1..=LENGTH).rev().map(|number| numbered(term, number));
         let inherited = || {
             let mut leaders = (0..NODES).filter(|node| self.leaders[*node].elected);
-            leaders.find(|node| self.leaders[*node].term == term).map(|node| self.replicas[node].data.last)
+            leaders
+                .find(|node| self.leaders[*node].term == term)
+                .map(|node| self.replicas[node].data.last)
         };
-        all.find(|batch| self.batch(*batch).term == term).or_else(inherited).unwrap_or(0)
+        all.find(|batch| self.batch(*batch).term == term)
+            .or_else(inherited)
+            .unwrap_or(0)
     }
 
     /// The terms in which a leader was elected, so that its messages may exist.
@@ -228,14 +243,21 @@ impl State {
         (1..=TERMS).filter_map(|election| {
             let first = self.batch(numbered(election, 1)).term;
             let is_it = |leader: &&Leader| leader.elected && leader.term & 15 == election;
-            if first != 0 { Some(first) } else { self.leaders.iter().find(is_it).map(|leader| leader.term) }
+            if first != 0 {
+                Some(first)
+            } else {
+                self.leaders.iter().find(is_it).map(|leader| leader.term)
+            }
         })
     }
 
     /// A node stops leading. Its clients receive no answers.
     pub(crate) fn depose(&mut self, node: usize) {
         self.leaders[node] = Leader::default();
-        let of_it = self.waiting.iter_mut().filter(|waiting| usize::from(waiting.leader) == node + 1);
+        let of_it = self
+            .waiting
+            .iter_mut()
+            .filter(|waiting| usize::from(waiting.leader) == node + 1);
         of_it.for_each(|waiting| *waiting = Waiting::default());
     }
 }

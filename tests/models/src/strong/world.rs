@@ -34,28 +34,76 @@ impl Stage {
     /// batch. Removed owners may have held it as well.
     pub(crate) fn votes_needed(&self, flaw: Flaw) -> usize {
         let (all, rest) = (count(self.present), count(self.remaining()));
-        let complete = if flaw == Flaw::RestElects { 0 } else { all - majority(all) + 1 };
+        let complete = if flaw == Flaw::RestElects {
+            0
+        } else {
+            all - majority(all) + 1
+        };
         let votes = if rest == 2 { 1 } else { majority(rest) };
         votes.max(complete)
     }
 }
 
-pub(crate) const TWO: Stage = Stage { epoch: 0, present: 0b00011, ..THREE };
-pub(crate) const THREE: Stage = Stage { epoch: 0, present: 0b00111, next: 0, removed: 0, learning: false };
-pub(crate) const FIVE: Stage = Stage { epoch: 0, present: 0b11111, ..THREE };
+pub(crate) const TWO: Stage = Stage {
+    epoch: 0,
+    present: 0b00011,
+    ..THREE
+};
+pub(crate) const THREE: Stage = Stage {
+    epoch: 0,
+    present: 0b00111,
+    next: 0,
+    removed: 0,
+    learning: false,
+};
+pub(crate) const FIVE: Stage = Stage {
+    epoch: 0,
+    present: 0b11111,
+    ..THREE
+};
 /// Node 3 replaces node 2.
-const JOINT: Stage = Stage { epoch: 1, next: 0b01011, ..THREE };
-pub(crate) const MOVE: &[Stage] = &[THREE, JOINT, Stage { epoch: 2, present: 0b01011, ..THREE }];
+const JOINT: Stage = Stage {
+    epoch: 1,
+    next: 0b01011,
+    ..THREE
+};
+pub(crate) const MOVE: &[Stage] = &[
+    THREE,
+    JOINT,
+    Stage {
+        epoch: 2,
+        present: 0b01011,
+        ..THREE
+    },
+];
 /// The same, but node 3 begins as a learner.
 pub(crate) const LEARNER: &[Stage] = &[
     THREE,
-    Stage { learning: true, ..JOINT },
+    Stage {
+        learning: true,
+        ..JOINT
+    },
     Stage { epoch: 2, ..JOINT },
-    Stage { epoch: 3, present: 0b01011, ..THREE },
+    Stage {
+        epoch: 3,
+        present: 0b01011,
+        ..THREE
+    },
 ];
 /// Node 2 replaces node 1 of two.
-pub(crate) const MOVE_OF_TWO: &[Stage] =
-    &[TWO, Stage { epoch: 1, next: 0b00101, ..TWO }, Stage { epoch: 2, present: 0b00101, ..TWO }];
+pub(crate) const MOVE_OF_TWO: &[Stage] = &[
+    TWO,
+    Stage {
+        epoch: 1,
+        next: 0b00101,
+        ..TWO
+    },
+    Stage {
+        epoch: 2,
+        present: 0b00101,
+        ..TWO
+    },
+];
 /// The move of three is abandoned.
 pub(crate) const ABANDONED: &[Stage] = &[THREE, JOINT, Stage { epoch: 2, ..THREE }];
 
@@ -116,7 +164,9 @@ impl World {
         (0..self.ops.len()).any(|op| match state.history.0[op].progress {
             Progress::New => true,
             Progress::Pending => {
-                state.waiting[op].leader != 0 || state.sent[op].sender != 0 || state.repeats < self.repeats
+                state.waiting[op].leader != 0
+                    || state.sent[op].sender != 0
+                    || state.repeats < self.repeats
             }
             Progress::Returned => false,
         })
@@ -148,7 +198,11 @@ impl World {
     fn shortcuts(&self, state: &State, actions: &mut Vec<Action>) {
         let nodes = |set: Set| (0..NODES).filter(move |node| has(set, *node));
         if state.lease.holder != 0 {
-            actions.extend(nodes(!state.lease.grants).map(Action::Grant).chain([Action::Expire]));
+            actions.extend(
+                nodes(!state.lease.grants)
+                    .map(Action::Grant)
+                    .chain([Action::Expire]),
+            );
         } else if state.leases < self.leases {
             actions.extend(nodes(self.holders).map(Action::AskForLease));
         }
@@ -166,7 +220,8 @@ impl World {
         if state.elections < self.elections && has(self.candidates, node) {
             let stages = state.replicas[node].knows..=state.stage;
             let stages = stages.filter(|stage| has(self.stage(*stage).remaining(), node));
-            let has_committed_batch = state.common(state.replicas[node].data.last, state.committed) != 0;
+            let has_committed_batch =
+                state.common(state.replicas[node].data.last, state.committed) != 0;
             let may_learn = has_committed_batch || self.flaw == Flaw::LearnersOfUnusedShards;
             let stages = stages.filter(|stage| may_learn || !self.stage(*stage).learning);
             actions.extend(stages.map(|stage| Action::Campaign { node, stage }));
@@ -175,8 +230,13 @@ impl World {
         if leader.term != 0 && !leader.elected {
             let electors = self.stage(leader.stage).remaining() & !leader.votes;
             // A candidate votes for itself first. After that, its log cannot change any more.
-            let ready = |voter: &usize| has(electors, *voter) && (*voter == node || has(leader.votes, node));
-            actions.extend((0..NODES).filter(ready).map(|voter| Action::Vote { candidate: node, voter }));
+            let ready = |voter: &usize| {
+                has(electors, *voter) && (*voter == node || has(leader.votes, node))
+            };
+            actions.extend((0..NODES).filter(ready).map(|voter| Action::Vote {
+                candidate: node,
+                voter,
+            }));
         }
     }
 
@@ -186,24 +246,49 @@ impl World {
         for node in (0..NODES).filter(|node| *node != leader && has(owners, *node)) {
             actions.push(Action::Acknowledge { leader, node });
             if self.copies || state.replicas[node].data.replica_state == ReplicaState::Incomplete {
-                actions.extend([true, false].map(|is_last| Action::Page { leader, node, is_last }));
+                actions.extend([true, false].map(|is_last| Action::Page {
+                    leader,
+                    node,
+                    is_last,
+                }));
             }
         }
         for op in 0..self.ops.len() {
-            let attempts = [Attempt::First, Attempt::Again, Attempt::Late, Attempt::FromOwner].into_iter();
+            let attempts = [
+                Attempt::First,
+                Attempt::Again,
+                Attempt::Late,
+                Attempt::FromOwner,
+            ]
+            .into_iter();
             let possible = attempts.filter(|attempt| self.may_execute(state, op, *attempt));
-            actions.extend(possible.map(|attempt| Action::Execute { leader, op, attempt }));
+            actions.extend(possible.map(|attempt| Action::Execute {
+                leader,
+                op,
+                attempt,
+            }));
         }
     }
 
     /// Any update that a leader may have sent can still arrive. Its content follows from its last
     /// batch.
     fn following(&self, state: &State, node: usize, actions: &mut Vec<Action>) {
-        for term in state.begun().filter(|term| has(self.receivers(term >> 4), node)) {
+        for term in state
+            .begun()
+            .filter(|term| has(self.receivers(term >> 4), node))
+        {
             let newest = state.newest(term);
             let shared = state.common(state.replicas[node].data.last, newest);
-            actions.extend(state.between(shared, newest).map(|last| Action::Follow { node, term, last }));
-            actions.extend((shared == newest).then_some(Action::Follow { node, term, last: newest }));
+            actions.extend(state.between(shared, newest).map(|last| Action::Follow {
+                node,
+                term,
+                last,
+            }));
+            actions.extend((shared == newest).then_some(Action::Follow {
+                node,
+                term,
+                last: newest,
+            }));
         }
     }
 

@@ -44,7 +44,12 @@ async fn write(work: Arc<Work>, writer: u64) {
             return;
         }
         let key = format!("{writer}-{number}");
-        match work.bucket.put(key.clone(), value_of(&key)).timeout(TIMEOUT).await {
+        match work
+            .bucket
+            .put(key.clone(), value_of(&key))
+            .timeout(TIMEOUT)
+            .await
+        {
             Ok(_) => work.acked.lock().push(key),
             Err(error) => *work.failed.lock() = error.to_string(),
         }
@@ -60,7 +65,9 @@ impl Work {
     fn some(&self, count: u64) -> Vec<String> {
         let acked = self.acked.lock();
         let pick = |_| {
-            let at = self.env.random_below(u64::try_from(acked.len()).unwrap_or(0));
+            let at = self
+                .env
+                .random_below(u64::try_from(acked.len()).unwrap_or(0));
             acked.get(usize::try_from(at).unwrap_or(0)).cloned()
         };
         (0..count).filter_map(pick).collect()
@@ -99,10 +106,14 @@ impl Work {
         self.stop.store(true, Ordering::Relaxed);
         let keys = self.acked.lock().clone();
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
-        for part in keys.chunks(keys.len() / READERS + 1).map(<[String]>::to_vec) {
+        for part in keys
+            .chunks(keys.len() / READERS + 1)
+            .map(<[String]>::to_vec)
+        {
             let (work, sender) = (Arc::clone(self), sender.clone());
             // Sending fails only if another part has failed, which ends `verify`.
-            self.env.spawn(async move { drop(sender.send(work.read(part).await)) });
+            self.env
+                .spawn(async move { drop(sender.send(work.read(part).await)) });
         }
         drop(sender);
         while let Some(result) = receiver.recv().await {
@@ -113,11 +124,15 @@ impl Work {
 }
 
 async fn answer(work: &Arc<Work>, line: &str) -> Result<String, Failure> {
-    let outcome = |result: Result<(), String>, well: &str| result.err().unwrap_or_else(|| well.to_owned());
+    let outcome =
+        |result: Result<(), String>, well: &str| result.err().unwrap_or_else(|| well.to_owned());
     let (request, rest) = line.split_once(' ').unwrap_or((line, "0"));
     if request == "remove" {
         let removed = work.client.remove(rest, true).await;
-        return Ok(outcome(removed.map(drop).map_err(|error| error.to_string()), "removed"));
+        return Ok(outcome(
+            removed.map(drop).map_err(|error| error.to_string()),
+            "removed",
+        ));
     }
     let count: u64 = rest.parse()?;
     Ok(match request {
@@ -130,13 +145,20 @@ async fn answer(work: &Arc<Work>, line: &str) -> Result<String, Failure> {
     })
 }
 
-#[expect(clippy::print_stdout, reason = "a program that is spoken with by lines")]
+#[expect(
+    clippy::print_stdout,
+    reason = "a program that is spoken with by lines"
+)]
 fn main() -> Result<(), Failure> {
     let uri = std::env::args().nth(1).ok_or("usage: client URI")?;
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     let env = Env::system(runtime.handle().clone())?;
     let client = runtime.block_on(Client::connect(&uri, env.clone()))?;
-    runtime.block_on(client.create_bucket(BucketSettings::eventual(EVENTUAL, Replicas::Count(3))))?;
+    runtime
+        .block_on(client.create_bucket(BucketSettings::eventual(EVENTUAL, Replicas::Count(3))))?;
     let work = Arc::new(Work {
         env: env.clone(),
         bucket: client.bucket(EVENTUAL),

@@ -21,10 +21,19 @@ async fn get(node: &Node, key: &str) -> String {
 }
 
 async fn status(node: &Node) -> Result<String, Failure> {
-    let metrics: serde_json::Map<_, _> =
-        node.metrics().into_iter().map(|(name, value)| (name, json!(value))).collect();
+    let metrics: serde_json::Map<_, _> = node
+        .metrics()
+        .into_iter()
+        .map(|(name, value)| (name, json!(value)))
+        .collect();
     let member = |member: ringkeep_store::MemberInfo| json!({ "id": member.id, "state": member.state, "hints_pending": member.hints_pending });
-    let members: Vec<_> = node.status().await?.members.into_iter().map(member).collect();
+    let members: Vec<_> = node
+        .status()
+        .await?
+        .members
+        .into_iter()
+        .map(member)
+        .collect();
     Ok(json!({ "status": { "members": members }, "metrics": metrics }).to_string())
 }
 
@@ -32,15 +41,33 @@ async fn status(node: &Node) -> Result<String, Failure> {
 /// that this member holds.
 async fn act(node: &Node, held: &mut Option<Lock>, request: &[&str]) -> Result<String, Error> {
     let bucket = node.default_bucket();
-    let number = |text: &str| text.parse::<u64>().map_err(|error| Error::invalid(error.to_string()));
-    let version = |receipt: Receipt| receipt.version().map(|version| version.to_string()).unwrap_or_default();
+    let number = |text: &str| {
+        text.parse::<u64>()
+            .map_err(|error| Error::invalid(error.to_string()))
+    };
+    let version = |receipt: Receipt| {
+        receipt
+            .version()
+            .map(|version| version.to_string())
+            .unwrap_or_default()
+    };
     let none = || Error::invalid("this member holds no lock");
     Ok(match *request {
         ["incr", key] => bucket.incr(key.to_owned(), 1).await?.to_string(),
-        ["claim", key, value] => version(bucket.put(key.to_owned(), value.to_owned()).if_absent().await?),
+        ["claim", key, value] => version(
+            bucket
+                .put(key.to_owned(), value.to_owned())
+                .if_absent()
+                .await?,
+        ),
         ["replace", key, seen, value] => {
             let seen = Version::from_number(number(seen)?);
-            version(bucket.put(key.to_owned(), value.to_owned()).if_match(seen).await?)
+            version(
+                bucket
+                    .put(key.to_owned(), value.to_owned())
+                    .if_match(seen)
+                    .await?,
+            )
         }
         ["read", key] => {
             let entry = bucket.read(key.to_owned()).await?;
@@ -53,16 +80,39 @@ async fn act(node: &Node, held: &mut Option<Lock>, request: &[&str]) -> Result<S
         }
         ["lock", key, ttl_ms] => {
             let ttl = Duration::from_millis(number(ttl_ms)?);
-            let lock = bucket.lock(key.to_owned()).ttl(ttl).wait(Duration::ZERO).await?;
+            let lock = bucket
+                .lock(key.to_owned())
+                .ttl(ttl)
+                .wait(Duration::ZERO)
+                .await?;
             held.insert(lock).fence().to_string()
         }
         ["allow_local_reads"] => {
-            let changes = BucketChanges { local_reads: Some(true), ..BucketChanges::default() };
-            node.alter_bucket(bucket.name(), changes).await.map(|_| String::new())?
+            let changes = BucketChanges {
+                local_reads: Some(true),
+                ..BucketChanges::default()
+            };
+            node.alter_bucket(bucket.name(), changes)
+                .await
+                .map(|_| String::new())?
         }
-        ["local_reads"] => node.metrics().get("local_reads").copied().unwrap_or_default().to_string(),
-        ["check"] => held.as_ref().ok_or_else(none)?.check().map(|()| String::new())?,
-        ["release"] => held.take().ok_or_else(none)?.release().await.map(|()| String::new())?,
+        ["local_reads"] => node
+            .metrics()
+            .get("local_reads")
+            .copied()
+            .unwrap_or_default()
+            .to_string(),
+        ["check"] => held
+            .as_ref()
+            .ok_or_else(none)?
+            .check()
+            .map(|()| String::new())?,
+        ["release"] => held
+            .take()
+            .ok_or_else(none)?
+            .release()
+            .await
+            .map(|()| String::new())?,
         _ => return Err(Error::invalid(format!("unknown request {request:?}"))),
     })
 }
@@ -82,12 +132,19 @@ async fn answer(node: &Node, held: &mut Option<Lock>, line: &str) -> Result<Stri
     })
 }
 
-#[expect(clippy::print_stdout, reason = "a program that is spoken with by lines")]
+#[expect(
+    clippy::print_stdout,
+    reason = "a program that is spoken with by lines"
+)]
 fn main() -> Result<(), Failure> {
     let mut arguments = std::env::args().skip(1);
     let mut next = || arguments.next().ok_or("usage: node DIRECTORY LISTEN SEEDS");
     let (path, listen, seeds) = (next()?, next()?, next()?);
-    let seeds: Vec<String> = seeds.split(',').filter(|seed| *seed != "-").map(str::to_owned).collect();
+    let seeds: Vec<String> = seeds
+        .split(',')
+        .filter(|seed| *seed != "-")
+        .map(str::to_owned)
+        .collect();
     let settings = Settings {
         path: Some(path.into()),
         listen: Some(listen),
@@ -96,7 +153,10 @@ fn main() -> Result<(), Failure> {
         insecure: true,
         ..Settings::default()
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()?;
     let node = runtime.block_on(async {
         let node = Node::open(settings, Env::system(runtime.handle().clone())?).await?;
         node.ready(Some(Duration::from_secs(60))).await?;

@@ -66,7 +66,9 @@ impl History {
                 let sum = sum.parse()?;
                 counter.acknowledged += 1;
                 if sum == counter.last || !counter.allows(sum) {
-                    return Err(format!("an increment of {key} returned {sum} after {counter:?}").into());
+                    return Err(
+                        format!("an increment of {key} returned {sum} after {counter:?}").into(),
+                    );
                 }
                 counter.last = sum;
             }
@@ -78,7 +80,10 @@ impl History {
 
     /// Compares the history with all keys and values of the cluster.
     fn verify(&self, scan: &str) -> Result<(), Failure> {
-        let mut stored: BTreeMap<_, _> = scan.lines().filter_map(|line| line.split_once(' ')).collect();
+        let mut stored: BTreeMap<_, _> = scan
+            .lines()
+            .filter_map(|line| line.split_once(' '))
+            .collect();
         for (key, counter) in &self.counters {
             let value = stored.remove(key.as_str()).unwrap_or("0").parse()?;
             if !counter.allows(value) {
@@ -91,7 +96,9 @@ impl History {
                 return Err(format!("{key} was written, but is {value:?}").into());
             }
         }
-        stored.keys().next().map_or(Ok(()), |key| Err(format!("{key} was refused, but is stored").into()))
+        stored.keys().next().map_or(Ok(()), |key| {
+            Err(format!("{key} was refused, but is stored").into())
+        })
     }
 }
 
@@ -115,9 +122,10 @@ impl Writers {
         for writer in 0..WRITERS {
             let (service, count) = (Arc::clone(service), Arc::clone(&writers.acknowledged));
             let stop = Arc::clone(&writers.stop);
-            writers
-                .threads
-                .push(std::thread::Builder::new().spawn(move || write(writer, &service, &count, &stop))?);
+            writers.threads.push(
+                std::thread::Builder::new()
+                    .spawn(move || write(writer, &service, &count, &stop))?,
+            );
         }
         Ok(writers)
     }
@@ -136,8 +144,11 @@ impl Writers {
         self.stop.store(true, Ordering::Relaxed);
         let mut all = History::default();
         for thread in std::mem::take(&mut self.threads) {
-            let History { keys, counters, errors } =
-                thread.join().map_err(|_panic| "a writer panicked")??;
+            let History {
+                keys,
+                counters,
+                errors,
+            } = thread.join().map_err(|_panic| "a writer panicked")??;
             all.keys.extend(keys);
             all.counters.extend(counters);
             all.errors.extend(errors);
@@ -156,11 +167,25 @@ fn write(
     for turn in (0..).take_while(|_| !stop.load(Ordering::Relaxed)) {
         // Leaves the processors to the replicas.
         std::thread::sleep(Duration::from_millis(20));
-        let Some(socket) = service.lock().values().cycle().nth((turn + writer) % 60).cloned() else {
+        let Some(socket) = service
+            .lock()
+            .values()
+            .cycle()
+            .nth((turn + writer) % 60)
+            .cloned()
+        else {
             continue;
         };
-        let (key, counter) = (format!("key-{writer}-{turn}"), format!("count-{writer}-{}", turn % COUNTERS));
-        let put = request(&socket, &format!("/put/{key}"), &value_of(&key), REQUEST_TIMEOUT);
+        let (key, counter) = (
+            format!("key-{writer}-{turn}"),
+            format!("count-{writer}-{}", turn % COUNTERS),
+        );
+        let put = request(
+            &socket,
+            &format!("/put/{key}"),
+            &value_of(&key),
+            REQUEST_TIMEOUT,
+        );
         history.note_put(key, &put);
         let incr = request(&socket, &format!("/incr/{counter}"), "", REQUEST_TIMEOUT);
         history.note_incr(&counter, &incr)?;
@@ -182,14 +207,23 @@ fn run_steps(deployment: &mut Deployment, steps: &[Step]) -> Result<(), Failure>
     let writers = Writers::start(&deployment.service)?;
     for (name, step) in steps {
         let began = now();
-        let done = step(deployment).and_then(|()| writers.progress()).and_then(|()| deployment.settle());
+        let done = step(deployment)
+            .and_then(|()| writers.progress())
+            .and_then(|()| deployment.settle());
         done.map_err(|error| format!("{name}: {error}"))?;
         println!("{name}: {:.1?}", began.elapsed());
     }
     let history = writers.end()?;
     let errors = &history.errors;
-    println!("{} keys; {} requests failed", history.keys.len(), errors.len());
-    errors.iter().take(20).for_each(|error| println!("  {error}"));
+    println!(
+        "{} keys; {} requests failed",
+        history.keys.len(),
+        errors.len()
+    );
+    errors
+        .iter()
+        .take(20)
+        .for_each(|error| println!("  {error}"));
     deployment
         .replicas()
         .into_iter()
@@ -197,8 +231,15 @@ fn run_steps(deployment: &mut Deployment, steps: &[Step]) -> Result<(), Failure>
 }
 
 fn run(settings: &[(&'static str, &'static str)], steps: &[Step]) -> Result<(), Failure> {
-    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
-    let apps = [&[App::Gunicorn, App::Node][..], &[App::Gunicorn], &[App::Node]];
+    let rounds = std::env::var("RINGKEEP_ROUNDS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(1);
+    let apps = [
+        &[App::Gunicorn, App::Node][..],
+        &[App::Gunicorn],
+        &[App::Node],
+    ];
     for apps in apps.into_iter().cycle().take(rounds) {
         println!("{apps:?}");
         let folder = tempfile::tempdir()?;
@@ -234,9 +275,13 @@ fn scaling_and_graceful_deployments_lose_no_write() -> Result<(), Failure> {
     let steps: [Step; 7] = [
         ("1 replica", |deployment| deployment.start(1)),
         ("3 replicas", |deployment| deployment.start(2)),
-        ("a rolling deployment", |deployment| roll(deployment, |deployment, old| deployment.stop(&[old]))),
+        ("a rolling deployment", |deployment| {
+            roll(deployment, |deployment, old| deployment.stop(&[old]))
+        }),
         ("6 replicas", |deployment| deployment.start(3)),
-        ("2 replicas", |deployment| deployment.stop(deployment.replicas().split_at(4).0)),
+        ("2 replicas", |deployment| {
+            deployment.stop(deployment.replicas().split_at(4).0)
+        }),
         ("3 replicas again", |deployment| deployment.start(1)),
         ("a replacement with a preStop hook", |deployment| {
             let old = oldest(deployment)?;
@@ -253,8 +298,12 @@ fn scaling_and_graceful_deployments_lose_no_write() -> Result<(), Failure> {
 fn killed_and_paused_replicas_lose_no_write() -> Result<(), Failure> {
     let steps: [Step; 5] = [
         ("3 replicas at once", |deployment| deployment.start(3)),
-        ("a rolling deployment that kills", |deployment| roll(deployment, Deployment::kill)),
-        ("a replica dies for good", |deployment| deployment.kill(oldest(deployment)?)),
+        ("a rolling deployment that kills", |deployment| {
+            roll(deployment, Deployment::kill)
+        }),
+        ("a replica dies for good", |deployment| {
+            deployment.kill(oldest(deployment)?)
+        }),
         ("3 replicas again", |deployment| deployment.start(1)),
         ("a replica is paused until it was removed", |deployment| {
             let paused = oldest(deployment)?;
@@ -266,7 +315,11 @@ fn killed_and_paused_replicas_lose_no_write() -> Result<(), Failure> {
     ];
     // With the default of `expect`, no member of three would be removed.
     run(
-        &[("RINGKEEP_REMOVE_AFTER_MS", "3000"), ("RINGKEEP_PROBATION_MS", "3000"), ("RINGKEEP_EXPECT", "2")],
+        &[
+            ("RINGKEEP_REMOVE_AFTER_MS", "3000"),
+            ("RINGKEEP_PROBATION_MS", "3000"),
+            ("RINGKEEP_EXPECT", "2"),
+        ],
         &steps,
     )
 }
@@ -282,18 +335,33 @@ fn a_graceful_replacement_with_150_mb_takes_under_10_seconds() -> Result<(), Fai
     let mut deployment = Deployment::new(folder.path(), &[App::Gunicorn, App::Node], &GRACEFUL)?;
     deployment.start(1)?;
     deployment.start(2)?;
-    let socket = deployment.service.lock().values().nth(1).cloned().ok_or("no replica")?;
+    let socket = deployment
+        .service
+        .lock()
+        .values()
+        .nth(1)
+        .cloned()
+        .ok_or("no replica")?;
     let mut state = 1_u64;
     // Random letters, which the engine cannot compress.
     let mut letter = || {
-        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        state = state
+            .wrapping_mul(6_364_136_223_846_793_005)
+            .wrapping_add(1);
         char::from(b'0' + (state >> 58) as u8)
     };
     for number in 0..30_000 {
         let value: String = (0..5_000).map(|_| letter()).collect();
-        until("a put", || match request(&socket, &format!("/put/data-{number}"), &value, REQUEST_TIMEOUT) {
-            Answer::Done(_) => Ok(()),
-            other => Err(format!("{other:?}")),
+        until("a put", || {
+            match request(
+                &socket,
+                &format!("/put/data-{number}"),
+                &value,
+                REQUEST_TIMEOUT,
+            ) {
+                Answer::Done(_) => Ok(()),
+                other => Err(format!("{other:?}")),
+            }
         })?;
     }
     let (writers, mut longest) = (Writers::start(&deployment.service)?, Duration::ZERO);
@@ -317,7 +385,10 @@ fn a_graceful_replacement_with_150_mb_takes_under_10_seconds() -> Result<(), Fai
 
 #[test]
 fn the_history_rejects_lost_and_repeated_writes() -> Result<(), Failure> {
-    let (done, unknown) = (|sum: &str| Answer::Done(sum.to_owned()), Answer::Unknown(String::new()));
+    let (done, unknown) = (
+        |sum: &str| Answer::Done(sum.to_owned()),
+        Answer::Unknown(String::new()),
+    );
     let mut history = History::default();
     history.note_put("a".to_owned(), &done(""));
     history.note_put("b".to_owned(), &unknown);
@@ -327,10 +398,19 @@ fn the_history_rejects_lost_and_repeated_writes() -> Result<(), Failure> {
     let [a, b, c] = ["a", "b", "c"].map(|key| format!("{key} {}\n", value_of(key)));
     history.verify(&format!("{a}n 1"))?;
     history.verify(&format!("{a}{b}n 2"))?;
-    for wrong in [format!("{b}n 1"), format!("{a}{c}n 1"), format!("{a}n 3"), a, "a other\nn 1".to_owned()] {
+    for wrong in [
+        format!("{b}n 1"),
+        format!("{a}{c}n 1"),
+        format!("{a}n 3"),
+        a,
+        "a other\nn 1".to_owned(),
+    ] {
         assert!(history.verify(&wrong).is_err(), "{wrong}");
     }
     history.note_incr("n", &done("3"))?;
-    assert!(history.note_incr("n", &done("3")).is_err(), "an increment was lost");
+    assert!(
+        history.note_incr("n", &done("3")).is_err(),
+        "an increment was lost"
+    );
     Ok(())
 }

@@ -31,7 +31,10 @@ struct Ring {
     stops: Vec<f64>,
 }
 
-#[expect(clippy::disallowed_methods, reason = "real processes live in real time")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "real processes live in real time"
+)]
 fn now() -> std::time::Instant {
     std::time::Instant::now()
 }
@@ -42,18 +45,31 @@ impl Ring {
         let members = start_ring(&network, &programs, folder, MEMBERS)?;
         println!("a ring of {}", languages(&members));
         let all: Vec<usize> = (0..MEMBERS).collect();
-        let client = [env!("CARGO_BIN_EXE_ringkeep-process-client").to_owned(), Member::uri(&network, &all)];
+        let client = [
+            env!("CARGO_BIN_EXE_ringkeep-process-client").to_owned(),
+            Member::uri(&network, &all),
+        ];
         let mut load = Load::start(network.on_hub(&client))?;
         load.progress(WRITES)?;
         let measure = std::env::var_os("RINGKEEP_MEASURE").is_some();
         let (kills, stops) = (Vec::new(), Vec::new());
-        let mut ring = Self { members, load, network, gone: None, measure, kills, stops };
+        let mut ring = Self {
+            members,
+            load,
+            network,
+            gone: None,
+            measure,
+            kills,
+            stops,
+        };
         ring.settle()?;
         Ok(ring)
     }
 
     fn member(&mut self, host: usize) -> Result<&mut Member, Failure> {
-        self.members.get_mut(host % MEMBERS).ok_or_else(|| "no such member".into())
+        self.members
+            .get_mut(host % MEMBERS)
+            .ok_or_else(|| "no such member".into())
     }
 
     /// Checks that writes and reads succeed.
@@ -67,14 +83,25 @@ impl Ring {
     fn goes_on_with_all(&mut self, but: Option<usize>) -> Result<(), Failure> {
         self.goes_on()?;
         let (began, but) = (now(), but.map(|host| host % MEMBERS));
-        let away = but.and_then(|host| self.members.get(host)).map(|member| member.id.clone());
+        let away = but
+            .and_then(|host| self.members.get(host))
+            .map(|member| member.id.clone());
         while began.elapsed() < WATCH {
-            for member in self.members.iter_mut().filter(|member| Some(member.host) != but) {
+            for member in self
+                .members
+                .iter_mut()
+                .filter(|member| Some(member.host) != but)
+            {
                 let states = member.status()?.states.into_iter();
-                let down =
-                    states.filter(|(id, _)| Some(id) != away.as_ref()).find(|(_, state)| state == "down");
+                let down = states
+                    .filter(|(id, _)| Some(id) != away.as_ref())
+                    .find(|(_, state)| state == "down");
                 if let Some((id, _)) = down {
-                    return Err(format!("machine {} takes the live member {id} for down", member.host).into());
+                    return Err(format!(
+                        "machine {} takes the live member {id} for down",
+                        member.host
+                    )
+                    .into());
                 }
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -85,8 +112,14 @@ impl Ring {
     fn settle(&mut self) -> Result<(), Failure> {
         let gone = self.gone.as_deref();
         // The replacement member has to copy everything first.
-        let copies = if gone.is_some() { self.load.acked()? } else { 0 };
-        wait(&mut self.members, "settle", copies, |status| status.settled(gone))
+        let copies = if gone.is_some() {
+            self.load.acked()?
+        } else {
+            0
+        };
+        wait(&mut self.members, "settle", copies, |status| {
+            status.settled(gone)
+        })
     }
 
     /// Returns the seconds until all other members consider this one down.
@@ -95,7 +128,11 @@ impl Ring {
         let id = self.member(host)?.id.clone();
         for _ in 0..LOOKS_MAX {
             let mut known = true;
-            for member in self.members.iter_mut().filter(|member| member.host != host % MEMBERS) {
+            for member in self
+                .members
+                .iter_mut()
+                .filter(|member| member.host != host % MEMBERS)
+            {
                 let state = member.status()?.states.remove(&id);
                 known &= state.is_some_and(|state| state == "down");
             }
@@ -114,9 +151,16 @@ impl Ring {
             self.kills.push(seconds);
         }
         self.goes_on()?;
-        let seeds: Vec<usize> = (0..MEMBERS).filter(|other| *other != host % MEMBERS).collect();
-        let Self { members, network, .. } = self;
-        members.get_mut(host % MEMBERS).ok_or("no such member")?.start(network, &seeds)?;
+        let seeds: Vec<usize> = (0..MEMBERS)
+            .filter(|other| *other != host % MEMBERS)
+            .collect();
+        let Self {
+            members, network, ..
+        } = self;
+        members
+            .get_mut(host % MEMBERS)
+            .ok_or("no such member")?
+            .start(network, &seeds)?;
         self.settle()
     }
 
@@ -163,9 +207,16 @@ impl Ring {
         member.wipe()?;
         let gone = member.id.clone();
         self.goes_on()?;
-        let seeds: Vec<usize> = (0..MEMBERS).filter(|other| *other != host % MEMBERS).collect();
-        let Self { members, network, .. } = self;
-        members.get_mut(host % MEMBERS).ok_or("no such member")?.start(network, &seeds)?;
+        let seeds: Vec<usize> = (0..MEMBERS)
+            .filter(|other| *other != host % MEMBERS)
+            .collect();
+        let Self {
+            members, network, ..
+        } = self;
+        members
+            .get_mut(host % MEMBERS)
+            .ok_or("no such member")?
+            .start(network, &seeds)?;
         self.goes_on()?;
         self.load.remove(&gone)?;
         self.gone = Some(gone);
@@ -219,14 +270,20 @@ fn run(network: Network, rounds: usize) -> Result<(), Failure> {
     done("a lost disk");
     let acked = ring.verify()?;
     done(&format!("{acked} acknowledged writes, none lost"));
-    for (what, times, target) in [("kill -9", &mut ring.kills, 1.5), ("SIGSTOP", &mut ring.stops, 5.0)] {
+    for (what, times, target) in [
+        ("kill -9", &mut ring.kills, 1.5),
+        ("SIGSTOP", &mut ring.stops, 5.0),
+    ] {
         if let Some(median) = median(times) {
             println!(
                 "{what} known to all after {median:.1} s (median of {}; target {target} s)",
                 times.len()
             );
             if median > target {
-                return Err(format!("{what} was known after {median:.1} s, {target} s are allowed").into());
+                return Err(format!(
+                    "{what} was known after {median:.1} s, {target} s are allowed"
+                )
+                .into());
             }
         }
     }
@@ -239,7 +296,14 @@ fn run(network: Network, rounds: usize) -> Result<(), Failure> {
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn no_acknowledged_write_is_lost_while_members_and_links_fail() -> Result<(), Failure> {
-    let usual = if std::env::var_os("TEST_ALL").is_some() { 2 } else { 1 };
-    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(usual);
+    let usual = if std::env::var_os("TEST_ALL").is_some() {
+        2
+    } else {
+        1
+    };
+    let rounds = std::env::var("RINGKEEP_ROUNDS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(usual);
     run(Network::new(MEMBERS)?, rounds)
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use ringkeep_process::Failure;
-use ringkeep_process::member::{Answer, LOOKS_MAX, Member, POLL_INTERVAL, languages, start_ring, wait};
+use ringkeep_process::member::{
+    Answer, LOOKS_MAX, Member, POLL_INTERVAL, languages, start_ring, wait,
+};
 use ringkeep_process::network::Network;
 use ringkeep_process::program::{Program, programs};
 use rustix::process::{Pid, Signal, kill_process};
@@ -31,7 +33,12 @@ impl Worker {
             let _ended = work.run(&mut member);
             member
         };
-        Ok(Self { pid, thread: std::thread::Builder::new().name("work".to_owned()).spawn(run)? })
+        Ok(Self {
+            pid,
+            thread: std::thread::Builder::new()
+                .name("work".to_owned())
+                .spawn(run)?,
+        })
     }
 
     fn signal(&self, signal: Signal) -> Result<(), Failure> {
@@ -40,7 +47,9 @@ impl Worker {
 
     /// Waits until the member's work has ended.
     fn join(self) -> Result<Member, Failure> {
-        self.thread.join().map_err(|_panic| "the thread of a member panicked".into())
+        self.thread
+            .join()
+            .map_err(|_panic| "the thread of a member panicked".into())
     }
 }
 
@@ -66,19 +75,29 @@ impl Ring {
     fn start(network: Network, mut members: Vec<Member>) -> Result<Self, Failure> {
         println!("a ring of {}", languages(&members));
         wait(&mut members, "settle", 0, |status| status.settled(None))?;
-        let mut ring = Self { workers: BTreeMap::new(), work: Arc::new(Work::new(MEMBERS)), network };
-        members.into_iter().try_for_each(|member| ring.give_work(member))?;
+        let mut ring = Self {
+            workers: BTreeMap::new(),
+            work: Arc::new(Work::new(MEMBERS)),
+            network,
+        };
+        members
+            .into_iter()
+            .try_for_each(|member| ring.give_work(member))?;
         ring.work.progress(&[])?;
         Ok(ring)
     }
 
     fn give_work(&mut self, member: Member) -> Result<(), Failure> {
-        self.workers.insert(member.host, Worker::start(member, &self.work)?);
+        self.workers
+            .insert(member.host, Worker::start(member, &self.work)?);
         Ok(())
     }
 
     fn signal(&self, host: usize, signal: Signal) -> Result<(), Failure> {
-        self.workers.get(&host).ok_or("no such member")?.signal(signal)
+        self.workers
+            .get(&host)
+            .ok_or("no such member")?
+            .signal(signal)
     }
 
     fn kill(&mut self, host: usize) -> Result<Member, Failure> {
@@ -102,7 +121,9 @@ impl Ring {
     /// Some keys lose two of their three owners. Requests for them fail until one is back.
     fn kill_two(&mut self, host: usize) -> Result<(), Failure> {
         let killed = [self.kill(host)?, self.kill((host + 1) % MEMBERS)?];
-        killed.into_iter().try_for_each(|member| self.restart(member))?;
+        killed
+            .into_iter()
+            .try_for_each(|member| self.restart(member))?;
         self.work.progress(&[])
     }
 
@@ -125,7 +146,10 @@ impl Ring {
     /// Ends the work and returns the members.
     fn end_work(&mut self) -> Result<Vec<Member>, Failure> {
         self.work.end();
-        std::mem::take(&mut self.workers).into_values().map(Worker::join).collect()
+        std::mem::take(&mut self.workers)
+            .into_values()
+            .map(Worker::join)
+            .collect()
     }
 }
 
@@ -140,7 +164,10 @@ const FAULTS: [(&str, Fault); 4] = [
 
 /// Lets the members work during all faults, and checks their answers. Returns the members.
 fn survive_faults(ring: &mut Ring) -> Result<Vec<Member>, Failure> {
-    let rounds = std::env::var("RINGKEEP_ROUNDS").ok().and_then(|text| text.parse().ok()).unwrap_or(1);
+    let rounds = std::env::var("RINGKEEP_ROUNDS")
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .unwrap_or(1);
     for round in 0..rounds {
         for (turn, (what, fault)) in FAULTS.iter().enumerate() {
             let host = (round + turn) % MEMBERS;
@@ -158,17 +185,30 @@ fn survive_faults(ring: &mut Ring) -> Result<Vec<Member>, Failure> {
 #[ignore = "needs root, ip and nft"]
 fn counters_jobs_and_locks_stay_exact_while_members_fail() -> Result<(), Failure> {
     let (network, folder) = (Network::new(MEMBERS)?, tempfile::tempdir()?);
-    let members = start_ring(&network, &programs(NODE, folder.path())?, folder.path(), MEMBERS)?;
-    survive_faults(&mut Ring::start(network, members)?)?.iter_mut().try_for_each(Member::end)
+    let members = start_ring(
+        &network,
+        &programs(NODE, folder.path())?,
+        folder.path(),
+        MEMBERS,
+    )?;
+    survive_faults(&mut Ring::start(network, members)?)?
+        .iter_mut()
+        .try_for_each(Member::end)
 }
 
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn local_reads_stay_linearizable_while_members_fail() -> Result<(), Failure> {
     let (network, folder) = (Network::new(MEMBERS)?, tempfile::tempdir()?);
-    let rust = Program { language: "Rust", command: vec![NODE.to_owned()] };
+    let rust = Program {
+        language: "Rust",
+        command: vec![NODE.to_owned()],
+    };
     let mut members = start_ring(&network, &[rust], folder.path(), MEMBERS)?;
-    number(members.first_mut().ok_or("no members")?, "allow_local_reads")?;
+    number(
+        members.first_mut().ok_or("no members")?,
+        "allow_local_reads",
+    )?;
     let mut ring = Ring::start(network, members)?;
     let mut members = survive_faults(&mut ring)?;
     for member in &mut members {
@@ -176,7 +216,9 @@ fn local_reads_stay_linearizable_while_members_fail() -> Result<(), Failure> {
         println!("machine {}: {count} local reads", member.host);
     }
     for _ in 0..MEMBERS {
-        let [holder, writer, ..] = &mut *members else { return Err("too few members".into()) };
+        let [holder, writer, ..] = &mut *members else {
+            return Err("too few members".into());
+        };
         holder_reads_nothing_old(&ring.network, holder, writer)?;
         members.rotate_left(1);
     }
@@ -206,7 +248,11 @@ fn holder_reads_nothing_old(
     let sum = number(writer, &format!("incr {key}"))?;
     holder.signal(Signal::CONT)?;
     if let Answer::Done(found) = holder.act(&format!("read {key}"))? {
-        return Err(format!("machine {} reads {found:?} after the sum {sum}", holder.host).into());
+        return Err(format!(
+            "machine {} reads {found:?} after the sum {sum}",
+            holder.host
+        )
+        .into());
     }
     network.heal_all()
 }

@@ -63,14 +63,19 @@ struct Book {
 
 impl Book {
     fn newest(&self, key: &str) -> u64 {
-        self.fences.get(key).and_then(BTreeSet::last).copied().unwrap_or(0)
+        self.fences
+            .get(key)
+            .and_then(BTreeSet::last)
+            .copied()
+            .unwrap_or(0)
     }
 
     /// Notes the fence of a new holder. `before` is the newest fence that was known when the holder asked.
     fn grant(&mut self, key: &str, before: u64, fence: u64) {
         let new = self.fences.entry(key.to_owned()).or_default().insert(fence);
         if !new || fence <= before {
-            let text = format!("{key}: a holder got fence {fence} after another one had got {before}");
+            let text =
+                format!("{key}: a holder got fence {fence} after another one had got {before}");
             self.broken.push(text);
         }
     }
@@ -85,7 +90,9 @@ impl Book {
     }
 
     fn check_promises(&self) -> Result<(), Failure> {
-        self.broken.first().map_or(Ok(()), |broken| Err(broken.clone().into()))
+        self.broken
+            .first()
+            .map_or(Ok(()), |broken| Err(broken.clone().into()))
     }
 }
 
@@ -97,7 +104,10 @@ impl Work {
             clock: AtomicU64::new(0),
             turns: AtomicU64::new(0),
             ended: AtomicBool::new(false),
-            book: Mutex::new(Book { counted, ..Book::default() }),
+            book: Mutex::new(Book {
+                counted,
+                ..Book::default()
+            }),
         }
     }
 
@@ -123,7 +133,12 @@ impl Work {
                 // Other members still write to the first counter, and have just left the second.
                 for turn in [turn, turn.saturating_sub(COUNTER_TURNS / 2)] {
                     let counter = key("count", turn, COUNTER_TURNS);
-                    self.act(member, &counter, &format!("read {counter}"), vec![Step::Get(0)])?;
+                    self.act(
+                        member,
+                        &counter,
+                        &format!("read {counter}"),
+                        vec![Step::Get(0)],
+                    )?;
                 }
             }
             if let Some((lock, fence)) = lock {
@@ -158,7 +173,8 @@ impl Work {
             }
             Ok(Answer::Refused) => Seen::Refused,
             Ok(Answer::Unknown(_) | Answer::Failed(_)) | Err(_) => {
-                book.failures.push((member.host, format!("{request}: {answer:?}")));
+                book.failures
+                    .push((member.host, format!("{request}: {answer:?}")));
                 Seen::Unknown
             }
         };
@@ -166,14 +182,24 @@ impl Work {
         if !matches!(answer, Ok(Answer::Failed(_))) {
             let returned = (seen != Seen::Unknown).then_some(returned);
             let history = book.histories.entry(key.to_owned()).or_default();
-            history.push(Operation { steps, began, returned, seen });
+            history.push(Operation {
+                steps,
+                began,
+                returned,
+                seen,
+            });
         }
         answer
     }
 
     fn count(&self, member: &mut Member, turn: u64) -> Result<(), Failure> {
         let counter = key("count", turn, COUNTER_TURNS);
-        let answer = self.act(member, &counter, &format!("incr {counter}"), vec![Step::Add(0)])?;
+        let answer = self.act(
+            member,
+            &counter,
+            &format!("incr {counter}"),
+            vec![Step::Add(0)],
+        )?;
         if let Answer::Done(_) = answer {
             *self.book.lock().counted.entry(member.host).or_default() += 1;
         }
@@ -191,11 +217,19 @@ impl Work {
         if let Answer::Refused = answer {
             answer = self.take_over(member, &job, claim)?;
         }
-        let Answer::Done(results) = answer else { return Ok(()) };
+        let Answer::Done(results) = answer else {
+            return Ok(());
+        };
         let fence = results.first().copied().unwrap_or(0);
         self.book.lock().grant(&job, before, fence);
         let steps = vec![Step::Check(0, Some(claim)), Step::Put(0, done)];
-        self.act(member, &job, &format!("replace {job} {fence} {done}"), steps).map(drop)
+        self.act(
+            member,
+            &job,
+            &format!("replace {job} {fence} {done}"),
+            steps,
+        )
+        .map(drop)
     }
 
     /// Takes over a job from the member that has claimed it, as if that member had died. `Refused`: the job is
@@ -208,7 +242,12 @@ impl Work {
         match *found {
             [version, value] if value % 2 == 0 => {
                 let steps = vec![Step::Check(0, Some(value)), Step::Put(0, claim)];
-                self.act(member, job, &format!("replace {job} {version} {claim}"), steps)
+                self.act(
+                    member,
+                    job,
+                    &format!("replace {job} {version} {claim}"),
+                    steps,
+                )
             }
             _ => Ok(Answer::Refused),
         }
@@ -254,7 +293,10 @@ impl Work {
                 let now = book.counted.get(machine).copied().unwrap_or(0);
                 away.contains(machine) || now >= before + INCREMENTS
             };
-            let changed = fences(book).iter().zip(&taken).all(|(now, before)| now > before);
+            let changed = fences(book)
+                .iter()
+                .zip(&taken)
+                .all(|(now, before)| now > before);
             counted.iter().all(goes_on) && changed
         })
     }
@@ -264,7 +306,12 @@ impl Work {
     /// # Errors
     /// The same as for `progress`.
     pub(crate) fn failure(&self, machine: usize) -> Result<(), Failure> {
-        let count = |book: &Book| book.failures.iter().filter(|(failed, _)| *failed == machine).count();
+        let count = |book: &Book| {
+            book.failures
+                .iter()
+                .filter(|(failed, _)| *failed == machine)
+                .count()
+        };
         let before = count(&self.book.lock());
         self.wait("failure", |book| count(book) > before)
     }
@@ -282,7 +329,10 @@ impl Work {
         }
         let book = self.book.lock();
         let (counted, failure) = (&book.counted, book.failures.last());
-        Err(format!("no {what}: increments by machine: {counted:?}; the last failure: {failure:?}").into())
+        Err(
+            format!("no {what}: increments by machine: {counted:?}; the last failure: {failure:?}")
+                .into(),
+        )
     }
 
     /// Reads every counter and job once more, and checks all answers. The work must have ended.
@@ -320,7 +370,11 @@ impl Work {
         let book = self.book.lock();
         let increments: u64 = book.counted.values().sum();
         let fences = |kind: &str| -> usize {
-            book.fences.iter().filter(|(key, _)| key.contains(kind)).map(|(_, fences)| fences.len()).sum()
+            book.fences
+                .iter()
+                .filter(|(key, _)| key.contains(kind))
+                .map(|(_, fences)| fences.len())
+                .sum()
         };
         let (jobs, locks) = (fences("job"), fences("lock"));
         let (late, failures) = (book.late_writes, book.failures.len());
@@ -335,10 +389,15 @@ impl Work {
 fn fences_that_fall_or_repeat_break_a_promise() {
     let granted = |grants: &[(u64, u64)]| {
         let mut book = Book::default();
-        grants.iter().for_each(|(before, fence)| book.grant("lock", *before, *fence));
+        grants
+            .iter()
+            .for_each(|(before, fence)| book.grant("lock", *before, *fence));
         book.check_promises().is_ok()
     };
-    assert!(granted(&[(0, 7), (7, 9), (7, 8)]), "concurrent holders may get their fences in any order");
+    assert!(
+        granted(&[(0, 7), (7, 9), (7, 8)]),
+        "concurrent holders may get their fences in any order"
+    );
     assert!(!granted(&[(0, 7), (7, 6)]));
     assert!(!granted(&[(0, 7), (0, 7)]));
 }
@@ -346,5 +405,8 @@ fn fences_that_fall_or_repeat_break_a_promise() {
 #[test]
 fn a_resource_refuses_a_smaller_fence_after_a_greater_one() {
     let mut book = Book::default();
-    assert_eq!([7, 7, 9, 7, 9].map(|fence| book.write("lock", fence)), [true, true, true, false, true]);
+    assert_eq!(
+        [7, 7, 9, 7, 9].map(|fence| book.write("lock", fence)),
+        [true, true, true, false, true]
+    );
 }

@@ -29,22 +29,33 @@ impl Run<'_> {
             let compute = async move || deleting.await.map(|_| Bytes::from("stale"));
             drop(bucket.get_or_set(key.clone(), compute).await);
             let found = bucket.get(key).await;
-            self.expect(!matches!(found, Ok(Some(_))), NEVER_STALE, || format!("{found:?}"));
+            self.expect(!matches!(found, Ok(Some(_))), NEVER_STALE, || {
+                format!("{found:?}")
+            });
             self.sleep_ms(self.below(300)).await;
         }
     }
 
     pub(super) async fn check_cache(&self, bucket: &Bucket) {
         self.sleep_ms(12_000).await;
-        let mut scan = bucket.scan(ScanOptions { prefix: "page".into(), ..ScanOptions::default() });
+        let mut scan = bucket.scan(ScanOptions {
+            prefix: "page".into(),
+            ..ScanOptions::default()
+        });
         let mut stored = 0;
         while let Some(item) = scan.next().await.expect("the faults are over") {
-            stored += u32::try_from(item.key.len() + item.entry.siblings()[0].bytes.len()).unwrap_or(0);
+            stored +=
+                u32::try_from(item.key.len() + item.entry.siblings()[0].bytes.len()).unwrap_or(0);
         }
         self.sleep_ms(6_000).await;
         let cluster = &self.world.cluster;
-        let counted: f64 = cluster.numbers().map(|node| cluster.node(node).metrics()["cache_bytes"]).sum();
+        let counted: f64 = cluster
+            .numbers()
+            .map(|node| cluster.node(node).metrics()["cache_bytes"])
+            .sum();
         let holds = u64::from(stored) <= MAX_BYTES && (counted - f64::from(stored)).abs() < 1.0;
-        self.expect(holds, BOUNDED, || format!("{stored} bytes are stored, and {counted} counted"));
+        self.expect(holds, BOUNDED, || {
+            format!("{stored} bytes are stored, and {counted} counted")
+        });
     }
 }

@@ -84,14 +84,21 @@ async fn run(bucket: &Bucket, call: Call) -> Result<Reply> {
 }
 
 fn strings(reply: &Reply) -> Vec<Bytes> {
-    let Reply::Array(items) = reply else { return Vec::new() };
+    let Reply::Array(items) = reply else {
+        return Vec::new();
+    };
     items.iter().filter_map(Reply::bytes).cloned().collect()
 }
 
 impl Run<'_> {
     pub(super) async fn use_collections(&self, bucket: &Bucket) {
-        let work =
-            |kind| join3(self.produce(bucket, kind), self.consume(bucket, kind), self.churn(bucket, kind));
+        let work = |kind| {
+            join3(
+                self.produce(bucket, kind),
+                self.consume(bucket, kind),
+                self.churn(bucket, kind),
+            )
+        };
         join(work(Kind::List), work(Kind::SortedSet)).await;
     }
 
@@ -105,13 +112,17 @@ impl Run<'_> {
     async fn push(&self, bucket: &Bucket, kind: Kind, count: usize) {
         let numbers = self.new_numbers(count);
         if let Ok(Reply::Integer(_)) = run(bucket, kind.push(kind.queue(), &numbers)).await {
-            self.elements.lock().pushed.extend(numbers.into_iter().map(|number| element(number).into()));
+            self.elements
+                .lock()
+                .pushed
+                .extend(numbers.into_iter().map(|number| element(number).into()));
         }
     }
 
     async fn produce(&self, bucket: &Bucket, kind: Kind) {
         while self.is_on() {
-            self.push(bucket, kind, if self.below(20) == 0 { BATCH } else { 1 }).await;
+            self.push(bucket, kind, if self.below(20) == 0 { BATCH } else { 1 })
+                .await;
             self.sleep_ms(self.below(800)).await;
         }
     }
@@ -122,14 +133,19 @@ impl Run<'_> {
         let deadline = self.world.env.deadline(Duration::from_millis(wait_ms));
         let line = format!("{} {} 0", kind.choose("blpop", "bzpopmin"), kind.queue());
         let reply = loop {
-            let attempt = Attempt { tickets: places.tickets().collect(), waits: !deadline.passed() };
+            let attempt = Attempt {
+                tickets: places.tickets().collect(),
+                waits: !deadline.passed(),
+            };
             match Blocked::of(run(bucket, call(&line, Some(&attempt))).await?) {
                 Ok(blocked) => places.note(kind.queue().as_bytes(), &blocked.places)?,
                 Err(reply) => break reply,
             }
             places.sleep(deadline).await;
         };
-        let Some(element) = strings(&reply).get(1).cloned() else { return Ok(false) };
+        let Some(element) = strings(&reply).get(1).cloned() else {
+            return Ok(false);
+        };
         let is_new = self.elements.lock().popped.insert(element.clone());
         self.expect(is_new, POPPED_ONCE, || format!("{element:?} came twice"));
         self.succeeded();
@@ -138,7 +154,11 @@ impl Run<'_> {
 
     async fn consume(&self, bucket: &Bucket, kind: Kind) {
         while self.is_on() {
-            if self.pop(bucket, kind, self.below(2_000)).await.is_err_and(|error| error.maybe_applied()) {
+            if self
+                .pop(bucket, kind, self.below(2_000))
+                .await
+                .is_err_and(|error| error.maybe_applied())
+            {
                 self.elements.lock().unanswered_pops += 1;
             }
             self.sleep_ms(1 + self.below(40)).await;
@@ -152,19 +172,33 @@ impl Run<'_> {
             let change = match (self.below(6), kind) {
                 (0, _) => Call::delete(key),
                 (1, Kind::List) => call(&format!("ltrim {key} {} -1", 2 * BATCH), None),
-                (1, Kind::SortedSet) => call(&format!("zremrangebyrank {key} 0 {}", 2 * BATCH - 1), None),
+                (1, Kind::SortedSet) => {
+                    call(&format!("zremrangebyrank {key} 0 {}", 2 * BATCH - 1), None)
+                }
                 _ => kind.push(key, &self.new_numbers(BATCH)),
             };
             drop(run(bucket, change).await);
-            match run(bucket, call(&format!("{} {key} 0 -1", kind.choose("lrange", "zrange")), None)).await {
+            match run(
+                bucket,
+                call(
+                    &format!("{} {key} 0 -1", kind.choose("lrange", "zrange")),
+                    None,
+                ),
+            )
+            .await
+            {
                 Ok(reply) => {
                     let is_batch = |batch: &[Bytes]| {
                         let first = String::from_utf8_lossy(&batch[0]).parse().unwrap_or(0);
-                        batch.iter().eq(&(first..).take(BATCH).map(element).collect::<Vec<_>>())
+                        batch
+                            .iter()
+                            .eq(&(first..).take(BATCH).map(element).collect::<Vec<_>>())
                     };
-                    let is_whole =
-                        matches!(reply, Reply::Array(_)) && strings(&reply).chunks(BATCH).all(is_batch);
-                    self.expect(is_whole, WHOLE, || format!("{key} has {} elements", strings(&reply).len()));
+                    let is_whole = matches!(reply, Reply::Array(_))
+                        && strings(&reply).chunks(BATCH).all(is_batch);
+                    self.expect(is_whole, WHOLE, || {
+                        format!("{key} has {} elements", strings(&reply).len())
+                    });
                 }
                 Err(error) => self.note(&format!("{key} cannot be read: {error}")),
             }
@@ -174,7 +208,11 @@ impl Run<'_> {
 
     pub(super) async fn check_collections(&self, bucket: &Bucket) {
         for kind in KINDS {
-            while self.pop(bucket, kind, 20_000).await.expect("the faults are over") {}
+            while self
+                .pop(bucket, kind, 20_000)
+                .await
+                .expect("the faults are over")
+            {}
             let began_ms = self.elapsed_ms();
             let push_later = async {
                 self.sleep_ms(1_000).await;
@@ -182,21 +220,41 @@ impl Run<'_> {
             };
             let (popped, ()) = join(self.pop(bucket, kind, 30_000), push_later).await;
             let waited_ms = self.elapsed_ms() - began_ms;
-            self.expect(waited_ms < 10_000, WAITERS_WAKE, || format!("{popped:?} after {waited_ms} ms"));
-            let read = call(&format!("{} {} 0 -1", kind.choose("lrange", "zrange"), kind.large()), None);
+            self.expect(waited_ms < 10_000, WAITERS_WAKE, || {
+                format!("{popped:?} after {waited_ms} ms")
+            });
+            let read = call(
+                &format!("{} {} 0 -1", kind.choose("lrange", "zrange"), kind.large()),
+                None,
+            );
             let read = run(bucket, read).await.map(drop);
             self.expect(read.is_ok(), WHOLE, || format!("{read:?}"));
-            run(bucket, Call::delete(kind.large())).await.expect("the faults are over");
+            run(bucket, Call::delete(kind.large()))
+                .await
+                .expect("the faults are over");
         }
-        let Elements { pushed, popped, unanswered_pops, .. } = std::mem::take(&mut *self.elements.lock());
+        let Elements {
+            pushed,
+            popped,
+            unanswered_pops,
+            ..
+        } = std::mem::take(&mut *self.elements.lock());
         let lost = pushed.difference(&popped).count();
-        self.expect(lost <= unanswered_pops, POPPED_ONCE, || format!("{lost} elements are lost"));
+        self.expect(lost <= unanswered_pops, POPPED_ONCE, || {
+            format!("{lost} elements are lost")
+        });
         // A clock that was ahead lets pages wait for an hour.
         if self.has_right_clocks {
             self.sleep_ms(65_000).await;
-            let pages =
-                bucket.count(ScanOptions { prefix: Inner::Page.prefix(), ..ScanOptions::default() }).await;
-            self.expect(matches!(pages, Ok(0)), NO_PAGE_LEAKS, || format!("{pages:?} pages are left"));
+            let pages = bucket
+                .count(ScanOptions {
+                    prefix: Inner::Page.prefix(),
+                    ..ScanOptions::default()
+                })
+                .await;
+            self.expect(matches!(pages, Ok(0)), NO_PAGE_LEAKS, || {
+                format!("{pages:?} pages are left")
+            });
         }
     }
 }

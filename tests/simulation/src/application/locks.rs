@@ -53,8 +53,14 @@ impl Run<'_> {
         while self.is_on() {
             let key = format!("own {}", self.locks.abandoned.lock().len());
             self.locks.abandoned.lock().push(key.clone());
-            let patience = self.world.env.deadline(Duration::from_millis(self.below(100)));
-            if let Ok(Ok(lock)) = patience.limit(bucket.lock(key.clone()).ttl(LONG).into_future()).await {
+            let patience = self
+                .world
+                .env
+                .deadline(Duration::from_millis(self.below(100)));
+            if let Ok(Ok(lock)) = patience
+                .limit(bucket.lock(key.clone()).ttl(LONG).into_future())
+                .await
+            {
                 self.hold(key, lock, self.below(500)).await;
             }
             self.sleep_ms(self.below(1_000)).await;
@@ -65,11 +71,18 @@ impl Run<'_> {
         self.note(&format!("{key} is held with fence {}", lock.fence()));
         self.succeeded();
         let lock = Arc::new(lock);
-        self.locks.held.lock().push(Held { key: key.clone(), lock: Arc::clone(&lock), is_over: false });
+        self.locks.held.lock().push(Held {
+            key: key.clone(),
+            lock: Arc::clone(&lock),
+            is_over: false,
+        });
         self.observe();
         self.sleep_ms(for_ms).await;
         let released = lock.release().await;
-        self.note(&format!("{key} with fence {} is released: {released:?}", lock.fence()));
+        self.note(&format!(
+            "{key} with fence {} is released: {released:?}",
+            lock.fence()
+        ));
     }
 
     pub(super) async fn watch_holders(&self) {
@@ -83,7 +96,9 @@ impl Run<'_> {
         let mut all = self.locks.held.lock();
         for held in all.iter_mut() {
             let holds = held.lock.check().is_ok();
-            self.expect(!(holds && held.is_over), LOST_IS_FINAL, || format!("{} is held again", held.key));
+            self.expect(!(holds && held.is_over), LOST_IS_FINAL, || {
+                format!("{} is held again", held.key)
+            });
             held.is_over = !holds;
         }
         for held in all.iter().filter(|held| !held.is_over) {
@@ -99,7 +114,10 @@ impl Run<'_> {
     /// Checks that all locks are free after the faults.
     pub(super) async fn check_locks(&self, bucket: &Bucket) {
         let abandoned = self.locks.abandoned.lock().clone();
-        for key in abandoned.into_iter().chain(["shared 0", "shared 1"].map(str::to_owned)) {
+        for key in abandoned
+            .into_iter()
+            .chain(["shared 0", "shared 1"].map(str::to_owned))
+        {
             let taken = bucket.lock(key.clone()).wait(SHORT * 3).await;
             self.expect(taken.is_ok(), LOCK_IS_FREED, || format!("{key}: {taken:?}"));
         }

@@ -91,10 +91,18 @@ fn run_with(seed: u64, workload: Workload) -> Report {
     let mut plan = Plan::new(seed, 3, Durability::Sync);
     if matches!(workload, Workload::Collections) && seed % 4 == 1 {
         // Members leave or lose their disks, and backlogs are short.
-        plan = Plan { nodes: 5, tune: |settings| settings.memory_bytes = 64 << 20, ..plan };
+        plan = Plan {
+            nodes: 5,
+            tune: |settings| settings.memory_bytes = 64 << 20,
+            ..plan
+        };
     }
     World::run(plan, async |world| {
-        let report = Mutex::new(Report { succeeded: 0, log: Vec::new(), violations: Vec::new() });
+        let report = Mutex::new(Report {
+            succeeded: 0,
+            log: Vec::new(),
+            violations: Vec::new(),
+        });
         let clients = start(&world, workload).await.expect("no fault is active");
         let run = Run {
             world: &world,
@@ -107,7 +115,10 @@ fn run_with(seed: u64, workload: Workload) -> Report {
             report,
         };
         run.simulate(&clients, workload).await;
-        Report { log: world.recorder.book().log, ..run.report.into_inner() }
+        Report {
+            log: world.recorder.book().log,
+            ..run.report.into_inner()
+        }
     })
 }
 
@@ -117,33 +128,49 @@ async fn start(world: &World, workload: Workload) -> Result<Vec<ClientHost>> {
         world.cluster.node(0).require_redis().await?;
     }
     let max_bytes = matches!(workload, Workload::Caches).then_some(caches::MAX_BYTES);
-    let settings =
-        BucketSettings { kind: Kind::Strong, max_bytes, ..BucketSettings::named(BUCKET, Replicas::Count(3)) };
+    let settings = BucketSettings {
+        kind: Kind::Strong,
+        max_bytes,
+        ..BucketSettings::named(BUCKET, Replicas::Count(3))
+    };
     world.cluster.node(0).create_bucket(settings).await?;
-    join_all(CLIENTS.map(|client| world.cluster.outside(client))).await.into_iter().collect()
+    join_all(CLIENTS.map(|client| world.cluster.outside(client)))
+        .await
+        .into_iter()
+        .collect()
 }
 
 impl Run<'_> {
     async fn simulate(&self, clients: &[ClientHost], workload: Workload) {
         let cluster = &self.world.cluster;
-        let buckets: Vec<Bucket> = clients.iter().map(|client| client.store.bucket(BUCKET)).collect();
+        let buckets: Vec<Bucket> = clients
+            .iter()
+            .map(|client| client.store.bucket(BUCKET))
+            .collect();
         let work = buckets.iter().map(async |bucket| {
             match workload {
                 Workload::Waiting => return self.wait_for_things(bucket).await,
                 Workload::Collections => return self.use_collections(bucket).await,
                 Workload::Caches => {
-                    return join(self.wait_for_things(bucket), self.use_cache(bucket)).await.0;
+                    return join(self.wait_for_things(bucket), self.use_cache(bucket))
+                        .await
+                        .0;
                 }
                 Workload::Values => {}
             }
             let locks = join(self.compete(bucket), self.abandon_locks(bucket));
-            let values = join(self.transfer(bucket), join(self.count(bucket), self.use_ttls(bucket)));
+            let values = join(
+                self.transfer(bucket),
+                join(self.count(bucket), self.use_ttls(bucket)),
+            );
             join(locks, values).await;
         });
         let faults = join(self.disturb(workload), self.lose_answers());
         join(join_all(work), join(faults, self.watch_holders())).await;
         self.note("heal");
-        cluster.numbers().for_each(|node| cluster.apply(&Fault::Skew { node, ahead_ms: 0 }));
+        cluster
+            .numbers()
+            .for_each(|node| cluster.apply(&Fault::Skew { node, ahead_ms: 0 }));
         let unsettled = settle(self.world).await;
         self.report.lock().violations.extend(unsettled);
         match workload {
@@ -195,18 +222,30 @@ impl Run<'_> {
         let mut steps = Vec::new();
         for _ in 0..if self.has_right_clocks { 0 } else { 4 } {
             let at_ms = self.below(DURATION_MS);
-            let size_ms = if self.below(2) == 0 { 15_000 } else { 3_600_000 };
-            let ahead_ms = if self.below(2) == 0 { size_ms } else { -size_ms };
+            let size_ms = if self.below(2) == 0 {
+                15_000
+            } else {
+                3_600_000
+            };
+            let ahead_ms = if self.below(2) == 0 {
+                size_ms
+            } else {
+                -size_ms
+            };
             let node = u32::try_from(self.below(5)).unwrap_or(0);
             let nodes = if node < 3 { node..node + 1 } else { 0..3 };
-            let mut faults: Vec<_> = nodes.clone().map(|node| Fault::Skew { node, ahead_ms }).collect();
+            let mut faults: Vec<_> = nodes
+                .clone()
+                .map(|node| Fault::Skew { node, ahead_ms })
+                .collect();
             if node < 3 && self.below(2) == 0 {
                 faults.extend([Fault::Kill { node }, Fault::Restart { node }]);
             }
             steps.extend(faults.into_iter().map(|fault| Timed { at_ms, fault }));
-            steps.extend(
-                nodes.map(|node| Timed { at_ms: at_ms + 3_000, fault: Fault::Skew { node, ahead_ms: 0 } }),
-            );
+            steps.extend(nodes.map(|node| Timed {
+                at_ms: at_ms + 3_000,
+                fault: Fault::Skew { node, ahead_ms: 0 },
+            }));
         }
         steps
     }
@@ -217,9 +256,13 @@ impl Run<'_> {
         while self.is_on() {
             let most_ms = if self.below(3) == 0 { 500 } else { 60 };
             self.sleep_ms(self.below(most_ms)).await;
-            cluster.numbers().for_each(|node| cluster.network().cut(&host(node), "c100"));
+            cluster
+                .numbers()
+                .for_each(|node| cluster.network().cut(&host(node), "c100"));
             self.sleep_ms(self.below(300)).await;
-            cluster.numbers().for_each(|node| cluster.network().heal(&host(node), "c100"));
+            cluster
+                .numbers()
+                .for_each(|node| cluster.network().heal(&host(node), "c100"));
         }
     }
 
@@ -252,7 +295,10 @@ impl Run<'_> {
         if !holds {
             let found = found();
             self.note(&format!("broken: {promise}: {found}"));
-            self.report.lock().violations.push(Violation { promise, found });
+            self.report
+                .lock()
+                .violations
+                .push(Violation { promise, found });
         }
     }
 }

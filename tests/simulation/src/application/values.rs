@@ -30,7 +30,9 @@ pub(super) struct Written {
 }
 
 fn number(value: Option<Bytes>) -> i64 {
-    value.and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok()).unwrap_or(0)
+    value
+        .and_then(|value| std::str::from_utf8(&value).ok()?.parse().ok())
+        .unwrap_or(0)
 }
 
 impl Run<'_> {
@@ -43,18 +45,33 @@ impl Run<'_> {
             while self.is_on() {
                 let append = move |old: Option<&Bytes>| {
                     Ok(Some(
-                        [&old.cloned().unwrap_or_default()[..], format!("{id} ").as_bytes()].concat().into(),
+                        [
+                            &old.cloned().unwrap_or_default()[..],
+                            format!("{id} ").as_bytes(),
+                        ]
+                        .concat()
+                        .into(),
                     ))
                 };
                 let timeout = Some(Duration::from_millis(150));
-                let options = WriteOptions { retry: retry.take(), timeout, ..WriteOptions::default() };
-                let Err(error) = bucket.update(format!("log {}", id % 4), append).options(options).await
+                let options = WriteOptions {
+                    retry: retry.take(),
+                    timeout,
+                    ..WriteOptions::default()
+                };
+                let Err(error) = bucket
+                    .update(format!("log {}", id % 4), append)
+                    .options(options)
+                    .await
                 else {
                     self.values.updates.lock().splice(id..=id, [true]);
                     self.succeeded();
                     break;
                 };
-                self.note(&format!("update {id}: {error}; request {:?}", error.request()));
+                self.note(&format!(
+                    "update {id}: {error}; request {:?}",
+                    error.request()
+                ));
                 retry = error.request().map(str::to_owned);
                 self.sleep_ms(self.below(50)).await;
             }
@@ -66,7 +83,11 @@ impl Run<'_> {
     pub(super) async fn transfer(&self, bucket: &Bucket) {
         let account = |number: u64| format!("{{bank}}{number}");
         while self.is_on() {
-            let count = if self.world.plan.seed.is_multiple_of(4) { ACCOUNTS } else { 3 };
+            let count = if self.world.plan.seed.is_multiple_of(4) {
+                ACCOUNTS
+            } else {
+                3
+            };
             let (from, to) = (account(self.below(count)), account(self.below(count)));
             let steps = async |t: &mut Transaction| {
                 let mut sum = 0;
@@ -74,14 +95,22 @@ impl Run<'_> {
                     sum += number(t.get(key).await?);
                 }
                 self.expect(sum == 0, SNAPSHOT, || format!("the accounts have {sum}"));
-                t.put(from.clone(), (number(t.get(from.clone()).await?) - 1).to_string());
-                t.put(to.clone(), (number(t.get(to.clone()).await?) + 1).to_string());
+                t.put(
+                    from.clone(),
+                    (number(t.get(from.clone()).await?) - 1).to_string(),
+                );
+                t.put(
+                    to.clone(),
+                    (number(t.get(to.clone()).await?) + 1).to_string(),
+                );
                 Ok(())
             };
             match bucket.transaction(steps).await {
                 Ok(()) => self.succeeded(),
                 Err(error) => {
-                    self.expect(error.kind() != ErrorKind::ConditionFailed, SNAPSHOT, || error.to_string());
+                    self.expect(error.kind() != ErrorKind::ConditionFailed, SNAPSHOT, || {
+                        error.to_string()
+                    });
                 }
             }
             self.sleep_ms(self.below(400)).await;
@@ -101,10 +130,16 @@ impl Run<'_> {
 
     async fn outlive(&self, bucket: &Bucket, key: &str) -> Result<()> {
         let earliest_ms = self.elapsed_ms() + TTL_MS;
-        bucket.put(key.to_owned(), "1").ttl(Duration::from_millis(TTL_MS)).await?;
+        bucket
+            .put(key.to_owned(), "1")
+            .ttl(Duration::from_millis(TTL_MS))
+            .await?;
         let latest_ms = self.elapsed_ms() + TTL_MS;
-        bucket.update(key.to_owned(), |old| Ok(old.map(|_| "2".into()))).await?;
-        self.watch_expiry(bucket, key, (earliest_ms, latest_ms)).await;
+        bucket
+            .update(key.to_owned(), |old| Ok(old.map(|_| "2".into())))
+            .await?;
+        self.watch_expiry(bucket, key, (earliest_ms, latest_ms))
+            .await;
         Ok(())
     }
 
@@ -113,10 +148,15 @@ impl Run<'_> {
         loop {
             let began_ms = self.elapsed_ms();
             if let Ok(found) = bucket.get(key.to_owned()).await {
-                let is_right =
-                    if found.is_some() { began_ms <= latest_ms } else { self.elapsed_ms() >= earliest_ms };
+                let is_right = if found.is_some() {
+                    began_ms <= latest_ms
+                } else {
+                    self.elapsed_ms() >= earliest_ms
+                };
                 let found = || {
-                    format!("{key} is {found:?} at {began_ms}; it expires at {earliest_ms} to {latest_ms}")
+                    format!(
+                        "{key} is {found:?} at {began_ms}; it expires at {earliest_ms} to {latest_ms}"
+                    )
                 };
                 self.expect(is_right, EXPIRES_ON_TIME, found);
             }
@@ -137,8 +177,16 @@ impl Run<'_> {
             for node in self.world.cluster.numbers() {
                 let (key, earliest_ms) = (format!("last {node}"), self.elapsed_ms() + TTL_MS);
                 eventual(node).put(key.clone(), "earlier").await?;
-                eventual((node + 1) % 3).put(key.clone(), "later").ttl(Duration::from_millis(TTL_MS)).await?;
-                self.watch_expiry(&eventual(node), &key, (earliest_ms, self.elapsed_ms() + TTL_MS)).await;
+                eventual((node + 1) % 3)
+                    .put(key.clone(), "later")
+                    .ttl(Duration::from_millis(TTL_MS))
+                    .await?;
+                self.watch_expiry(
+                    &eventual(node),
+                    &key,
+                    (earliest_ms, self.elapsed_ms() + TTL_MS),
+                )
+                .await;
             }
             Ok::<_, Error>(())
         };
@@ -158,7 +206,9 @@ impl Run<'_> {
         }
         for (id, succeeded) in self.values.updates.lock().iter().enumerate() {
             let is_there = applied.contains(&id.to_string());
-            self.expect(is_there || !succeeded, COUNTS_ONCE, || format!("update {id} is lost"));
+            self.expect(is_there || !succeeded, COUNTS_ONCE, || {
+                format!("update {id} is lost")
+            });
         }
         Ok(())
     }

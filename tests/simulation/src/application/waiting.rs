@@ -59,7 +59,9 @@ impl Run<'_> {
             let value = Bytes::from(self.waiting.lock().count.to_string());
             let delay = Duration::from_millis(self.below(2) * self.below(1_000));
             let push = || queue(bucket).push(value.clone()).delay(delay);
-            let mut pushed = push().timeout(Duration::from_millis(1 + self.below(400))).await;
+            let mut pushed = push()
+                .timeout(Duration::from_millis(1 + self.below(400)))
+                .await;
             while let Some(request) = pushed.as_ref().err().and_then(|error| error.request())
                 && self.is_on()
             {
@@ -76,21 +78,36 @@ impl Run<'_> {
     }
 
     fn note_id(&self, value: &Bytes, id: &str) {
-        let first = self.waiting.lock().ids.entry(value.clone()).or_insert_with(|| id.to_owned()).clone();
-        self.expect(first == id, NO_JOB_IS_LOST, || format!("{value:?} has the ids {first} and {id}"));
+        let first = self
+            .waiting
+            .lock()
+            .ids
+            .entry(value.clone())
+            .or_insert_with(|| id.to_owned())
+            .clone();
+        self.expect(first == id, NO_JOB_IS_LOST, || {
+            format!("{value:?} has the ids {first} and {id}")
+        });
     }
 
     /// Claims jobs. Some calls are canceled, some jobs take longer than their lease, and some are given back.
     async fn work(&self, bucket: &Bucket) {
         while self.is_on() {
-            let claim = queue(bucket).claim().lease(LEASE).wait(Duration::from_millis(self.below(2_000)));
-            let patience = self.world.env.deadline(Duration::from_millis(self.below(3_000)));
+            let claim = queue(bucket)
+                .claim()
+                .lease(LEASE)
+                .wait(Duration::from_millis(self.below(2_000)));
+            let patience = self
+                .world
+                .env
+                .deadline(Duration::from_millis(self.below(3_000)));
             let Ok(Ok(Some(claim))) = patience.limit(claim.into_future()).await else {
                 self.sleep_ms(20).await;
                 continue;
             };
             let claim = self.receive(claim);
-            self.sleep_ms(self.below(if self.below(8) == 0 { 3_000 } else { 200 })).await;
+            self.sleep_ms(self.below(if self.below(8) == 0 { 3_000 } else { 200 }))
+                .await;
             if self.below(4) == 0 {
                 drop(claim.release(Duration::from_millis(self.below(300))).await);
             } else {
@@ -100,7 +117,12 @@ impl Run<'_> {
     }
 
     fn receive(&self, claim: Claim) -> Arc<Claim> {
-        self.note(&format!("{:?} is claimed as {}, attempt {}", claim.value(), claim.id(), claim.attempts()));
+        self.note(&format!(
+            "{:?} is claimed as {}, attempt {}",
+            claim.value(),
+            claim.id(),
+            claim.attempts()
+        ));
         self.note_id(claim.value(), claim.id());
         let (claim, mut seen) = (Arc::new(claim), self.waiting.lock());
         seen.claims.retain(|other| other.check().is_ok());
@@ -108,14 +130,20 @@ impl Run<'_> {
         if claim.check().is_ok() {
             let is_free = seen.claims.iter().all(|other| other.id() != claim.id());
             let is_open = seen.done.get(claim.value()) != Some(&true);
-            self.expect(is_free && is_open, ONE_CLAIM, || format!("{:?} is delivered again", claim.value()));
+            self.expect(is_free && is_open, ONE_CLAIM, || {
+                format!("{:?} is delivered again", claim.value())
+            });
         }
         seen.claims.push(Arc::clone(&claim));
         claim
     }
 
     async fn finish(&self, claim: &Claim) {
-        self.waiting.lock().done.entry(claim.value().clone()).or_insert(false);
+        self.waiting
+            .lock()
+            .done
+            .entry(claim.value().clone())
+            .or_insert(false);
         let done = claim.done().await;
         self.note(&format!("{:?} is done: {done:?}", claim.value()));
         if done.is_ok() {
@@ -131,7 +159,9 @@ impl Run<'_> {
                     let permits = &mut self.waiting.lock().permits;
                     permits.push(Arc::clone(&permit));
                     permits.retain(|other| other.check().is_ok());
-                    self.expect(permits.len() <= 2, PERMITS, || format!("{} hold it", permits.len()));
+                    self.expect(permits.len() <= 2, PERMITS, || {
+                        format!("{} hold it", permits.len())
+                    });
                 }
                 self.sleep_ms(self.below(1_500)).await;
                 drop(permit.release().await);
@@ -143,9 +173,14 @@ impl Run<'_> {
     async fn call_often(&self, bucket: &Bucket) {
         while self.is_on() && self.has_right_clocks {
             let began_ms = self.elapsed_ms();
-            let answer = bucket.rate_limit("api", LIMIT.0, Duration::from_millis(LIMIT.1)).await;
+            let answer = bucket
+                .rate_limit("api", LIMIT.0, Duration::from_millis(LIMIT.1))
+                .await;
             if answer.is_ok_and(|answer| answer.allowed) {
-                self.waiting.lock().allowed.push((began_ms, self.elapsed_ms()));
+                self.waiting
+                    .lock()
+                    .allowed
+                    .push((began_ms, self.elapsed_ms()));
             }
             self.sleep_ms(self.below(200)).await;
         }
@@ -154,12 +189,21 @@ impl Run<'_> {
     /// Checks the promises that concern the whole run, after the faults.
     pub(super) async fn check_waiting(&self, buckets: &[Bucket]) {
         let allowed = self.waiting.lock().allowed.clone();
-        for (from, to) in allowed.iter().flat_map(|(from, _)| allowed.iter().map(|(_, to)| (*from, *to))) {
-            let count = allowed.iter().filter(|(began, ended)| from <= *began && *ended <= to).count() as u64;
+        for (from, to) in allowed
+            .iter()
+            .flat_map(|(from, _)| allowed.iter().map(|(_, to)| (*from, *to)))
+        {
+            let count = allowed
+                .iter()
+                .filter(|(began, ended)| from <= *began && *ended <= to)
+                .count() as u64;
             let holds = count * LIMIT.1 <= LIMIT.0 * (LIMIT.1 + to.saturating_sub(from));
-            self.expect(holds, RATE, || format!("{count} calls passed between {from} and {to} ms"));
+            self.expect(holds, RATE, || {
+                format!("{count} calls passed between {from} and {to} ms")
+            });
         }
-        self.check_jobs(&queue(buckets.get(1).expect("there are three clients"))).await;
+        self.check_jobs(&queue(buckets.get(1).expect("there are three clients")))
+            .await;
         self.check_order(buckets).await;
     }
 
@@ -174,8 +218,14 @@ impl Run<'_> {
             }
         }
         let (stats, seen) = (queue.stats().await, self.waiting.lock());
-        let lost: Vec<_> = seen.pushed.iter().filter(|value| !seen.done.contains_key(*value)).collect();
-        let is_empty = stats.as_ref().is_ok_and(|stats| *stats == Default::default());
+        let lost: Vec<_> = seen
+            .pushed
+            .iter()
+            .filter(|value| !seen.done.contains_key(*value))
+            .collect();
+        let is_empty = stats
+            .as_ref()
+            .is_ok_and(|stats| *stats == Default::default());
         self.expect(lost.is_empty() && is_empty, NO_JOB_IS_LOST, || {
             format!("{lost:?} are missing, {stats:?}")
         });
@@ -183,9 +233,16 @@ impl Run<'_> {
 
     /// Waiters arrive one after the other while a node dies. The holder asks again while it releases.
     async fn check_order(&self, buckets: &[Bucket]) {
-        let (order, node) = (Mutex::new(Vec::new()), u32::try_from(self.below(3)).unwrap_or(0));
+        let (order, node) = (
+            Mutex::new(Vec::new()),
+            u32::try_from(self.below(3)).unwrap_or(0),
+        );
         let take = async |number: usize| {
-            let bucket = buckets.iter().cycle().nth(number).expect("there are clients");
+            let bucket = buckets
+                .iter()
+                .cycle()
+                .nth(number)
+                .expect("there are clients");
             let lock = bucket.lock("line").wait(Duration::from_secs(60)).await;
             order.lock().extend(lock.as_ref().map(|_| number));
             lock
@@ -204,6 +261,8 @@ impl Run<'_> {
             drop(last);
         };
         join(waiters, holder).await;
-        self.expect(order.lock().iter().copied().eq(0..=6), IN_ORDER, || format!("{order:?}"));
+        self.expect(order.lock().iter().copied().eq(0..=6), IN_ORDER, || {
+            format!("{order:?}")
+        });
     }
 }

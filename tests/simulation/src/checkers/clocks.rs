@@ -13,18 +13,27 @@ pub fn quorum_reads_never_go_back(history: &History) -> Vec<Violation> {
     for space in Space::STRICT {
         for (key, operations) in history.by_key(space) {
             for read in &operations {
-                let Some((_, shown)) = read.shown() else { continue };
+                let Some((_, shown)) = read.shown() else {
+                    continue;
+                };
                 let mut clock = history.forgotten(key, read.ended.unwrap_or_default());
                 clock.join(shown);
-                let answered = operations.iter().filter(|earlier| earlier.ended_before(read.began));
+                let answered = operations
+                    .iter()
+                    .filter(|earlier| earlier.ended_before(read.began));
                 let missing = answered.filter_map(|earlier| Some((earlier, told_clock(earlier)?)));
-                let behind = missing.into_iter().find(|(_, earlier)| !clock.dominates(earlier));
+                let behind = missing
+                    .into_iter()
+                    .find(|(_, earlier)| !clock.dominates(earlier));
                 if let Some((earlier, reported)) = behind {
                     let (began, then) = (read.began, earlier.began);
                     let found = format!(
                         "{key}: the read at {began:?} knows {clock:?}, at {then:?} it was {reported:?}"
                     );
-                    violations.push(Violation { promise: "quorum reads never go back in time", found });
+                    violations.push(Violation {
+                        promise: "quorum reads never go back in time",
+                        found,
+                    });
                 }
             }
         }
@@ -65,7 +74,10 @@ mod tests {
     #[test]
     fn a_read_need_not_know_what_was_collected_before_it_ended() {
         let mut script = Script::new(Space::Registers);
-        let key = crate::history::Key { space: Space::Registers, number: 1 };
+        let key = crate::history::Key {
+            space: Space::Registers,
+            number: 1,
+        };
         script.read_clock(clock(&[(1, 5), (2, 3)]));
         script.history.collected(key, clock(&[(1, 5), (2, 3)]));
         script.read_clock(clock(&[]));
@@ -79,7 +91,12 @@ mod tests {
     fn a_read_that_lacks_an_acked_write_is_caught() {
         let mut script = Script::new(Space::Siblings);
         let (open, _) = script.open(Basis::Nothing, &[]);
-        script.end(open, Outcome::Written { clock: clock(&[(1, 5)]) });
+        script.end(
+            open,
+            Outcome::Written {
+                clock: clock(&[(1, 5)]),
+            },
+        );
         script.read_clock(clock(&[(1, 4)]));
         assert_eq!(quorum_reads_never_go_back(&script.history).len(), 1);
     }

@@ -32,9 +32,15 @@ pub fn owners_agree(
             .collect();
         let first = held.first().and_then(|(_, record)| *record);
         if held.iter().any(|(_, record)| *record != first) || first.is_none() {
-            let shown: Vec<_> = held.iter().map(|(owner, record)| (owner.0, record.map(describe))).collect();
+            let shown: Vec<_> = held
+                .iter()
+                .map(|(owner, record)| (owner.0, record.map(describe)))
+                .collect();
             let found = format!("bucket {} key {:?}: {shown:?}", name.0, name.1);
-            violations.push(Violation { promise: "replicas converge", found });
+            violations.push(Violation {
+                promise: "replicas converge",
+                found,
+            });
         }
         violations.extend(check_records(name, holdings));
     }
@@ -58,25 +64,45 @@ fn describe(record: &Bytes) -> String {
 fn check_records(name: &(u32, Bytes), holdings: &BTreeMap<NodeNumber, Holding>) -> Vec<Violation> {
     let mut payloads: BTreeMap<Dot, Payload> = BTreeMap::new();
     let mut violations = Vec::new();
-    for (node, record) in holdings.iter().filter_map(|(node, held)| Some((node, held.get(name)?))) {
+    for (node, record) in holdings
+        .iter()
+        .filter_map(|(node, held)| Some((node, held.get(name)?)))
+    {
         let record = match decode(record) {
             Ok(record) => record,
             Err(error) => {
                 let found = format!("node {node} key {:?}: {error}", name.1);
-                violations.push(Violation { promise: "stored records can be read", found });
+                violations.push(Violation {
+                    promise: "stored records can be read",
+                    found,
+                });
                 continue;
             }
         };
         if record.siblings.len() > SIBLINGS_MAX {
-            let found = format!("node {node} key {:?}: {} siblings", name.1, record.siblings.len());
-            violations.push(Violation { promise: "siblings that no reader sees do not pile up", found });
+            let found = format!(
+                "node {node} key {:?}: {} siblings",
+                name.1,
+                record.siblings.len()
+            );
+            violations.push(Violation {
+                promise: "siblings that no reader sees do not pile up",
+                found,
+            });
         }
         for sibling in record.siblings {
-            let known = payloads.entry(sibling.dot).or_insert_with(|| sibling.payload.clone());
+            let known = payloads
+                .entry(sibling.dot)
+                .or_insert_with(|| sibling.payload.clone());
             if *known != sibling.payload {
-                let found =
-                    format!("key {:?}: {:?} is {known:?} and {:?}", name.1, sibling.dot, sibling.payload);
-                violations.push(Violation { promise: "no dot is issued twice", found });
+                let found = format!(
+                    "key {:?}: {:?} is {known:?} and {:?}",
+                    name.1, sibling.dot, sibling.payload
+                );
+                violations.push(Violation {
+                    promise: "no dot is issued twice",
+                    found,
+                });
             }
         }
     }
@@ -91,25 +117,46 @@ mod tests {
     use super::*;
 
     fn record(time: u64, value: &'static str) -> Bytes {
-        let dot = Dot { time: Time(time), actor: Actor { node: NodeNumber(1), copy: CopyNumber(1) } };
+        let dot = Dot {
+            time: Time(time),
+            actor: Actor {
+                node: NodeNumber(1),
+                copy: CopyNumber(1),
+            },
+        };
         let payload = Payload::Value(Bytes::from_static(value.as_bytes()));
-        encode(&Record::first(Sibling { dot, payload, expires: None }))
+        encode(&Record::first(Sibling {
+            dot,
+            payload,
+            expires: None,
+        }))
     }
 
     fn check(held: &[Option<Bytes>]) -> Vec<&'static str> {
         let name = (0, Bytes::from_static(b"key"));
         let nodes = held.iter().zip(1..).map(|(record, number)| {
-            let holding: Holding = record.clone().map(|record| (name.clone(), record)).into_iter().collect();
+            let holding: Holding = record
+                .clone()
+                .map(|record| (name.clone(), record))
+                .into_iter()
+                .collect();
             (NodeNumber(number), holding)
         });
         let owners = |_, _: &[u8]| vec![NodeNumber(1), NodeNumber(2)];
-        owners_agree(&nodes.collect(), owners).into_iter().map(|violation| violation.promise).collect()
+        owners_agree(&nodes.collect(), owners)
+            .into_iter()
+            .map(|violation| violation.promise)
+            .collect()
     }
 
     #[test]
     fn equal_owners_pass_even_if_other_nodes_differ() {
         assert_eq!(
-            check(&[Some(record(1, "a")), Some(record(1, "a")), Some(record(0, "b"))]),
+            check(&[
+                Some(record(1, "a")),
+                Some(record(1, "a")),
+                Some(record(0, "b"))
+            ]),
             Vec::<&str>::new()
         );
         assert_eq!(check(&[None, None, None]), Vec::<&str>::new());
@@ -117,9 +164,15 @@ mod tests {
 
     #[test]
     fn an_owner_that_is_behind_or_has_nothing_is_caught() {
-        assert_eq!(check(&[Some(record(2, "b")), Some(record(1, "a"))]), ["replicas converge"]);
+        assert_eq!(
+            check(&[Some(record(2, "b")), Some(record(1, "a"))]),
+            ["replicas converge"]
+        );
         assert_eq!(check(&[None, Some(record(1, "a"))]), ["replicas converge"]);
-        assert_eq!(check(&[None, None, Some(record(1, "a"))]), ["replicas converge"]);
+        assert_eq!(
+            check(&[None, None, Some(record(1, "a"))]),
+            ["replicas converge"]
+        );
     }
 
     #[test]
@@ -130,10 +183,16 @@ mod tests {
 
     #[test]
     fn a_record_with_too_many_siblings_is_caught() {
-        let actor = Actor { node: NodeNumber(1), copy: CopyNumber(1) };
+        let actor = Actor {
+            node: NodeNumber(1),
+            copy: CopyNumber(1),
+        };
         let with = |count: u64| {
             let siblings = (1..=count).map(|time| Sibling {
-                dot: Dot { time: Time(time), actor },
+                dot: Dot {
+                    time: Time(time),
+                    actor,
+                },
                 payload: Payload::Tombstone,
                 expires: None,
             });
@@ -141,7 +200,9 @@ mod tests {
             Some(encode(&siblings.fold(Record::default(), unseen)))
         };
         assert_eq!(check(&[with(200), with(200)]), Vec::<&str>::new());
-        assert!(check(&[with(201), with(201)]).contains(&"siblings that no reader sees do not pile up"));
+        assert!(
+            check(&[with(201), with(201)]).contains(&"siblings that no reader sees do not pile up")
+        );
     }
 
     #[test]

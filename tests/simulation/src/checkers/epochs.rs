@@ -34,7 +34,10 @@ impl Epochs {
         let mut violations = Vec::new();
         for (epoch, several) in self.0.iter().filter(|(_, topologies)| topologies.len() > 1) {
             let found = format!("epoch {epoch}: {several:?}");
-            violations.push(Violation { promise: "preference lists are equal at equal epochs", found });
+            violations.push(Violation {
+                promise: "preference lists are equal at equal epochs",
+                found,
+            });
         }
         let one_of_each = || self.0.values().filter_map(|topologies| topologies.first());
         let pairs = one_of_each().zip(one_of_each().skip(1));
@@ -47,7 +50,10 @@ impl Epochs {
 fn parted(before: &Topology, after: &Topology) -> Vec<Violation> {
     let mut violations = Vec::new();
     // Before the cluster is sealed there is no data to lose.
-    let shared = before.buckets.iter().filter_map(|(id, settings)| Some((settings, after.buckets.get(id)?)));
+    let shared = before
+        .buckets
+        .iter()
+        .filter_map(|(id, settings)| Some((settings, after.buckets.get(id)?)));
     for (settings, then) in shared.filter(|_| before.sealed) {
         for partition in before.partition_ids() {
             for (level, from) in levels(before) {
@@ -62,7 +68,10 @@ fn parted(before: &Topology, after: &Topology) -> Vec<Violation> {
                     let found = format!(
                         "partition {partition} of {bucket} at {level}: {one:?} at {epoch}, {other:?} at {next}"
                     );
-                    violations.push(Violation { promise: "quorums meet across epochs", found });
+                    violations.push(Violation {
+                        promise: "quorums meet across epochs",
+                        found,
+                    });
                 }
             }
         }
@@ -74,17 +83,29 @@ fn parted(before: &Topology, after: &Topology) -> Vec<Violation> {
 fn levels(topology: &Topology) -> Vec<(Consistency, NodeNumber)> {
     let mut centres: BTreeMap<&str, NodeNumber> = BTreeMap::new();
     for member in topology.members.values() {
-        centres.entry(member.location.data_centre()).or_insert(member.number);
+        centres
+            .entry(member.location.data_centre())
+            .or_insert(member.number);
     }
-    let all = centres.values().next().map(|first| (Consistency::Quorum, *first));
+    let all = centres
+        .values()
+        .next()
+        .map(|first| (Consistency::Quorum, *first));
     let several = centres.len() > 1;
-    let each = centres.values().filter(|_| several).map(|from| (Consistency::LocalQuorum, *from));
+    let each = centres
+        .values()
+        .filter(|_| several)
+        .map(|from| (Consistency::LocalQuorum, *from));
     all.into_iter().chain(each).collect()
 }
 
 /// Any member of a data centre. Local reads there must see local writes, even if the writer has moved away.
 fn neighbour(topology: &Topology, data_centre: Option<&str>) -> Option<NodeNumber> {
-    topology.members.keys().copied().find(|node| topology.data_centre_of(*node) == data_centre)
+    topology
+        .members
+        .keys()
+        .copied()
+        .find(|node| topology.data_centre_of(*node) == data_centre)
 }
 
 /// The requirement of a level, or `None` if it cannot be met.
@@ -95,17 +116,33 @@ fn quorum(
     level: Consistency,
     from: NodeNumber,
 ) -> Option<Requirement> {
-    Requirement::of("w", Level::Consistency(level), topology, bucket, partition, from).ok()
+    Requirement::of(
+        "w",
+        Level::Consistency(level),
+        topology,
+        bucket,
+        partition,
+        from,
+    )
+    .ok()
 }
 
 /// Whether any two sets of nodes that meet the two requirements overlap.
 fn meet(one: &Requirement, other: &Requirement) -> bool {
     let mut nodes = one.owners();
-    nodes.extend(other.owners().into_iter().filter(|node| !one.owners().contains(node)));
+    nodes.extend(
+        other
+            .owners()
+            .into_iter()
+            .filter(|node| !one.owners().contains(node)),
+    );
     (0..1_u32 << nodes.len()).all(|bits| {
         let chosen = |wanted: u32| -> Vec<NodeNumber> {
             let numbered = (0..).zip(&nodes);
-            numbered.filter(|(at, _)| bits >> at & 1 == wanted).map(|(_, node)| *node).collect()
+            numbered
+                .filter(|(at, _)| bits >> at & 1 == wanted)
+                .map(|(_, node)| *node)
+                .collect()
         };
         !(one.met_by(&chosen(1)) && other.met_by(&chosen(0)))
     })
@@ -121,13 +158,17 @@ mod tests {
 
     fn member(index: u32) -> Member {
         let location = Location::parse("").expect("the empty location is valid");
-        Member { location, ..Member::named(format!("node{index}")) }
+        Member {
+            location,
+            ..Member::named(format!("node{index}"))
+        }
     }
 
     fn ring(members: u32) -> Topology {
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
         let members = (0..members).map(member).collect();
-        Topology::found(ClusterId([1; 16]), [2; 16], 4, bucket, members, true).expect("the topology is valid")
+        Topology::found(ClusterId([1; 16]), [2; 16], 4, bucket, members, true)
+            .expect("the topology is valid")
     }
 
     /// The epochs of a cluster of three that two nodes join, until all moves are complete.
@@ -135,19 +176,34 @@ mod tests {
         let mut epochs = vec![ring(3)];
         let mut topology = ring(3);
         for index in [3, 4] {
-            topology = topology.next().with_member(member(index)).expect("the topology is valid").0;
+            topology = topology
+                .next()
+                .with_member(member(index))
+                .expect("the topology is valid")
+                .0;
             epochs.push(topology.clone());
             let done = |topology: &Topology| -> Reports {
-                let stages = topology.moves.keys().map(|one| (*one, topology.changed_at(*one)));
+                let stages = topology
+                    .moves
+                    .keys()
+                    .map(|one| (*one, topology.changed_at(*one)));
                 let stages: BTreeMap<_, _> = stages.collect();
                 let epoch = topology.epoch;
-                let report = Report { epoch, copied: stages.clone(), dropped: stages, ..Report::default() };
-                topology.members.keys().map(|node| (*node, report.clone())).collect()
+                let report = Report {
+                    epoch,
+                    copied: stages.clone(),
+                    dropped: stages,
+                    ..Report::default()
+                };
+                topology
+                    .members
+                    .keys()
+                    .map(|node| (*node, report.clone()))
+                    .collect()
             };
-            while let Some(next) = topology
-                .next()
-                .with_advance(&ringkeep_ring::MovePlanner::new(&topology, &done(&topology)).advance())
-            {
+            while let Some(next) = topology.next().with_advance(
+                &ringkeep_ring::MovePlanner::new(&topology, &done(&topology)).advance(),
+            ) {
                 topology = next;
                 epochs.push(topology.clone());
             }
@@ -157,8 +213,14 @@ mod tests {
 
     fn found(topologies: &[Topology]) -> Vec<&'static str> {
         let mut epochs = Epochs::default();
-        topologies.iter().for_each(|topology| epochs.confirmed(topology.clone()));
-        let mut found: Vec<_> = epochs.check().into_iter().map(|violation| violation.promise).collect();
+        topologies
+            .iter()
+            .for_each(|topology| epochs.confirmed(topology.clone()));
+        let mut found: Vec<_> = epochs
+            .check()
+            .into_iter()
+            .map(|violation| violation.promise)
+            .collect();
         found.dedup();
         found
     }
@@ -167,7 +229,10 @@ mod tests {
     fn a_chain_of_moves_passes_however_often_it_is_confirmed() {
         let epochs = grown();
         assert!(epochs.len() > 5, "{} epochs", epochs.len());
-        assert_eq!(found(&[epochs.clone(), epochs].concat()), Vec::<&str>::new());
+        assert_eq!(
+            found(&[epochs.clone(), epochs].concat()),
+            Vec::<&str>::new()
+        );
     }
 
     #[test]
@@ -175,14 +240,22 @@ mod tests {
         let one = ring(4);
         let mut other = one.clone();
         other.placement = ring(3).placement;
-        assert_eq!(found(&[one, other]), ["preference lists are equal at equal epochs"]);
+        assert_eq!(
+            found(&[one, other]),
+            ["preference lists are equal at equal epochs"]
+        );
     }
 
     #[test]
     fn owners_that_change_without_a_joint_stage_are_caught() {
         let epochs = grown();
-        let (first, last) =
-            (epochs.first().expect("the chain has epochs"), epochs.last().expect("the chain has epochs"));
-        assert_eq!(found(&[first.clone(), last.clone()]), ["quorums meet across epochs"]);
+        let (first, last) = (
+            epochs.first().expect("the chain has epochs"),
+            epochs.last().expect("the chain has epochs"),
+        );
+        assert_eq!(
+            found(&[first.clone(), last.clone()]),
+            ["quorums meet across epochs"]
+        );
     }
 }

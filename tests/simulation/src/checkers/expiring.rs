@@ -14,7 +14,13 @@ pub fn values_live_until_they_expire(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (key, operations) in history.by_key(Space::Expiring) {
         for write in operations.iter().filter(|one| one.acked()) {
-            let Call::Write { write: id, value: Some(_), ttl_ms: Some(ttl_ms), .. } = &write.call else {
+            let Call::Write {
+                write: id,
+                value: Some(_),
+                ttl_ms: Some(ttl_ms),
+                ..
+            } = &write.call
+            else {
                 continue;
             };
             let lives_until = write.at_ms.0 + ttl_ms.saturating_sub(SKEW_MS);
@@ -25,10 +31,13 @@ pub fn values_live_until_they_expire(history: &History) -> Vec<Violation> {
                     // A write without an answer has an unknown version, which may be the latest.
                     && (!other.acked() || !other.ended_before(write.began) || version(other) > version(write))
             };
-            let reads =
-                operations.iter().filter(|read| write.ended_before(read.began) && read.at_ms.1 < lives_until);
+            let reads = operations
+                .iter()
+                .filter(|read| write.ended_before(read.began) && read.at_ms.1 < lives_until);
             for read in reads {
-                let Some((siblings, _)) = read.shown() else { continue };
+                let Some((siblings, _)) = read.shown() else {
+                    continue;
+                };
                 let is_replaced = operations
                     .iter()
                     .filter(is_other)
@@ -38,7 +47,10 @@ pub fn values_live_until_they_expire(history: &History) -> Vec<Violation> {
                         "{key}: write {id} lives for {ttl_ms} ms, and the read at {:?} lacks it",
                         read.began
                     );
-                    violations.push(Violation { promise: "a value is shown until it expires", found });
+                    violations.push(Violation {
+                        promise: "a value is shown until it expires",
+                        found,
+                    });
                 }
             }
         }
@@ -56,13 +68,24 @@ mod tests {
     use super::*;
     use crate::history::{Basis, Key, Value, WriteId};
 
-    const KEY: Key = Key { space: Space::Expiring, number: 1 };
+    const KEY: Key = Key {
+        space: Space::Expiring,
+        number: 1,
+    };
 
     /// Adds an acknowledged put of a value that lives for a minute.
     fn put(history: &mut History, at_ms: u64) -> WriteId {
         let write = history.write_id();
-        let value = Some(Value { write, elements: BTreeSet::new() });
-        let call = Call::Write { write, value, basis: Basis::Stored, ttl_ms: Some(60_000) };
+        let value = Some(Value {
+            write,
+            elements: BTreeSet::new(),
+        });
+        let call = Call::Write {
+            write,
+            value,
+            basis: Basis::Stored,
+            ttl_ms: Some(60_000),
+        };
         let operation = history.begin(at_ms, (0, 0), KEY, call);
         history.end(at_ms, operation, written());
         write
@@ -71,8 +94,21 @@ mod tests {
     /// Adds a read that returns this write, or nothing.
     fn read(history: &mut History, at_ms: u64, shown: Option<WriteId>) {
         let operation = history.begin(at_ms, (0, 0), KEY, Call::Read);
-        let siblings = shown.into_iter().map(|write| Value { write, elements: BTreeSet::new() }).collect();
-        history.end(at_ms, operation, Outcome::Shown { siblings, clock: Clock::new() });
+        let siblings = shown
+            .into_iter()
+            .map(|write| Value {
+                write,
+                elements: BTreeSet::new(),
+            })
+            .collect();
+        history.end(
+            at_ms,
+            operation,
+            Outcome::Shown {
+                siblings,
+                clock: Clock::new(),
+            },
+        );
     }
 
     #[test]
@@ -91,13 +127,31 @@ mod tests {
             let mut history = History::default();
             for (at_ms, time) in [0, 1_000].into_iter().zip(times) {
                 let write = history.write_id();
-                let value = Some(Value { write, elements: BTreeSet::new() });
-                let call = Call::Write { write, value, basis: Basis::Stored, ttl_ms: Some(60_000) };
+                let value = Some(Value {
+                    write,
+                    elements: BTreeSet::new(),
+                });
+                let call = Call::Write {
+                    write,
+                    value,
+                    basis: Basis::Stored,
+                    ttl_ms: Some(60_000),
+                };
                 let operation = history.begin(at_ms, (0, 0), KEY, call);
-                history.end(at_ms, operation, Outcome::Written { clock: clock(&[(1, time)]) });
+                history.end(
+                    at_ms,
+                    operation,
+                    Outcome::Written {
+                        clock: clock(&[(1, time)]),
+                    },
+                );
             }
             read(&mut history, 2_000, None);
-            assert_eq!(values_live_until_they_expire(&history).len(), violations, "{times:?}");
+            assert_eq!(
+                values_live_until_they_expire(&history).len(),
+                violations,
+                "{times:?}"
+            );
         }
     }
 

@@ -95,39 +95,70 @@ pub fn check(operations: &[Operation]) -> Result<(), String> {
         let end = ordered.get(length).map_or(u64::MAX, |next| next.began);
         let cut = |one: &Operation| match one.returned {
             Some(at) if at < end => one.clone(),
-            _ => Operation { returned: None, seen: Seen::Unknown, ..one.clone() },
+            _ => Operation {
+                returned: None,
+                seen: Seen::Unknown,
+                ..one.clone()
+            },
         };
         ordered.iter().take(length).map(cut).collect()
     };
     while right + 1 < wrong {
         let middle = usize::midpoint(right, wrong);
-        if explains(&front(middle)) { right = middle } else { wrong = middle }
+        if explains(&front(middle)) {
+            right = middle
+        } else {
+            wrong = middle
+        }
     }
-    let last: Vec<String> = front(wrong).iter().rev().take(12).map(|one| format!("{one:?}")).collect();
+    let last: Vec<String> = front(wrong)
+        .iter()
+        .rev()
+        .take(12)
+        .map(|one| format!("{one:?}"))
+        .collect();
     Err(format!("no order explains {}", last.join("; after ")))
 }
 
 fn explains(operations: &[Operation]) -> bool {
-    let mut search = Search { operations, failed: BTreeSet::new() };
+    let mut search = Search {
+        operations,
+        failed: BTreeSet::new(),
+    };
     search.go_on(&mut vec![0; operations.len().div_ceil(64)], &State::new())
 }
 
 impl Search<'_> {
     fn go_on(&mut self, done: &mut Vec<u64>, state: &State) -> bool {
-        let is_done =
-            |done: &[u64], at: usize| done.get(at / 64).is_some_and(|bits| bits >> (at % 64) & 1 == 1);
-        let open = self.operations.iter().enumerate().filter(|(at, _)| !is_done(done, *at));
+        let is_done = |done: &[u64], at: usize| {
+            done.get(at / 64)
+                .is_some_and(|bits| bits >> (at % 64) & 1 == 1)
+        };
+        let open = self
+            .operations
+            .iter()
+            .enumerate()
+            .filter(|(at, _)| !is_done(done, *at));
         // The next operation in the order must have begun before every remaining one returned.
         let first = open.clone().filter_map(|(_, one)| one.returned).min();
         let Some(first) = first else { return true };
         if self.failed.contains(&(done.clone(), state.clone())) {
             return false;
         }
-        let mut next: Vec<usize> = open.filter(|(_, one)| one.began < first).map(|(at, _)| at).collect();
+        let mut next: Vec<usize> = open
+            .filter(|(_, one)| one.began < first)
+            .map(|(at, _)| at)
+            .collect();
         // Try operations with a known result first. They leave the fewest possibilities.
-        next.sort_by_key(|at| self.operations.get(*at).is_some_and(|one| one.returned.is_none()));
+        next.sort_by_key(|at| {
+            self.operations
+                .get(*at)
+                .is_some_and(|one| one.returned.is_none())
+        });
         for at in next {
-            let Some(one) = self.operations.get(at) else { continue };
+            let Some(one) = self.operations.get(at) else {
+                continue;
+            };
             let after = match (apply(&one.steps, state), &one.seen) {
                 (Some((after, results)), Seen::Done(seen)) if results == *seen => after,
                 (Some((after, _)), Seen::Applied | Seen::Unknown) => after,
@@ -159,7 +190,12 @@ mod tests {
     use super::*;
 
     fn operation(steps: &[Step], began: u64, returned: u64, seen: Seen) -> Operation {
-        Operation { steps: steps.to_vec(), began, returned: Some(returned), seen }
+        Operation {
+            steps: steps.to_vec(),
+            began,
+            returned: Some(returned),
+            seen,
+        }
     }
 
     fn get(began: u64, returned: u64, value: Option<u64>) -> Operation {
@@ -167,21 +203,42 @@ mod tests {
     }
 
     fn put(value: u64, began: u64, returned: u64) -> Operation {
-        operation(&[Step::Put(1, value)], began, returned, Seen::Done(vec![None]))
+        operation(
+            &[Step::Put(1, value)],
+            began,
+            returned,
+            Seen::Done(vec![None]),
+        )
     }
 
     #[test]
     fn a_read_that_goes_back_in_time_has_no_explanation() {
-        check(&[put(7, 0, 10), get(2, 3, None), get(4, 5, Some(7)), get(6, 7, Some(7))]).unwrap();
+        check(&[
+            put(7, 0, 10),
+            get(2, 3, None),
+            get(4, 5, Some(7)),
+            get(6, 7, Some(7)),
+        ])
+        .unwrap();
         check(&[put(7, 0, 10), get(2, 3, Some(7)), get(4, 5, None)]).unwrap_err();
         check(&[put(7, 0, 1), put(8, 2, 3), get(4, 5, Some(7))]).unwrap_err();
     }
 
     #[test]
     fn an_unanswered_write_takes_effect_once_at_any_later_time_or_never() {
-        let lost = Operation { returned: None, seen: Seen::Unknown, ..put(7, 0, 0) };
+        let lost = Operation {
+            returned: None,
+            seen: Seen::Unknown,
+            ..put(7, 0, 0)
+        };
         check(&[lost.clone(), get(1, 2, None), get(3, 4, Some(7))]).unwrap();
-        check(&[lost.clone(), get(1, 2, None), put(8, 3, 4), get(5, 6, Some(8))]).unwrap();
+        check(&[
+            lost.clone(),
+            get(1, 2, None),
+            put(8, 3, 4),
+            get(5, 6, Some(8)),
+        ])
+        .unwrap();
         check(&[lost, get(1, 2, Some(7)), put(8, 3, 4), get(5, 6, Some(7))]).unwrap_err();
     }
 
@@ -189,7 +246,14 @@ mod tests {
     fn a_transaction_is_all_or_nothing_and_its_checks_hold() {
         let both = [Step::Put(1, 7), Step::Put(2, 7)];
         let done = || operation(&both, 0, 1, Seen::Done(vec![None, None]));
-        let pair = |one, two| operation(&[Step::Get(1), Step::Get(2)], 2, 3, Seen::Done(vec![one, two]));
+        let pair = |one, two| {
+            operation(
+                &[Step::Get(1), Step::Get(2)],
+                2,
+                3,
+                Seen::Done(vec![one, two]),
+            )
+        };
         check(&[done(), pair(Some(7), Some(7))]).unwrap();
         check(&[done(), pair(Some(7), None)]).unwrap_err();
         let absent = |seen| operation(&[Step::Check(1, None), Step::Put(1, 9)], 4, 5, seen);

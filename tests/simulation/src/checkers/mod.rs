@@ -44,7 +44,10 @@ pub fn check(history: &History) -> Vec<Violation> {
         expiring::values_live_until_they_expire,
         errors::one_failing_disk_refuses_no_request,
     ];
-    checkers.iter().flat_map(|checker| checker(history)).collect()
+    checkers
+        .iter()
+        .flat_map(|checker| checker(history))
+        .collect()
 }
 
 #[cfg(test)]
@@ -64,7 +67,10 @@ pub(crate) mod tests {
 
     impl Script {
         pub(crate) fn new(space: Space) -> Self {
-            Self { history: History::default(), key: Key { space, number: 1 } }
+            Self {
+                history: History::default(),
+                key: Key { space, number: 1 },
+            }
         }
 
         /// Starts a put without finishing it.
@@ -73,7 +79,17 @@ pub(crate) mod tests {
             let elements = elements.iter().copied().chain([write]).collect();
             let value = Some(Value { write, elements });
             (
-                self.history.begin(0, (0, 0), self.key, Call::Write { write, value, basis, ttl_ms: None }),
+                self.history.begin(
+                    0,
+                    (0, 0),
+                    self.key,
+                    Call::Write {
+                        write,
+                        value,
+                        basis,
+                        ttl_ms: None,
+                    },
+                ),
                 write,
             )
         }
@@ -96,7 +112,12 @@ pub(crate) mod tests {
                 0,
                 (0, 0),
                 self.key,
-                Call::Write { write, value: None, basis, ttl_ms: None },
+                Call::Write {
+                    write,
+                    value: None,
+                    basis,
+                    ttl_ms: None,
+                },
             );
             self.end(operation, written());
             write
@@ -110,19 +131,32 @@ pub(crate) mod tests {
             };
             let operation = self.history.begin(0, (0, 0), self.key, Call::Read);
             let siblings = shown.iter().map(value).collect();
-            self.end(operation, Outcome::Shown { siblings, clock: Clock::new() });
+            self.end(
+                operation,
+                Outcome::Shown {
+                    siblings,
+                    clock: Clock::new(),
+                },
+            );
         }
 
         /// Adds a read that returns these writes.
         pub(crate) fn read(&mut self, shown: &[WriteId]) {
-            let sets: Vec<(WriteId, &[WriteId])> = shown.iter().map(|write| (*write, &[][..])).collect();
+            let sets: Vec<(WriteId, &[WriteId])> =
+                shown.iter().map(|write| (*write, &[][..])).collect();
             self.read_sets(&sets);
         }
 
         /// Adds a read that returns no values, only this clock.
         pub(crate) fn read_clock(&mut self, clock: Clock) {
             let operation = self.history.begin(0, (0, 0), self.key, Call::Read);
-            self.end(operation, Outcome::Shown { siblings: Vec::new(), clock });
+            self.end(
+                operation,
+                Outcome::Shown {
+                    siblings: Vec::new(),
+                    clock,
+                },
+            );
         }
     }
 
@@ -131,7 +165,9 @@ pub(crate) mod tests {
     }
 
     pub(crate) fn written() -> Outcome {
-        Outcome::Written { clock: Clock::new() }
+        Outcome::Written {
+            clock: Clock::new(),
+        }
     }
 
     pub(crate) fn unknown() -> Outcome {
@@ -141,7 +177,10 @@ pub(crate) mod tests {
     pub(crate) fn clock(entries: &[(u32, u64)]) -> Clock {
         let dot = |(node, time): &(u32, u64)| Dot {
             time: Time(*time),
-            actor: Actor { node: NodeNumber(*node), copy: CopyNumber(1) },
+            actor: Actor {
+                node: NodeNumber(*node),
+                copy: CopyNumber(1),
+            },
         };
         entries.iter().map(dot).collect()
     }

@@ -11,7 +11,9 @@ pub fn the_latest_by_clock_shows(history: &History) -> Vec<Violation> {
     for (key, operations) in history.by_key(Space::Registers) {
         let writes = writes(&operations);
         for read in &operations {
-            let Some((siblings, _)) = read.shown() else { continue };
+            let Some((siblings, _)) = read.shown() else {
+                continue;
+            };
             let winner = siblings.last().map(|value| value.write);
             // An empty result may come from any delete.
             let could_be_shown = |write: &&WriteOf<'_>| match winner {
@@ -24,9 +26,9 @@ pub fn the_latest_by_clock_shows(history: &History) -> Vec<Violation> {
                 .filter(|write| !matches!(write.operation.outcome, Outcome::Failed(_)))
                 .filter(|write| write.operation.began < read.ended.unwrap_or_default())
                 .collect();
-            let acked = writes
-                .iter()
-                .filter(|write| write.operation.acked() && write.operation.ended_before(read.began));
+            let acked = writes.iter().filter(|write| {
+                write.operation.acked() && write.operation.ended_before(read.began)
+            });
             for write in acked {
                 let allowed = candidates.iter().any(|shown| {
                     shown.write == write.write
@@ -66,7 +68,12 @@ mod tests {
     /// Adds an acknowledged put with this version.
     fn put(script: &mut Script, version: u64) -> WriteId {
         let (operation, write) = script.open(Basis::Stored, &[]);
-        script.end(operation, Outcome::Written { clock: clock(&[(1, version)]) });
+        script.end(
+            operation,
+            Outcome::Written {
+                clock: clock(&[(1, version)]),
+            },
+        );
         write
     }
 

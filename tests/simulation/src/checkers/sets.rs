@@ -12,9 +12,14 @@ pub fn acked_elements_stay(history: &History) -> Vec<Violation> {
     for (key, operations) in history.by_key(Space::Sets) {
         let writes = writes(&operations);
         for read in &operations {
-            let Some((siblings, _)) = read.shown() else { continue };
-            let shown: BTreeSet<WriteId> =
-                siblings.iter().flat_map(|value| &value.elements).copied().collect();
+            let Some((siblings, _)) = read.shown() else {
+                continue;
+            };
+            let shown: BTreeSet<WriteId> = siblings
+                .iter()
+                .flat_map(|value| &value.elements)
+                .copied()
+                .collect();
             let acked = writes
                 .iter()
                 .filter(|write| write.operation.acked() && write.operation.ended_before(read.began))
@@ -23,12 +28,22 @@ pub fn acked_elements_stay(history: &History) -> Vec<Violation> {
                 .iter()
                 .filter(|earlier| earlier.ended_before(read.began))
                 .filter_map(|earlier| earlier.shown())
-                .flat_map(|(siblings, _)| siblings.iter().flat_map(|value| &value.elements).copied());
-            let lost: BTreeSet<WriteId> =
-                acked.chain(seen).filter(|element| !shown.contains(element)).collect();
+                .flat_map(|(siblings, _)| {
+                    siblings.iter().flat_map(|value| &value.elements).copied()
+                });
+            let lost: BTreeSet<WriteId> = acked
+                .chain(seen)
+                .filter(|element| !shown.contains(element))
+                .collect();
             if !lost.is_empty() {
-                let found = format!("{key}: the read at {:?} lacks elements {lost:?}", read.began);
-                violations.push(Violation { promise: "no acked write is lost", found });
+                let found = format!(
+                    "{key}: the read at {:?} lacks elements {lost:?}",
+                    read.began
+                );
+                violations.push(Violation {
+                    promise: "no acked write is lost",
+                    found,
+                });
             }
         }
     }
@@ -61,7 +76,11 @@ mod tests {
         script.read(&[two]);
         let violations = acked_elements_stay(&script.history);
         assert_eq!(violations.len(), 1);
-        assert!(violations[0].found.contains(&format!("{{{one}}}")), "{}", violations[0]);
+        assert!(
+            violations[0].found.contains(&format!("{{{one}}}")),
+            "{}",
+            violations[0]
+        );
     }
 
     #[test]

@@ -20,8 +20,10 @@ struct Writes<'a> {
 
 impl<'a> Writes<'a> {
     fn of(operations: &[&'a Operation]) -> Self {
-        let by_id: BTreeMap<_, _> =
-            writes(operations).into_iter().map(|write| (write.write, write)).collect();
+        let by_id: BTreeMap<_, _> = writes(operations)
+            .into_iter()
+            .map(|write| (write.write, write))
+            .collect();
         let mut covers: BTreeMap<WriteId, BTreeSet<WriteId>> = BTreeMap::new();
         // Write ids increase in the order in which writes begin, so a write comes after everything that it
         // has seen.
@@ -30,11 +32,18 @@ impl<'a> Writes<'a> {
                 Basis::Seen(seen) => seen.clone(),
                 // A delete without a context covers every write that was acknowledged before it, except with
                 // sloppy quorums.
-                Basis::Stored if write.value.is_none() && write.operation.key.space != Space::Sloppy => {
+                Basis::Stored
+                    if write.value.is_none() && write.operation.key.space != Space::Sloppy =>
+                {
                     let before = |other: &&WriteOf<'_>| {
-                        other.operation.acked() && other.operation.ended_before(write.operation.began)
+                        other.operation.acked()
+                            && other.operation.ended_before(write.operation.began)
                     };
-                    by_id.values().filter(before).map(|other| other.write).collect()
+                    by_id
+                        .values()
+                        .filter(before)
+                        .map(|other| other.write)
+                        .collect()
                 }
                 _ => continue,
             };
@@ -53,7 +62,11 @@ impl<'a> Writes<'a> {
 
     /// Writes that cover this one, provided that they were applied.
     fn covering(&self, write: WriteId) -> impl Iterator<Item = &WriteOf<'a>> {
-        self.covered_by.get(&write).into_iter().flatten().filter_map(|id| self.by_id.get(id))
+        self.covered_by
+            .get(&write)
+            .into_iter()
+            .flatten()
+            .filter_map(|id| self.by_id.get(id))
     }
 
     /// Whether a read may omit this write: a covering write was returned instead, or it was deleted.
@@ -73,31 +86,50 @@ impl<'a> Writes<'a> {
                     && other.value.is_none()
                     && applied(other)
                     && (!other.operation.acked()
-                        || other.operation.ended.is_none_or(|ended| write.operation.began < ended))
+                        || other
+                            .operation
+                            .ended
+                            .is_none_or(|ended| write.operation.began < ended))
             })
     }
 }
 
 fn ids(operation: &Operation) -> Option<BTreeSet<WriteId>> {
-    operation.shown().map(|(siblings, _)| siblings.iter().map(|value| value.write).collect())
+    operation
+        .shown()
+        .map(|(siblings, _)| siblings.iter().map(|value| value.write).collect())
 }
 
 /// Calls `judge` for each successful read with the writes of its key, the ids it returned, and the ids that
 /// earlier reads returned.
 fn each_read(
     history: &History,
-    mut judge: impl FnMut(&Operation, &Writes<'_>, &BTreeSet<WriteId>, &BTreeSet<WriteId>) -> Vec<Violation>,
+    mut judge: impl FnMut(
+        &Operation,
+        &Writes<'_>,
+        &BTreeSet<WriteId>,
+        &BTreeSet<WriteId>,
+    ) -> Vec<Violation>,
 ) -> Vec<Violation> {
     let mut violations = Vec::new();
     for space in SPACES {
         for operations in history.by_key(space).into_values() {
             let writes = Writes::of(&operations);
             let sloppy = space == Space::Sloppy;
-            let judged = if sloppy { operations.len().saturating_sub(1) } else { 0 };
-            let reads: Vec<_> =
-                operations.iter().skip(judged).filter_map(|read| Some((*read, ids(read)?))).collect();
+            let judged = if sloppy {
+                operations.len().saturating_sub(1)
+            } else {
+                0
+            };
+            let reads: Vec<_> = operations
+                .iter()
+                .skip(judged)
+                .filter_map(|read| Some((*read, ids(read)?)))
+                .collect();
             for (read, shown) in &reads {
-                let earlier = reads.iter().filter(|(earlier, _)| earlier.ended_before(read.began));
+                let earlier = reads
+                    .iter()
+                    .filter(|(earlier, _)| earlier.ended_before(read.began));
                 let seen = earlier.flat_map(|(_, ids)| ids).copied().collect();
                 violations.extend(judge(read, &writes, shown, &seen));
             }
@@ -140,7 +172,12 @@ pub fn no_resurrection(history: &History) -> Vec<Violation> {
                 || seen.contains(&write.write)
                 || (write.operation.acked() && write.operation.ended_before(read.began))
         };
-        let risen = |id: &WriteId| writes.covering(*id).find(|write| there(write)).map(|by| (*id, by.write));
+        let risen = |id: &WriteId| {
+            writes
+                .covering(*id)
+                .find(|write| there(write))
+                .map(|by| (*id, by.write))
+        };
         shown
             .iter()
             .filter_map(risen)
@@ -171,7 +208,10 @@ pub fn no_phantom(history: &History) -> Vec<Violation> {
                 };
                 for id in ids(read).into_iter().flatten().filter(|id| !begun(id)) {
                     let found = format!("{key}: the read at {:?} shows write {id}", read.began);
-                    violations.push(Violation { promise: "a write that failed is never shown", found });
+                    violations.push(Violation {
+                        promise: "a write that failed is never shown",
+                        found,
+                    });
                 }
             }
         }
@@ -186,7 +226,11 @@ mod tests {
 
     fn all(script: &Script) -> Vec<&'static str> {
         let checkers = [no_false_causality, no_resurrection, no_phantom];
-        checkers.iter().flat_map(|check| check(&script.history)).map(|violation| violation.promise).collect()
+        checkers
+            .iter()
+            .flat_map(|check| check(&script.history))
+            .map(|violation| violation.promise)
+            .collect()
     }
 
     #[test]
@@ -213,7 +257,10 @@ mod tests {
         script.read(&[one, two]);
         let three = script.put(seen(&[one]), &[]);
         script.read(&[three]);
-        assert_eq!(all(&script), ["a sibling leaves only if a later write's context covers it"]);
+        assert_eq!(
+            all(&script),
+            ["a sibling leaves only if a later write's context covers it"]
+        );
     }
 
     #[test]
@@ -228,9 +275,15 @@ mod tests {
         assert_eq!(all(&script), Vec::<&str>::new());
         script.read(&[three]);
         // The second write and the first one, which it covers.
-        assert_eq!(all(&script), ["a sibling leaves only if a later write's context covers it"; 2]);
+        assert_eq!(
+            all(&script),
+            ["a sibling leaves only if a later write's context covers it"; 2]
+        );
         script.read(&[one, two, three]);
-        assert_eq!(all(&script), ["superseded and deleted values do not come back"]);
+        assert_eq!(
+            all(&script),
+            ["superseded and deleted values do not come back"]
+        );
     }
 
     #[test]
@@ -240,7 +293,10 @@ mod tests {
         let (open, _) = script.open(seen(&[one]), &[]);
         script.read(&[]);
         script.end(open, unknown());
-        assert_eq!(all(&script), ["a sibling leaves only if a later write's context covers it"]);
+        assert_eq!(
+            all(&script),
+            ["a sibling leaves only if a later write's context covers it"]
+        );
     }
 
     #[test]
@@ -248,12 +304,23 @@ mod tests {
         let mut script = Script::new(Space::Siblings);
         let one = script.put(Basis::Nothing, &[]);
         let write = script.history.write_id();
-        let call = crate::history::Call::Write { write, value: None, basis: seen(&[one]), ttl_ms: None };
-        let key = crate::history::Key { space: Space::Siblings, number: 1 };
+        let call = crate::history::Call::Write {
+            write,
+            value: None,
+            basis: seen(&[one]),
+            ttl_ms: None,
+        };
+        let key = crate::history::Key {
+            space: Space::Siblings,
+            number: 1,
+        };
         let delete = script.history.begin(0, (0, 0), key, call);
         script.end(delete, Outcome::Failed("QUORUM_UNAVAILABLE".to_owned()));
         script.read(&[]);
-        assert_eq!(all(&script), ["a sibling leaves only if a later write's context covers it"]);
+        assert_eq!(
+            all(&script),
+            ["a sibling leaves only if a later write's context covers it"]
+        );
     }
 
     #[test]
@@ -265,15 +332,26 @@ mod tests {
         assert_eq!(all(&script), Vec::<&str>::new());
         script.put(Basis::Nothing, &[]);
         script.read(&[]);
-        assert_eq!(all(&script), ["a sibling leaves only if a later write's context covers it"]);
+        assert_eq!(
+            all(&script),
+            ["a sibling leaves only if a later write's context covers it"]
+        );
     }
 
     #[test]
     fn a_delete_that_may_still_be_on_its_way_may_cover_what_is_written_later() {
         let mut script = Script::new(Space::Siblings);
         let write = script.history.write_id();
-        let call = crate::history::Call::Write { write, value: None, basis: Basis::Stored, ttl_ms: None };
-        let key = crate::history::Key { space: Space::Siblings, number: 1 };
+        let call = crate::history::Call::Write {
+            write,
+            value: None,
+            basis: Basis::Stored,
+            ttl_ms: None,
+        };
+        let key = crate::history::Key {
+            space: Space::Siblings,
+            number: 1,
+        };
         let delete = script.history.begin(0, (0, 0), key, call);
         script.end(delete, unknown());
         script.put(Basis::Nothing, &[]);
@@ -287,7 +365,10 @@ mod tests {
         let one = script.put(Basis::Nothing, &[]);
         script.delete(seen(&[one]));
         script.read(&[one]);
-        assert_eq!(all(&script), ["superseded and deleted values do not come back"]);
+        assert_eq!(
+            all(&script),
+            ["superseded and deleted values do not come back"]
+        );
     }
 
     #[test]
@@ -299,7 +380,10 @@ mod tests {
         script.read(&[one, three]);
         script.end(open, unknown());
         // Writes 2 and 3 both cover write 1, but it is reported only once.
-        assert_eq!(all(&script), ["superseded and deleted values do not come back"]);
+        assert_eq!(
+            all(&script),
+            ["superseded and deleted values do not come back"]
+        );
     }
 
     #[test]

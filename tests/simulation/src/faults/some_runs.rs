@@ -23,11 +23,18 @@ pub(super) fn faults(seed: u64, extent: Extent) -> Vec<Timed> {
 fn resizes(seed: u64, extent: Extent) -> Vec<Timed> {
     let mut random = SmallRng::seed_from_u64(seed ^ 0x0e51_2e00_0b0c_4e75);
     let mut below = |bound: u64| random.next_u64() % bound.max(1);
-    let count = if seed % 3 == 1 && extent.nodes > 3 && extent.regions == 1 { 2 + below(4) } else { 0 };
+    let count = if seed % 3 == 1 && extent.nodes > 3 && extent.regions == 1 {
+        2 + below(4)
+    } else {
+        0
+    };
     let mut one = || {
         let bucket = u32::try_from(below(6)).unwrap_or(0);
         let n = 2 + u8::try_from(below(4)).unwrap_or(0);
-        Timed { at_ms: below(extent.duration_ms), fault: Fault::Resize { bucket, n } }
+        Timed {
+            at_ms: below(extent.duration_ms),
+            fault: Fault::Resize { bucket, n },
+        }
     };
     (0..count).map(|_| one()).collect()
 }
@@ -46,8 +53,14 @@ fn power_failures(seed: u64, extent: Extent) -> Vec<Timed> {
         let at_ms = random.next_u64() % extent.duration_ms;
         for node in 0..extent.nodes {
             // Loses all unsynced data, because operating systems write it back only after seconds.
-            faults.push(Timed { at_ms, fault: Fault::Crash { node, random: 0 } });
-            faults.push(Timed { at_ms: at_ms + 100, fault: Fault::Restart { node } });
+            faults.push(Timed {
+                at_ms,
+                fault: Fault::Crash { node, random: 0 },
+            });
+            faults.push(Timed {
+                at_ms: at_ms + 100,
+                fault: Fault::Restart { node },
+            });
         }
     }
     faults
@@ -65,7 +78,10 @@ fn failing_disks(seed: u64, extent: Extent) -> Vec<Timed> {
             at_ms += 100 + below(extent.duration_ms / 5);
             let fault = match seed % 5 {
                 3 => Fault::Fill { node, full: fails },
-                _ => Fault::Break { node, broken: fails },
+                _ => Fault::Break {
+                    node,
+                    broken: fails,
+                },
             };
             faults.push(Timed { at_ms, fault });
         }
@@ -77,11 +93,18 @@ fn failing_disks(seed: u64, extent: Extent) -> Vec<Timed> {
 fn relocations(seed: u64, extent: Extent) -> Vec<Timed> {
     let mut random = SmallRng::seed_from_u64(seed ^ 0x0d15_7a97_0b1a_ce55);
     let mut below = |bound: u64| random.next_u64() % bound.max(1);
-    let count = if seed % 4 == 2 && extent.nodes > 3 { 1 + below(3) } else { 0 };
+    let count = if seed % 4 == 2 && extent.nodes > 3 {
+        1 + below(3)
+    } else {
+        0
+    };
     let mut one = || {
         let node = u32::try_from(below(extent.nodes.into())).unwrap_or(0);
         let region = u32::try_from(below(3)).unwrap_or(0);
-        Timed { at_ms: below(extent.duration_ms), fault: Fault::Relocate { node, region } }
+        Timed {
+            at_ms: below(extent.duration_ms),
+            fault: Fault::Relocate { node, region },
+        }
     };
     (0..count).map(|_| one()).collect()
 }
@@ -92,10 +115,15 @@ fn blocked_dials(seed: u64, extent: Extent) -> Vec<Timed> {
     let mut below = |bound: u64| random.next_u64() % bound.max(1);
     let mut faults = Vec::new();
     for _ in 0..if seed.is_multiple_of(3) { 4 } else { 0 } {
-        let (at_ms, from) =
-            (below(extent.duration_ms), u32::try_from(below(extent.nodes.into())).unwrap_or(0));
+        let (at_ms, from) = (
+            below(extent.duration_ms),
+            u32::try_from(below(extent.nodes.into())).unwrap_or(0),
+        );
         let others = (0..extent.nodes).filter(|to| *to != from);
-        faults.extend(others.map(|to| Timed { at_ms, fault: Fault::BlockDials { from, to } }));
+        faults.extend(others.map(|to| Timed {
+            at_ms,
+            fault: Fault::BlockDials { from, to },
+        }));
     }
     faults
 }

@@ -34,8 +34,11 @@ const BUGS: [(Bug, &str); 9] = [
 ];
 
 /// The same for `run_waiting`.
-const WAITING_BUGS: [(Bug, &str); 3] =
-    [(Bug::NewcomersOvertake, IN_ORDER), (Bug::ClaimsIgnoreLeases, ONE_CLAIM), (Bug::RateLimitsForget, RATE)];
+const WAITING_BUGS: [(Bug, &str); 3] = [
+    (Bug::NewcomersOvertake, IN_ORDER),
+    (Bug::ClaimsIgnoreLeases, ONE_CLAIM),
+    (Bug::RateLimitsForget, RATE),
+];
 
 #[test]
 fn locks_retries_transactions_and_expiry_keep_their_promises() {
@@ -61,7 +64,12 @@ fn an_idle_shard_gets_a_new_leader_after_the_last_one_has_stepped_down() {
         for number in 0..50 {
             bucket.put(format!("page{number}"), "text").await.unwrap();
         }
-        let led = || cluster.numbers().map(|node| cluster.node(node).metrics()["shards_led"]).sum::<f64>();
+        let led = || {
+            cluster
+                .numbers()
+                .map(|node| cluster.node(node).metrics()["shards_led"])
+                .sum::<f64>()
+        };
         let before = led();
         for ahead_ms in [3_600_000, 0] {
             cluster.apply(&Fault::Skew { node: 1, ahead_ms });
@@ -84,7 +92,12 @@ fn random_faults_reveal_planted_bugs_in_collections() {
         (Bug::PushesWakeNobody, WAITERS_WAKE),
         (Bug::PagesLeak, NO_PAGE_LEAKS),
     ] {
-        is_caught(bug, |seed| run_collections(seed).violations.iter().any(|found| found.promise == promise));
+        is_caught(bug, |seed| {
+            run_collections(seed)
+                .violations
+                .iter()
+                .any(|found| found.promise == promise)
+        });
     }
 }
 
@@ -99,10 +112,24 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) {
     let count = seeds.end - seeds.start;
     let results = on_all_threads(seeds, |seed| {
         let report = run(seed);
-        (report.succeeded, report.violations.first().map(|found| format!("seed {seed}: {found}")))
+        (
+            report.succeeded,
+            report
+                .violations
+                .first()
+                .map(|found| format!("seed {seed}: {found}")),
+        )
     });
-    let failures: Vec<_> = results.iter().filter_map(|(_, failure)| failure.clone()).collect();
-    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
+    let failures: Vec<_> = results
+        .iter()
+        .filter_map(|(_, failure)| failure.clone())
+        .collect();
+    assert!(
+        failures.is_empty(),
+        "{} seeds failed\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
     let succeeded: u64 = results.iter().map(|(succeeded, _)| succeeded).sum();
     println!("{succeeded} calls succeeded");
     assert!(succeeded > count * 30, "only {succeeded} calls succeeded");
@@ -120,10 +147,20 @@ fn a_seed_always_gives_the_same_log() {
 fn random_faults_reveal_planted_bugs() {
     on_all_threads(0..BUGS.len() as u64, |at| {
         let (bug, promise) = BUGS[usize::try_from(at).unwrap()];
-        is_caught(bug, |seed| run(seed).violations.iter().any(|found| found.promise == promise));
+        is_caught(bug, |seed| {
+            run(seed)
+                .violations
+                .iter()
+                .any(|found| found.promise == promise)
+        });
     });
     for (bug, promise) in WAITING_BUGS {
-        is_caught(bug, |seed| run_waiting(seed).violations.iter().any(|found| found.promise == promise));
+        is_caught(bug, |seed| {
+            run_waiting(seed)
+                .violations
+                .iter()
+                .any(|found| found.promise == promise)
+        });
     }
 }
 
@@ -132,7 +169,12 @@ fn a_timeout_names_its_cause_and_the_call() {
     World::run(Plan::new(1, 3, Durability::Sync), async |world| {
         world.cluster.start_all().await.unwrap();
         let db = create(&world.cluster.outside(7).await.unwrap().store, "jobs", 3).await;
-        world.cluster.apply(&Fault::Links { delay_ms: 5, jitter_ms: 3, lost_per_million: 0, reorder: false });
+        world.cluster.apply(&Fault::Links {
+            delay_ms: 5,
+            jitter_ms: 3,
+            lost_per_million: 0,
+            reorder: false,
+        });
         let mut conflicts = async |t: &mut Transaction| t.get("k").await.and(db.incr("k", 1).await);
         for _ in 0..10 {
             let error = db.transaction(&mut conflicts).await.unwrap_err();
@@ -142,10 +184,21 @@ fn a_timeout_names_its_cause_and_the_call() {
             world.env.sleep(Duration::from_secs(60)).await;
             t.get("k").await
         });
-        assert!(slow.await.unwrap_err().message().contains("the caller's own code took 60000 ms"));
-        world.cluster.numbers().for_each(|node| world.cluster.apply(&Fault::Pause { node }));
+        assert!(
+            slow.await
+                .unwrap_err()
+                .message()
+                .contains("the caller's own code took 60000 ms")
+        );
+        world
+            .cluster
+            .numbers()
+            .for_each(|node| world.cluster.apply(&Fault::Pause { node }));
         let error = db.update("k", |_| Ok(None)).await.unwrap_err();
-        assert!(error.operation() == "update" && error.message().contains("did not answer"), "{error}");
+        assert!(
+            error.operation() == "update" && error.message().contains("did not answer"),
+            "{error}"
+        );
     });
 }
 
@@ -154,9 +207,16 @@ fn done_never_denies_that_it_has_deleted_its_job() {
     for silence_ms in [100, 2_500, 4_000, 8_000, 30_000] {
         World::run(Plan::new(1, 3, Durability::Sync), async |world| {
             world.cluster.start_all().await.unwrap();
-            let queue = create(&world.cluster.outside(7).await.unwrap().store, "jobs", 3).await.queue("mail");
+            let queue = create(&world.cluster.outside(7).await.unwrap().store, "jobs", 3)
+                .await
+                .queue("mail");
             queue.push("job").await.unwrap();
-            let claim = queue.claim().lease(Duration::from_secs(3)).await.unwrap().unwrap();
+            let claim = queue
+                .claim()
+                .lease(Duration::from_secs(3))
+                .await
+                .unwrap()
+                .unwrap();
             for node in world.cluster.numbers() {
                 world.cluster.network().cut(&format!("m{node}"), "c7");
             }
@@ -166,7 +226,10 @@ fn done_never_denies_that_it_has_deleted_its_job() {
             };
             let (done, ()) = futures_util::future::join(claim.done(), healing).await;
             world.env.sleep(Duration::from_secs(10)).await;
-            assert!(queue.claim().await.unwrap().is_none(), "the request has arrived");
+            assert!(
+                queue.claim().await.unwrap().is_none(),
+                "the request has arrived"
+            );
             if let Err(error) = done {
                 assert!(error.maybe_applied(), "after {silence_ms} ms: {error}");
             }

@@ -24,15 +24,33 @@ fn keys_work_and_votes_return_under_partial_partitions_and_reboots() {
         assert_eq!(violations, []);
         return;
     }
-    let failure = |seed| run(seed).0.first().map(|found| format!("seed {seed}: {found}"));
-    let failures: Vec<_> = on_all_threads(seeds(20, 100), failure).into_iter().flatten().collect();
-    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
+    let failure = |seed| {
+        run(seed)
+            .0
+            .first()
+            .map(|found| format!("seed {seed}: {found}"))
+    };
+    let failures: Vec<_> = on_all_threads(seeds(20, 100), failure)
+        .into_iter()
+        .flatten()
+        .collect();
+    assert!(
+        failures.is_empty(),
+        "{} seeds failed\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
 }
 
 #[test]
 fn random_faults_reveal_planted_losses_of_availability() {
-    for (bug, promise) in [(Bug::CutOffOwnersLead, WORKS), (Bug::DoubtedReplicasWait, VOTES)] {
-        is_caught(bug, |seed| run(seed).0.iter().any(|found| found.promise == promise));
+    for (bug, promise) in [
+        (Bug::CutOffOwnersLead, WORKS),
+        (Bug::DoubtedReplicasWait, VOTES),
+    ] {
+        is_caught(bug, |seed| {
+            run(seed).0.iter().any(|found| found.promise == promise)
+        });
     }
 }
 
@@ -47,8 +65,16 @@ fn play<T>(seed: u64, durability: Durability, scene: impl AsyncFnOnce(&World, St
 }
 
 async fn read_one(world: &World, machine: u32, key: &str) -> Result<Option<String>, ErrorKind> {
-    let found = world.cluster.node(machine).bucket("jobs").get(key.to_owned()).consistency(Consistency::One);
-    let found = found.timeout(Duration::from_secs(10)).await.map_err(|error| error.kind())?;
+    let found = world
+        .cluster
+        .node(machine)
+        .bucket("jobs")
+        .get(key.to_owned())
+        .consistency(Consistency::One);
+    let found = found
+        .timeout(Duration::from_secs(10))
+        .await
+        .map_err(|error| error.kind())?;
     Ok(found.map(|value| String::from_utf8_lossy(&value).into_owned()))
 }
 
@@ -71,15 +97,33 @@ fn a_read_from_one_replica_returns_only_committed_values() {
             world.settle().await;
             world.cluster.apply(&Fault::Isolate { node: 0 });
             let short = Duration::from_millis(100);
-            assert!(jobs.put(keys[0].clone(), "new").timeout(short).await.unwrap_err().maybe_applied());
-            assert!(jobs.delete(keys[1].clone()).timeout(short).await.unwrap_err().maybe_applied());
+            assert!(
+                jobs.put(keys[0].clone(), "new")
+                    .timeout(short)
+                    .await
+                    .unwrap_err()
+                    .maybe_applied()
+            );
+            assert!(
+                jobs.delete(keys[1].clone())
+                    .timeout(short)
+                    .await
+                    .unwrap_err()
+                    .maybe_applied()
+            );
             let mut shows_uncommitted = false;
             for _ in 0..2 {
                 for key in &keys[..2] {
                     shows_uncommitted |= read_one(world, 0, key).await.is_ok();
                 }
-                assert_eq!(read_one(world, 0, &keys[2]).await.unwrap().as_deref(), Some("old"));
-                assert_eq!(read_one(world, 0, &format!("{{{tag}}}absent")).await, Ok(None));
+                assert_eq!(
+                    read_one(world, 0, &keys[2]).await.unwrap().as_deref(),
+                    Some("old")
+                );
+                assert_eq!(
+                    read_one(world, 0, &format!("{{{tag}}}absent")).await,
+                    Ok(None)
+                );
                 restart(world, 0).await;
             }
             shows_uncommitted
@@ -96,11 +140,23 @@ fn a_replica_that_cannot_tell_what_is_committed_asks_another_owner() {
         world.settle().await;
         world.cluster.apply(&Fault::Isolate { node: 2 });
         world.cluster.apply(&Fault::Cut { from: 1, to: 0 });
-        jobs.put(key.clone(), "new").timeout(Duration::from_millis(100)).await.unwrap_err();
-        assert!(read_one(world, 1, &key).await.is_err(), "the follower has only the new value");
+        jobs.put(key.clone(), "new")
+            .timeout(Duration::from_millis(100))
+            .await
+            .unwrap_err();
+        assert!(
+            read_one(world, 1, &key).await.is_err(),
+            "the follower has only the new value"
+        );
         world.cluster.network().heal("m1", "m0");
-        assert_eq!(read_one(world, 1, &key).await.unwrap().as_deref(), Some("new"));
-        assert_eq!(read_one(world, 2, &key).await.unwrap().as_deref(), Some("old"));
+        assert_eq!(
+            read_one(world, 1, &key).await.unwrap().as_deref(),
+            Some("new")
+        );
+        assert_eq!(
+            read_one(world, 2, &key).await.unwrap().as_deref(),
+            Some("old")
+        );
     });
 }
 
@@ -115,7 +171,12 @@ fn a_new_or_idle_client_can_repeat_its_first_write() {
                 let idle = cluster.outside(7).await.unwrap().store;
                 idle.bucket("jobs").get(key.clone()).await.unwrap();
                 for _ in 0..200 {
-                    cluster.node(0).bucket("jobs").incr(key.clone(), 1).await.unwrap();
+                    cluster
+                        .node(0)
+                        .bucket("jobs")
+                        .incr(key.clone(), 1)
+                        .await
+                        .unwrap();
                 }
                 let client = if is_new {
                     for node in cluster.numbers() {
@@ -129,7 +190,11 @@ fn a_new_or_idle_client_can_repeat_its_first_write() {
                 client.status().await.unwrap();
                 cluster.apply(&Fault::Pause { node: 0 });
                 // The library repeats the write at the other owners.
-                let counted = client.bucket("jobs").incr(key, 1).timeout(Duration::from_secs(15)).await;
+                let counted = client
+                    .bucket("jobs")
+                    .incr(key, 1)
+                    .timeout(Duration::from_secs(15))
+                    .await;
                 counted.ok() != Some(201)
             })
         });
@@ -151,8 +216,14 @@ fn every_member_reports_a_replica_without_a_vote() {
         env.sleep(Duration::from_secs(5)).await;
         for machine in cluster.numbers() {
             let status = cluster.node(machine).status().await.unwrap();
-            let is_told = status.notes.iter().any(|note| note.contains("lack a complete replica"));
-            assert!(is_told && status.health != "healthy", "m{machine}: {status:?}");
+            let is_told = status
+                .notes
+                .iter()
+                .any(|note| note.contains("lack a complete replica"));
+            assert!(
+                is_told && status.health != "healthy",
+                "m{machine}: {status:?}"
+            );
         }
     });
 }
@@ -171,8 +242,14 @@ fn every_member_reports_one_that_can_open_no_connections() {
         env.sleep(Duration::from_secs(20)).await;
         for machine in cluster.numbers() {
             let status = cluster.node(machine).status().await.unwrap();
-            let is_told = status.notes.iter().any(|note| note.contains("cannot be reached"));
-            assert!(is_told && status.health != "healthy", "m{machine}: {status:?}");
+            let is_told = status
+                .notes
+                .iter()
+                .any(|note| note.contains("cannot be reached"));
+            assert!(
+                is_told && status.health != "healthy",
+                "m{machine}: {status:?}"
+            );
         }
     });
 }
@@ -185,13 +262,27 @@ fn replacements_wait_for_their_cluster_instead_of_creating_one() {
             settings.seeds = (0..3).map(|machine| format!("m{machine}:7400")).collect();
         }
     };
-    World::run(Plan { tune, ..Plan::new(3, 3, Durability::Sync) }, async |world| {
-        let World { cluster, env, .. } = world;
-        cluster.start_all().await.unwrap();
-        cluster.apply(&Fault::Kill { node: 0 });
-        [1, 2].into_iter().for_each(|node| cluster.apply(&Fault::Wipe { node }));
-        [1, 2].into_iter().for_each(|node| cluster.apply(&Fault::Replace { node }));
-        env.sleep(Duration::from_secs(30)).await;
-        assert!([1, 2].into_iter().all(|machine| cluster.node(machine).topology().is_none()));
-    });
+    World::run(
+        Plan {
+            tune,
+            ..Plan::new(3, 3, Durability::Sync)
+        },
+        async |world| {
+            let World { cluster, env, .. } = world;
+            cluster.start_all().await.unwrap();
+            cluster.apply(&Fault::Kill { node: 0 });
+            [1, 2]
+                .into_iter()
+                .for_each(|node| cluster.apply(&Fault::Wipe { node }));
+            [1, 2]
+                .into_iter()
+                .for_each(|node| cluster.apply(&Fault::Replace { node }));
+            env.sleep(Duration::from_secs(30)).await;
+            assert!(
+                [1, 2]
+                    .into_iter()
+                    .all(|machine| cluster.node(machine).topology().is_none())
+            );
+        },
+    );
 }

@@ -47,7 +47,12 @@ fn concurrent_puts_fail_over_when_the_disk_of_their_coordinator_breaks() {
 fn a_member_that_was_down_receives_its_records_in_batches() {
     play(Plan::new(1, 3, Durability::Interval), async |world| {
         world.cluster.apply(&Fault::Kill { node: 1 });
-        let stored = world.cluster.node(0).bucket("sets").put_many(pairs(5_000)).await;
+        let stored = world
+            .cluster
+            .node(0)
+            .bucket("sets")
+            .put_many(pairs(5_000))
+            .await;
         assert!(stored.iter().all(Result::is_ok));
         world.cluster.network().record();
         world.cluster.start(1).await.unwrap();
@@ -59,7 +64,15 @@ fn a_member_that_was_down_receives_its_records_in_batches() {
         assert!((1..250).contains(&batches), "{batches} messages");
         let bucket = world.cluster.node(1).bucket("sets");
         for (key, value) in pairs(5_000) {
-            assert_eq!(bucket.get(key).consistency(Consistency::One).await.unwrap().unwrap(), value);
+            assert_eq!(
+                bucket
+                    .get(key)
+                    .consistency(Consistency::One)
+                    .await
+                    .unwrap()
+                    .unwrap(),
+                value
+            );
         }
     });
 }

@@ -22,93 +22,163 @@ fn store(world: &World, machine: u32) -> Store {
 }
 
 fn has(world: &World, machine: u32, name: &str) -> bool {
-    let buckets = store(world, machine).buckets().expect("the node is a member");
+    let buckets = store(world, machine)
+        .buckets()
+        .expect("the node is a member");
     buckets.iter().any(|bucket| bucket.name == name)
 }
 
 fn write_level(world: &World, machine: u32, name: &str) -> Option<Level> {
-    let buckets = store(world, machine).buckets().expect("the node is a member");
-    buckets.into_iter().find(|bucket| bucket.name == name).map(|bucket| bucket.w)
+    let buckets = store(world, machine)
+        .buckets()
+        .expect("the node is a member");
+    buckets
+        .into_iter()
+        .find(|bucket| bucket.name == name)
+        .map(|bucket| bucket.w)
 }
 
 /// Starts a cluster with a bucket in which every member has written a key.
 async fn founded(world: &World) {
     world.start().await.expect("no fault is active");
     let carts = BucketSettings::eventual("carts", Replicas::Count(3));
-    store(world, 0).create_bucket(carts).await.expect("the voters agree");
+    store(world, 0)
+        .create_bucket(carts)
+        .await
+        .expect("the voters agree");
     world.env.sleep(2 * SECOND).await;
     for machine in world.cluster.numbers() {
-        let put = store(world, machine).bucket("carts").put(format!("k{machine}"), "old").w(3);
+        let put = store(world, machine)
+            .bucket("carts")
+            .put(format!("k{machine}"), "old")
+            .w(3);
         put.await.expect("every owner is up");
     }
 }
 
 #[test]
 fn changed_settings_reach_every_member_within_a_second() {
-    World::run(plan(ringkeep_base::settings::Durability::Interval), async |world| {
-        founded(&world).await;
-        let changes = BucketChanges { w: Some(Level::Count(3)), ..BucketChanges::default() };
-        store(&world, 0).alter_bucket("carts", changes).await.expect("the voters agree");
-        world.env.sleep(SECOND).await;
-        for machine in world.cluster.numbers() {
-            assert_eq!(write_level(&world, machine, "carts"), Some(Level::Count(3)), "m{machine}");
-        }
-        for (name, there) in [("new", true), ("carts", false)] {
-            if there {
-                let settings = BucketSettings::eventual(name, Replicas::Count(3));
-                store(&world, 1).create_bucket(settings).await.expect("the voters agree");
-            } else {
-                drop(store(&world, 1).drop_bucket(name).await.expect("the voters agree"));
-            }
+    World::run(
+        plan(ringkeep_base::settings::Durability::Interval),
+        async |world| {
+            founded(&world).await;
+            let changes = BucketChanges {
+                w: Some(Level::Count(3)),
+                ..BucketChanges::default()
+            };
+            store(&world, 0)
+                .alter_bucket("carts", changes)
+                .await
+                .expect("the voters agree");
             world.env.sleep(SECOND).await;
             for machine in world.cluster.numbers() {
-                assert_eq!(has(&world, machine, name), there, "m{machine} {name}");
+                assert_eq!(
+                    write_level(&world, machine, "carts"),
+                    Some(Level::Count(3)),
+                    "m{machine}"
+                );
             }
-        }
-        let carts =
-            BucketSettings { w: Level::Count(3), ..BucketSettings::eventual("carts", Replicas::Count(3)) };
-        store(&world, 0).create_bucket(carts).await.expect("the voters agree");
-        world.env.sleep(SECOND).await;
-        // An isolated member misses the change and learns of it by gossip.
-        world.cluster.apply(&Fault::Isolate { node: 2 });
-        let changes = BucketChanges { w: Some(Level::Count(2)), ..BucketChanges::default() };
-        store(&world, 0).alter_bucket("carts", changes).await.expect("a majority of the voters agrees");
-        assert_eq!(write_level(&world, 2, "carts"), Some(Level::Count(3)));
-        world.env.sleep(10 * SECOND).await;
-        world.cluster.apply(&Fault::Heal);
-        world.env.sleep(SECOND).await;
-        assert_eq!(write_level(&world, 2, "carts"), Some(Level::Count(2)));
-    });
+            for (name, there) in [("new", true), ("carts", false)] {
+                if there {
+                    let settings = BucketSettings::eventual(name, Replicas::Count(3));
+                    store(&world, 1)
+                        .create_bucket(settings)
+                        .await
+                        .expect("the voters agree");
+                } else {
+                    drop(
+                        store(&world, 1)
+                            .drop_bucket(name)
+                            .await
+                            .expect("the voters agree"),
+                    );
+                }
+                world.env.sleep(SECOND).await;
+                for machine in world.cluster.numbers() {
+                    assert_eq!(has(&world, machine, name), there, "m{machine} {name}");
+                }
+            }
+            let carts = BucketSettings {
+                w: Level::Count(3),
+                ..BucketSettings::eventual("carts", Replicas::Count(3))
+            };
+            store(&world, 0)
+                .create_bucket(carts)
+                .await
+                .expect("the voters agree");
+            world.env.sleep(SECOND).await;
+            // An isolated member misses the change and learns of it by gossip.
+            world.cluster.apply(&Fault::Isolate { node: 2 });
+            let changes = BucketChanges {
+                w: Some(Level::Count(2)),
+                ..BucketChanges::default()
+            };
+            store(&world, 0)
+                .alter_bucket("carts", changes)
+                .await
+                .expect("a majority of the voters agrees");
+            assert_eq!(write_level(&world, 2, "carts"), Some(Level::Count(3)));
+            world.env.sleep(10 * SECOND).await;
+            world.cluster.apply(&Fault::Heal);
+            world.env.sleep(SECOND).await;
+            assert_eq!(write_level(&world, 2, "carts"), Some(Level::Count(2)));
+        },
+    );
 }
 
 #[test]
 fn a_dropped_bucket_stays_dropped_when_a_member_returns() {
-    World::run(plan(ringkeep_base::settings::Durability::Sync), async |world| {
-        founded(&world).await;
-        world.cluster.apply(&Fault::Crash { node: 2, random: 0 });
-        let job = store(&world, 0).drop_bucket("carts").await.expect("a majority of the voters agrees");
-        world.env.sleep(SECOND).await;
-        assert!(!has(&world, 0, "carts") && !has(&world, 1, "carts"));
-        let open = job.wait(Some(10 * SECOND)).await.expect_err("a member is away");
-        assert_eq!(open.kind(), ErrorKind::Timeout, "{open}");
-        assert!(
-            job.progress() > 0.5 && job.report().detail.contains("does not answer"),
-            "{:?}",
-            job.report()
-        );
-        let carts = BucketSettings::eventual("carts", Replicas::Count(3));
-        store(&world, 1).create_bucket(carts).await.expect("a majority of the voters agrees");
-        store(&world, 1).bucket("carts").put("new", "one").await.expect("two of three owners are up");
-        world.cluster.apply(&Fault::Restart { node: 2 });
-        job.wait(Some(60 * SECOND)).await.expect("all members are up");
-        world.settle().await;
-        for machine in world.cluster.numbers() {
-            let bucket = store(&world, machine).bucket("carts");
-            let count = bucket.count(ringkeep::ScanOptions::default()).await.expect("every owner is up");
-            assert_eq!(count, 1, "m{machine}");
-            assert_eq!(bucket.get("k2").r(1).await.expect("the node owns the key"), None, "m{machine}");
-            let value = bucket.get("new").r(1).await.expect("the node owns the key");
-            assert_eq!(value, Some(Bytes::from("one")), "m{machine}");
-        }
-    });
+    World::run(
+        plan(ringkeep_base::settings::Durability::Sync),
+        async |world| {
+            founded(&world).await;
+            world.cluster.apply(&Fault::Crash { node: 2, random: 0 });
+            let job = store(&world, 0)
+                .drop_bucket("carts")
+                .await
+                .expect("a majority of the voters agrees");
+            world.env.sleep(SECOND).await;
+            assert!(!has(&world, 0, "carts") && !has(&world, 1, "carts"));
+            let open = job
+                .wait(Some(10 * SECOND))
+                .await
+                .expect_err("a member is away");
+            assert_eq!(open.kind(), ErrorKind::Timeout, "{open}");
+            assert!(
+                job.progress() > 0.5 && job.report().detail.contains("does not answer"),
+                "{:?}",
+                job.report()
+            );
+            let carts = BucketSettings::eventual("carts", Replicas::Count(3));
+            store(&world, 1)
+                .create_bucket(carts)
+                .await
+                .expect("a majority of the voters agrees");
+            store(&world, 1)
+                .bucket("carts")
+                .put("new", "one")
+                .await
+                .expect("two of three owners are up");
+            world.cluster.apply(&Fault::Restart { node: 2 });
+            job.wait(Some(60 * SECOND))
+                .await
+                .expect("all members are up");
+            world.settle().await;
+            for machine in world.cluster.numbers() {
+                let bucket = store(&world, machine).bucket("carts");
+                let count = bucket
+                    .count(ringkeep::ScanOptions::default())
+                    .await
+                    .expect("every owner is up");
+                assert_eq!(count, 1, "m{machine}");
+                assert_eq!(
+                    bucket.get("k2").r(1).await.expect("the node owns the key"),
+                    None,
+                    "m{machine}"
+                );
+                let value = bucket.get("new").r(1).await.expect("the node owns the key");
+                assert_eq!(value, Some(Bytes::from("one")), "m{machine}");
+            }
+        },
+    );
 }

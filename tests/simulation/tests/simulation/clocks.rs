@@ -48,9 +48,17 @@ fn a_restart_neither_shortens_nor_lengthens_a_ttl() {
             for lives in [true, false] {
                 world.env.sleep(seconds(3)).await;
                 for key in ["before", "after"] {
-                    assert_eq!(bucket.get(key).await.unwrap().is_some(), lives, "{key} in {}", bucket.name());
+                    assert_eq!(
+                        bucket.get(key).await.unwrap().is_some(),
+                        lives,
+                        "{key} in {}",
+                        bucket.name()
+                    );
                 }
-                assert_eq!(bucket.count(Default::default()).await.unwrap(), if lives { 2 } else { 0 });
+                assert_eq!(
+                    bucket.count(Default::default()).await.unwrap(),
+                    if lives { 2 } else { 0 }
+                );
             }
         }
     });
@@ -67,7 +75,11 @@ fn a_node_whose_clock_is_wrong_in_either_direction_stops_leading_and_changes_no_
             world.env.sleep(seconds(29)).await;
             assert!(strong.get(key.clone()).await.unwrap().is_some());
             let explained = strong.explain(key.clone()).await.unwrap();
-            let leader = explained.replicas.iter().find(|replica| replica.role == "leader").unwrap();
+            let leader = explained
+                .replicas
+                .iter()
+                .find(|replica| replica.role == "leader")
+                .unwrap();
             assert_ne!(leader.id, world.cluster.node(0).id());
             world.env.sleep(seconds(2)).await;
             assert_eq!(strong.get(key).await.unwrap(), None);
@@ -82,8 +94,18 @@ fn a_jump_of_one_clock_that_expires_values_is_caught() {
         play(3, async |world, _, eventual| {
             let node = u32::try_from(seed % 3).unwrap();
             eventual.put("k", "v").ttl(seconds(600)).await.unwrap();
-            world.cluster.apply(&Fault::Skew { node, ahead_ms: HOUR_MS });
-            world.cluster.node(node).default_bucket().get("k").await.unwrap().is_none()
+            world.cluster.apply(&Fault::Skew {
+                node,
+                ahead_ms: HOUR_MS,
+            });
+            world
+                .cluster
+                .node(node)
+                .default_bucket()
+                .get("k")
+                .await
+                .unwrap()
+                .is_none()
         })
     });
 }
@@ -92,8 +114,17 @@ fn a_jump_of_one_clock_that_expires_values_is_caught() {
 fn a_step_of_all_clocks_ends_no_lock() {
     for (nodes, ahead_ms) in [(1, 15_000), (3, 15_000), (3, HOUR_MS), (3, -HOUR_MS)] {
         play(nodes, async |world, strong, _| {
-            let own = world.cluster.node(0).bucket("jobs").lock("job").await.unwrap();
-            world.cluster.numbers().for_each(|node| world.cluster.apply(&Fault::Skew { node, ahead_ms }));
+            let own = world
+                .cluster
+                .node(0)
+                .bucket("jobs")
+                .lock("job")
+                .await
+                .unwrap();
+            world
+                .cluster
+                .numbers()
+                .for_each(|node| world.cluster.apply(&Fault::Skew { node, ahead_ms }));
             let refused = strong.lock("job").wait(seconds(20)).await.unwrap_err();
             assert_eq!(refused.kind(), ErrorKind::ConditionFailed);
             own.check().unwrap();
@@ -104,8 +135,16 @@ fn a_step_of_all_clocks_ends_no_lock() {
 /// Takes a lock in a client that is then cut off for good.
 async fn abandon(world: &World, key: &str, ttl: Duration) -> Lock {
     let holder = world.cluster.outside(8).await.unwrap().store;
-    let lock = holder.bucket("jobs").lock(key.to_owned()).ttl(ttl).await.unwrap();
-    world.cluster.numbers().for_each(|node| world.cluster.network().cut_both("c8", &format!("m{node}")));
+    let lock = holder
+        .bucket("jobs")
+        .lock(key.to_owned())
+        .ttl(ttl)
+        .await
+        .unwrap();
+    world
+        .cluster
+        .numbers()
+        .for_each(|node| world.cluster.network().cut_both("c8", &format!("m{node}")));
     lock
 }
 
@@ -138,7 +177,13 @@ fn a_lock_runs_down_while_its_only_owner_is_restarted_again_and_again() {
         for round in 1..=4 {
             world.env.sleep(seconds(3)).await;
             restart(world, 0).await;
-            let taken = world.cluster.node(0).bucket("jobs").lock("job").wait(Duration::ZERO).await;
+            let taken = world
+                .cluster
+                .node(0)
+                .bucket("jobs")
+                .lock("job")
+                .wait(Duration::ZERO)
+                .await;
             assert_eq!(taken.is_ok(), round == 4, "after {round} restarts");
         }
     });
@@ -173,18 +218,33 @@ fn a_rolling_reboot_with_wrong_clocks_does_no_harm() {
 fn the_first_write_after_a_clock_is_set_back_succeeds() {
     play(1, async |world, strong, eventual| {
         // A read alone tells the client a time that the node has never issued.
-        world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: HOUR_MS });
+        world.cluster.apply(&Fault::Skew {
+            node: 0,
+            ahead_ms: HOUR_MS,
+        });
         eventual.get("k").await.unwrap();
-        world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: 0 });
+        world.cluster.apply(&Fault::Skew {
+            node: 0,
+            ahead_ms: 0,
+        });
         eventual.put("k", "after a read").await.unwrap();
         for bucket in [strong, eventual] {
-            world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: HOUR_MS });
+            world.cluster.apply(&Fault::Skew {
+                node: 0,
+                ahead_ms: HOUR_MS,
+            });
             world.env.sleep(seconds(1)).await;
             bucket.put("k", "ahead").await.unwrap();
             bucket.get("k").await.unwrap();
-            world.cluster.apply(&Fault::Skew { node: 0, ahead_ms: 0 });
+            world.cluster.apply(&Fault::Skew {
+                node: 0,
+                ahead_ms: 0,
+            });
             bucket.put("k", "right").ttl(seconds(2)).await.unwrap();
-            assert_eq!(bucket.get("k").await.unwrap().as_deref(), Some(&b"right"[..]));
+            assert_eq!(
+                bucket.get("k").await.unwrap().as_deref(),
+                Some(&b"right"[..])
+            );
             world.env.sleep(seconds(3)).await;
             assert_eq!(bucket.get("k").await.unwrap(), None);
         }

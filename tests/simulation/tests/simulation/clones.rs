@@ -11,7 +11,10 @@ use ringkeep_simulation::history::{Key, Outcome, Space};
 use ringkeep_simulation::scenes::{act, play, shows, write};
 use ringkeep_simulation::workload::Action;
 
-const KEY: Key = Key { space: Space::Sets, number: 0 };
+const KEY: Key = Key {
+    space: Space::Sets,
+    number: 0,
+};
 
 async fn pause(world: &World) {
     world.env.sleep(Duration::from_secs(3)).await;

@@ -30,20 +30,34 @@ fn any_of(app: &Deployment, replicas: &[u32]) -> u32 {
 }
 
 pub(crate) fn cut_off(app: &Deployment, some: &[u32]) {
-    for other in app.running().into_iter().filter(|other| !some.contains(other)) {
-        some.iter().for_each(|one| app.network.cut_both(&format!("m{one}"), &format!("m{other}")));
+    for other in app
+        .running()
+        .into_iter()
+        .filter(|other| !some.contains(other))
+    {
+        some.iter().for_each(|one| {
+            app.network
+                .cut_both(&format!("m{one}"), &format!("m{other}"))
+        });
     }
 }
 
 /// Cuts random directions of links for a while, again and again.
 async fn cut_links(app: &Deployment) {
     loop {
-        app.env.sleep(Duration::from_millis(app.env.random_below(8_000))).await;
+        app.env
+            .sleep(Duration::from_millis(app.env.random_below(8_000)))
+            .await;
         let running = app.running();
         if !running.is_empty() {
-            app.network.cut(&format!("m{}", any_of(app, &running)), &format!("m{}", any_of(app, &running)));
+            app.network.cut(
+                &format!("m{}", any_of(app, &running)),
+                &format!("m{}", any_of(app, &running)),
+            );
         }
-        app.env.sleep(Duration::from_millis(app.env.random_below(4_000))).await;
+        app.env
+            .sleep(Duration::from_millis(app.env.random_below(4_000)))
+            .await;
         app.network.heal_all();
     }
 }
@@ -73,9 +87,13 @@ async fn deploy(app: &Deployment, kills: bool) {
 async fn storm(app: &Deployment) {
     let running = app.running();
     for _ in 0..3 {
-        let some: Vec<_> =
-            BTreeSet::from([any_of(app, &running), any_of(app, &running)]).into_iter().collect();
-        let (kind, time) = (app.env.random_below(3), Duration::from_millis(app.env.random_below(60_000)));
+        let some: Vec<_> = BTreeSet::from([any_of(app, &running), any_of(app, &running)])
+            .into_iter()
+            .collect();
+        let (kind, time) = (
+            app.env.random_below(3),
+            Duration::from_millis(app.env.random_below(60_000)),
+        );
         match kind {
             0 => cut_off(app, &some),
             1 => some.iter().for_each(|one| app.pause_switch(*one).begin()),
@@ -90,7 +108,9 @@ async fn storm(app: &Deployment) {
                 _ => {}
             }
         }
-        app.env.sleep(Duration::from_millis(app.env.random_below(3_000))).await;
+        app.env
+            .sleep(Duration::from_millis(app.env.random_below(3_000)))
+            .await;
     }
 }
 
@@ -152,7 +172,10 @@ fn random_deployments_and_faults_lose_nothing() {
         (!passes.unwrap_or(false)).then_some(seed)
     });
     let failed: Vec<_> = runs.into_iter().flatten().collect();
-    assert!(failed.is_empty(), "these seeds failed, or could not be repeated: {failed:?}");
+    assert!(
+        failed.is_empty(),
+        "these seeds failed, or could not be repeated: {failed:?}"
+    );
 }
 
 #[test]
@@ -167,13 +190,20 @@ fn replicas_that_start_under_faults_create_one_cluster() {
                     for _ in 0..6 {
                         app.add().await;
                         // Any side of a partition may have enough nodes.
-                        cut_off(app, &[any_of(app, &app.running()), any_of(app, &app.running())]);
+                        cut_off(
+                            app,
+                            &[any_of(app, &app.running()), any_of(app, &app.running())],
+                        );
                         app.env
-                            .sleep(Duration::from_micros(app.env.random_below(10_u64.pow(4 + expect % 3))))
+                            .sleep(Duration::from_micros(
+                                app.env.random_below(10_u64.pow(4 + expect % 3)),
+                            ))
                             .await;
                         let restarted = any_of(app, &app.running());
                         app.kill(restarted);
-                        app.env.sleep(Duration::from_millis(1 + app.env.random_below(200))).await;
+                        app.env
+                            .sleep(Duration::from_millis(1 + app.env.random_below(200)))
+                            .await;
                         app.start(restarted).await;
                         if app.env.random_below(2) == 0 {
                             app.network.heal_all();
@@ -194,13 +224,27 @@ fn waiting_nodes_say_what_is_missing() {
         1,
         |_| {},
         async |app| {
-            let obstacle =
-                async || app.node(0).ready(Some(SECOND * 3)).await.unwrap_err().message().to_owned();
+            let obstacle = async || {
+                app.node(0)
+                    .ready(Some(SECOND * 3))
+                    .await
+                    .unwrap_err()
+                    .message()
+                    .to_owned()
+            };
             app.add().await;
             app.network.set_name(NAME, BTreeSet::new());
-            assert!(obstacle().await.contains("app.internal:7400 lists 0 addresses, but not m0:7400"));
+            assert!(
+                obstacle()
+                    .await
+                    .contains("app.internal:7400 lists 0 addresses, but not m0:7400")
+            );
             app.add().await;
-            assert!(obstacle().await.contains("app.internal has 2 of 3 addresses"));
+            assert!(
+                obstacle()
+                    .await
+                    .contains("app.internal has 2 of 3 addresses")
+            );
             let refused = app.node(0).default_bucket().get("key").await.unwrap_err();
             assert!(refused.message().contains("2 of 3 addresses"), "{refused}");
             app.kill(app.add().await);
@@ -218,14 +262,23 @@ fn replicas_that_close_at_once_neither_wait_nor_leave() {
         |_| {},
         async |app| {
             let (running, began) = (app.running(), app.stopwatch.elapsed());
-            let ids: Vec<_> = running.iter().map(|replica| app.node(*replica).id()).collect();
+            let ids: Vec<_> = running
+                .iter()
+                .map(|replica| app.node(*replica).id())
+                .collect();
             app.stop(&running).await;
             assert!(app.stopwatch.elapsed() < began + SECOND * 2);
             for replica in &running {
                 app.start(*replica).await;
             }
             app.all_ready().await;
-            assert_eq!(ids, running.iter().map(|replica| app.node(*replica).id()).collect::<Vec<_>>());
+            assert_eq!(
+                ids,
+                running
+                    .iter()
+                    .map(|replica| app.node(*replica).id())
+                    .collect::<Vec<_>>()
+            );
             app.check(0).await;
         },
     );
@@ -238,7 +291,13 @@ fn a_removed_member_joins_again_behind_the_same_handle() {
         |settings| settings.expect = 2,
         async |app| {
             let (handle, id) = (app.node(2), app.node(2).id());
-            let is_member = || app.node(0).topology().unwrap().member_with_id(&id).is_some();
+            let is_member = || {
+                app.node(0)
+                    .topology()
+                    .unwrap()
+                    .member_with_id(&id)
+                    .is_some()
+            };
             app.pause_switch(2).begin();
             app.env.sleep(SECOND * 29).await;
             assert!(is_member());
@@ -274,7 +333,13 @@ fn a_dead_member_is_removed_although_the_others_restart_more_often() {
                 app.start(replica).await;
                 app.env.sleep(SECOND * 5).await;
             }
-            assert!(app.node(0).topology().unwrap().member_with_id(&id).is_none());
+            assert!(
+                app.node(0)
+                    .topology()
+                    .unwrap()
+                    .member_with_id(&id)
+                    .is_none()
+            );
             app.check(0).await;
         },
     );
@@ -286,7 +351,11 @@ fn a_member_that_has_left_forwards_requests_and_creates_no_cluster() {
         3,
         |settings| settings.expect = 1,
         async |app| {
-            let leave = app.node(2).start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
+            let leave = app
+                .node(2)
+                .start_job(AdminOperation::Leave { node_id: None })
+                .await
+                .unwrap();
             leave.wait(None).await.unwrap();
             app.ready(app.add().await).await;
             app.stop(&[0]).await;
@@ -295,7 +364,10 @@ fn a_member_that_has_left_forwards_requests_and_creates_no_cluster() {
             app.stop(&[1, 3]).await;
             app.start(2).await;
             let refused = app.node(2).ready(Some(SECOND * 20)).await.unwrap_err();
-            assert!(refused.message().contains("it was a member before"), "{refused}");
+            assert!(
+                refused.message().contains("it was a member before"),
+                "{refused}"
+            );
             app.start(1).await;
             app.start(3).await;
             app.all_ready().await;
@@ -314,13 +386,26 @@ fn members_are_not_removed_if_data_could_be_lost_until_an_operator_says_so() {
                 lost.into_iter().for_each(|replica| app.kill(replica));
                 app.env.sleep(SECOND * 120).await;
                 let status = app.node(2).status().await.unwrap();
-                assert_eq!((status.health.as_str(), status.members.len()), ("unavailable", count));
-                assert!(status.notes[0].contains("\"ringkeep recover\""), "{status:?}");
-                assert!(status.notes[1].contains("not removed, because data could be lost"), "{status:?}");
+                assert_eq!(
+                    (status.health.as_str(), status.members.len()),
+                    ("unavailable", count)
+                );
+                assert!(
+                    status.notes[0].contains("\"ringkeep recover\""),
+                    "{status:?}"
+                );
+                assert!(
+                    status.notes[1].contains("not removed, because data could be lost"),
+                    "{status:?}"
+                );
                 app.node(2).recover().await.unwrap();
                 app.grow_by(2).await;
                 for key in 0..50 {
-                    app.node(2).default_bucket().put(format!("{key}"), "value").await.unwrap();
+                    app.node(2)
+                        .default_bucket()
+                        .put(format!("{key}"), "value")
+                        .await
+                        .unwrap();
                 }
             },
         );
@@ -339,15 +424,27 @@ fn a_dead_member_with_a_kept_disk_blocks_neither_joins_nor_leaves() {
             };
             let (all, dead) = (ringkeep_ring::Consistency::All, app.node(0).id());
             for key in 0..50 {
-                app.node(1).bucket(EVENTUAL).put(format!("{key}"), "value").consistency(all).await.unwrap();
+                app.node(1)
+                    .bucket(EVENTUAL)
+                    .put(format!("{key}"), "value")
+                    .consistency(all)
+                    .await
+                    .unwrap();
             }
             app.kill(0);
-            let leave = app.node(3).start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
+            let leave = app
+                .node(3)
+                .start_job(AdminOperation::Leave { node_id: None })
+                .await
+                .unwrap();
             leave.wait(Some(SECOND * 60)).await.unwrap();
             app.kill(3);
             moved().await;
             let note = app.node(1).status().await.unwrap().notes[0].clone();
-            assert!(note.contains(&format!("\"ringkeep remove {dead}\"")), "{note}");
+            assert!(
+                note.contains(&format!("\"ringkeep remove {dead}\"")),
+                "{note}"
+            );
             app.ready(app.add().await).await;
             moved().await;
             // It has become an owner without copying, so its own answer must not count yet.
@@ -380,7 +477,9 @@ fn a_member_that_was_removed_during_a_pause_is_not_ready() {
             |settings| settings.expect = 2,
             async |app| {
                 app.pause_switch(2).begin();
-                app.env.sleep(SECOND * 45 + Duration::from_millis(pause * 10)).await;
+                app.env
+                    .sleep(SECOND * 45 + Duration::from_millis(pause * 10))
+                    .await;
                 app.pause_switch(2).end();
                 app.ready(2).await;
                 assert_eq!(app.node(0).topology().unwrap().members.len(), 3);
@@ -395,16 +494,24 @@ fn a_member_that_accepts_no_connections_is_named_removed_and_not_admitted_again(
         4,
         |_| {},
         async |app| {
-            [0, 1, 2, 4].iter().for_each(|other| app.network.block_dials(&format!("m{other}"), "m3"));
+            [0, 1, 2, 4]
+                .iter()
+                .for_each(|other| app.network.block_dials(&format!("m{other}"), "m3"));
             app.env.sleep(SECOND * 15).await;
             let status = app.node(0).status().await.unwrap();
             assert!(
-                status.notes.iter().any(|note| note.contains("cannot be reached at m3:7400")),
+                status
+                    .notes
+                    .iter()
+                    .any(|note| note.contains("cannot be reached at m3:7400")),
                 "{status:?}"
             );
             app.ready(app.add().await).await;
             let refused = app.node(3).ready(Some(SECOND * 20)).await.unwrap_err();
-            assert!(refused.message().contains("members cannot reach this node"), "{refused}");
+            assert!(
+                refused.message().contains("members cannot reach this node"),
+                "{refused}"
+            );
             app.network.heal_all();
             app.all_ready().await;
             app.check(3).await;
@@ -420,7 +527,11 @@ fn members_that_are_all_told_to_leave_at_once_stay() {
         async |app| {
             let leave = async |replica: u32| {
                 app.env.sleep(Duration::from_millis(300) * replica).await;
-                let job = app.node(replica).start_job(AdminOperation::Leave { node_id: None }).await.unwrap();
+                let job = app
+                    .node(replica)
+                    .start_job(AdminOperation::Leave { node_id: None })
+                    .await
+                    .unwrap();
                 job.wait(None).await.unwrap();
             };
             futures_util::future::join_all([0, 1, 2].map(leave)).await;

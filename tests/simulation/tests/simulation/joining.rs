@@ -28,20 +28,34 @@ fn key(number: usize) -> String {
 
 /// Keys that the machine's member owns but does not hold.
 fn missing(world: &World, topology: &Topology) -> Vec<String> {
-    let (Some(node), Some(engine)) = (world.cluster.live(MACHINE), world.cluster.engine(MACHINE)) else {
+    let (Some(node), Some(engine)) = (world.cluster.live(MACHINE), world.cluster.engine(MACHINE))
+    else {
         return Vec::new();
     };
-    let Some(me) = topology.member_with_id(&node.id()) else { return Vec::new() };
-    let stored = engine.scan(&[DATA], &[DATA + 1], usize::MAX, usize::MAX).expect("memory can be read").items;
-    let held: BTreeSet<_> =
-        stored.iter().map(|(key, _)| split_data_key(key).expect("a node wrote it").key).collect();
-    let settings = topology.buckets.get(&BucketId(0)).expect("every cluster has a default bucket");
+    let Some(me) = topology.member_with_id(&node.id()) else {
+        return Vec::new();
+    };
+    let stored = engine
+        .scan(&[DATA], &[DATA + 1], usize::MAX, usize::MAX)
+        .expect("memory can be read")
+        .items;
+    let held: BTreeSet<_> = stored
+        .iter()
+        .map(|(key, _)| split_data_key(key).expect("a node wrote it").key)
+        .collect();
+    let settings = topology
+        .buckets
+        .get(&BucketId(0))
+        .expect("every cluster has a default bucket");
     let owned = |key: &String| {
         let partition = topology.partition_of(settings.id, key.as_bytes());
         topology.moves.get(&partition) != Some(&Stage::Joint)
             && topology.owners(partition, settings).contains(&me.number)
     };
-    (0..KEYS).map(key).filter(|key| owned(key) && !held.contains(key.as_bytes())).collect()
+    (0..KEYS)
+        .map(key)
+        .filter(|key| owned(key) && !held.contains(key.as_bytes()))
+        .collect()
 }
 
 /// Restarts a new member this long after it joined. Returns all keys that it lacked at any time although it
@@ -50,16 +64,30 @@ async fn restarted_after(world: &World, pause: Duration) -> Vec<String> {
     world.cluster.start_all().await.expect("no fault is active");
     let first = world.cluster.node(0);
     for number in 0..KEYS {
-        first.default_bucket().put(key(number), "value").w(3).await.expect("all members are up");
+        first
+            .default_bucket()
+            .put(key(number), "value")
+            .w(3)
+            .await
+            .expect("all members are up");
     }
     world.settle().await;
     let former = world.cluster.node(MACHINE).id();
-    let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
+    let delay = Fault::Links {
+        delay_ms: 20,
+        jitter_ms: 0,
+        lost_per_million: 0,
+        reorder: false,
+    };
     world.cluster.apply(&delay);
     world.cluster.apply(&Fault::Leave { node: MACHINE });
     let moving = || {
-        let node = world.cluster.live(MACHINE).filter(|node| node.id() != former)?;
-        node.topology().filter(|topology| topology.moves.values().any(|stage| *stage == Stage::Joint))
+        let node = world
+            .cluster
+            .live(MACHINE)
+            .filter(|node| node.id() != former)?;
+        node.topology()
+            .filter(|topology| topology.moves.values().any(|stage| *stage == Stage::Joint))
     };
     while moving().is_none() {
         world.env.sleep(Duration::from_millis(10)).await;
@@ -71,7 +99,11 @@ async fn restarted_after(world: &World, pause: Duration) -> Vec<String> {
     for _ in 0..300 {
         world.env.sleep(Duration::from_millis(10)).await;
         let topology = world.cluster.live(MACHINE).and_then(|node| node.topology());
-        lacked.extend(topology.map(|topology| missing(world, &topology)).unwrap_or_default());
+        lacked.extend(
+            topology
+                .map(|topology| missing(world, &topology))
+                .unwrap_or_default(),
+        );
     }
     world.settle().await;
     lacked
@@ -82,16 +114,25 @@ fn a_restarted_joiner_has_all_data_that_it_owns() {
     for pause in (0..60).map(|turn| Duration::from_millis(turn * 15)) {
         let plan = Plan::new(1, 4, Durability::Sync);
         let lacked = World::run(plan, async |world| restarted_after(&world, pause).await);
-        assert!(lacked.is_empty(), "the new member lacks {lacked:?} after a restart at {pause:?}");
+        assert!(
+            lacked.is_empty(),
+            "the new member lacks {lacked:?} after a restart at {pause:?}"
+        );
     }
 }
 
 /// Lets all machines except the last write keys, then lets the last one join.
 async fn joined(world: &World, keys: usize) -> ringkeep::Bucket {
     let start = async |machine| {
-        world.cluster.start(machine).await.expect("no fault is active");
+        world
+            .cluster
+            .start(machine)
+            .await
+            .expect("no fault is active");
         let node = world.cluster.node(machine);
-        node.ready(Some(Duration::from_secs(60))).await.expect("the member can join");
+        node.ready(Some(Duration::from_secs(60)))
+            .await
+            .expect("the member can join");
         node
     };
     let first = start(0).await;
@@ -100,9 +141,17 @@ async fn joined(world: &World, keys: usize) -> ringkeep::Bucket {
     }
     let kv = first.default_bucket();
     for number in 0..keys {
-        kv.put(key(number), "value").w(3).await.expect("all members are up");
+        kv.put(key(number), "value")
+            .w(3)
+            .await
+            .expect("all members are up");
     }
-    let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
+    let delay = Fault::Links {
+        delay_ms: 20,
+        jitter_ms: 0,
+        lost_per_million: 0,
+        reorder: false,
+    };
     world.cluster.apply(&delay);
     start(MACHINE).await;
     kv
@@ -114,7 +163,8 @@ fn a_restarted_joiner_keeps_the_data_that_it_has_copied() {
         let _kv = joined(&world, 800).await;
         let copied = || {
             let node = world.cluster.live(MACHINE);
-            node.and_then(|node| node.metrics().get("move_pulled").copied()).unwrap_or_default()
+            node.and_then(|node| node.metrics().get("move_pulled").copied())
+                .unwrap_or_default()
         };
         while copied() < 300.0 {
             world.env.sleep(Duration::from_millis(1)).await;
@@ -122,7 +172,10 @@ fn a_restarted_joiner_keeps_the_data_that_it_has_copied() {
         world.cluster.apply(&Fault::Kill { node: MACHINE });
         world.cluster.apply(&Fault::Restart { node: MACHINE });
         world.settle().await;
-        assert_eq!(missing(&world, &seen(&world, MACHINE)), Vec::<String>::new());
+        assert_eq!(
+            missing(&world, &seen(&world, MACHINE)),
+            Vec::<String>::new()
+        );
         // It will own about 600 keys, and up to four partitions of 50 keys each were in progress.
         assert!(copied() < 300.0, "{} copied again", copied());
     });
@@ -132,23 +185,42 @@ fn a_restarted_joiner_keeps_the_data_that_it_has_copied() {
 fn partitions_return_to_their_owners_if_a_joining_member_dies() {
     World::run(Plan::new(5, 4, Durability::Sync), async |world| {
         let kv = joined(&world, KEYS).await;
-        let joint = || seen(&world, 0).moves.values().filter(|stage| **stage == Stage::Joint).count();
+        let joint = || {
+            seen(&world, 0)
+                .moves
+                .values()
+                .filter(|stage| **stage == Stage::Joint)
+                .count()
+        };
         while joint() == 0 {
             world.env.sleep(Duration::from_millis(1)).await;
         }
         world.cluster.apply(&Fault::Kill { node: MACHINE });
         world.env.sleep(Duration::from_secs(10)).await;
-        assert!(joint() > 0, "the member may return, so its moves are not given up yet");
+        assert!(
+            joint() > 0,
+            "the member may return, so its moves are not given up yet"
+        );
         world.env.sleep(Duration::from_secs(50)).await;
-        assert!(seen(&world, 0).moves.is_empty(), "{:?}", seen(&world, 0).moves);
+        assert!(
+            seen(&world, 0).moves.is_empty(),
+            "{:?}",
+            seen(&world, 0).moves
+        );
         for number in 0..KEYS {
-            kv.put(key(number), "value").w(3).await.expect("the owners have not changed");
+            kv.put(key(number), "value")
+                .w(3)
+                .await
+                .expect("the owners have not changed");
         }
         world.cluster.apply(&Fault::Restart { node: MACHINE });
         world.settle().await;
         let topology = seen(&world, 0);
         let joiner = world.cluster.node(MACHINE).id();
-        let joiner = topology.member_with_id(&joiner).expect("the node is a member").number;
+        let joiner = topology
+            .member_with_id(&joiner)
+            .expect("the node is a member")
+            .number;
         assert!(topology.share(joiner) > 0.2, "{}", topology.share(joiner));
     });
 }
@@ -158,7 +230,9 @@ fn a_write_that_only_an_absent_owner_has_reaches_the_new_owner() {
     World::run(Plan::new(1, 5, Durability::Sync), async |world| {
         scenes::start_cluster(&world).await;
         let key = scenes::key_where(&world, Space::Siblings, |owners| !owners.contains(&0));
-        let [alone, _, leaver] = world.replicas(key).0[..] else { panic!("a key has three owners") };
+        let [alone, _, leaver] = world.replicas(key).0[..] else {
+            panic!("a key has three owners")
+        };
         world.cluster.apply(&Fault::Isolate { node: alone });
         scenes::act(&world, alone, Action::PutBlind(key)).await;
         world.cluster.apply(&Fault::Kill { node: alone });
@@ -171,8 +245,10 @@ fn a_write_that_only_an_absent_owner_has_reaches_the_new_owner() {
         world.env.sleep(Duration::from_secs(5)).await;
         world.settle().await;
         let (owners, _) = world.replicas(key);
-        let holders: BTreeSet<u32> =
-            scenes::held(&world, key).into_iter().map(|(machine, _)| machine).collect();
+        let holders: BTreeSet<u32> = scenes::held(&world, key)
+            .into_iter()
+            .map(|(machine, _)| machine)
+            .collect();
         assert!(
             owners.len() == 3 && owners.iter().all(|owner| holders.contains(owner)),
             "{holders:?} of {owners:?}"
@@ -182,7 +258,11 @@ fn a_write_that_only_an_absent_owner_has_reaches_the_new_owner() {
 
 /// The topology that a machine's node knows.
 fn seen(world: &World, machine: u32) -> std::sync::Arc<Topology> {
-    world.cluster.node(machine).topology().expect("the node is a member")
+    world
+        .cluster
+        .node(machine)
+        .topology()
+        .expect("the node is a member")
 }
 
 #[test]
@@ -191,18 +271,32 @@ fn partitions_whose_next_owner_dies_return_to_those_that_are_there() {
         world.cluster.start_all().await.expect("no fault is active");
         let kv = world.cluster.node(0).default_bucket();
         for number in 0..KEYS {
-            kv.put(key(number), "value").w(3).await.expect("all members are up");
+            kv.put(key(number), "value")
+                .w(3)
+                .await
+                .expect("all members are up");
         }
         world.settle().await;
-        let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
+        let delay = Fault::Links {
+            delay_ms: 20,
+            jitter_ms: 0,
+            lost_per_million: 0,
+            reorder: false,
+        };
         world.cluster.apply(&delay);
         let dies = world.cluster.node(2).id();
         world.cluster.apply(&Fault::Resize { bucket: 0, n: 1 });
         // Keys that are moving to this machine as their only owner.
         let caught = || -> Vec<String> {
             let topology = seen(&world, 0);
-            let dies = topology.member_with_id(&dies).expect("the node is a member").number;
-            let settings = topology.buckets.get(&BucketId(0)).expect("every cluster has a default bucket");
+            let dies = topology
+                .member_with_id(&dies)
+                .expect("the node is a member")
+                .number;
+            let settings = topology
+                .buckets
+                .get(&BucketId(0))
+                .expect("every cluster has a default bucket");
             let is = |key: &String| {
                 let partition = topology.partition_of(settings.id, key.as_bytes());
                 topology.moves.get(&partition) == Some(&Stage::Joint)
@@ -217,9 +311,14 @@ fn partitions_whose_next_owner_dies_return_to_those_that_are_there() {
         world.cluster.apply(&Fault::Kill { node: 2 });
         world.env.sleep(Duration::from_secs(5)).await;
         for key in &caught {
-            let value = kv.get(key.clone()).await.unwrap_or_else(|error| panic!("{key}: {error}"));
+            let value = kv
+                .get(key.clone())
+                .await
+                .unwrap_or_else(|error| panic!("{key}: {error}"));
             assert_eq!(value.as_deref(), Some(&b"value"[..]));
-            kv.put(key.clone(), "value").await.expect("two of three owners are up");
+            kv.put(key.clone(), "value")
+                .await
+                .expect("two of three owners are up");
         }
         world.cluster.apply(&Fault::Restart { node: 2 });
         world.settle().await;
@@ -233,26 +332,45 @@ fn moves_continue_if_their_driver_cannot_reach_the_new_member() {
         world.cluster.start_all().await.expect("no fault is active");
         let kv = world.cluster.node(0).default_bucket();
         for number in 0..KEYS {
-            kv.put(key(number), "value").w(3).await.expect("all members are up");
+            kv.put(key(number), "value")
+                .w(3)
+                .await
+                .expect("all members are up");
         }
         world.settle().await;
         let former = world.cluster.node(MACHINE).id();
         world.cluster.apply(&Fault::Leave { node: MACHINE });
         let joined = || {
-            let node = world.cluster.live(MACHINE).filter(|node| node.id() != former)?;
-            seen(&world, 1).member_with_id(&node.id()).map(|member| member.number)
+            let node = world
+                .cluster
+                .live(MACHINE)
+                .filter(|node| node.id() != former)?;
+            seen(&world, 1)
+                .member_with_id(&node.id())
+                .map(|member| member.number)
         };
         while joined().is_none() {
             world.env.sleep(Duration::from_millis(5)).await;
         }
         // The first voter drives the moves.
-        world.cluster.apply(&Fault::Cut { from: 0, to: MACHINE });
-        world.cluster.apply(&Fault::Cut { from: MACHINE, to: 0 });
+        world.cluster.apply(&Fault::Cut {
+            from: 0,
+            to: MACHINE,
+        });
+        world.cluster.apply(&Fault::Cut {
+            from: MACHINE,
+            to: 0,
+        });
         let has_its_share = || {
             let topology = seen(&world, 1);
             // Old owners hand a partition to every new owner before they drop it, which needs the cut link.
-            let given = topology.moves.values().all(|stage| matches!(stage, Stage::Dropping(_)));
-            joined().is_some_and(|new| topology.share(new) > 0.1) && topology.target.is_none() && given
+            let given = topology
+                .moves
+                .values()
+                .all(|stage| matches!(stage, Stage::Dropping(_)));
+            joined().is_some_and(|new| topology.share(new) > 0.1)
+                && topology.target.is_none()
+                && given
         };
         assert!(!has_its_share(), "the member does not have its share yet");
         for _ in 0..1_200 {
@@ -275,7 +393,11 @@ fn a_new_member_counts_as_up_before_the_next_round_of_gossip() {
         world.env.sleep(Duration::from_millis(50)).await;
         let founder = world.cluster.node(0);
         let status = founder.status().await.expect("the node is ready");
-        assert_eq!((status.health.as_str(), status.members.len()), ("healthy", 3), "{status:?}");
+        assert_eq!(
+            (status.health.as_str(), status.members.len()),
+            ("healthy", 3),
+            "{status:?}"
+        );
     });
 }
 
@@ -285,27 +407,50 @@ fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes
         let (cluster, value) = (&world.cluster, vec![b'v'; 4_000]);
         for machine in 0..MACHINE {
             cluster.start(machine).await.expect("no fault is active");
-            cluster.node(machine).ready(Some(Duration::from_secs(60))).await.expect("the member can join");
+            cluster
+                .node(machine)
+                .ready(Some(Duration::from_secs(60)))
+                .await
+                .expect("the member can join");
         }
         let jobs = create(&cluster.node(0), "jobs", 3).await;
         for number in 0..1_000 {
-            jobs.put(key(number), value.clone()).await.expect("all members are up");
+            jobs.put(key(number), value.clone())
+                .await
+                .expect("all members are up");
         }
-        let delay = Fault::Links { delay_ms: 20, jitter_ms: 0, lost_per_million: 0, reorder: false };
+        let delay = Fault::Links {
+            delay_ms: 20,
+            jitter_ms: 0,
+            lost_per_million: 0,
+            reorder: false,
+        };
         cluster.apply(&delay);
         cluster.start(MACHINE).await.expect("no fault is active");
         let node = cluster.node(MACHINE);
-        let number = |topology: &Topology| topology.member_with_id(&node.id()).map(|member| member.number);
+        let number = |topology: &Topology| {
+            topology
+                .member_with_id(&node.id())
+                .map(|member| member.number)
+        };
         let moved = |topology: &Topology| {
-            !topology.is_moving() && number(topology).is_some_and(|number| topology.held_by(number) > 0)
+            !topology.is_moving()
+                && number(topology).is_some_and(|number| topology.held_by(number) > 0)
         };
         while !node.topology().is_some_and(|topology| moved(&topology)) {
             world.env.sleep(Duration::from_millis(10)).await;
         }
         (0..MACHINE).for_each(|machine| cluster.apply(&Fault::Kill { node: machine }));
         let mut owned = 0;
-        for key in (0..1_000).map(key).filter(|key| owners(&node, "jobs", key).contains(&MACHINE)) {
-            let found = node.bucket("jobs").get(key.clone()).consistency(Consistency::One).await;
+        for key in (0..1_000)
+            .map(key)
+            .filter(|key| owners(&node, "jobs", key).contains(&MACHINE))
+        {
+            let found = node
+                .bucket("jobs")
+                .get(key.clone())
+                .consistency(Consistency::One)
+                .await;
             assert!(matches!(found, Ok(Some(_))), "{key}: {found:?}");
             owned += 1;
         }
@@ -324,12 +469,22 @@ fn a_move_continues_after_the_leader_that_copies_a_shard_has_restarted() {
         let jobs = create(&node, "jobs", 1).await;
         let tag = key_of(&node, &jobs, 2);
         for number in 0..KEYS {
-            jobs.put(format!("{{{tag}}}{number}"), vec![0_u8; 300_000]).await.unwrap();
+            jobs.put(format!("{{{tag}}}{number}"), vec![0_u8; 300_000])
+                .await
+                .unwrap();
         }
         for to in [0, 1] {
-            cluster.apply(&Fault::Link { from: 2, to, delay_ms: 150, lost_per_million: 0 });
+            cluster.apply(&Fault::Link {
+                from: 2,
+                to,
+                delay_ms: 150,
+                lost_per_million: 0,
+            });
         }
-        let changes = BucketChanges { n: Some(Replicas::Count(3)), ..BucketChanges::default() };
+        let changes = BucketChanges {
+            n: Some(Replicas::Count(3)),
+            ..BucketChanges::default()
+        };
         let resizing = node.alter_bucket("jobs", changes);
         let restart = async {
             while cluster.engine(1).unwrap().stats().memory_bytes < 1 << 20 {
@@ -352,13 +507,24 @@ fn a_member_that_joins_with_a_full_disk_serves_its_callers() {
             world.cluster.start(machine).await.unwrap();
             world.cluster.node(machine).ready(None).await.unwrap();
         }
-        world.cluster.node(0).default_bucket().put("k", "v").await.unwrap();
+        world
+            .cluster
+            .node(0)
+            .default_bucket()
+            .put("k", "v")
+            .await
+            .unwrap();
         world.cluster.apply(&Fault::Isolate { node: MACHINE });
         world.cluster.start(MACHINE).await.unwrap();
         world.cluster.fill(MACHINE, true);
         world.env.sleep(Duration::from_secs(5)).await;
         world.cluster.apply(&Fault::Heal);
-        let read = world.cluster.node(MACHINE).default_bucket().get("k").timeout(Duration::from_secs(30));
+        let read = world
+            .cluster
+            .node(MACHINE)
+            .default_bucket()
+            .get("k")
+            .timeout(Duration::from_secs(30));
         assert_eq!(read.await.unwrap().unwrap(), "v");
     });
 }

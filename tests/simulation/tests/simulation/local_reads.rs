@@ -30,16 +30,31 @@ struct Scene {
 
 impl Scene {
     fn run<T>(seed: u64, n: u8, scene: impl AsyncFnOnce(&Self) -> T) -> T {
-        let durability = if seed.is_multiple_of(2) { Durability::Interval } else { Durability::Sync };
+        let durability = if seed.is_multiple_of(2) {
+            Durability::Interval
+        } else {
+            Durability::Sync
+        };
         World::run(Plan::new(seed, n.into(), durability), async |world| {
             world.cluster.start_all().await.unwrap();
             let node = world.cluster.node(0);
             let settings = BucketSettings::named("sessions", Replicas::Count(n));
-            node.create_bucket(BucketSettings { local_reads: true, ..settings }).await.unwrap();
+            node.create_bucket(BucketSettings {
+                local_reads: true,
+                ..settings
+            })
+            .await
+            .unwrap();
             node.bucket("sessions").incr(KEY, 1).await.unwrap();
             world.env.sleep(1_000 * MS).await;
             let [first, second, third] = *owners(&node, "sessions", KEY).first_chunk().unwrap();
-            scene(&Self { world: world.into(), first, second, third }).await
+            scene(&Self {
+                world: world.into(),
+                first,
+                second,
+                third,
+            })
+            .await
         })
     }
 
@@ -52,7 +67,10 @@ impl Scene {
     }
 
     fn cut(&self, one: u32, other: u32) {
-        self.world.cluster.network().cut_both(&format!("m{one}"), &format!("m{other}"));
+        self.world
+            .cluster
+            .network()
+            .cut_both(&format!("m{one}"), &format!("m{other}"));
     }
 
     async fn sleep(&self, ms: u32) {
@@ -63,9 +81,17 @@ impl Scene {
     async fn read_key(&self, machine: u32, key: &'static str) -> Option<i64> {
         let count = || self.world.cluster.node(machine).metrics()["local_reads"];
         let (before, began) = (count(), self.world.env.now());
-        let value = self.at(machine).get(key).timeout(50 * MS).await.ok().filter(|_| count() > before)?;
+        let value = self
+            .at(machine)
+            .get(key)
+            .timeout(50 * MS)
+            .await
+            .ok()
+            .filter(|_| count() > before)?;
         assert_eq!(self.world.env.now(), began);
-        Some(value.map_or(0, |text| std::str::from_utf8(&text).unwrap().parse().unwrap()))
+        Some(value.map_or(0, |text| {
+            std::str::from_utf8(&text).unwrap().parse().unwrap()
+        }))
     }
 
     async fn read(&self, machine: u32) -> Option<i64> {
@@ -92,7 +118,12 @@ impl Scene {
 
     /// Increments at one machine. Returns whether another one reads an older value afterwards.
     async fn is_stale(&self, writer: u32, holder: u32) -> bool {
-        let sum = self.at(writer).incr(KEY, 1).timeout(20_000 * MS).await.unwrap();
+        let sum = self
+            .at(writer)
+            .incr(KEY, 1)
+            .timeout(20_000 * MS)
+            .await
+            .unwrap();
         self.read(holder).await.is_some_and(|found| found < sum)
     }
 
@@ -103,7 +134,8 @@ impl Scene {
         self.sleep(5_000).await;
         self.write_ms(self.second).await;
         // Leaders pass shards back to their first owners every ten seconds.
-        self.sleep(10_500 - u32::try_from(self.world.stopwatch.elapsed_ms() % 10_000).unwrap()).await;
+        self.sleep(10_500 - u32::try_from(self.world.stopwatch.elapsed_ms() % 10_000).unwrap())
+            .await;
         self.apply(&Fault::Restart { node: self.first });
         self.sleep(6_000).await;
         self.write_ms(self.second).await;
@@ -170,8 +202,17 @@ fn a_node_gives_up_its_lease_without_reads_or_without_the_setting() {
         scene.sleep(11_000).await;
         assert_eq!(scene.read(scene.third).await, None);
         for local_reads in [false, true] {
-            let changes = BucketChanges { local_reads: Some(local_reads), ..BucketChanges::default() };
-            scene.world.cluster.node(0).alter_bucket("sessions", changes).await.unwrap();
+            let changes = BucketChanges {
+                local_reads: Some(local_reads),
+                ..BucketChanges::default()
+            };
+            scene
+                .world
+                .cluster
+                .node(0)
+                .alter_bucket("sessions", changes)
+                .await
+                .unwrap();
             for _ in 0..2 {
                 scene.sleep(1_000).await;
                 scene.read(scene.third).await;
@@ -184,7 +225,12 @@ fn a_node_gives_up_its_lease_without_reads_or_without_the_setting() {
 #[test]
 fn the_leader_answers_for_a_value_that_is_about_to_expire() {
     Scene::run(5, 3, async |scene| {
-        scene.at(scene.first).put(OTHER, "7").ttl(3_000 * MS).await.unwrap();
+        scene
+            .at(scene.first)
+            .put(OTHER, "7")
+            .ttl(3_000 * MS)
+            .await
+            .unwrap();
         scene.hold(scene.third).await;
         scene.sleep(500).await;
         assert_eq!(scene.read_key(scene.third, OTHER).await, Some(7));
@@ -195,7 +241,11 @@ fn the_leader_answers_for_a_value_that_is_about_to_expire() {
 
 #[test]
 fn a_write_that_a_holder_misses_is_caught() {
-    for bug in [Bug::CommitsWithoutHolders, Bug::LeasesNeverEnd, Bug::AnswersEarlyDespiteLease] {
+    for bug in [
+        Bug::CommitsWithoutHolders,
+        Bug::LeasesNeverEnd,
+        Bug::AnswersEarlyDespiteLease,
+    ] {
         is_caught_in(bug, &async |scene| {
             scene.hold(scene.third).await;
             scene.apply(&Fault::Isolate { node: scene.third });
@@ -231,7 +281,10 @@ fn leases_of_a_deposed_leader_are_caught() {
             scene.hold(scene.first).await;
             scene.cut(scene.first, scene.second);
             // The third owner still answers the leader, but cannot forward the write to it.
-            scene.apply(&Fault::BlockDials { from: scene.third, to: scene.first });
+            scene.apply(&Fault::BlockDials {
+                from: scene.third,
+                to: scene.first,
+            });
             scene.apply(&Fault::Kill { node: scene.third });
             scene.apply(&Fault::Restart { node: scene.third });
             scene.is_stale(scene.second, scene.first).await
@@ -268,8 +321,15 @@ fn a_grantor_that_forgets_its_lease_in_a_restart_is_caught() {
 
 /// A large value is slow on its way to one owner, while small messages are not.
 async fn delay_updates(scene: &Scene, to: u32) {
-    let slow = LinkQuality { delay_per_mb: 400 * MS, ..LinkQuality::default() };
-    scene.world.cluster.network().set_link(&format!("m{}", scene.first), &format!("m{to}"), slow);
+    let slow = LinkQuality {
+        delay_per_mb: 400 * MS,
+        ..LinkQuality::default()
+    };
+    scene
+        .world
+        .cluster
+        .network()
+        .set_link(&format!("m{}", scene.first), &format!("m{to}"), slow);
     let put = scene.at(scene.first).put(OTHER, vec![0_u8; 500_000]);
     scene.world.env.spawn(async move { drop(put.await) });
     scene.sleep(5).await;
@@ -281,7 +341,10 @@ fn a_holder_that_lacks_earlier_writes_is_caught() {
         delay_updates(scene, scene.third).await;
         let sum = scene.at(scene.first).incr(KEY, 1).await.unwrap();
         scene.hold(scene.third).await;
-        scene.read(scene.third).await.is_some_and(|found| found < sum)
+        scene
+            .read(scene.third)
+            .await
+            .is_some_and(|found| found < sum)
     });
 }
 
@@ -302,8 +365,16 @@ fn a_holder_that_reads_a_write_before_the_other_has_it_is_caught() {
 fn a_holder_with_a_full_disk_that_blocks_writes_is_caught() {
     is_caught_in(Bug::StuckHoldersRenew, &async |scene| {
         scene.hold(scene.third).await;
-        scene.apply(&Fault::Fill { node: scene.third, full: true });
-        scene.at(scene.first).incr(KEY, 1).timeout(1_100 * MS).await.is_err()
+        scene.apply(&Fault::Fill {
+            node: scene.third,
+            full: true,
+        });
+        scene
+            .at(scene.first)
+            .incr(KEY, 1)
+            .timeout(1_100 * MS)
+            .await
+            .is_err()
     });
 }
 
@@ -311,10 +382,15 @@ fn a_holder_with_a_full_disk_that_blocks_writes_is_caught() {
 #[test]
 fn a_watcher_that_reads_by_a_lease_is_caught() {
     is_caught_in(Bug::WatchersReadLocally, &async |scene: &Scene| {
-        let mirror = scene.at(scene.third).mirror(MirrorOptions::default()).await.unwrap();
+        let mirror = scene
+            .at(scene.third)
+            .mirror(MirrorOptions::default())
+            .await
+            .unwrap();
         scene.hold(scene.third).await;
         scene.cut(scene.first, scene.third);
         scene.write_ms(scene.first).await;
-        mirror.sync(Some(20_000 * MS)).await.is_ok() && mirror.get(KEY.as_bytes()).unwrap().unwrap() != "2"
+        mirror.sync(Some(20_000 * MS)).await.is_ok()
+            && mirror.get(KEY.as_bytes()).unwrap().unwrap() != "2"
     });
 }

@@ -33,7 +33,10 @@ const BUGS: [(Bug, &str); 9] = [
     (Bug::NoWriteBack, GOES_BACK),
     (Bug::ScansRepairNothing, GOES_BACK),
     (Bug::MergeDropsSibling, "no acked write is lost"),
-    (Bug::ReceiptCoversRecord, "a sibling leaves only if a later write's context covers it"),
+    (
+        Bug::ReceiptCoversRecord,
+        "a sibling leaves only if a later write's context covers it",
+    ),
     (Bug::TreeMissesMerge, "a Merkle tree is what its copy holds"),
     (Bug::NothingOwed, "replicas converge"),
     (Bug::FullDiskRefuses, "one failing disk refuses no request"),
@@ -60,7 +63,10 @@ pub(crate) fn stored_seed(bug: Bug) -> u64 {
 fn store_seed(bug: Bug, seed: u64) {
     let (mut seeds, _lock) = read_seeds();
     seeds.insert(format!("{bug:?}"), seed);
-    let lines: Vec<_> = seeds.iter().map(|(bug, seed)| format!("{bug} {seed}\n")).collect();
+    let lines: Vec<_> = seeds
+        .iter()
+        .map(|(bug, seed)| format!("{bug} {seed}\n"))
+        .collect();
     std::fs::write(SEEDS_FILE, lines.concat()).unwrap();
 }
 
@@ -74,7 +80,10 @@ pub(crate) fn is_caught(bug: Bug, breaks: impl Fn(u64) -> bool) {
     let seed = candidates.into_iter().find(|seed| breaks(*seed));
     plant(None);
     let seed = seed.unwrap_or_else(|| panic!("{bug:?} was not found in {SEEDS} seeds"));
-    assert!(!breaks(seed), "seed {seed} breaks the promise without {bug:?}, too");
+    assert!(
+        !breaks(seed),
+        "seed {seed} breaks the promise without {bug:?}, too"
+    );
     if std::env::var_os("UPDATE_SEEDS").is_some() {
         store_seed(bug, seed);
     }
@@ -95,8 +104,12 @@ fn every_planted_bug_has_a_stored_seed() {
 fn random_faults_reveal_planted_bugs() {
     on_all_threads(0..BUGS.len() as u64, |at| {
         let (bug, promise) = BUGS[usize::try_from(at).unwrap()];
-        let breaks =
-            |seed| run(seed, Scale::of(seed)).violations.iter().any(|found| found.promise == promise);
+        let breaks = |seed| {
+            run(seed, Scale::of(seed))
+                .violations
+                .iter()
+                .any(|found| found.promise == promise)
+        };
         is_caught(bug, breaks);
     });
 }
@@ -109,7 +122,9 @@ fn reads_of_what_is_not_on_disk_are_caught() {
         World::run(Plan::new(seed, 3, Durability::Sync), async |world| {
             scenes::start_cluster(&world).await;
             scenes::power_failure_after_a_read(&world).await;
-            check(&world.recorder.book().history).iter().any(|found| found.promise == GOES_BACK)
+            check(&world.recorder.book().history)
+                .iter()
+                .any(|found| found.promise == GOES_BACK)
         })
     });
 }
@@ -122,14 +137,19 @@ fn siblings_that_pile_up_are_caught() {
             scenes::start_cluster(&world).await;
             scenes::deletes_by_an_old_context(&world).await;
             world.settle().await;
-            converged(&world.cluster).iter().any(|found| found.promise == PILES_UP)
+            converged(&world.cluster)
+                .iter()
+                .any(|found| found.promise == PILES_UP)
         })
     });
 }
 
 /// Checks that deleted data returns in a scripted scenario with this bug, but not without it.
 fn is_caught_in(nodes: u32, bug: Bug, scene: &impl AsyncFn(&World)) {
-    let plan = Plan { record_age_max_ms: 2_000, ..Plan::new(stored_seed(bug), nodes, Durability::Sync) };
+    let plan = Plan {
+        record_age_max_ms: 2_000,
+        ..Plan::new(stored_seed(bug), nodes, Durability::Sync)
+    };
     let broken = |planted| {
         plant(planted);
         let broken = World::run(plan, async |world| {
@@ -141,7 +161,12 @@ fn is_caught_in(nodes: u32, bug: Bug, scene: &impl AsyncFn(&World)) {
         broken
     };
     let found = broken(Some(bug));
-    assert!(found.iter().any(|violation| violation.promise == COMES_BACK), "{found:?}");
+    assert!(
+        found
+            .iter()
+            .any(|violation| violation.promise == COMES_BACK),
+        "{found:?}"
+    );
     assert_eq!(broken(None), []);
 }
 
@@ -177,12 +202,24 @@ fn acknowledging_what_is_in_the_buffer_of_the_log_is_caught() {
             scenes::start_cluster(&world).await;
             for value in ["old", "new"] {
                 env.sleep(Duration::from_secs(2)).await;
-                cluster.node(0).bucket("registers").put("k", value).w(3).await.unwrap();
+                cluster
+                    .node(0)
+                    .bucket("registers")
+                    .put("k", value)
+                    .w(3)
+                    .await
+                    .unwrap();
             }
             (0..3).for_each(|node| cluster.apply(&Fault::Kill { node }));
             cluster.apply(&Fault::Restart { node: 1 });
             env.sleep(Duration::from_secs(1)).await;
-            let found = cluster.node(1).bucket("registers").get("k").r(1).await.unwrap();
+            let found = cluster
+                .node(1)
+                .bucket("registers")
+                .get("k")
+                .r(1)
+                .await
+                .unwrap();
             found.as_deref() != Some(&b"new"[..])
         })
     });

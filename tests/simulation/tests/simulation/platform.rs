@@ -21,7 +21,12 @@ fn members(app: &Deployment) -> usize {
 
 fn share(app: &Deployment, replica: u32) -> f64 {
     let topology = app.node(0).topology().unwrap();
-    topology.share(topology.member_with_id(&app.node(replica).id()).unwrap().number)
+    topology.share(
+        topology
+            .member_with_id(&app.node(replica).id())
+            .unwrap()
+            .number,
+    )
 }
 
 async fn run_platform(app: &Deployment, replicas: usize) {
@@ -89,7 +94,9 @@ fn newcomers_that_crash_together_take_nothing_with_them() {
             app.node(newcomer).ready_once().await.unwrap();
         }
         app.env.sleep(SECOND * 3).await;
-        newcomers.into_iter().for_each(|newcomer| app.kill(newcomer));
+        newcomers
+            .into_iter()
+            .for_each(|newcomer| app.kill(newcomer));
         app.check(0).await;
         app.all_ready().await;
     });
@@ -105,7 +112,9 @@ fn a_single_replica_outlives_newcomers_that_crash() {
             for newcomer in newcomers {
                 app.node(newcomer).ready_once().await.unwrap();
             }
-            newcomers.into_iter().for_each(|newcomer| app.kill(newcomer));
+            newcomers
+                .into_iter()
+                .for_each(|newcomer| app.kill(newcomer));
             app.check(0).await;
         },
     );
@@ -133,8 +142,14 @@ fn a_silent_member_of_three_waits_for_its_replacement() {
         app.kill(2);
         app.env.sleep(SECOND * 60).await;
         let status = app.node(0).status().await.unwrap();
-        assert_eq!((status.health.as_str(), status.members.len()), ("degraded", 3));
-        assert!(status.notes[0].contains("until a new replica takes its place"), "{status:?}");
+        assert_eq!(
+            (status.health.as_str(), status.members.len()),
+            ("degraded", 3)
+        );
+        assert!(
+            status.notes[0].contains("until a new replica takes its place"),
+            "{status:?}"
+        );
         let replacement = app.add().await;
         app.node(replacement).ready_once().await.unwrap();
         assert_eq!(members(app), 3);
@@ -154,7 +169,10 @@ fn a_newcomer_takes_the_places_of_a_silent_member_and_no_others() {
             app.kill(5);
             app.grow_by(1).await;
             for (before, after) in before.iter().zip(app.node(0).ring().unwrap()) {
-                assert!(before.iter().all(|id| *id == silent || after.contains(id)), "{before:?}, {after:?}");
+                assert!(
+                    before.iter().all(|id| *id == silent || after.contains(id)),
+                    "{before:?}, {after:?}"
+                );
             }
         },
     );
@@ -168,7 +186,10 @@ fn a_member_hands_over_beside_a_dead_one_and_the_last_is_not_healthy() {
         app.check(0).await;
         let status = app.node(0).status().await.unwrap();
         assert_eq!(status.health, "degraded");
-        assert!(status.notes[0].contains("only 1 of 3 members"), "{status:?}");
+        assert!(
+            status.notes[0].contains("only 1 of 3 members"),
+            "{status:?}"
+        );
     });
 }
 
@@ -242,7 +263,12 @@ fn a_lost_partition_neither_stops_the_service_nor_holds_up_a_restart() {
             [0, 1, 2].into_iter().for_each(|replica| app.kill(replica));
             app.env.sleep(SECOND).await;
             app.start(2).await;
-            app.env.deadline(SECOND * 10).limit(app.node(2).ready_once()).await.unwrap().unwrap();
+            app.env
+                .deadline(SECOND * 10)
+                .limit(app.node(2).ready_once())
+                .await
+                .unwrap()
+                .unwrap();
             app.env.sleep(SECOND * 20).await;
             assert_eq!(app.node(2).status().await.unwrap().health, "unavailable");
             app.node(2).check_ready().unwrap();

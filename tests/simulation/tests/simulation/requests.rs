@@ -12,7 +12,12 @@ use ringkeep_simulation::faults::Fault;
 use ringkeep_testing::Logged;
 
 fn links(delay_ms: u64) -> Fault {
-    Fault::Links { delay_ms, jitter_ms: 0, lost_per_million: 0, reorder: false }
+    Fault::Links {
+        delay_ms,
+        jitter_ms: 0,
+        lost_per_million: 0,
+        reorder: false,
+    }
 }
 
 /// Connects a client outside the cluster. Its first requests teach it the usual latency.
@@ -22,8 +27,16 @@ async fn begin(world: &World) -> ClientHost {
     world.env.sleep(Duration::from_secs(2)).await;
     let host = world.cluster.outside(7).await.expect("a member answers");
     for number in 0..30 {
-        host.store.bucket("sets").put(format!("k{number}"), "v").await.expect("no fault is active");
-        host.store.bucket("sets").get(format!("k{number}")).await.expect("no fault is active");
+        host.store
+            .bucket("sets")
+            .put(format!("k{number}"), "v")
+            .await
+            .expect("no fault is active");
+        host.store
+            .bucket("sets")
+            .get(format!("k{number}"))
+            .await
+            .expect("no fault is active");
     }
     host
 }
@@ -36,7 +49,12 @@ fn reads_through_a_paused_member_are_answered_by_another() {
         let mut slowest = 0;
         for number in 0..30 {
             let began = world.stopwatch.elapsed_ms();
-            let value = host.store.bucket("sets").get(format!("k{number}")).await.expect("two owners are up");
+            let value = host
+                .store
+                .bucket("sets")
+                .get(format!("k{number}"))
+                .await
+                .expect("two owners are up");
             assert_eq!(value.as_deref(), Some(&b"v"[..]));
             slowest = slowest.max(world.stopwatch.elapsed_ms() - began);
         }
@@ -51,7 +69,10 @@ fn a_member_whose_clock_is_a_day_ahead_does_not_block_writes() {
     World::run(Plan::new(6, 3, Durability::Interval), async |world| {
         let host = begin(&world).await;
         world.cluster.apply(&Fault::Kill { node: 2 });
-        world.cluster.apply(&Fault::Skew { node: 2, ahead_ms: 86_400_000 });
+        world.cluster.apply(&Fault::Skew {
+            node: 2,
+            ahead_ms: 86_400_000,
+        });
         world.cluster.apply(&Fault::Restart { node: 2 });
         world.env.sleep(Duration::from_secs(5)).await;
         let wrong = world.cluster.inside(2).expect("the node runs");
@@ -60,7 +81,11 @@ fn a_member_whose_clock_is_a_day_ahead_does_not_block_writes() {
         assert!(metrics["problem_clock_wrong"] > 0.0);
         for number in 0..30 {
             for store in [&host.store, &wrong.store] {
-                store.bucket("sets").read(format!("k{number}")).await.expect("all members answer");
+                store
+                    .bucket("sets")
+                    .read(format!("k{number}"))
+                    .await
+                    .expect("all members answer");
                 store
                     .bucket("sets")
                     .put(format!("k{number}"), "w")
@@ -75,7 +100,10 @@ fn a_member_whose_clock_is_a_day_ahead_does_not_block_writes() {
 fn a_member_whose_clock_is_slow_reports_it() {
     World::run(Plan::new(6, 3, Durability::Interval), async |world| {
         begin(&world).await;
-        world.cluster.apply(&Fault::Skew { node: 2, ahead_ms: -600_000 });
+        world.cluster.apply(&Fault::Skew {
+            node: 2,
+            ahead_ms: -600_000,
+        });
         world.env.sleep(Duration::from_secs(5)).await;
         let node = world.cluster.node(2);
         assert!(node.metrics()["problem_clock_wrong"] > 0.0);
@@ -93,26 +121,59 @@ fn a_member_whose_clock_is_slow_reports_it() {
 fn slow_requests_are_logged_with_their_id() {
     let logged = Logged::here();
     let tune = |settings: &mut ringkeep::Settings| settings.slow_log_ms = 500;
-    World::run(Plan { tune, ..Plan::new(5, 3, Durability::Interval) }, async |world| {
-        let host = begin(&world).await;
-        assert_eq!(logged.with("ringkeep::slow"), Vec::<String>::new());
-        world.cluster.apply(&links(300));
-        let sets = world.cluster.node(0).bucket("sets");
-        sets.put("late", "v").w(3).await.expect("no fault is active");
-        world.cluster.apply(&links(2));
-        host.store.bucket("sets").put("k", "v").await.expect("no fault is active");
-        let lines = logged.with("ringkeep::slow");
-        assert_eq!(lines.len(), 1, "{lines:?}");
-        // A slow request of a client is logged by the client and the coordinator with the same trace id.
-        world.cluster.apply(&links(300));
-        host.store.bucket("sets").put("later", "v").w(3).await.expect("no fault is active");
-        let result = logged.with("ringkeep::slow").split_off(1);
-        let id =
-            |line: &String| line.split("trace=").nth(1).map(|rest| rest.split(' ').next().map(str::to_owned));
-        assert!(result.len() >= 2 && result.iter().all(|line| id(line) == id(&result[0])), "{result:?}");
-        let parts = ["slow operation", "operation=\"write\"", "bucket=\"sets\"", "ms=6", "trace="];
-        assert!(parts.iter().all(|part| lines[0].contains(part)), "{lines:?}");
-    });
+    World::run(
+        Plan {
+            tune,
+            ..Plan::new(5, 3, Durability::Interval)
+        },
+        async |world| {
+            let host = begin(&world).await;
+            assert_eq!(logged.with("ringkeep::slow"), Vec::<String>::new());
+            world.cluster.apply(&links(300));
+            let sets = world.cluster.node(0).bucket("sets");
+            sets.put("late", "v")
+                .w(3)
+                .await
+                .expect("no fault is active");
+            world.cluster.apply(&links(2));
+            host.store
+                .bucket("sets")
+                .put("k", "v")
+                .await
+                .expect("no fault is active");
+            let lines = logged.with("ringkeep::slow");
+            assert_eq!(lines.len(), 1, "{lines:?}");
+            // A slow request of a client is logged by the client and the coordinator with the same trace id.
+            world.cluster.apply(&links(300));
+            host.store
+                .bucket("sets")
+                .put("later", "v")
+                .w(3)
+                .await
+                .expect("no fault is active");
+            let result = logged.with("ringkeep::slow").split_off(1);
+            let id = |line: &String| {
+                line.split("trace=")
+                    .nth(1)
+                    .map(|rest| rest.split(' ').next().map(str::to_owned))
+            };
+            assert!(
+                result.len() >= 2 && result.iter().all(|line| id(line) == id(&result[0])),
+                "{result:?}"
+            );
+            let parts = [
+                "slow operation",
+                "operation=\"write\"",
+                "bucket=\"sets\"",
+                "ms=6",
+                "trace=",
+            ];
+            assert!(
+                parts.iter().all(|part| lines[0].contains(part)),
+                "{lines:?}"
+            );
+        },
+    );
 }
 
 #[test]
@@ -123,8 +184,16 @@ fn a_client_whose_member_was_killed_asks_another_at_once() {
         world.env.sleep(Duration::from_millis(10)).await;
         for number in 0..30 {
             let began = world.stopwatch.elapsed_ms();
-            host.store.bucket("sets").get(format!("k{number}")).await.expect("two owners are up");
-            host.store.bucket("sets").put(format!("k{number}"), "w").await.expect("two owners are up");
+            host.store
+                .bucket("sets")
+                .get(format!("k{number}"))
+                .await
+                .expect("two owners are up");
+            host.store
+                .bucket("sets")
+                .put(format!("k{number}"), "w")
+                .await
+                .expect("two owners are up");
             let took = world.stopwatch.elapsed_ms() - began;
             assert!(took < 300, "a read and a write took {took} ms");
         }
@@ -140,8 +209,16 @@ async fn slowest_beside(world: &World, trouble: &[Fault]) -> u64 {
     let mut slowest = 0;
     for number in 0..30 {
         let began = world.stopwatch.elapsed_ms();
-        inside.bucket("sets").put(format!("k{number}"), "w").await.expect("two owners are up");
-        inside.bucket("sets").read(format!("k{number}")).await.expect("two owners are up");
+        inside
+            .bucket("sets")
+            .put(format!("k{number}"), "w")
+            .await
+            .expect("two owners are up");
+        inside
+            .bucket("sets")
+            .read(format!("k{number}"))
+            .await
+            .expect("two owners are up");
         slowest = slowest.max(world.stopwatch.elapsed_ms() - began);
     }
     slowest
@@ -149,10 +226,21 @@ async fn slowest_beside(world: &World, trouble: &[Fault]) -> u64 {
 
 #[test]
 fn a_slow_or_silent_owner_does_not_delay_a_quorum() {
-    let slow = |from, to| Fault::Link { from, to, delay_ms: 800, lost_per_million: 0 };
+    let slow = |from, to| Fault::Link {
+        from,
+        to,
+        delay_ms: 800,
+        lost_per_million: 0,
+    };
     let troubles = [
-        vec![Fault::OneWay { node: 1, hears: true }],
-        vec![Fault::OneWay { node: 1, hears: false }],
+        vec![Fault::OneWay {
+            node: 1,
+            hears: true,
+        }],
+        vec![Fault::OneWay {
+            node: 1,
+            hears: false,
+        }],
         vec![slow(0, 1), slow(1, 0)],
         vec![Fault::Pause { node: 1 }],
     ];
@@ -160,7 +248,10 @@ fn a_slow_or_silent_owner_does_not_delay_a_quorum() {
         let slowest = World::run(Plan::new(5, 3, Durability::Interval), async |world| {
             slowest_beside(&world, &trouble).await
         });
-        assert!(slowest <= 100, "{trouble:?}: a write and a read took {slowest} ms");
+        assert!(
+            slowest <= 100,
+            "{trouble:?}: a write and a read took {slowest} ms"
+        );
     }
 }
 
@@ -186,7 +277,12 @@ fn lost(trouble: &Fault) -> usize {
 fn a_paused_or_isolated_member_fails_at_most_two_writes() {
     assert!(lost(&Fault::Pause { node: 1 }) <= 1);
     // The member answers the client but cannot communicate with the other owners.
-    assert!(lost(&Fault::OneWay { node: 1, hears: true }) <= 2);
+    assert!(
+        lost(&Fault::OneWay {
+            node: 1,
+            hears: true
+        }) <= 2
+    );
     assert!(lost(&Fault::Isolate { node: 1 }) <= 2);
 }
 
@@ -200,7 +296,11 @@ fn status_and_explain_answer_while_a_member_is_paused() {
             host.store.status().await.expect("two members are up");
             let took = world.stopwatch.elapsed_ms() - began;
             assert!(took < 1_000, "status took {took} ms without n{node}");
-            host.store.bucket("sets").explain("k1").await.expect("two members are up");
+            host.store
+                .bucket("sets")
+                .explain("k1")
+                .await
+                .expect("two members are up");
             world.cluster.apply(&Fault::Resume { node });
             world.env.sleep(Duration::from_secs(5)).await;
         }
@@ -216,7 +316,12 @@ fn a_slow_owner_that_is_the_only_one_left_answers_a_read() {
         // The other members refuse immediately. This one takes longer than the delay before the next member
         // is asked.
         for (from, to) in [(2, 7), (7, 2)] {
-            world.cluster.apply(&Fault::Link { from, to, delay_ms: 400, lost_per_million: 0 });
+            world.cluster.apply(&Fault::Link {
+                from,
+                to,
+                delay_ms: 400,
+                lost_per_million: 0,
+            });
         }
         let read = host.store.bucket("sets").get("k1").r(1).await;
         assert_eq!(read.expect("an owner is up").as_deref(), Some(&b"v"[..]));
@@ -230,8 +335,15 @@ fn a_write_that_was_lost_with_its_coordinator_names_it() {
         for node in 0..3 {
             world.cluster.apply(&Fault::Pause { node });
         }
-        let lost = host.store.bucket("sets").put("k1", "w").await.expect_err("no member answers");
-        let Detail::Quorum { replicas, .. } = lost.detail() else { panic!("{lost:?}") };
+        let lost = host
+            .store
+            .bucket("sets")
+            .put("k1", "w")
+            .await
+            .expect_err("no member answers");
+        let Detail::Quorum { replicas, .. } = lost.detail() else {
+            panic!("{lost:?}")
+        };
         assert!(lost.maybe_applied() && replicas.len() == 1, "{lost:?}");
     });
 }
@@ -245,10 +357,15 @@ fn a_resumed_member_makes_no_write_whose_deadline_has_passed() {
             world.cluster.apply(&Fault::Pause { node });
             for number in 0..10 {
                 let key = format!("k{}", node * 10 + number);
-                let late = sets.put(key.clone(), "late").timeout(Duration::from_millis(500)).await;
+                let late = sets
+                    .put(key.clone(), "late")
+                    .timeout(Duration::from_millis(500))
+                    .await;
                 // After a timeout the client writes another value, which the late write must not replace.
                 if late.is_err() {
-                    sets.put(key.clone(), "new").await.expect("two owners are up");
+                    sets.put(key.clone(), "new")
+                        .await
+                        .expect("two owners are up");
                     lost.push(key);
                 }
             }
@@ -257,11 +374,22 @@ fn a_resumed_member_makes_no_write_whose_deadline_has_passed() {
             world.env.sleep(Duration::from_secs(5)).await;
             for key in &lost {
                 let read = sets.read(key.clone()).await.expect("no fault is active");
-                let shown: Vec<_> = read.siblings().iter().map(|value| value.bytes.clone()).collect();
-                assert_eq!(shown.last().map(|value| &value[..]), Some(&b"new"[..]), "{key}: {shown:?}");
+                let shown: Vec<_> = read
+                    .siblings()
+                    .iter()
+                    .map(|value| value.bytes.clone())
+                    .collect();
+                assert_eq!(
+                    shown.last().map(|value| &value[..]),
+                    Some(&b"new"[..]),
+                    "{key}: {shown:?}"
+                );
             }
         }
-        assert!(!lost.is_empty(), "every member received requests before its pause");
+        assert!(
+            !lost.is_empty(),
+            "every member received requests before its pause"
+        );
     });
 }
 
@@ -275,10 +403,18 @@ fn a_write_to_a_stopped_member_fails_soon_and_hides_no_later_one() {
             for number in 0..10 {
                 let key = format!("k{}", node * 10 + number);
                 let began = world.stopwatch.elapsed_ms();
-                let Err(error) = registers.put(key.clone(), "first").await else { continue };
+                let Err(error) = registers.put(key.clone(), "first").await else {
+                    continue;
+                };
                 let took = world.stopwatch.elapsed_ms() - began;
-                assert!(error.maybe_applied() && took < 4_000, "{error} after {took} ms");
-                registers.put(key.clone(), "second").await.expect("two owners are up");
+                assert!(
+                    error.maybe_applied() && took < 4_000,
+                    "{error} after {took} ms"
+                );
+                registers
+                    .put(key.clone(), "second")
+                    .await
+                    .expect("two owners are up");
                 lost.push(key);
             }
             // The deadline of the first write has not passed yet.
@@ -287,7 +423,10 @@ fn a_write_to_a_stopped_member_fails_soon_and_hides_no_later_one() {
         }
         assert!(!lost.is_empty(), "no write went to the stopped member");
         for key in lost {
-            let value = registers.get(key.clone()).await.expect("no fault is active");
+            let value = registers
+                .get(key.clone())
+                .await
+                .expect("no fault is active");
             assert_eq!(value.as_deref(), Some(&b"second"[..]), "{key}");
         }
     });
@@ -299,9 +438,17 @@ fn a_write_may_take_long_if_its_coordinator_still_answers() {
         let host = begin(&world).await;
         world.cluster.slow_syncs(5_000);
         let began = world.stopwatch.elapsed_ms();
-        let put = host.store.bucket("registers").put("k", "v").w(1).timeout(Duration::from_secs(30));
+        let put = host
+            .store
+            .bucket("registers")
+            .put("k", "v")
+            .w(1)
+            .timeout(Duration::from_secs(30));
         put.await.expect("no fault is active");
-        assert!(world.stopwatch.elapsed_ms() - began >= 5_000, "the write did not wait for the disk");
+        assert!(
+            world.stopwatch.elapsed_ms() - began >= 5_000,
+            "the write did not wait for the disk"
+        );
     });
 }
 
@@ -313,7 +460,10 @@ fn a_change_that_a_silent_member_may_have_made_is_asked_of_no_other() {
         for node in 0..3 {
             world.cluster.apply(&Fault::Pause { node });
             let name = format!("late{node}");
-            let asked = host.store.create_bucket(BucketSettings::eventual(&name, Replicas::Count(3))).await;
+            let asked = host
+                .store
+                .create_bucket(BucketSettings::eventual(&name, Replicas::Count(3)))
+                .await;
             if let Err(error) = asked {
                 assert!(error.maybe_applied(), "{error}");
                 let others = (0..3).filter(|other| *other != node);

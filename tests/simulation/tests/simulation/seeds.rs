@@ -20,17 +20,26 @@ const STUCK: [u64; 8] = [531, 995, 2_519, 6_275, 7_547, 32_543, 40_610, 80_392];
 /// Regression seeds in which replicas diverged. An owner that had garbage-collected a record got it back from
 /// another one; a slow clock made an owner refuse every collection; damage destroyed a record before other
 /// owners had it; or a new owner never received a write that only an absent owner held.
-const APART: [u64; 9] = [273, 520, 2_240, 4_818, 7_966, 24_995, 30_740, 51_993, 90_598];
+const APART: [u64; 9] = [
+    273, 520, 2_240, 4_818, 7_966, 24_995, 30_740, 51_993, 90_598,
+];
 
 pub(crate) fn number(name: &str) -> Option<u64> {
     let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is not a number")))
+    Some(
+        text.parse()
+            .unwrap_or_else(|_| panic!("{name}={text:?} is not a number")),
+    )
 }
 
 /// The seeds of a test: `sample` of them in `make test`, and `all` in `make test-all`.
 pub(crate) fn seeds(sample: u64, all: u64) -> Range<u64> {
     let first = number("RINGKEEP_SEED_FIRST").unwrap_or(0);
-    let count = if std::env::var_os("TEST_ALL").is_some() { all } else { sample };
+    let count = if std::env::var_os("TEST_ALL").is_some() {
+        all
+    } else {
+        sample
+    };
     first..first + number("RINGKEEP_SEEDS").unwrap_or(count)
 }
 
@@ -45,7 +54,10 @@ pub(crate) fn on_all_threads<T: Send>(seeds: Range<u64>, each: impl Fn(u64) -> T
                 return;
             }
             let result = each(seed);
-            results.lock().expect("no run panics while it holds the lock").push((seed, result));
+            results
+                .lock()
+                .expect("no run panics while it holds the lock")
+                .push((seed, result));
         }
     };
     std::thread::scope(|scope| {
@@ -53,7 +65,9 @@ pub(crate) fn on_all_threads<T: Send>(seeds: Range<u64>, each: impl Fn(u64) -> T
             scope.spawn(work);
         }
     });
-    let mut results = results.into_inner().expect("no run panics while it holds the lock");
+    let mut results = results
+        .into_inner()
+        .expect("no run panics while it holds the lock");
     results.sort_by_key(|(seed, _)| *seed);
     results.into_iter().map(|(_, result)| result).collect()
 }
@@ -71,17 +85,28 @@ fn every_seed_keeps_its_promises() {
     let reports = on_all_threads(seeds(100, 400), |seed| {
         let report = run(seed, Scale::of(seed));
         let operations = (report.history.operations().len(), report.succeeded());
-        (operations, [report.history.collections(), report.epochs, report.damaged], report.failure())
+        (
+            operations,
+            [report.history.collections(), report.epochs, report.damaged],
+            report.failure(),
+        )
     });
     let operations: usize = reports.iter().map(|((operations, _), ..)| operations).sum();
     let succeeded: usize = reports.iter().map(|((_, succeeded), ..)| succeeded).sum();
-    let [collected, epochs, damaged] =
-        [0, 1, 2].map(|at| reports.iter().map(|(_, counts, _)| counts[at]).sum::<usize>());
+    let [collected, epochs, damaged] = [0, 1, 2].map(|at| {
+        reports
+            .iter()
+            .map(|(_, counts, _)| counts[at])
+            .sum::<usize>()
+    });
     println!(
         "{} seeds, {operations} operations, {succeeded} succeeded, {collected} records collected, {epochs} epochs, {damaged} damaged disks met",
         reports.len()
     );
-    let known = STUCK.iter().chain(&APART).filter_map(|seed| run(*seed, Scale::of(*seed)).failure());
+    let known = STUCK
+        .iter()
+        .chain(&APART)
+        .filter_map(|seed| run(*seed, Scale::of(*seed)).failure());
     let known: Vec<String> = known.collect();
     let drawn = reports.iter().filter_map(|(.., failure)| failure.as_ref());
     let failures: Vec<&String> = drawn.chain(&known).collect();
@@ -89,14 +114,33 @@ fn every_seed_keeps_its_promises() {
         failures.is_empty(),
         "{} seeds failed\n{}",
         failures.len(),
-        failures.iter().map(|failure| failure.as_str()).collect::<Vec<_>>().join("\n")
+        failures
+            .iter()
+            .map(|failure| failure.as_str())
+            .collect::<Vec<_>>()
+            .join("\n")
     );
     // The checkers cannot find violations if no request succeeds.
-    assert!(succeeded * 2 > operations, "{succeeded} of {operations} operations succeeded");
+    assert!(
+        succeeded * 2 > operations,
+        "{succeeded} of {operations} operations succeeded"
+    );
     // They cannot find collected data that returns if nothing is collected.
-    assert!(collected > reports.len(), "{collected} records collected in {} runs", reports.len());
-    assert!(epochs > reports.len() * 5, "{epochs} epochs in {} runs", reports.len());
-    assert!(damaged * 20 > reports.len(), "only {damaged} disks were damaged in {} runs", reports.len());
+    assert!(
+        collected > reports.len(),
+        "{collected} records collected in {} runs",
+        reports.len()
+    );
+    assert!(
+        epochs > reports.len() * 5,
+        "{epochs} epochs in {} runs",
+        reports.len()
+    );
+    assert!(
+        damaged * 20 > reports.len(),
+        "only {damaged} disks were damaged in {} runs",
+        reports.len()
+    );
 }
 
 #[test]
@@ -104,11 +148,23 @@ fn the_same_seed_gives_the_same_log() {
     let seeds = seeds(5, 20);
     let twice = (seeds.end - seeds.start).min(100);
     let differences = on_all_threads(0..twice + DIFFERED.len() as u64, |turn| {
-        let known = usize::try_from(turn).ok().and_then(|turn| DIFFERED.get(turn));
-        let seed = known.copied().unwrap_or_else(|| seeds.start + turn - DIFFERED.len() as u64);
-        let (one, other) = (run(seed, Scale::of(seed)).log, run(seed, Scale::of(seed)).log);
-        let line = (0..one.len().max(other.len())).find(|line| one.get(*line) != other.get(*line))?;
-        Some(format!("seed {seed}, line {line}:\n  {:?}\n  {:?}", one.get(line), other.get(line)))
+        let known = usize::try_from(turn)
+            .ok()
+            .and_then(|turn| DIFFERED.get(turn));
+        let seed = known
+            .copied()
+            .unwrap_or_else(|| seeds.start + turn - DIFFERED.len() as u64);
+        let (one, other) = (
+            run(seed, Scale::of(seed)).log,
+            run(seed, Scale::of(seed)).log,
+        );
+        let line =
+            (0..one.len().max(other.len())).find(|line| one.get(*line) != other.get(*line))?;
+        Some(format!(
+            "seed {seed}, line {line}:\n  {:?}\n  {:?}",
+            one.get(line),
+            other.get(line)
+        ))
     });
     let differences: Vec<String> = differences.into_iter().flatten().collect();
     assert!(differences.is_empty(), "{}", differences.join("\n"));
@@ -117,7 +173,13 @@ fn the_same_seed_gives_the_same_log() {
 #[test]
 fn a_node_alone_keeps_its_promises() {
     for seed in 0..5 {
-        let report = run(seed, Scale { nodes: 1, ..Scale::default() });
+        let report = run(
+            seed,
+            Scale {
+                nodes: 1,
+                ..Scale::default()
+            },
+        );
         assert_eq!(report.failure(), None);
     }
 }

@@ -24,7 +24,13 @@ fn run<T>(seed: u64, durability: Durability, scene: impl AsyncFnOnce(&World, [u3
             jobs(&world, machine).put("k", "1").await.unwrap();
         }
         world.env.sleep(SECOND).await;
-        scene(&world, owners(&world.cluster.node(0), "jobs", "k").try_into().unwrap()).await
+        scene(
+            &world,
+            owners(&world.cluster.node(0), "jobs", "k")
+                .try_into()
+                .unwrap(),
+        )
+        .await
     })
 }
 
@@ -36,7 +42,10 @@ fn jobs(world: &World, machine: u32) -> Bucket {
 fn each_of_three_owners_needs_one_round_trip() {
     for durability in [Durability::Interval, Durability::Sync] {
         run(1, durability, async |world, owners| {
-            let far = LinkQuality { delay: SECOND / 20, ..LinkQuality::default() };
+            let far = LinkQuality {
+                delay: SECOND / 20,
+                ..LinkQuality::default()
+            };
             world.cluster.network().set_usual(far);
             let round_trips = |began_ms| (world.stopwatch.elapsed_ms() - began_ms + 50) / 100;
             for machine in owners {
@@ -47,7 +56,11 @@ fn each_of_three_owners_needs_one_round_trip() {
                 world.env.sleep(SECOND).await;
                 let began_ms = world.stopwatch.elapsed_ms();
                 jobs(world, machine).put("k", "2").await.unwrap();
-                let expected = if durability == Durability::Sync && machine != owners[0] { 2 } else { 1 };
+                let expected = if durability == Durability::Sync && machine != owners[0] {
+                    2
+                } else {
+                    1
+                };
                 assert_eq!(round_trips(began_ms), expected, "a write of m{machine}");
             }
         });
@@ -56,27 +69,49 @@ fn each_of_three_owners_needs_one_round_trip() {
 
 #[test]
 fn a_write_counts_once_if_its_sender_does_not_get_the_batch() {
-    run(2, Durability::Interval, async |world, [leader, sender, _]| {
-        world.cluster.apply(&Fault::Fill { node: sender, full: true });
-        for sum in 2..5 {
-            assert_eq!(jobs(world, sender).incr("k", 1).timeout(SECOND).await.unwrap(), sum);
-        }
-        assert_eq!(jobs(world, leader).get("k").await.unwrap().unwrap(), "4");
-    });
+    run(
+        2,
+        Durability::Interval,
+        async |world, [leader, sender, _]| {
+            world.cluster.apply(&Fault::Fill {
+                node: sender,
+                full: true,
+            });
+            for sum in 2..5 {
+                assert_eq!(
+                    jobs(world, sender)
+                        .incr("k", 1)
+                        .timeout(SECOND)
+                        .await
+                        .unwrap(),
+                    sum
+                );
+            }
+            assert_eq!(jobs(world, leader).get("k").await.unwrap().unwrap(), "4");
+        },
+    );
 }
 
 /// The second owner is elected without the first, which the third one still takes for the leader.
 #[test]
 fn a_sender_that_confirms_a_deposed_leader_is_caught() {
     is_caught(Bug::SenderOfAnyTerm, |seed| {
-        run(seed, Durability::Sync, async |world, [first, second, third]| {
-            world.cluster.network().cut_both(&format!("m{first}"), &format!("m{second}"));
-            world.cluster.apply(&Fault::Kill { node: second });
-            world.cluster.apply(&Fault::Restart { node: second });
-            world.env.sleep(SECOND).await;
-            let put = jobs(world, second).put("k", "2").await;
-            put.is_ok() && matches!(jobs(world, third).get("k").await, Ok(Some(value)) if value == "1")
-        })
+        run(
+            seed,
+            Durability::Sync,
+            async |world, [first, second, third]| {
+                world
+                    .cluster
+                    .network()
+                    .cut_both(&format!("m{first}"), &format!("m{second}"));
+                world.cluster.apply(&Fault::Kill { node: second });
+                world.cluster.apply(&Fault::Restart { node: second });
+                world.env.sleep(SECOND).await;
+                let put = jobs(world, second).put("k", "2").await;
+                put.is_ok()
+                    && matches!(jobs(world, third).get("k").await, Ok(Some(value)) if value == "1")
+            },
+        )
     });
 }
 
@@ -84,15 +119,35 @@ fn a_sender_that_confirms_a_deposed_leader_is_caught() {
 #[test]
 fn a_sender_that_does_not_wait_for_its_batch_is_caught() {
     is_caught(Bug::SenderLacksBatch, |seed| {
-        run(seed, Durability::Interval, async |world, [leader, sender, third]| {
-            let slow = LinkQuality { delay_per_mb: SECOND / 5, ..LinkQuality::default() };
-            for to in [sender, third] {
-                world.cluster.network().set_link(&format!("m{leader}"), &format!("m{to}"), slow);
-            }
-            jobs(world, sender).put("k", vec![0_u8; 500_000]).await.unwrap();
-            world.cluster.apply(&Fault::Isolate { node: leader });
-            world.cluster.apply(&Fault::Kill { node: leader });
-            jobs(world, third).get("k").timeout(20 * SECOND).await.unwrap().unwrap() == "1"
-        })
+        run(
+            seed,
+            Durability::Interval,
+            async |world, [leader, sender, third]| {
+                let slow = LinkQuality {
+                    delay_per_mb: SECOND / 5,
+                    ..LinkQuality::default()
+                };
+                for to in [sender, third] {
+                    world.cluster.network().set_link(
+                        &format!("m{leader}"),
+                        &format!("m{to}"),
+                        slow,
+                    );
+                }
+                jobs(world, sender)
+                    .put("k", vec![0_u8; 500_000])
+                    .await
+                    .unwrap();
+                world.cluster.apply(&Fault::Isolate { node: leader });
+                world.cluster.apply(&Fault::Kill { node: leader });
+                jobs(world, third)
+                    .get("k")
+                    .timeout(20 * SECOND)
+                    .await
+                    .unwrap()
+                    .unwrap()
+                    == "1"
+            },
+        )
     });
 }

@@ -16,11 +16,20 @@ use ringkeep_simulation::workload::Action;
 const LIFE_MS: u64 = 2_000;
 
 fn plan(nodes: u32) -> Plan {
-    Plan { record_age_max_ms: LIFE_MS, ..Plan::new(1, nodes, Durability::Sync) }
+    Plan {
+        record_age_max_ms: LIFE_MS,
+        ..Plan::new(1, nodes, Durability::Sync)
+    }
 }
 
 fn metric(world: &World, machine: u32, name: &str) -> f64 {
-    world.cluster.node(machine).metrics().get(name).copied().expect("the metric exists")
+    world
+        .cluster
+        .node(machine)
+        .metrics()
+        .get(name)
+        .copied()
+        .expect("the metric exists")
 }
 
 #[test]
@@ -37,7 +46,9 @@ fn a_deleted_key_vanishes_from_every_engine_and_can_be_written_again() {
             write(world, 2, Action::PutBlind(key)).await;
             shows(world, 0, key, 1).await;
         }
-        let removed: f64 = (0..3).map(|machine| metric(world, machine, "tombstone_gc_removed")).sum();
+        let removed: f64 = (0..3)
+            .map(|machine| metric(world, machine, "tombstone_gc_removed"))
+            .sum();
         assert!((removed - 2.0).abs() < 0.1, "{removed} removed");
     });
 }
@@ -55,7 +66,14 @@ fn tombstones_are_kept_while_an_owner_is_down() {
         let first = owners_alive(world, key);
         assert!((metric(world, first, "tombstone_gc_waits_for") - 1.0).abs() < 0.1);
         let status = world.cluster.node(first).status().await.unwrap();
-        assert!(status.notes.iter().any(|note| note.contains("deleted keys")), "{:?}", status.notes);
+        assert!(
+            status
+                .notes
+                .iter()
+                .any(|note| note.contains("deleted keys")),
+            "{:?}",
+            status.notes
+        );
         world.cluster.apply(&Fault::Restart { node: 2 });
         world.settle().await;
         shows(world, 2, key, 0).await;
@@ -100,7 +118,9 @@ fn a_record_that_is_late_by_less_than_its_life_does_not_come_back() {
 #[test]
 fn a_collection_that_only_some_owners_ran_is_undone_and_repeated() {
     play(plan(3), async |world| {
-        let key = key_where(world, Space::Siblings, |owners| owners[0] == 0 && owners[1] == 1);
+        let key = key_where(world, Space::Siblings, |owners| {
+            owners[0] == 0 && owners[1] == 1
+        });
         write(world, 0, Action::PutBlind(key)).await;
         write(world, 0, Action::DeleteBlind(key)).await;
         while metric(world, 0, "tombstone_gc_pending") < 0.5 {
@@ -111,7 +131,13 @@ fn a_collection_that_only_some_owners_ran_is_undone_and_repeated() {
         while held(world, key).len() == 3 {
             world.env.sleep(Duration::from_millis(10)).await;
         }
-        assert_eq!(held(world, key).iter().map(|(machine, _)| *machine).collect::<Vec<_>>(), [0, 2]);
+        assert_eq!(
+            held(world, key)
+                .iter()
+                .map(|(machine, _)| *machine)
+                .collect::<Vec<_>>(),
+            [0, 2]
+        );
         world.env.sleep(Duration::from_secs(10)).await;
         assert_eq!(
             held(world, key).len(),
@@ -129,29 +155,40 @@ fn a_collection_that_only_some_owners_ran_is_undone_and_repeated() {
 #[test]
 fn tombstones_are_kept_if_an_owner_fails_after_it_has_confirmed() {
     // Longer than failure detection takes.
-    play(Plan { record_age_max_ms: 5_000, ..plan(3) }, async |world| {
-        let key = key_where(world, Space::Siblings, |owners| owners[0] == 0 && owners[1] == 1);
-        write(world, 0, Action::PutBlind(key)).await;
-        write(world, 0, Action::DeleteBlind(key)).await;
-        while metric(world, 0, "tombstone_gc_pending") < 0.5 {
-            world.env.sleep(Duration::from_millis(10)).await;
-        }
-        world.cluster.apply(&Fault::Kill { node: 2 });
-        for _ in 0..1_000 {
-            world.env.sleep(Duration::from_millis(10)).await;
-            assert_eq!(held(world, key).len(), 2, "{}", log(world));
-        }
-        world.cluster.apply(&Fault::Restart { node: 2 });
-        world.settle().await;
-        world.env.sleep(LONG).await;
-        assert_eq!(held(world, key), [], "{}", log(world));
-    });
+    play(
+        Plan {
+            record_age_max_ms: 5_000,
+            ..plan(3)
+        },
+        async |world| {
+            let key = key_where(world, Space::Siblings, |owners| {
+                owners[0] == 0 && owners[1] == 1
+            });
+            write(world, 0, Action::PutBlind(key)).await;
+            write(world, 0, Action::DeleteBlind(key)).await;
+            while metric(world, 0, "tombstone_gc_pending") < 0.5 {
+                world.env.sleep(Duration::from_millis(10)).await;
+            }
+            world.cluster.apply(&Fault::Kill { node: 2 });
+            for _ in 0..1_000 {
+                world.env.sleep(Duration::from_millis(10)).await;
+                assert_eq!(held(world, key).len(), 2, "{}", log(world));
+            }
+            world.cluster.apply(&Fault::Restart { node: 2 });
+            world.settle().await;
+            world.env.sleep(LONG).await;
+            assert_eq!(held(world, key), [], "{}", log(world));
+        },
+    );
 }
 
 #[test]
 fn buckets_that_come_and_go_keep_nothing_from_being_collected() {
     play(plan(3), async |world| {
-        let key = Key { space: Space::Siblings, number: 0 };
+        let key = Key {
+            space: Space::Siblings,
+            number: 0,
+        };
         write(world, 0, Action::PutBlind(key)).await;
         write(world, 0, Action::DeleteBlind(key)).await;
         // Every bucket creates an epoch. The time between two epochs is shorter than the delay before a
@@ -168,8 +205,14 @@ fn buckets_that_come_and_go_keep_nothing_from_being_collected() {
 #[test]
 fn an_expired_value_vanishes_although_an_owners_clock_is_behind() {
     play(plan(3), async |world| {
-        world.cluster.apply(&Fault::Skew { node: 2, ahead_ms: -30_000 });
-        let key = Key { space: Space::Expiring, number: 0 };
+        world.cluster.apply(&Fault::Skew {
+            node: 2,
+            ahead_ms: -30_000,
+        });
+        let key = Key {
+            space: Space::Expiring,
+            number: 0,
+        };
         write(world, 0, Action::PutBlind(key)).await;
         world.env.sleep(LONG * 3).await;
         assert_eq!(held(world, key), [], "{}", log(world));
@@ -179,28 +222,47 @@ fn an_expired_value_vanishes_although_an_owners_clock_is_behind() {
 #[test]
 fn version_vectors_are_truncated_to_eight_entries() {
     // Prevents garbage collection during the writes.
-    play(Plan { record_age_max_ms: 1_800_000, ..plan(3) }, async |world| {
-        let key = Key { space: Space::Registers, number: 0 };
-        let mut longest = 0;
-        for _ in 0..34 {
-            for machine in 0..3 {
-                write(world, machine, Action::PutBlind(key)).await;
+    play(
+        Plan {
+            record_age_max_ms: 1_800_000,
+            ..plan(3)
+        },
+        async |world| {
+            let key = Key {
+                space: Space::Registers,
+                number: 0,
+            };
+            let mut longest = 0;
+            for _ in 0..34 {
+                for machine in 0..3 {
+                    write(world, machine, Action::PutBlind(key)).await;
+                }
+                longest = held(world, key)
+                    .iter()
+                    .map(|(_, record)| record.clock.len())
+                    .max()
+                    .unwrap()
+                    .max(longest);
+                // Each power failure gives a copy a new copy number.
+                for node in 0..3 {
+                    world.cluster.apply(&Fault::Crash { node, random: 0 });
+                }
+                for node in 0..3 {
+                    world.cluster.apply(&Fault::Restart { node });
+                }
+                world.settle().await;
             }
-            longest =
-                held(world, key).iter().map(|(_, record)| record.clock.len()).max().unwrap().max(longest);
-            // Each power failure gives a copy a new copy number.
-            for node in 0..3 {
-                world.cluster.apply(&Fault::Crash { node, random: 0 });
-            }
-            for node in 0..3 {
-                world.cluster.apply(&Fault::Restart { node });
-            }
-            world.settle().await;
-        }
-        assert!(longest > 100, "the clock grew to {longest} entries");
-        world.env.sleep(Duration::from_secs(2 * 3_600)).await;
-        let clocks: Vec<usize> = held(world, key).iter().map(|(_, record)| record.clock.len()).collect();
-        assert!(clocks.len() == 3 && clocks.iter().all(|entries| *entries <= 8), "{clocks:?}");
-        shows(world, 0, key, 1).await;
-    });
+            assert!(longest > 100, "the clock grew to {longest} entries");
+            world.env.sleep(Duration::from_secs(2 * 3_600)).await;
+            let clocks: Vec<usize> = held(world, key)
+                .iter()
+                .map(|(_, record)| record.clock.len())
+                .collect();
+            assert!(
+                clocks.len() == 3 && clocks.iter().all(|entries| *entries <= 8),
+                "{clocks:?}"
+            );
+            shows(world, 0, key, 1).await;
+        },
+    );
 }

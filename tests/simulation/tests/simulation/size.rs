@@ -35,9 +35,10 @@ fn with_shard(n: u8, scene: impl AsyncFnOnce(&World, Vec<u32>)) {
             jobs.put(key(number), vec![1; VALUE_BYTES]).await.unwrap();
         }
         world.settle().await;
-        cluster
-            .network()
-            .set_usual(LinkQuality { delay_per_mb: Duration::from_secs(2), ..LinkQuality::default() });
+        cluster.network().set_usual(LinkQuality {
+            delay_per_mb: Duration::from_secs(2),
+            ..LinkQuality::default()
+        });
         cluster.network().record();
         scene(&world, owners(&cluster.node(0), "jobs", "{j}")).await;
     });
@@ -50,7 +51,13 @@ fn jobs(world: &World, machine: u32) -> Bucket {
 /// The bytes of the updates that each machine has received since the last call, and of its answers.
 fn received(world: &World) -> [usize; 3] {
     let mut bytes = [0; 3];
-    for frame in world.cluster.network().take_log().iter().filter(|frame| frame.arrived) {
+    for frame in world
+        .cluster
+        .network()
+        .take_log()
+        .iter()
+        .filter(|frame| frame.arrived)
+    {
         let host = match frame.kind {
             Kind::Replicate => &frame.to,
             Kind::Replicated => &frame.from,
@@ -63,9 +70,20 @@ fn received(world: &World) -> [usize; 3] {
 
 /// The entries of one part of all strong replicas on a machine, without their prefix.
 fn stored(world: &World, machine: u32, part: u8) -> Vec<(Vec<u8>, Vec<u8>)> {
-    let page = world.cluster.engine(machine).unwrap().scan(&[STRONG], &[STRONG + 1], usize::MAX, usize::MAX);
-    let items = page.unwrap().items.into_iter().filter(|(key, _)| key[15] == part);
-    items.map(|(key, value)| (key[16..].to_vec(), value.to_vec())).collect()
+    let page = world.cluster.engine(machine).unwrap().scan(
+        &[STRONG],
+        &[STRONG + 1],
+        usize::MAX,
+        usize::MAX,
+    );
+    let items = page
+        .unwrap()
+        .items
+        .into_iter()
+        .filter(|(key, _)| key[15] == part);
+    items
+        .map(|(key, value)| (key[16..].to_vec(), value.to_vec()))
+        .collect()
 }
 
 const RECORDS: u8 = 1;
@@ -75,7 +93,10 @@ const CHANGED_KEYS: u8 = 6;
 async fn converge(world: &World) {
     world.settle().await;
     let records = [0, 1, 2].map(|machine| stored(world, machine, RECORDS));
-    assert!(records[0] == records[1] && records[1] == records[2], "the replicas differ");
+    assert!(
+        records[0] == records[1] && records[1] == records[2],
+        "the replicas differ"
+    );
 }
 
 async fn restart(world: &World, node: u32) {
@@ -94,7 +115,10 @@ struct Counter(Arc<(AtomicBool, AtomicI64)>);
 impl Counter {
     async fn start(world: &World) -> Self {
         let jobs = world.cluster.outside(7).await.unwrap().store.bucket("jobs");
-        let (state, env) = (Arc::new((AtomicBool::new(true), AtomicI64::new(0))), world.env.clone());
+        let (state, env) = (
+            Arc::new((AtomicBool::new(true), AtomicI64::new(0))),
+            world.env.clone(),
+        );
         let counter = Self(Arc::clone(&state));
         world.env.spawn(async move {
             for expected in (1..).take_while(|_| state.0.load(Ordering::Relaxed)) {
@@ -110,7 +134,10 @@ impl Counter {
 
     fn stop(self) {
         self.0.0.store(false, Ordering::Relaxed);
-        assert!(self.0.1.load(Ordering::Relaxed) > 0, "an increment has failed");
+        assert!(
+            self.0.1.load(Ordering::Relaxed) > 0,
+            "an increment has failed"
+        );
     }
 }
 
@@ -121,7 +148,10 @@ fn a_replica_that_missed_a_hot_counter_receives_the_counter() {
         for _ in 0..3_000 {
             jobs(world, owners[0]).incr("{j}count", 1).await.unwrap();
         }
-        assert!(stored(world, owners[1], CHANGED_KEYS).len() < 200, "a key is listed once");
+        assert!(
+            stored(world, owners[1], CHANGED_KEYS).len() < 200,
+            "a key is listed once"
+        );
         received(world);
         world.cluster.apply(&Fault::Resume { node: owners[2] });
         converge(world).await;
@@ -136,19 +166,33 @@ fn another_leader_sends_what_changed_and_then_forgets_it() {
         let [first, second, third] = owners.try_into().unwrap();
         // Nobody else gets this write.
         world.cluster.apply(&Fault::Isolate { node: first });
-        jobs(world, first).put("{j}lost", "1").timeout(Duration::from_secs(1)).await.unwrap_err();
+        jobs(world, first)
+            .put("{j}lost", "1")
+            .timeout(Duration::from_secs(1))
+            .await
+            .unwrap_err();
         world.cluster.apply(&Fault::Kill { node: first });
         world.cluster.network().heal_all();
         for number in (0..KEYS).step_by(10) {
-            jobs(world, second).put(key(number), vec![2; VALUE_BYTES]).await.unwrap();
+            jobs(world, second)
+                .put(key(number), vec![2; VALUE_BYTES])
+                .await
+                .unwrap();
             jobs(world, second).delete(key(number + 1)).await.unwrap();
         }
         world.cluster.apply(&Fault::Kill { node: second });
         received(world);
         world.cluster.start(first).await.unwrap();
-        jobs(world, third).get("{j}lost").timeout(Duration::from_secs(20)).await.unwrap();
+        jobs(world, third)
+            .get("{j}lost")
+            .timeout(Duration::from_secs(20))
+            .await
+            .unwrap();
         let bytes = received(world)[first as usize];
-        assert!((SHARD_BYTES / 10..SHARD_BYTES / 8).contains(&bytes), "{bytes}");
+        assert!(
+            (SHARD_BYTES / 10..SHARD_BYTES / 8).contains(&bytes),
+            "{bytes}"
+        );
         world.cluster.start(second).await.unwrap();
         converge(world).await;
         world.env.sleep(Duration::from_secs(30)).await;
@@ -159,7 +203,10 @@ fn another_leader_sends_what_changed_and_then_forgets_it() {
 #[test]
 fn a_damaged_replica_receives_what_it_lost() {
     with_shard(3, async |world, owners| {
-        world.cluster.apply(&Fault::Damage { node: owners[1], random: 1_000 });
+        world.cluster.apply(&Fault::Damage {
+            node: owners[1],
+            random: 1_000,
+        });
         // A read finds the damage.
         for number in 800..1_000 {
             let _damaged = jobs(world, owners[1]).explain(key(number)).await;
@@ -172,8 +219,16 @@ fn a_damaged_replica_receives_what_it_lost() {
 
 /// Gives the shard three owners.
 async fn grow(world: &World, machine: u32) {
-    let changes = BucketChanges { n: Some(Replicas::Count(3)), ..BucketChanges::default() };
-    world.cluster.node(machine).alter_bucket("jobs", changes).await.unwrap();
+    let changes = BucketChanges {
+        n: Some(Replicas::Count(3)),
+        ..BucketChanges::default()
+    };
+    world
+        .cluster
+        .node(machine)
+        .alter_bucket("jobs", changes)
+        .await
+        .unwrap();
 }
 
 #[test]
@@ -185,11 +240,18 @@ fn no_request_fails_while_new_owners_copy() {
         assert!(!is_healthy(world, owners[0]).await);
         while world.cluster.node(0).moving().unwrap() > 0 {
             world.env.sleep(Duration::from_secs(1)).await;
-            assert!(world.stopwatch.elapsed_ms() < 300_000, "the move does not end");
+            assert!(
+                world.stopwatch.elapsed_ms() < 300_000,
+                "the move does not end"
+            );
         }
         counter.stop();
         converge(world).await;
-        assert!(received(world).iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10));
+        assert!(
+            received(world)
+                .iter()
+                .all(|bytes| *bytes < SHARD_BYTES * 12 / 10)
+        );
     });
 }
 
@@ -202,12 +264,22 @@ fn a_copy_to_slow_disks_ends_and_no_request_fails() {
         grow(world, owners[0]).await;
         while world.cluster.node(owners[0]).moving().unwrap() > 0 {
             world.env.sleep(Duration::from_secs(1)).await;
-            assert!(world.stopwatch.elapsed_ms() < began_ms + 300_000, "the move does not end");
+            assert!(
+                world.stopwatch.elapsed_ms() < began_ms + 300_000,
+                "the move does not end"
+            );
         }
-        assert!(world.stopwatch.elapsed_ms() > began_ms + 30_000, "the disks are not slow");
+        assert!(
+            world.stopwatch.elapsed_ms() > began_ms + 30_000,
+            "the disks are not slow"
+        );
         counter.stop();
         converge(world).await;
-        assert!(received(world).iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10));
+        assert!(
+            received(world)
+                .iter()
+                .all(|bytes| *bytes < SHARD_BYTES * 12 / 10)
+        );
     });
 }
 
@@ -221,7 +293,10 @@ fn a_copy_continues_after_restarts() {
         }
         converge(world).await;
         let bytes = received(world);
-        assert!(bytes.iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10), "{bytes:?}");
+        assert!(
+            bytes.iter().all(|bytes| *bytes < SHARD_BYTES * 12 / 10),
+            "{bytes:?}"
+        );
     });
 }
 
@@ -229,7 +304,10 @@ fn a_copy_continues_after_restarts() {
 async fn fall_behind(world: &World, owners: &[u32]) {
     world.cluster.apply(&Fault::Kill { node: owners[2] });
     for number in 0..KEYS {
-        jobs(world, owners[0]).put(key(number), vec![2; VALUE_BYTES]).await.unwrap();
+        jobs(world, owners[0])
+            .put(key(number), vec![2; VALUE_BYTES])
+            .await
+            .unwrap();
     }
     world.cluster.start(owners[2]).await.unwrap();
 }
@@ -242,7 +320,10 @@ fn a_catch_up_that_commits_wait_for_ends() {
         received(world);
         let began_ms = world.stopwatch.elapsed_ms();
         while jobs(world, owners[1]).put("{j}x", "1").await.is_err() {
-            assert!(world.stopwatch.elapsed_ms() < began_ms + 60_000, "the shard stays down");
+            assert!(
+                world.stopwatch.elapsed_ms() < began_ms + 60_000,
+                "the shard stays down"
+            );
         }
         assert!(received(world)[owners[2] as usize] < SHARD_BYTES * 12 / 10);
     });
@@ -252,7 +333,13 @@ fn a_catch_up_that_commits_wait_for_ends() {
 fn no_member_is_healthy_while_a_replica_catches_up() {
     with_shard(3, async |world, owners| {
         fall_behind(world, &owners).await;
-        let is_behind = || stored(world, owners[2], RECORDS).last().unwrap().1.ends_with(&[1]);
+        let is_behind = || {
+            stored(world, owners[2], RECORDS)
+                .last()
+                .unwrap()
+                .1
+                .ends_with(&[1])
+        };
         let began_ms = world.stopwatch.elapsed_ms();
         while is_behind() {
             for machine in 0..3 {
@@ -274,7 +361,9 @@ fn a_restarted_node_gets_its_shards_back_and_no_request_fails() {
         for number in 0..200 {
             jobs(world, 0).put(format!("k{number}"), "1").await.unwrap();
         }
-        let led = || [0, 1, 2].map(|machine| world.cluster.node(machine).metrics()["shards_led"].to_string());
+        let led = || {
+            [0, 1, 2].map(|machine| world.cluster.node(machine).metrics()["shards_led"].to_string())
+        };
         let before = led();
         world.cluster.apply(&Fault::Kill { node: owners[0] });
         world.env.sleep(Duration::from_secs(20)).await;
@@ -290,13 +379,22 @@ fn a_restarted_node_gets_its_shards_back_and_no_request_fails() {
 fn a_leader_is_not_healthy_while_a_follower_lags() {
     with_shard(3, async |world, owners| {
         let (leader, quick) = (format!("m{}", owners[0]), format!("m{}", owners[1]));
-        world.cluster.network().set_link(&leader, &quick, LinkQuality::default());
+        world
+            .cluster
+            .network()
+            .set_link(&leader, &quick, LinkQuality::default());
         for number in 0..100 {
-            jobs(world, owners[0]).put(key(number), vec![2; 100_000]).await.unwrap();
+            jobs(world, owners[0])
+                .put(key(number), vec![2; 100_000])
+                .await
+                .unwrap();
         }
         assert!(!is_healthy(world, owners[0]).await);
         world.env.sleep(Duration::from_secs(16)).await;
-        assert!(!is_healthy(world, owners[0]).await, "less than 4 MiB are left");
+        assert!(
+            !is_healthy(world, owners[0]).await,
+            "less than 4 MiB are left"
+        );
         converge(world).await;
         assert!(is_healthy(world, owners[0]).await);
     });
@@ -308,7 +406,10 @@ fn reads_and_deletes_work_if_all_disks_fill_up_before_a_commit() {
         world.cluster.fill(owners[1], true);
         world.cluster.fill(owners[2], true);
         let jobs = jobs(world, owners[0]);
-        jobs.put(key(999_999), "2").timeout(Duration::from_millis(100)).await.unwrap_err();
+        jobs.put(key(999_999), "2")
+            .timeout(Duration::from_millis(100))
+            .await
+            .unwrap_err();
         world.cluster.fill(owners[0], true);
         world.env.sleep(Duration::from_secs(5)).await;
         assert!(jobs.get(key(1)).await.unwrap().is_some());
@@ -321,9 +422,17 @@ fn a_deleted_key_leaves_the_index_by_time() {
     with_shard(3, async |world, owners| {
         let entries = |machine| {
             let engine = world.cluster.engine(machine).unwrap();
-            engine.scan(&[EXPIRIES], &[EXPIRIES + 1], usize::MAX, usize::MAX).unwrap().items.len()
+            engine
+                .scan(&[EXPIRIES], &[EXPIRIES + 1], usize::MAX, usize::MAX)
+                .unwrap()
+                .items
+                .len()
         };
-        jobs(world, owners[0]).put(key(0), "1").ttl(Duration::from_secs(86_400)).await.unwrap();
+        jobs(world, owners[0])
+            .put(key(0), "1")
+            .ttl(Duration::from_secs(86_400))
+            .await
+            .unwrap();
         world.settle().await;
         assert_eq!([0, 1, 2].map(entries), [1; 3]);
         jobs(world, owners[0]).delete(key(0)).await.unwrap();
@@ -339,10 +448,16 @@ fn a_full_replica_is_offered_few_pages() {
         world.cluster.network().set_usual(LinkQuality::default());
         world.cluster.apply(&Fault::Kill { node: full });
         for number in 0..KEYS {
-            jobs(world, leader).put(key(number), vec![2; VALUE_BYTES]).await.unwrap();
+            jobs(world, leader)
+                .put(key(number), vec![2; VALUE_BYTES])
+                .await
+                .unwrap();
         }
         world.cluster.apply(&Fault::Restart { node: full });
-        world.cluster.apply(&Fault::Fill { node: full, full: true });
+        world.cluster.apply(&Fault::Fill {
+            node: full,
+            full: true,
+        });
         world.env.sleep(Duration::from_secs(20)).await;
         received(world);
         world.env.sleep(Duration::from_secs(20)).await;

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{
-    Bucket, BucketSettings, Consistency, Error, ErrorKind, Kind, Replicas, Result, Store, Transaction,
-    WriteOptions,
+    Bucket, BucketSettings, Consistency, Error, ErrorKind, Kind, Replicas, Result, Store,
+    Transaction, WriteOptions,
 };
 use ringkeep_base::planted::{Bug, plant};
 use ringkeep_base::settings::Durability;
@@ -25,7 +25,10 @@ use super::seeds::{number, on_all_threads, seeds};
 /// The bug that `RINGKEEP_BUG` names.
 fn named_bug() -> Option<Bug> {
     let name = std::env::var("RINGKEEP_BUG").ok()?;
-    let bug = Bug::ALL.iter().copied().find(|bug| format!("{bug:?}") == name);
+    let bug = Bug::ALL
+        .iter()
+        .copied()
+        .find(|bug| format!("{bug:?}") == name);
     Some(bug.unwrap_or_else(|| panic!("RINGKEEP_BUG={name:?} is not in core/base/src/planted.rs")))
 }
 
@@ -42,7 +45,10 @@ fn strong_buckets_are_linearizable_while_replicas_catch_up() {
 #[test]
 fn local_reads_are_linearizable_under_faults() {
     let share = all_seeds_pass(run_with_local_reads, seeds(30, 200));
-    assert!(share > 0.05, "only {share} of the transactions were local reads");
+    assert!(
+        share > 0.05,
+        "only {share} of the transactions were local reads"
+    );
 }
 
 /// Returns the share of local reads among the answers.
@@ -65,11 +71,24 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) -> f64 {
         sent += report.sent;
         answered += report.answered;
         local_reads += report.local_reads;
-        failures.extend(report.violations.first().map(|found| format!("seed {seed}: {found}")));
+        failures.extend(
+            report
+                .violations
+                .first()
+                .map(|found| format!("seed {seed}: {found}")),
+        );
     }
     println!("{sent} transactions, {answered} answered, at least {local_reads} locally");
-    assert!(failures.is_empty(), "{} seeds failed\n{}", failures.len(), failures.join("\n"));
-    assert!(answered * 2 > sent, "{answered} of {sent} transactions were answered");
+    assert!(
+        failures.is_empty(),
+        "{} seeds failed\n{}",
+        failures.len(),
+        failures.join("\n")
+    );
+    assert!(
+        answered * 2 > sent,
+        "{answered} of {sent} transactions were answered"
+    );
     local_reads / f64::from(u32::try_from(answered).unwrap())
 }
 
@@ -77,8 +96,9 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) -> f64 {
 /// leads again.
 fn lost_write_returns(planted: Option<Bug>) -> bool {
     plant(planted);
-    let returned =
-        World::run(Plan::new(stored_seed(Bug::DivergedKeysStay), 3, Durability::Sync), async |world| {
+    let returned = World::run(
+        Plan::new(stored_seed(Bug::DivergedKeysStay), 3, Durability::Sync),
+        async |world| {
             let World { cluster, env, .. } = world;
             cluster.start_all().await.unwrap();
             create(&cluster.node(0), "jobs", 3).await;
@@ -89,7 +109,11 @@ fn lost_write_returns(planted: Option<Bug>) -> bool {
             let owners = owners(&cluster.node(0), "jobs", "{j}");
             let (old, new) = (owners[0], owners[1]);
             cluster.apply(&Fault::Isolate { node: old });
-            let error = jobs(old).put("{j}lost", "x").timeout(Duration::from_secs(3)).await.unwrap_err();
+            let error = jobs(old)
+                .put("{j}lost", "x")
+                .timeout(Duration::from_secs(3))
+                .await
+                .unwrap_err();
             assert!(error.maybe_applied());
             pause(10).await;
             assert_eq!(jobs(new).get("{j}lost").await.unwrap(), None);
@@ -101,7 +125,8 @@ fn lost_write_returns(planted: Option<Bug>) -> bool {
             cluster.apply(&Fault::Kill { node: new });
             pause(10).await;
             jobs(old).get("{j}lost").await.unwrap().is_some()
-        });
+        },
+    );
     plant(None);
     returned
 }
@@ -109,7 +134,10 @@ fn lost_write_returns(planted: Option<Bug>) -> bool {
 #[test]
 fn a_write_that_only_a_deposed_leader_had_does_not_return() {
     assert!(!lost_write_returns(None));
-    assert!(lost_write_returns(Some(Bug::DivergedKeysStay)), "the planted bug was not found");
+    assert!(
+        lost_write_returns(Some(Bug::DivergedKeysStay)),
+        "the planted bug was not found"
+    );
 }
 
 /// The leader deletes expired values, and an isolated replica does not hear of it.
@@ -120,11 +148,21 @@ fn a_stale_read_returns_no_expired_value() {
         cluster.start_all().await.unwrap();
         create(&cluster.node(0), "jobs", 3).await;
         let jobs = |machine: u32| cluster.node(machine).bucket("jobs");
-        jobs(0).put("{j}a", "1").ttl(Duration::from_secs(3)).await.unwrap();
+        jobs(0)
+            .put("{j}a", "1")
+            .ttl(Duration::from_secs(3))
+            .await
+            .unwrap();
         let last = owners(&cluster.node(0), "jobs", "{j}")[2];
         env.sleep(Duration::from_millis(500)).await;
         cluster.apply(&Fault::Isolate { node: last });
-        let stale = || async { jobs(last).get("{j}a").consistency(Consistency::One).await.unwrap() };
+        let stale = || async {
+            jobs(last)
+                .get("{j}a")
+                .consistency(Consistency::One)
+                .await
+                .unwrap()
+        };
         assert_eq!(stale().await.as_deref(), Some(&b"1"[..]));
         env.sleep(Duration::from_secs(3)).await;
         assert_eq!(stale().await, None);
@@ -132,7 +170,10 @@ fn a_stale_read_returns_no_expired_value() {
 }
 
 pub(crate) async fn create(store: &Store, name: &str, n: u8) -> Bucket {
-    let settings = BucketSettings { kind: Kind::Strong, ..BucketSettings::named(name, Replicas::Count(n)) };
+    let settings = BucketSettings {
+        kind: Kind::Strong,
+        ..BucketSettings::named(name, Replicas::Count(n))
+    };
     store.create_bucket(settings).await.unwrap();
     store.bucket(name)
 }
@@ -141,14 +182,17 @@ pub(crate) async fn create(store: &Store, name: &str, n: u8) -> Bucket {
 pub(crate) fn owners(store: &Store, bucket: &str, key: &str) -> Vec<u32> {
     let topology = store.topology().unwrap();
     let bucket = topology.bucket_named(bucket).unwrap();
-    let owners = topology.replica_set(topology.partition_of(bucket.id, key.as_bytes()), bucket).present();
+    let owners = topology
+        .replica_set(topology.partition_of(bucket.id, key.as_bytes()), bucket)
+        .present();
     owners.iter().map(|owner| owner.0 - 1).collect()
 }
 
 /// Returns a key whose first owner is this machine.
 pub(crate) fn key_of(store: &Store, bucket: &Bucket, machine: u32) -> String {
     let mut keys = (0..100).map(|number| format!("k{number}"));
-    keys.find(|key| owners(store, bucket.name(), key)[0] == machine).unwrap()
+    keys.find(|key| owners(store, bucket.name(), key)[0] == machine)
+        .unwrap()
 }
 
 pub(crate) async fn put_all(bucket: &Bucket) {
@@ -165,14 +209,20 @@ fn a_wrong_clock_stops_no_other_leader() {
         let World { cluster, env, .. } = world;
         cluster.start_all().await.unwrap();
         let client = cluster.outside(7).await.unwrap().store;
-        let (jobs, solo) = (create(&client, "jobs", 3).await, create(&client, "solo", 1).await);
+        let (jobs, solo) = (
+            create(&client, "jobs", 3).await,
+            create(&client, "solo", 1).await,
+        );
         let key = key_of(&client, &solo, 2);
         solo.put(key.clone(), "v").await.unwrap();
         cluster.apply(&Fault::Kill { node: 2 });
         env.sleep(Duration::from_secs(10)).await;
         // The other two machines lead these keys from now on.
         put_all(&jobs).await;
-        cluster.apply(&Fault::Skew { node: 2, ahead_ms: 3_600_000 });
+        cluster.apply(&Fault::Skew {
+            node: 2,
+            ahead_ms: 3_600_000,
+        });
         cluster.apply(&Fault::Restart { node: 2 });
         env.sleep(Duration::from_millis(100)).await;
         assert!(solo.get(key.clone()).await.unwrap().is_some());
@@ -180,7 +230,10 @@ fn a_wrong_clock_stops_no_other_leader() {
         // Once the node knows, it leads no keys that others have, but still passes requests on.
         env.sleep(Duration::from_secs(5)).await;
         put_all(&cluster.node(2).bucket("jobs")).await;
-        assert!(solo.get(key).await.unwrap().is_some(), "the only owner leads, by the cluster's time");
+        assert!(
+            solo.get(key).await.unwrap().is_some(),
+            "the only owner leads, by the cluster's time"
+        );
     });
 }
 
@@ -195,7 +248,10 @@ fn versions_of_a_wrong_clock_move_no_other_clock() {
         let jobs = create(&client, "jobs", 3).await;
         put_all(&jobs).await;
         cluster.apply(&Fault::Kill { node: 2 });
-        cluster.apply(&Fault::Skew { node: 2, ahead_ms: 3_600_000 });
+        cluster.apply(&Fault::Skew {
+            node: 2,
+            ahead_ms: 3_600_000,
+        });
         cluster.apply(&Fault::Restart { node: 2 });
         for _ in 0..3 {
             env.sleep(Duration::from_secs(3)).await;
@@ -216,7 +272,12 @@ fn a_new_bucket_can_be_used_at_every_member_at_once() {
         let client = cluster.outside(7).await.unwrap().store;
         put_all(&create(&client, "jobs", 3).await).await;
         for from in [0, 1] {
-            cluster.apply(&Fault::Link { from, to: 2, delay_ms: 200, lost_per_million: 0 });
+            cluster.apply(&Fault::Link {
+                from,
+                to: 2,
+                delay_ms: 200,
+                lost_per_million: 0,
+            });
         }
         // Each key has one owner, so the last machine has to answer for some of them.
         put_all(&create(&client, "solo", 1).await).await;
@@ -231,12 +292,17 @@ fn a_write_to_full_disks_fails_after_a_few_messages() {
         let client = cluster.outside(7).await.unwrap().store;
         let jobs = create(&client, "jobs", 3).await;
         jobs.put("k", "v").await.unwrap();
-        cluster.numbers().for_each(|machine| cluster.fill(machine, true));
+        cluster
+            .numbers()
+            .for_each(|machine| cluster.fill(machine, true));
         cluster.network().record();
         let error = jobs.put("k", "w").await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::StorageFull, "{error}");
         let sent = cluster.network().take_log();
-        let asked = sent.iter().filter(|frame| frame.kind == ringkeep_wire::Kind::Transact).count();
+        let asked = sent
+            .iter()
+            .filter(|frame| frame.kind == ringkeep_wire::Kind::Transact)
+            .count();
         assert!(asked <= 10, "{asked} requests");
     });
 }
@@ -254,14 +320,20 @@ fn one_of_two_owners_elects_itself_if_the_other_is_damaged() {
         let (leader, other) = (owners[0], owners[1]);
         cluster.apply(&Fault::Kill { node: leader });
         for random in [1, 2, 4, 5, 7, 8, 10, 11] {
-            cluster.apply(&Fault::Damage { node: other, random });
+            cluster.apply(&Fault::Damage {
+                node: other,
+                random,
+            });
         }
         let stale = jobs(other).get("{j}a").consistency(Consistency::One).await;
         assert!(stale.is_err(), "the read met the damage: {stale:?}");
         env.sleep(Duration::from_secs(5)).await;
         cluster.apply(&Fault::Restart { node: leader });
         env.sleep(Duration::from_secs(20)).await;
-        assert_eq!(jobs(other).get("{j}a").await.unwrap().as_deref(), Some(&b"1"[..]));
+        assert_eq!(
+            jobs(other).get("{j}a").await.unwrap().as_deref(),
+            Some(&b"1"[..])
+        );
         jobs(other).put("{j}a", "2").await.unwrap();
     });
 }
@@ -270,27 +342,49 @@ fn one_of_two_owners_elects_itself_if_the_other_is_damaged() {
 #[test]
 fn a_region_that_is_cut_off_refuses_requests_while_the_others_go_on() {
     const KEYS: u32 = 20;
-    let plan = Plan { regions: 3, ..Plan::new(13, 6, Durability::Sync) };
+    let plan = Plan {
+        regions: 3,
+        ..Plan::new(13, 6, Durability::Sync)
+    };
     World::run(plan, async |world| {
         let World { cluster, env, .. } = &world;
         cluster.start_all().await.unwrap();
         let n = Replicas::PerDc((0..3).map(|region| (data_centre(region), 1)).collect());
-        let settings = BucketSettings { kind: Kind::Strong, ..BucketSettings::named("jobs", n) };
+        let settings = BucketSettings {
+            kind: Kind::Strong,
+            ..BucketSettings::named("jobs", n)
+        };
         cluster.node(0).create_bucket(settings).await.unwrap();
         let jobs = |machine: u32| cluster.node(machine).bucket("jobs");
         for key in 0..KEYS {
             jobs(0).incr(format!("k{key}"), 1).await.unwrap();
         }
         // Machines 2 and 5 are in the third region.
-        cluster.apply(&Fault::Split { groups: vec![0, 0, 1, 0, 0, 1] });
+        cluster.apply(&Fault::Split {
+            groups: vec![0, 0, 1, 0, 0, 1],
+        });
         env.sleep(Duration::from_secs(10)).await;
         for key in 0..KEYS {
             assert_eq!(jobs(key % 2).incr(format!("k{key}"), 1).await.unwrap(), 2);
         }
         for key in 0..KEYS {
             let timeout = Duration::from_secs(2);
-            assert!(jobs(2).get(format!("k{key}")).timeout(timeout).await.unwrap_err().retryable());
-            assert!(jobs(5).incr(format!("k{key}"), 1).timeout(timeout).await.unwrap_err().retryable());
+            assert!(
+                jobs(2)
+                    .get(format!("k{key}"))
+                    .timeout(timeout)
+                    .await
+                    .unwrap_err()
+                    .retryable()
+            );
+            assert!(
+                jobs(5)
+                    .incr(format!("k{key}"), 1)
+                    .timeout(timeout)
+                    .await
+                    .unwrap_err()
+                    .retryable()
+            );
         }
         cluster.apply(&Fault::Heal);
         world.settle().await;
@@ -320,11 +414,16 @@ fn left_after_a_power_failure(seed: u64, durability: Durability) -> u64 {
             });
             writes.await.unwrap();
             if number == 10 {
-                cluster.numbers().for_each(|machine| cluster.engine(machine).unwrap().flush().unwrap());
+                cluster
+                    .numbers()
+                    .for_each(|machine| cluster.engine(machine).unwrap().flush().unwrap());
             }
         }
         for node in cluster.numbers() {
-            cluster.apply(&Fault::Crash { node, random: env.random() });
+            cluster.apply(&Fault::Crash {
+                node,
+                random: env.random(),
+            });
         }
         for node in cluster.numbers() {
             cluster.apply(&Fault::Restart { node });
@@ -345,7 +444,11 @@ fn left_after_a_power_failure(seed: u64, durability: Durability) -> u64 {
 #[test]
 fn a_power_failure_everywhere_costs_only_writes_that_were_not_synced() {
     for seed in 0..10 {
-        assert_eq!(left_after_a_power_failure(seed, Durability::Sync), 20, "seed {seed}");
+        assert_eq!(
+            left_after_a_power_failure(seed, Durability::Sync),
+            20,
+            "seed {seed}"
+        );
         let left = left_after_a_power_failure(seed, Durability::Interval);
         assert!((10..=20).contains(&left), "seed {seed}: {left}");
     }
@@ -364,8 +467,14 @@ fn a_counter_counts_each_call_once_although_answers_are_lost() {
         for sum in 1..=9_u32 {
             // A client sends no write before it has had an answer.
             jobs.get("n").await.unwrap();
-            cluster.numbers().for_each(|machine| cluster.network().cut(&format!("m{machine}"), "c7"));
-            let error = jobs.incr("n", 1).timeout(Duration::from_secs(1)).await.unwrap_err();
+            cluster
+                .numbers()
+                .for_each(|machine| cluster.network().cut(&format!("m{machine}"), "c7"));
+            let error = jobs
+                .incr("n", 1)
+                .timeout(Duration::from_secs(1))
+                .await
+                .unwrap_err();
             cluster.apply(&Fault::Heal);
             let found = cluster.node(0).bucket("jobs").get("n").await.unwrap();
             carried_out += usize::from(found == Some(sum.to_string().into()));
@@ -376,7 +485,10 @@ fn a_counter_counts_each_call_once_although_answers_are_lost() {
             cluster.apply(&Fault::Restart { node: sum % 3 });
             env.sleep(Duration::from_secs(5)).await;
         }
-        assert!(carried_out > 0, "no increment was carried out before it was repeated");
+        assert!(
+            carried_out > 0,
+            "no increment was carried out before it was repeated"
+        );
     });
 }
 
@@ -390,12 +502,21 @@ async fn count(
 ) -> Result<()> {
     let next = move |number: Option<&Bytes>| {
         read();
-        let number = number.map_or(0, |text| std::str::from_utf8(text).unwrap().parse::<u32>().unwrap());
+        let number = number.map_or(0, |text| {
+            std::str::from_utf8(text).unwrap().parse::<u32>().unwrap()
+        });
         Bytes::from((number + 1).to_string())
     };
     if updates {
-        let options = WriteOptions { retry: retry.map(str::to_owned), ..WriteOptions::default() };
-        return jobs.update("n", move |number| Ok(Some(next(number)))).options(options).await.map(drop);
+        let options = WriteOptions {
+            retry: retry.map(str::to_owned),
+            ..WriteOptions::default()
+        };
+        return jobs
+            .update("n", move |number| Ok(Some(next(number))))
+            .options(options)
+            .await
+            .map(drop);
     }
     let steps = async |t: &mut Transaction| {
         let number = t.get("n").await?;
@@ -423,7 +544,13 @@ fn updates_and_transactions_count_each_call_once_although_answers_are_lost() {
             let cut = move || (0..3).for_each(|machine| network.cut(&format!("m{machine}"), "c7"));
             let error = count(&jobs, updates, None, cut).await.unwrap_err();
             cluster.apply(&Fault::Heal);
-            let found = cluster.live(0).unwrap().bucket("jobs").get("n").await.unwrap();
+            let found = cluster
+                .live(0)
+                .unwrap()
+                .bucket("jobs")
+                .get("n")
+                .await
+                .unwrap();
             carried_out += usize::from(found == expected);
             cluster.apply(&Fault::Kill { node: sum % 3 });
             env.sleep(Duration::from_secs(5)).await;
@@ -434,7 +561,10 @@ fn updates_and_transactions_count_each_call_once_although_answers_are_lost() {
             cluster.apply(&Fault::Restart { node: sum % 3 });
             env.sleep(Duration::from_secs(5)).await;
         }
-        assert!(carried_out > 0, "no call was carried out before it was repeated");
+        assert!(
+            carried_out > 0,
+            "no call was carried out before it was repeated"
+        );
     });
 }
 
@@ -449,8 +579,18 @@ fn a_write_that_waits_for_a_slow_disk_can_be_repeated() {
         let key = key_of(&node, &solo, 0);
         assert_eq!(solo.incr(key.clone(), 1).await.unwrap(), 1);
         cluster.slow_syncs(1_500);
-        let error = solo.incr(key.clone(), 1).timeout(Duration::from_millis(500)).await.unwrap_err();
-        assert_eq!(solo.incr(key, 1).retry(error.request().unwrap()).await.unwrap(), 2);
+        let error = solo
+            .incr(key.clone(), 1)
+            .timeout(Duration::from_millis(500))
+            .await
+            .unwrap_err();
+        assert_eq!(
+            solo.incr(key, 1)
+                .retry(error.request().unwrap())
+                .await
+                .unwrap(),
+            2
+        );
     });
 }
 
@@ -469,7 +609,10 @@ fn a_leader_with_a_full_disk_is_replaced_once_the_others_have_space() {
         env.sleep(Duration::from_secs(5)).await;
         let full = jobs(second).put("{j}a", "2").await.unwrap_err();
         assert!(full.message().contains("full"), "{full}");
-        assert_eq!(jobs(second).get("{j}a").await.unwrap().as_deref(), Some(&b"1"[..]));
+        assert_eq!(
+            jobs(second).get("{j}a").await.unwrap().as_deref(),
+            Some(&b"1"[..])
+        );
         (0..3)
             .filter(|node| *node != second)
             .for_each(|node| cluster.apply(&Fault::Fill { node, full: false }));
@@ -490,13 +633,21 @@ fn many_keys_take_one_request_for_each_leader() {
         for _ in 0..2 {
             cluster.network().record();
             drop(cluster.network().take_log());
-            assert!(jobs.put_many(keys().map(|key| (key.clone(), key))).await.iter().all(Result::is_ok));
+            assert!(
+                jobs.put_many(keys().map(|key| (key.clone(), key)))
+                    .await
+                    .iter()
+                    .all(Result::is_ok)
+            );
             for (found, key) in jobs.get_many(keys()).await.into_iter().zip(keys()) {
                 assert_eq!(found.unwrap().unwrap(), key);
             }
         }
         let sent = cluster.network().take_log();
-        let asked = sent.iter().filter(|frame| frame.kind == ringkeep_wire::Kind::Transact).count();
+        let asked = sent
+            .iter()
+            .filter(|frame| frame.kind == ringkeep_wire::Kind::Transact)
+            .count();
         assert!((2..=6).contains(&asked), "{asked} requests");
     });
 }
@@ -523,9 +674,18 @@ fn keys_without_a_majority_do_not_fail_the_others_in_their_batch() {
             }
         }
         assert!(alone.contains(&true) && alone.contains(&false));
-        let stored = put_many().timeout(timeout).await.into_iter().map(|stored| stored.is_ok());
+        let stored = put_many()
+            .timeout(timeout)
+            .await
+            .into_iter()
+            .map(|stored| stored.is_ok());
         assert_eq!(stored.collect::<Vec<_>>(), alone);
-        let found = jobs.get_many(keys()).timeout(timeout).await.into_iter().map(|found| found.is_ok());
+        let found = jobs
+            .get_many(keys())
+            .timeout(timeout)
+            .await
+            .into_iter()
+            .map(|found| found.is_ok());
         assert_eq!(found.collect::<Vec<_>>(), alone);
     });
 }

@@ -32,7 +32,10 @@ const BUGS: [Bug; 6] = [
 const SETTLED: Duration = Duration::from_secs(20);
 
 fn is_broken(report: &Report) -> bool {
-    report.violations.iter().any(|found| found.promise.ends_with("linearizable"))
+    report
+        .violations
+        .iter()
+        .any(|found| found.promise.ends_with("linearizable"))
 }
 
 /// Checks that a scene on three machines reveals a bug. The scene returns whether a promise was broken.
@@ -48,7 +51,9 @@ fn is_caught_in(bug: Bug, durability: Durability, scene: &impl AsyncFn(&World) -
 #[test]
 fn random_faults_reveal_planted_bugs() {
     on_all_threads(0..BUGS.len() as u64, |at| {
-        is_caught(BUGS[usize::try_from(at).unwrap()], |seed| is_broken(&run(seed)));
+        is_caught(BUGS[usize::try_from(at).unwrap()], |seed| {
+            is_broken(&run(seed))
+        });
     });
 }
 
@@ -60,20 +65,34 @@ fn power_failure(seed: u64) -> Vec<Timed> {
     let faults = [
         (0, Fault::Isolate { node: behind }),
         (300, Fault::Kill { node: killed }),
-        (300, Fault::Crash { node: crashed, random: 0 }),
+        (
+            300,
+            Fault::Crash {
+                node: crashed,
+                random: 0,
+            },
+        ),
         (300, Fault::Heal),
         (400, Fault::Restart { node: crashed }),
         (3_000, Fault::Restart { node: killed }),
     ];
     let began_ms = 1_000 + seed * 10;
-    faults.map(|(after_ms, fault)| Timed { at_ms: began_ms + after_ms, fault }).into()
+    faults
+        .map(|(after_ms, fault)| Timed {
+            at_ms: began_ms + after_ms,
+            fault,
+        })
+        .into()
 }
 
 /// Purely random faults show this bug in only one of 200 seeds.
 #[test]
 fn votes_of_replicas_that_lost_batches_are_caught() {
     is_caught(Bug::DoubtedReplicasVote, |seed| {
-        is_broken(&run_with(Plan::new(seed, 3, Durability::Interval), &power_failure(seed)))
+        is_broken(&run_with(
+            Plan::new(seed, 3, Durability::Interval),
+            &power_failure(seed),
+        ))
     });
 }
 
@@ -84,8 +103,14 @@ fn the_checker_catches_unconfirmed_reads() {
         let cut_off = |node: u32| {
             let at_ms = 500 + seed * 10 + u64::from(node) * 3_000;
             [
-                Timed { at_ms, fault: Fault::Isolate { node } },
-                Timed { at_ms: at_ms + 2_500, fault: Fault::Heal },
+                Timed {
+                    at_ms,
+                    fault: Fault::Isolate { node },
+                },
+                Timed {
+                    at_ms: at_ms + 2_500,
+                    fault: Fault::Heal,
+                },
             ]
         };
         let faults: Vec<_> = (0..3).flat_map(cut_off).collect();
@@ -101,7 +126,10 @@ async fn wait_until(world: &World, holds: impl Fn() -> bool) {
     let began_ms = world.stopwatch.elapsed_ms();
     while !holds() {
         world.env.sleep(Duration::from_millis(10)).await;
-        assert!(world.stopwatch.elapsed_ms() < began_ms + 120_000, "the scene does not continue");
+        assert!(
+            world.stopwatch.elapsed_ms() < began_ms + 120_000,
+            "the scene does not continue"
+        );
     }
 }
 
@@ -114,7 +142,10 @@ fn reads_of_a_deposed_leader_are_caught() {
             let node = world.cluster.node(0);
             let jobs = create(&node, "jobs", 3).await;
             let key = key_of(&node, &jobs, 1);
-            bucket(&world.cluster, 1, "jobs").put(key.clone(), "1").await.unwrap();
+            bucket(&world.cluster, 1, "jobs")
+                .put(key.clone(), "1")
+                .await
+                .unwrap();
             world.cluster.apply(&Fault::Isolate { node: 1 });
             jobs.put(key.clone(), "2").timeout(SETTLED).await.unwrap();
             bucket(&world.cluster, 1, "jobs").get(key).await.is_ok()
@@ -125,20 +156,26 @@ fn reads_of_a_deposed_leader_are_caught() {
 /// The leader loses power and a committed write. It is back before the others notice.
 #[test]
 fn a_term_that_outlives_a_restart_is_caught() {
-    is_caught_in(Bug::TermOutlivesRestart, Durability::Interval, &async |world| {
-        let World { cluster, env, .. } = world;
-        let node = cluster.node(0);
-        let jobs = create(&node, "jobs", 3).await;
-        let key = key_of(&node, &jobs, 1);
-        jobs.put(key.clone(), "1").await.unwrap();
-        cluster.numbers().for_each(|machine| cluster.engine(machine).unwrap().flush().unwrap());
-        jobs.put(key.clone(), "2").await.unwrap();
-        cluster.apply(&Fault::Crash { node: 1, random: 0 });
-        cluster.apply(&Fault::Restart { node: 1 });
-        env.sleep(Duration::from_millis(20)).await;
-        let found = bucket(cluster, 1, "jobs").get(key).await;
-        matches!(found, Ok(value) if value.as_deref() != Some(&b"2"[..]))
-    });
+    is_caught_in(
+        Bug::TermOutlivesRestart,
+        Durability::Interval,
+        &async |world| {
+            let World { cluster, env, .. } = world;
+            let node = cluster.node(0);
+            let jobs = create(&node, "jobs", 3).await;
+            let key = key_of(&node, &jobs, 1);
+            jobs.put(key.clone(), "1").await.unwrap();
+            cluster
+                .numbers()
+                .for_each(|machine| cluster.engine(machine).unwrap().flush().unwrap());
+            jobs.put(key.clone(), "2").await.unwrap();
+            cluster.apply(&Fault::Crash { node: 1, random: 0 });
+            cluster.apply(&Fault::Restart { node: 1 });
+            env.sleep(Duration::from_millis(20)).await;
+            let found = bucket(cluster, 1, "jobs").get(key).await;
+            matches!(found, Ok(value) if value.as_deref() != Some(&b"2"[..]))
+        },
+    );
 }
 
 /// The first attempt of a request arrives late. Its client has repeated it meanwhile, and was told that the
@@ -151,12 +188,21 @@ fn a_forgotten_refusal_is_caught() {
         let jobs = create(&client, "jobs", 3).await;
         let key = key_of(&client, &jobs, 0);
         jobs.put(key.clone(), "1").await.unwrap();
-        let slow = LinkQuality { delay: Duration::from_secs(3), ..LinkQuality::default() };
+        let slow = LinkQuality {
+            delay: Duration::from_secs(3),
+            ..LinkQuality::default()
+        };
         cluster.network().set_link("c7", "m0", slow);
-        let put = jobs.put(key.clone(), "2").if_absent().timeout(Duration::from_secs(10));
+        let put = jobs
+            .put(key.clone(), "2")
+            .if_absent()
+            .timeout(Duration::from_secs(10));
         let error = put.await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::ConditionFailed, "{error}");
-        bucket(cluster, 1, "jobs").delete(key.clone()).await.unwrap();
+        bucket(cluster, 1, "jobs")
+            .delete(key.clone())
+            .await
+            .unwrap();
         env.sleep(SETTLED).await;
         bucket(cluster, 1, "jobs").get(key).await.unwrap().is_some()
     });
@@ -165,8 +211,13 @@ fn a_forgotten_refusal_is_caught() {
 /// Changes the number of owners in the bucket `jobs`. Returns as soon as a key has its new owners.
 async fn resize(world: &World, key: &str, n: u8) {
     let node = world.cluster.node(0);
-    let changes = BucketChanges { n: Some(Replicas::Count(n)), ..BucketChanges::default() };
-    node.alter_bucket("jobs", changes).await.expect("most machines run");
+    let changes = BucketChanges {
+        n: Some(Replicas::Count(n)),
+        ..BucketChanges::default()
+    };
+    node.alter_bucket("jobs", changes)
+        .await
+        .expect("most machines run");
     wait_until(world, || owners(&node, "jobs", key).len() == usize::from(n)).await;
 }
 
@@ -180,9 +231,14 @@ async fn new_owners_lack_a_value(world: &World) -> bool {
     let key = |number: u32| format!("{{{tag}}}{number}");
     for number in 0..VALUES {
         // Each value is sent in a message of its own.
-        jobs.put(key(number), vec![0_u8; 300_000]).await.expect("no fault is active");
+        jobs.put(key(number), vec![0_u8; 300_000])
+            .await
+            .expect("no fault is active");
     }
-    let slow = LinkQuality { delay_per_mb: Duration::from_secs(2), ..LinkQuality::default() };
+    let slow = LinkQuality {
+        delay_per_mb: Duration::from_secs(2),
+        ..LinkQuality::default()
+    };
     for to in ["m0", "m1"] {
         world.cluster.network().set_link("m2", to, slow);
     }
@@ -194,7 +250,9 @@ async fn new_owners_lack_a_value(world: &World) -> bool {
 
 #[test]
 fn owners_that_take_over_too_early_are_caught() {
-    is_caught_in(Bug::MovesEarly, Durability::Sync, &async |world| new_owners_lack_a_value(world).await);
+    is_caught_in(Bug::MovesEarly, Durability::Sync, &async |world| {
+        new_owners_lack_a_value(world).await
+    });
 }
 
 /// The only owner counts while two more machines become owners. Its messages reach them slowly, and it is cut off
@@ -207,7 +265,12 @@ fn a_commit_by_the_present_owners_alone_is_caught() {
         let jobs = create(&node, "jobs", 1).await;
         let key = key_of(&node, &jobs, 2);
         let counted = Arc::new(AtomicI64::new(jobs.incr(key.clone(), 1).await.unwrap()));
-        let counter = (bucket(cluster, 2, "jobs"), key.clone(), Arc::clone(&counted), env.clone());
+        let counter = (
+            bucket(cluster, 2, "jobs"),
+            key.clone(),
+            Arc::clone(&counted),
+            env.clone(),
+        );
         env.spawn(async move {
             let (jobs, key, counted, env) = counter;
             while let Ok(sum) = jobs.incr(key.clone(), 1).await {
@@ -216,7 +279,12 @@ fn a_commit_by_the_present_owners_alone_is_caught() {
             }
         });
         for to in [0, 1] {
-            cluster.apply(&Fault::Link { from: 2, to, delay_ms: 150, lost_per_million: 0 });
+            cluster.apply(&Fault::Link {
+                from: 2,
+                to,
+                delay_ms: 150,
+                lost_per_million: 0,
+            });
         }
         resize(world, &key, 3).await;
         cluster.apply(&Fault::Isolate { node: 2 });
@@ -239,11 +307,18 @@ fn a_batch_that_is_sent_before_it_is_written_is_caught() {
         env.sleep(Duration::from_secs(1)).await;
         cluster.apply(&Fault::Isolate { node: 2 });
         jobs.put(key.clone(), "2").await.unwrap();
-        [0, 1].into_iter().for_each(|node| cluster.apply(&Fault::Kill { node }));
+        [0, 1]
+            .into_iter()
+            .for_each(|node| cluster.apply(&Fault::Kill { node }));
         cluster.apply(&Fault::Heal);
         cluster.apply(&Fault::Restart { node: 0 });
         env.sleep(SETTLED).await;
-        bucket(cluster, 2, "jobs").get(key).await.unwrap().as_deref() != Some(&b"2"[..])
+        bucket(cluster, 2, "jobs")
+            .get(key)
+            .await
+            .unwrap()
+            .as_deref()
+            != Some(&b"2"[..])
     });
 }
 
@@ -273,9 +348,15 @@ fn votes_of_former_owners_are_caught() {
 async fn leave_behind(world: &World) -> [u32; 3] {
     let cluster = &world.cluster;
     let node = cluster.node(0);
-    create(&node, "jobs", 3).await.put("{j}x", "1").await.expect("no fault is active");
+    create(&node, "jobs", 3)
+        .await
+        .put("{j}x", "1")
+        .await
+        .expect("no fault is active");
     world.env.sleep(Duration::from_secs(1)).await;
-    let owners: [u32; 3] = owners(&node, "jobs", "{j}").try_into().expect("the key has three owners");
+    let owners: [u32; 3] = owners(&node, "jobs", "{j}")
+        .try_into()
+        .expect("the key has three owners");
     let [leader, behind, _] = owners;
     cluster.apply(&Fault::Isolate { node: behind });
     // An update ends after the last change of each of its keys. So it would need both values, which are too
@@ -291,7 +372,10 @@ async fn leave_behind(world: &World) -> [u32; 3] {
 async fn next_leader_lacks(world: &World, [leader, next, _]: [u32; 3], key: &'static str) -> bool {
     world.cluster.apply(&Fault::Kill { node: leader });
     world.env.sleep(SETTLED).await;
-    matches!(bucket(&world.cluster, next, "jobs").get(key).await, Ok(None))
+    matches!(
+        bucket(&world.cluster, next, "jobs").get(key).await,
+        Ok(None)
+    )
 }
 
 #[test]
@@ -307,8 +391,13 @@ fn a_copy_without_its_last_pages_is_caught() {
 /// The place of a key among the strong records on a machine's disk.
 fn place_of(cluster: &Cluster, machine: u32, key: &str) -> Option<u64> {
     let engine = cluster.engine(machine).expect("the machine runs");
-    let page = engine.scan(&[STRONG], &[STRONG + 1], usize::MAX, usize::MAX).expect("memory can be read");
-    let place = page.items.iter().rposition(|(stored, _)| stored.ends_with(key.as_bytes()));
+    let page = engine
+        .scan(&[STRONG], &[STRONG + 1], usize::MAX, usize::MAX)
+        .expect("memory can be read");
+    let place = page
+        .items
+        .iter()
+        .rposition(|(stored, _)| stored.ends_with(key.as_bytes()));
     place.map(|place| place as u64)
 }
 
@@ -317,7 +406,10 @@ fn damage(cluster: &Cluster, machine: u32, key: &str) {
     let place = place_of(cluster, machine, key).expect("the machine has the key");
     // Multiples of three would select a record of an eventual bucket.
     let random = place - u64::from(place.is_multiple_of(3));
-    cluster.apply(&Fault::Damage { node: machine, random });
+    cluster.apply(&Fault::Damage {
+        node: machine,
+        random,
+    });
 }
 
 /// A replica catches up, and the disk damages its first page before the last one is there.
@@ -355,7 +447,9 @@ fn a_leader_that_is_partly_updated_is_caught() {
         jobs.put("{j}x", "1").await.unwrap();
         env.sleep(Duration::from_secs(1)).await;
         let [leader, second, third] = owners(&cluster.node(0), "jobs", "{j}").try_into().unwrap();
-        [second, third].into_iter().for_each(|node| cluster.apply(&Fault::Kill { node }));
+        [second, third]
+            .into_iter()
+            .for_each(|node| cluster.apply(&Fault::Kill { node }));
         for key in ["{j}0", "{j}1", "{j}0"] {
             let put = bucket(cluster, leader, "jobs").put(key, vec![0_u8; 4_500_000]);
             env.spawn(async move { drop(put.timeout(Duration::from_millis(500)).await) });
@@ -364,14 +458,24 @@ fn a_leader_that_is_partly_updated_is_caught() {
         // The next term inherits these batches.
         cluster.apply(&Fault::Kill { node: leader });
         cluster.slow_syncs(300);
-        [leader, second].into_iter().for_each(|node| cluster.apply(&Fault::Restart { node }));
-        wait_until(world, || cluster.live(second).is_some() && place_of(cluster, second, "{j}0").is_some())
-            .await;
+        [leader, second]
+            .into_iter()
+            .for_each(|node| cluster.apply(&Fault::Restart { node }));
+        wait_until(world, || {
+            cluster.live(second).is_some() && place_of(cluster, second, "{j}0").is_some()
+        })
+        .await;
         cluster.apply(&Fault::Kill { node: leader });
         cluster.apply(&Fault::Restart { node: third });
         env.sleep(SETTLED).await;
         // The last put without the one before it.
-        let has = async |key| bucket(cluster, third, "jobs").get(key).await.unwrap().is_some();
+        let has = async |key| {
+            bucket(cluster, third, "jobs")
+                .get(key)
+                .await
+                .unwrap()
+                .is_some()
+        };
         has("{j}0").await && !has("{j}1").await
     });
 }

@@ -73,7 +73,12 @@ impl Hint {
 
     /// Sorts before all hints of this owner and partition.
     fn first(owner: NodeNumber, partition: PartitionId) -> Self {
-        Self { owner, partition, bucket: BucketId(0), key: Bytes::new() }
+        Self {
+            owner,
+            partition,
+            bucket: BucketId(0),
+            key: Bytes::new(),
+        }
     }
 }
 
@@ -113,7 +118,9 @@ impl Ledger {
             return Outcome::Known;
         }
         let bytes = hint.bytes();
-        if self.keys.len() as u64 >= self.limits.keys_max || self.bytes + bytes > self.limits.bytes_max {
+        if self.keys.len() as u64 >= self.limits.keys_max
+            || self.bytes + bytes > self.limits.bytes_max
+        {
             let owner = hint.owner;
             let partition = hint.partition;
             self.note_whole(owner, partition, true);
@@ -130,7 +137,12 @@ impl Ledger {
     }
 
     /// Adds a whole partition. Returns whether it was not pending before.
-    pub(super) fn note_whole(&mut self, owner: NodeNumber, partition: PartitionId, lasting: bool) -> bool {
+    pub(super) fn note_whole(
+        &mut self,
+        owner: NodeNumber,
+        partition: PartitionId,
+        lasting: bool,
+    ) -> bool {
         let noted = self.next();
         let mut added = false;
         let whole = self.wholes.entry((owner, partition)).or_insert_with(|| {
@@ -165,8 +177,16 @@ impl Ledger {
     }
 
     /// Removes a whole partition, unless it was noted again since. Returns whether it was removed.
-    pub(super) fn settle_whole(&mut self, owner: NodeNumber, partition: PartitionId, noted: Noted) -> bool {
-        let paid = self.wholes.get(&(owner, partition)).is_some_and(|whole| whole.noted <= noted);
+    pub(super) fn settle_whole(
+        &mut self,
+        owner: NodeNumber,
+        partition: PartitionId,
+        noted: Noted,
+    ) -> bool {
+        let paid = self
+            .wholes
+            .get(&(owner, partition))
+            .is_some_and(|whole| whole.noted <= noted);
         if paid {
             self.wholes.remove(&(owner, partition));
         }
@@ -188,7 +208,12 @@ impl Ledger {
 
     /// Removes and returns all keys of these buckets.
     pub(super) fn forget(&mut self, buckets: impl Fn(BucketId) -> bool) -> Vec<Hint> {
-        let forgotten: Vec<Hint> = self.keys.keys().filter(|hint| buckets(hint.bucket)).cloned().collect();
+        let forgotten: Vec<Hint> = self
+            .keys
+            .keys()
+            .filter(|hint| buckets(hint.bucket))
+            .cloned()
+            .collect();
         for hint in &forgotten {
             self.strike(hint);
         }
@@ -198,7 +223,12 @@ impl Ledger {
     fn of_partition(&self, owner: NodeNumber, partition: PartitionId) -> Vec<Hint> {
         let from = Hint::first(owner, partition);
         let own = |hint: &&Hint| hint.owner == owner && hint.partition == partition;
-        self.keys.range(from..).map(|(hint, _)| hint).take_while(own).cloned().collect()
+        self.keys
+            .range(from..)
+            .map(|(hint, _)| hint)
+            .take_while(own)
+            .cloned()
+            .collect()
     }
 
     /// Up to `max` pending keys of an owner, in order, after the given one.
@@ -210,18 +240,28 @@ impl Ledger {
     ) -> Vec<(Hint, Noted)> {
         let first = Hint::first(owner, PartitionId(0));
         let from = after.map_or(Bound::Included(&first), Bound::Excluded);
-        let own = self.keys.range((from, Bound::Unbounded)).take_while(|(hint, _)| hint.owner == owner);
-        own.take(max).map(|(hint, noted)| (hint.clone(), *noted)).collect()
+        let own = self
+            .keys
+            .range((from, Bound::Unbounded))
+            .take_while(|(hint, _)| hint.owner == owner);
+        own.take(max)
+            .map(|(hint, noted)| (hint.clone(), *noted))
+            .collect()
     }
 
     /// The partitions that must be compared with an owner as a whole.
     pub(super) fn pending_comparisons(&self, owner: NodeNumber) -> Vec<PartitionId> {
         let range = (owner, PartitionId(0))..=(owner, PartitionId(u16::MAX));
-        self.wholes.range(range).map(|((_, partition), _)| *partition).collect()
+        self.wholes
+            .range(range)
+            .map(|((_, partition), _)| *partition)
+            .collect()
     }
 
     pub(super) fn is_lasting(&self, owner: NodeNumber, partition: PartitionId) -> bool {
-        self.wholes.get(&(owner, partition)).is_some_and(|whole| whole.lasting)
+        self.wholes
+            .get(&(owner, partition))
+            .is_some_and(|whole| whole.lasting)
     }
 
     pub(super) fn contains(&self, hint: &Hint) -> bool {

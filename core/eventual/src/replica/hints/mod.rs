@@ -42,7 +42,10 @@ impl HintLimits {
     pub fn of(settings: &Settings) -> Self {
         // Half of the share is for the keys, and half for the tree around them.
         let half = settings.memory().hints / 2;
-        Self { keys_max: half / HINT_BYTES, bytes_max: half }
+        Self {
+            keys_max: half / HINT_BYTES,
+            bytes_max: half,
+        }
     }
 }
 
@@ -95,9 +98,18 @@ impl Hints {
     ///
     /// # Errors
     /// `Corruption` for an invalid entry, and errors of the engine.
-    pub fn load(engine: Arc<dyn Engine>, limits: HintLimits, env: Env, events: Arc<Events>) -> Result<Self> {
+    pub fn load(
+        engine: Arc<dyn Engine>,
+        limits: HintLimits,
+        env: Env,
+        events: Arc<Events>,
+    ) -> Result<Self> {
         let ledger = Ledger::new(limits);
-        let state = Mutex::new(State { ledger, series: BTreeMap::new(), dirty: BTreeSet::new() });
+        let state = Mutex::new(State {
+            ledger,
+            series: BTreeMap::new(),
+            dirty: BTreeSet::new(),
+        });
         let hints = Self {
             env,
             engine,
@@ -119,7 +131,9 @@ impl Hints {
             };
             for (key, _) in &page.items {
                 match split_hint_key(key)? {
-                    (owner, partition, Some((bucket, key))) => hints.note(owner, partition, bucket, &key),
+                    (owner, partition, Some((bucket, key))) => {
+                        hints.note(owner, partition, bucket, &key)
+                    }
                     (owner, partition, None) => hints.note_partition(owner, partition),
                 }
                 hints.state.lock().read_back(key);
@@ -134,7 +148,12 @@ impl Hints {
     /// Notes that an owner may lack the newest record of a key. Never fails and never waits.
     pub fn note(&self, owner: NodeNumber, partition: PartitionId, bucket: BucketId, key: &[u8]) {
         planted!(NothingOwed => return);
-        let hint = Hint { owner, partition, bucket, key: Bytes::copy_from_slice(key) };
+        let hint = Hint {
+            owner,
+            partition,
+            bucket,
+            key: Bytes::copy_from_slice(key),
+        };
         let mut state = self.state.lock();
         self.begin(&mut state, owner);
         match state.ledger.note(hint.clone()) {
@@ -190,7 +209,12 @@ impl Hints {
     /// Up to `max` pending keys of an owner, in order, after the given one. Report each delivery to
     /// `delivered`.
     #[must_use]
-    pub fn pending_hints(&self, owner: NodeNumber, after: Option<&Hint>, max: usize) -> Vec<(Hint, Noted)> {
+    pub fn pending_hints(
+        &self,
+        owner: NodeNumber,
+        after: Option<&Hint>,
+        max: usize,
+    ) -> Vec<(Hint, Noted)> {
         self.state.lock().ledger.pending_hints(owner, after, max)
     }
 
@@ -267,10 +291,20 @@ impl Hints {
 
     /// The owners with a pending hint for a key, by itself or with its whole partition.
     #[must_use]
-    pub fn owners_with_hint(&self, partition: PartitionId, bucket: BucketId, key: &Bytes) -> Vec<NodeNumber> {
+    pub fn owners_with_hint(
+        &self,
+        partition: PartitionId,
+        bucket: BucketId,
+        key: &Bytes,
+    ) -> Vec<NodeNumber> {
         let ledger = &self.state.lock().ledger;
         let is_pending = |owner: &NodeNumber| {
-            let hint = Hint { owner: *owner, partition, bucket, key: key.clone() };
+            let hint = Hint {
+                owner: *owner,
+                partition,
+                bucket,
+                key: key.clone(),
+            };
             ledger.contains(&hint) || ledger.is_lasting(*owner, partition)
         };
         ledger.owners().into_iter().filter(is_pending).collect()
@@ -359,12 +393,17 @@ impl Hints {
 
     fn end(&self, state: &mut State, owner: NodeNumber) {
         if state.ledger.pending_for(owner) == 0 && state.series.remove(&owner).is_some() {
-            self.publish(EventKind::HintsDelivered, owner, "it has received all writes that it missed");
+            self.publish(
+                EventKind::HintsDelivered,
+                owner,
+                "it has received all writes that it missed",
+            );
         }
     }
 
     fn publish(&self, kind: EventKind, owner: NodeNumber, detail: impl Into<String>) {
-        self.events.publish(self.env.unix_ms(), kind, Some(owner), detail);
+        self.events
+            .publish(self.env.unix_ms(), kind, Some(owner), detail);
     }
 }
 
@@ -395,9 +434,12 @@ impl State {
 
     fn is_pending(&self, key: &Bytes) -> bool {
         match split_hint_key(key) {
-            Ok((owner, partition, Some((bucket, key)))) => {
-                self.ledger.contains(&Hint { owner, partition, bucket, key })
-            }
+            Ok((owner, partition, Some((bucket, key)))) => self.ledger.contains(&Hint {
+                owner,
+                partition,
+                bucket,
+                key,
+            }),
             Ok((owner, partition, None)) => self.ledger.is_lasting(owner, partition),
             Err(_) => false,
         }

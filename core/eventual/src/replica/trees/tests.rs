@@ -17,12 +17,27 @@ const PARTITION: PartitionId = PartitionId(0);
 
 /// Opens a node's replica over a disk, with a ring of one partition.
 fn open(disk: &MemoryDisk, number: u32) -> Replica {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
-    let env = Env::new(runtime.handle().clone(), Arc::new(SystemClock), 1, String::new());
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let env = Env::new(
+        runtime.handle().clone(),
+        Arc::new(SystemClock),
+        1,
+        String::new(),
+    );
     let hlc = Arc::new(Hlc::above(Time(0)));
     hlc.extend(Time(u64::MAX >> 2));
     let engine = Arc::new(MemoryEngine::open(disk, Durability::Sync).unwrap());
-    Replica::open(engine, env, hlc, NodeNumber(number), 1, Limits::of(&Settings::default())).unwrap()
+    Replica::open(
+        engine,
+        env,
+        hlc,
+        NodeNumber(number),
+        1,
+        Limits::of(&Settings::default()),
+    )
+    .unwrap()
 }
 
 fn put(replica: &Replica, bucket: u32, key: &str, value: &str) -> Bytes {
@@ -63,7 +78,15 @@ fn trees_follow_what_is_minted_and_what_is_merged() {
         let key = format!("key:{}", number % 70);
         let record = put(&ours, number % 3, &key, &number.to_string());
         assert_ne!(root(&ours), root(&theirs));
-        theirs.merge(PARTITION, BucketId(number % 3), key.as_bytes(), &record, theirs.clock.now()).unwrap();
+        theirs
+            .merge(
+                PARTITION,
+                BucketId(number % 3),
+                key.as_bytes(),
+                &record,
+                theirs.clock.now(),
+            )
+            .unwrap();
         assert_eq!(root(&ours), root(&theirs));
     }
     let follows = root(&ours);
@@ -91,7 +114,10 @@ fn a_clean_end_keeps_the_trees_and_another_end_does_not() {
         basis: Basis::Stored,
         floor: Time(0),
     };
-    assert!(first.mint(&late).is_err(), "a write that the stored trees would miss must be refused");
+    assert!(
+        first.mint(&late).is_err(),
+        "a write that the stored trees would miss must be refused"
+    );
     first.engine().close().unwrap();
     disk.kill();
     let second = open(&disk, 1);
@@ -101,9 +127,14 @@ fn a_clean_end_keeps_the_trees_and_another_end_does_not() {
     put(&second, 1, "key:0", "another");
     disk.kill();
     let third = open(&disk, 1);
-    assert_eq!((root(&third), third.trees.wanted()), (None, vec![PARTITION]));
+    assert_eq!(
+        (root(&third), third.trees.wanted()),
+        (None, vec![PARTITION])
+    );
     build(&third);
-    assert!(third.trees.wanted().is_empty() && root(&third).is_some_and(|root| Some(root) != before));
+    assert!(
+        third.trees.wanted().is_empty() && root(&third).is_some_and(|root| Some(root) != before)
+    );
 }
 
 #[test]

@@ -59,15 +59,23 @@ impl Publisher {
         let id = *self.id.get_or_insert_with(|| bucket.env().random());
         let members = || topology.members.keys().copied();
         let home = bucket.store.driver.home().filter(is_member);
-        let member = home.or(self.member.filter(|last| is_member(last) && !self.has_failed)).or_else(|| {
-            let first = usize::try_from(id % members().len().max(1) as u64).unwrap_or(0);
-            match self.member {
-                Some(last) => members().find(|member| *member > last).or_else(|| members().next()),
-                None => members().nth(first),
-            }
-        });
+        let member = home
+            .or(self
+                .member
+                .filter(|last| is_member(last) && !self.has_failed))
+            .or_else(|| {
+                let first = usize::try_from(id % members().len().max(1) as u64).unwrap_or(0);
+                match self.member {
+                    Some(last) => members()
+                        .find(|member| *member > last)
+                        .or_else(|| members().next()),
+                    None => members().nth(first),
+                }
+            });
         // After a failure, even the same member may get the messages over two connections.
-        if std::mem::take(&mut self.has_failed) || self.member.is_some_and(|last| Some(last) != member) {
+        if std::mem::take(&mut self.has_failed)
+            || self.member.is_some_and(|last| Some(last) != member)
+        {
             self.route += 1;
         }
         self.member = member;
@@ -87,13 +95,18 @@ impl Routes {
     /// Whether no later message of the same publisher has arrived by another way.
     pub(super) fn is_in_order(&mut self, message: &Published) -> bool {
         planted!(OvertakenMessagesArrive => return true);
-        let latest = self.latest.get(&message.publisher).map_or(0, |(route, _)| *route);
+        let latest = self
+            .latest
+            .get(&message.publisher)
+            .map_or(0, |(route, _)| *route);
         if message.route > 0 && message.route >= latest {
             self.seen += 1;
-            self.latest.insert(message.publisher, (message.route, self.seen));
+            self.latest
+                .insert(message.publisher, (message.route, self.seen));
         }
         if self.latest.len() > ROUTES_MAX {
-            self.latest.retain(|_, (_, seen)| *seen + ROUTES_MAX as u64 / 2 > self.seen);
+            self.latest
+                .retain(|_, (_, seen)| *seen + ROUTES_MAX as u64 / 2 > self.seen);
         }
         message.route >= latest
     }
@@ -137,25 +150,42 @@ impl Bucket {
     /// it at most once, and after the messages that this store has published before. It is not stored, and the call
     /// does not wait for subscribers.
     pub fn publish(&self, channel: impl Into<Bytes>, value: impl Into<Bytes>) -> Publish {
-        Publish { bucket: self.clone(), channel: channel.into(), value: value.into(), timeout: None }
+        Publish {
+            bucket: self.clone(),
+            channel: channel.into(),
+            value: value.into(),
+            timeout: None,
+        }
     }
 
     /// Subscribes to a channel. Messages that are published after the call has ended arrive. Each bucket has its own
     /// channels, which are apart from its keys.
     pub fn subscribe(&self, channel: impl Into<Bytes>) -> Subscribe {
-        self.subscribe_to(Topic { is_channel: true, is_prefix: false, name: channel.into() })
+        self.subscribe_to(Topic {
+            is_channel: true,
+            is_prefix: false,
+            name: channel.into(),
+        })
     }
 
     /// Subscribes to all channels with a prefix.
     pub fn subscribe_prefix(&self, prefix: impl Into<Bytes>) -> Subscribe {
-        self.subscribe_to(Topic { is_channel: true, is_prefix: true, name: prefix.into() })
+        self.subscribe_to(Topic {
+            is_channel: true,
+            is_prefix: true,
+            name: prefix.into(),
+        })
     }
 
     /// Subscribes to the names of keys that may have changed. Each is the channel of an empty message, and may arrive
     /// several times. Unlike a watch, this reads nothing. Only for the crates of Ringkeep.
     #[doc(hidden)]
     pub fn subscribe_keys(&self, prefix: impl Into<Bytes>) -> Subscribe {
-        self.subscribe_to(Topic { is_channel: false, is_prefix: true, name: prefix.into() })
+        self.subscribe_to(Topic {
+            is_channel: false,
+            is_prefix: true,
+            name: prefix.into(),
+        })
     }
 
     /// Counts the subscribers of a channel in other processes than that of the store's member. Only for the crates of
@@ -166,14 +196,28 @@ impl Bucket {
     #[doc(hidden)]
     pub async fn distant_subscribers(&self, channel: Bytes, with_prefixes: bool) -> Result<u32> {
         let driver = &self.store.driver;
-        let action = FeedAction::Count { channel, with_prefixes };
+        let action = FeedAction::Count {
+            channel,
+            with_prefixes,
+        };
         let member = driver.home().ok_or_else(ringkeep_peers::no_cluster)?;
-        let request = FeedRequest { bucket: self.resolve()?.id, member, action };
-        Ok(driver.feed(request, self.deadline(None)?).await?.subscribers)
+        let request = FeedRequest {
+            bucket: self.resolve()?.id,
+            member,
+            action,
+        };
+        Ok(driver
+            .feed(request, self.deadline(None)?)
+            .await?
+            .subscribers)
     }
 
     fn subscribe_to(&self, topic: Topic) -> Subscribe {
-        Subscribe { bucket: self.clone(), topic, timeout: None }
+        Subscribe {
+            bucket: self.clone(),
+            topic,
+            timeout: None,
+        }
     }
 }
 
@@ -181,7 +225,10 @@ impl Publish {
     /// Sets the timeout.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self { timeout: Some(timeout), ..self }
+        Self {
+            timeout: Some(timeout),
+            ..self
+        }
     }
 
     fn check(&self) -> Result<Deadline> {
@@ -205,21 +252,40 @@ impl Publish {
         let deadline = self.check()?;
         let mut backoff = BACKOFF;
         let mut failures = 0;
-        let Self { bucket, channel, value, .. } = self;
+        let Self {
+            bucket,
+            channel,
+            value,
+            ..
+        } = self;
         let driver = &bucket.store.driver;
         let feeds = &bucket.store.feeds;
         // A loop of local calls would never let the subscribers on this thread run.
         consume_budget().await;
         loop {
             let resolved = bucket.resolve_or_wait(deadline).await?;
-            let Publisher { id, member, route, .. } =
-                feeds.publisher.lock().choose(&bucket, &resolved.topology);
+            let Publisher {
+                id, member, route, ..
+            } = feeds.publisher.lock().choose(&bucket, &resolved.topology);
             let (publisher, member) = id.zip(member).ok_or_else(ringkeep_peers::no_cluster)?;
-            let message = Published { publisher, route, channel: channel.clone(), value: value.clone() };
-            let request =
-                FeedRequest { bucket: resolved.id, member, action: FeedAction::Publish { message } };
-            let Err(error) = driver.feed(request, deadline).await else { return Ok(()) };
-            let is_final = matches!(error.kind(), ErrorKind::InvalidArgument | ErrorKind::Unauthorized);
+            let message = Published {
+                publisher,
+                route,
+                channel: channel.clone(),
+                value: value.clone(),
+            };
+            let request = FeedRequest {
+                bucket: resolved.id,
+                member,
+                action: FeedAction::Publish { message },
+            };
+            let Err(error) = driver.feed(request, deadline).await else {
+                return Ok(());
+            };
+            let is_final = matches!(
+                error.kind(),
+                ErrorKind::InvalidArgument | ErrorKind::Unauthorized
+            );
             if is_final || feeds.open.lock().is_closed {
                 return Err(error);
             }
@@ -238,7 +304,10 @@ impl Publish {
             }
             if failures % resolved.topology.members.len() == 0 {
                 let _fetched = deadline.limit(driver.refresh(deadline)).await;
-                deadline.limit(bucket.env().sleep(backoff.pause())).await.map_err(|_| unavailable(&error))?;
+                deadline
+                    .limit(bucket.env().sleep(backoff.pause()))
+                    .await
+                    .map_err(|_| unavailable(&error))?;
             }
         }
     }
@@ -256,17 +325,32 @@ impl Subscribe {
     /// Sets the timeout for setting up the subscription.
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
-        Self { timeout: Some(timeout), ..self }
+        Self {
+            timeout: Some(timeout),
+            ..self
+        }
     }
 
     async fn run(self) -> Result<Subscription> {
-        let Self { bucket, topic, timeout } = self;
+        let Self {
+            bucket,
+            topic,
+            timeout,
+        } = self;
         let deadline = bucket.deadline(timeout)?;
         let queue = Arc::<Queue>::default();
-        let registration = bucket.listen(topic, Arc::clone(&queue) as _, deadline).await?;
-        let subscription = Subscription { bucket, registration, queue };
+        let registration = bucket
+            .listen(topic, Arc::clone(&queue) as _, deadline)
+            .await?;
+        let subscription = Subscription {
+            bucket,
+            registration,
+            queue,
+        };
         let Registration { feed, revision, .. } = &subscription.registration;
-        feed.confirm(*revision, deadline).await.map(|()| subscription)
+        feed.confirm(*revision, deadline)
+            .await
+            .map(|()| subscription)
     }
 }
 
@@ -284,7 +368,11 @@ impl Subscription {
     /// # Errors
     /// `Closed` after `close` of the subscription or the store, `NoSuchBucket`, and `Unauthorized`. All are final.
     pub async fn next(&self, wait: Option<Duration>) -> Result<Option<Message>> {
-        self.queue.messages.next(self.bucket.env(), wait).await.map_err(|error| error.during("subscribe"))
+        self.queue
+            .messages
+            .next(self.bucket.env(), wait)
+            .await
+            .map_err(|error| error.during("subscribe"))
     }
 
     /// Returns the next message if it has already arrived. Needs no runtime.
@@ -307,7 +395,11 @@ impl Drop for Subscription {
 
 impl Listener for Queue {
     fn changed(&self, key: &Bytes, _: Time, _: Instant) {
-        self.received(&Message { channel: key.clone(), value: Bytes::new(), missed: false });
+        self.received(&Message {
+            channel: key.clone(),
+            value: Bytes::new(),
+            missed: false,
+        });
     }
 
     fn received(&self, Message { channel, value, .. }: &Message) {

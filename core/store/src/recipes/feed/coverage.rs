@@ -55,7 +55,9 @@ impl Reread {
     pub(super) fn includes(&self, partition: Option<PartitionId>) -> bool {
         match self {
             Self::All => true,
-            Self::In(partitions) => partition.map_or(!partitions.is_empty(), |one| partitions.contains(&one)),
+            Self::In(partitions) => {
+                partition.map_or(!partitions.is_empty(), |one| partitions.contains(&one))
+            }
         }
     }
 }
@@ -63,17 +65,29 @@ impl Reread {
 impl Coverage {
     /// Trusts all members. No watcher reads before each of them has answered or failed.
     pub(super) fn new(topology: &Topology, bucket: BucketId, now: Instant) -> Self {
-        let link =
-            Link { is_trusted: true, is_down: false, revision: 0, epoch: Epoch::default(), heard: now };
+        let link = Link {
+            is_trusted: true,
+            is_down: false,
+            revision: 0,
+            epoch: Epoch::default(),
+            heard: now,
+        };
         let mut coverage = Self {
-            links: topology.members.keys().map(|member| (*member, link)).collect_map(),
+            links: topology
+                .members
+                .keys()
+                .map(|member| (*member, link))
+                .collect_map(),
             epoch: topology.epoch,
             owners_since: Vec::new(),
             uncovered: BTreeSet::new(),
             spare: 0,
             complete: now,
         };
-        topology.buckets.get(&bucket).map(|bucket| coverage.review(topology, bucket));
+        topology
+            .buckets
+            .get(&bucket)
+            .map(|bucket| coverage.review(topology, bucket));
         coverage
     }
 
@@ -85,19 +99,38 @@ impl Coverage {
 
     /// Whether enough owners of one partition answer, or of all.
     pub(super) fn covers(&self, partition: Option<PartitionId>) -> bool {
-        partition.map_or(self.uncovered.is_empty(), |one| !self.uncovered.contains(&one))
+        partition.map_or(self.uncovered.is_empty(), |one| {
+            !self.uncovered.contains(&one)
+        })
     }
 
     /// Draws the conclusions after a change of the topology, or of a link's flags.
     pub(super) fn review(&mut self, topology: &Topology, bucket: &BucketSettings) -> Reread {
-        self.links.retain(|member, _| topology.members.contains_key(member));
-        let new =
-            Link { is_trusted: false, is_down: true, revision: 0, epoch: self.epoch, heard: self.complete };
-        topology.members.keys().for_each(|member| _ = self.links.entry(*member).or_insert(new));
-        let since: Vec<_> = topology.partition_ids().map(|one| topology.changed_for(one, bucket)).collect();
+        self.links
+            .retain(|member, _| topology.members.contains_key(member));
+        let new = Link {
+            is_trusted: false,
+            is_down: true,
+            revision: 0,
+            epoch: self.epoch,
+            heard: self.complete,
+        };
+        topology
+            .members
+            .keys()
+            .for_each(|member| _ = self.links.entry(*member).or_insert(new));
+        let since: Vec<_> = topology
+            .partition_ids()
+            .map(|one| topology.changed_for(one, bucket))
+            .collect();
         let before = std::mem::replace(&mut self.owners_since, since);
-        let moved = topology.partition_ids().zip(before.iter().zip(&self.owners_since));
-        let moved: Vec<_> = moved.filter(|(_, (before, now))| before != now).map(|(one, _)| one).collect();
+        let moved = topology
+            .partition_ids()
+            .zip(before.iter().zip(&self.owners_since));
+        let moved: Vec<_> = moved
+            .filter(|(_, (before, now))| before != now)
+            .map(|(one, _)| one)
+            .collect();
         self.epoch = topology.epoch;
         let (lacking, spare) = self.lacking(topology, bucket, |link| link.is_trusted);
         let (uncovered, spare_of_all) = self.lacking(topology, bucket, |link| !link.is_down);
@@ -107,7 +140,9 @@ impl Coverage {
         if lacking == self.uncovered {
             return Reread::In(lacking.into_iter().chain(moved).collect());
         }
-        self.links.values_mut().for_each(|link| link.is_trusted = !link.is_down);
+        self.links
+            .values_mut()
+            .for_each(|link| link.is_trusted = !link.is_down);
         self.spare = spare_of_all;
         Reread::All
     }
@@ -126,7 +161,10 @@ impl Coverage {
                 let needed = majority(owners.len());
                 // Members that were removed as dead store nothing any more.
                 owners.retain(|owner| !topology.is_removed(*owner));
-                let heard = owners.iter().filter(|owner| self.links.get(owner).is_some_and(&counts)).count();
+                let heard = owners
+                    .iter()
+                    .filter(|owner| self.links.get(owner).is_some_and(&counts))
+                    .count();
                 match heard.checked_sub(needed.min(owners.len())) {
                     Some(more) => spare = spare.min(more),
                     None => _ = lacking.insert(partition),
@@ -141,6 +179,8 @@ impl Coverage {
         let trusted = self.links.values().filter(|link| link.is_trusted);
         let mut heard: smallvec::SmallVec<[Instant; 8]> = trusted.map(|link| link.heard).collect();
         heard.sort_unstable();
-        self.complete = heard.get(self.spare).map_or(self.complete, |heard| self.complete.max(*heard));
+        self.complete = heard
+            .get(self.spare)
+            .map_or(self.complete, |heard| self.complete.max(*heard));
     }
 }

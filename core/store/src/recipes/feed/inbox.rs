@@ -51,7 +51,10 @@ impl Inbox {
     /// Creates an inbox for the channels of a bucket.
     #[must_use]
     pub fn new(bucket: Bucket) -> Self {
-        Self { bucket, queue: Arc::default() }
+        Self {
+            bucket,
+            queue: Arc::default(),
+        }
     }
 
     /// Subscribes to a channel. With a label, it subscribes to all channels with this prefix.
@@ -64,9 +67,20 @@ impl Inbox {
         label: Option<Bytes>,
         account: &Arc<Account>,
     ) -> Result<Listening> {
-        let topic = Topic { is_channel: true, is_prefix: label.is_some(), name };
-        let slot = Slot { label, account: Arc::clone(account), queue: Arc::clone(&self.queue) };
-        self.bucket.listen(topic, Arc::new(slot), self.bucket.deadline(None)?).await.map(Listening)
+        let topic = Topic {
+            is_channel: true,
+            is_prefix: label.is_some(),
+            name,
+        };
+        let slot = Slot {
+            label,
+            account: Arc::clone(account),
+            queue: Arc::clone(&self.queue),
+        };
+        self.bucket
+            .listen(topic, Arc::new(slot), self.bucket.deadline(None)?)
+            .await
+            .map(Listening)
     }
 
     /// Waits until later messages reach this subscription and all earlier ones.
@@ -74,7 +88,9 @@ impl Inbox {
     /// # Errors
     /// `QuorumUnavailable` if too few members answer, `NoSuchBucket`, and `Closed`.
     pub async fn confirm(&self, Listening(last): &Listening) -> Result<()> {
-        last.feed.confirm(last.revision, self.bucket.deadline(None)?).await
+        last.feed
+            .confirm(last.revision, self.bucket.deadline(None)?)
+            .await
     }
 
     /// Returns the next message if it has already arrived.
@@ -88,7 +104,10 @@ impl Inbox {
     /// # Errors
     /// `Overloaded` after the client's account was full, and `NoSuchBucket`. Both are final.
     pub async fn next(&self) -> Result<Delivery> {
-        self.queue.next(self.bucket.env(), None).await?.ok_or_else(|| closed("inbox"))
+        self.queue
+            .next(self.bucket.env(), None)
+            .await?
+            .ok_or_else(|| closed("inbox"))
     }
 }
 
@@ -112,11 +131,22 @@ impl Listener for Slot {
                 // A slice would keep its whole page in memory.
                 let channel = Bytes::copy_from_slice(channel);
                 let value = Bytes::copy_from_slice(value);
-                queue.push(Delivery { label: self.label.clone(), channel, value, _charge: charge }, bytes);
+                queue.push(
+                    Delivery {
+                        label: self.label.clone(),
+                        channel,
+                        value,
+                        _charge: charge,
+                    },
+                    bytes,
+                );
             }
         });
         if !fits {
-            self.queue.end(&Error::new(ErrorKind::Overloaded, "the subscriber reads too slowly"));
+            self.queue.end(&Error::new(
+                ErrorKind::Overloaded,
+                "the subscriber reads too slowly",
+            ));
         }
     }
 

@@ -62,7 +62,11 @@ impl Feed {
                 if state.ended.is_some() {
                     return;
                 }
-                let new = state.coverage.links.keys().filter(|member| linked.insert(**member));
+                let new = state
+                    .coverage
+                    .links
+                    .keys()
+                    .filter(|member| linked.insert(**member));
                 links.extend(new.map(|member| self.link(*member)));
             }
             tokio::select! {
@@ -97,7 +101,13 @@ impl Feed {
             let _fetched = deadline.limit(self.driver.refresh(deadline)).await;
             self.review_if_moved(&mut self.state.lock());
             self.env().sleep(REFRESH_BACKOFF.clone().pause()).await;
-            if self.env().deadline(backoff.pause()).limit(self.outdated.notified()).await.is_ok() {
+            if self
+                .env()
+                .deadline(backoff.pause())
+                .limit(self.outdated.notified())
+                .await
+                .is_ok()
+            {
                 backoff = REFRESH_BACKOFF;
             }
         }
@@ -136,7 +146,10 @@ impl Feed {
         {
             let state = &mut *self.state.lock();
             let unsent = state.unsent.entry(session).or_default();
-            state.listeners.values().for_each(|entry| *unsent.entry(entry.topic.clone()).or_default() += 1);
+            state
+                .listeners
+                .values()
+                .for_each(|entry| *unsent.entry(entry.topic.clone()).or_default() += 1);
         }
         let mut sent = self.send_topics(member, session, true).await?;
         let revising = async {
@@ -151,7 +164,15 @@ impl Feed {
         let polling = async {
             loop {
                 let asked = self.env().now();
-                let page = self.ask(member, FeedAction::Poll { session, wait_ms: POLL_WAIT_MS }).await?;
+                let page = self
+                    .ask(
+                        member,
+                        FeedAction::Poll {
+                            session,
+                            wait_ms: POLL_WAIT_MS,
+                        },
+                    )
+                    .await?;
                 self.deliver(member, asked, page)?;
                 // A poll of this process's own node may never have to wait.
                 consume_budget().await;
@@ -170,13 +191,27 @@ impl Feed {
             let mut state = self.state.lock();
             (
                 state.revision,
-                state.unsent.get_mut(&session).map(std::mem::take).unwrap_or_default().into_iter(),
+                state
+                    .unsent
+                    .get_mut(&session)
+                    .map(std::mem::take)
+                    .unwrap_or_default()
+                    .into_iter(),
             )
         };
         loop {
             let topics = unsent.by_ref().take(TOPICS_MAX).collect();
             let revision = if unsent.len() == 0 { latest } else { 0 };
-            self.ask(member, FeedAction::Follow { session, opens, revision, topics }).await?;
+            self.ask(
+                member,
+                FeedAction::Follow {
+                    session,
+                    opens,
+                    revision,
+                    topics,
+                },
+            )
+            .await?;
             if unsent.len() == 0 {
                 return Ok(latest);
             }
@@ -185,10 +220,19 @@ impl Feed {
     }
 
     async fn ask(&self, member: NodeNumber, action: FeedAction) -> Result<FeedPage> {
-        let wait_ms = if let FeedAction::Poll { wait_ms, .. } = action { wait_ms.into() } else { 0 };
-        let deadline =
-            self.env().deadline(Duration::from_millis(self.driver.settings().timeouts.peer_ms + wait_ms));
-        let request = FeedRequest { bucket: self.bucket, member, action };
+        let wait_ms = if let FeedAction::Poll { wait_ms, .. } = action {
+            wait_ms.into()
+        } else {
+            0
+        };
+        let deadline = self.env().deadline(Duration::from_millis(
+            self.driver.settings().timeouts.peer_ms + wait_ms,
+        ));
+        let request = FeedRequest {
+            bucket: self.bucket,
+            member,
+            action,
+        };
         deadline.limit(self.driver.feed(request, deadline)).await?
     }
 
@@ -216,7 +260,11 @@ impl Feed {
                 state.miss_messages();
                 continue;
             }
-            let message = Message { channel: published.channel, value: published.value, missed: false };
+            let message = Message {
+                channel: published.channel,
+                value: published.value,
+                missed: false,
+            };
             state.followers.visit(true, &message.channel, |id| {
                 if let Some(entry) = state.listeners.get(id) {
                     entry.listener.received(&message);
@@ -249,7 +297,12 @@ impl Feed {
     fn lose(&self, member: NodeNumber, session: u64, error: Error) {
         let state = &mut *self.state.lock();
         state.unsent.remove(&session);
-        if let Some(link) = state.coverage.links.get_mut(&member).filter(|link| !link.is_down) {
+        if let Some(link) = state
+            .coverage
+            .links
+            .get_mut(&member)
+            .filter(|link| !link.is_down)
+        {
             link.is_down = true;
             link.is_trusted = false;
             if link.revision > 0 {
@@ -259,14 +312,20 @@ impl Feed {
             self.outdated.notify_one();
         }
         // A single member may lag behind with its tokens.
-        if error.kind() == ErrorKind::Unauthorized && state.coverage.links.values().all(|link| link.is_down) {
+        if error.kind() == ErrorKind::Unauthorized
+            && state.coverage.links.values().all(|link| link.is_down)
+        {
             self.end_locked(state, &error);
         }
         state.failure = Some(error);
     }
 
     fn review_if_moved(&self, state: &mut State) {
-        if self.driver.topology().is_some_and(|topology| topology.epoch > state.coverage.epoch) {
+        if self
+            .driver
+            .topology()
+            .is_some_and(|topology| topology.epoch > state.coverage.epoch)
+        {
             self.review(state);
         }
     }
@@ -274,13 +333,21 @@ impl Feed {
     /// Lets the watchers that may have missed a change read their keys again.
     fn review(&self, state: &mut State) {
         // An ephemeral node has no topology while it joins again.
-        let newer = self.driver.topology().filter(|topology| topology.epoch > state.topology.epoch);
+        let newer = self
+            .driver
+            .topology()
+            .filter(|topology| topology.epoch > state.topology.epoch);
         let topology = newer.unwrap_or_else(|| Arc::clone(&state.topology));
         let Some(bucket) = topology.buckets.get(&self.bucket) else {
             return self.end_locked(state, &gone(self.bucket));
         };
         let is_gone = |member: &NodeNumber| !topology.members.contains_key(member);
-        if state.coverage.links.iter().any(|(member, link)| is_gone(member) && !link.is_down) {
+        if state
+            .coverage
+            .links
+            .iter()
+            .any(|(member, link)| is_gone(member) && !link.is_down)
+        {
             state.miss_messages();
         }
         let reread = state.coverage.review(&topology, bucket);
@@ -297,7 +364,10 @@ impl Feed {
 
 impl State {
     fn miss_messages(&self) {
-        let subscribers = self.listeners.values().filter(|entry| entry.topic.is_channel);
+        let subscribers = self
+            .listeners
+            .values()
+            .filter(|entry| entry.topic.is_channel);
         subscribers.for_each(|entry| entry.listener.missed(self.coverage.complete));
     }
 }

@@ -29,8 +29,16 @@ pub(super) struct Contents<T> {
 
 impl<T> Default for Mailbox<T> {
     fn default() -> Self {
-        let contents = Contents { items: VecDeque::new(), bytes: 0, warning: None, ended: None };
-        Self { contents: Mutex::new(contents), filled: Notify::new() }
+        let contents = Contents {
+            items: VecDeque::new(),
+            bytes: 0,
+            warning: None,
+            ended: None,
+        };
+        Self {
+            contents: Mutex::new(contents),
+            filled: Notify::new(),
+        }
     }
 }
 
@@ -92,7 +100,11 @@ impl<T> Mailbox<T> {
                     if let Some(item) = contents.pop() {
                         return Ok(Some(item));
                     }
-                    contents.ended.clone().or_else(|| contents.warning.take()).map_or(Ok(()), Err)?;
+                    contents
+                        .ended
+                        .clone()
+                        .or_else(|| contents.warning.take())
+                        .map_or(Ok(()), Err)?;
                 }
                 if wait.is_some_and(|wait| wait.is_zero()) {
                     return Ok(None);

@@ -104,11 +104,17 @@ impl Bucket {
     #[must_use]
     pub fn mirror(&self, options: MirrorOptions) -> BoxFuture<'static, Result<Mirror>> {
         let bucket = self.clone();
-        let MirrorOptions { prefix, max_age, max_bytes, timeout } = options;
+        let MirrorOptions {
+            prefix,
+            max_age,
+            max_bytes,
+            timeout,
+        } = options;
         let start = async move {
             if let Some(age) = max_age.filter(|age| *age < AGE_MIN) {
-                let text =
-                    format!("max_age={age:?} is below 2 s: raise it, and call sync for fresher values");
+                let text = format!(
+                    "max_age={age:?} is below 2 s: raise it, and call sync for fresher values"
+                );
                 return Err(Error::invalid(text));
             }
             if max_bytes == Some(0) {
@@ -116,12 +122,22 @@ impl Bucket {
                     "max_bytes=0: it must be above zero. Leave it out for the default",
                 ));
             }
-            let values = Values { bytes_max: max_bytes.unwrap_or(BYTES_MAX), ..Values::default() };
+            let values = Values {
+                bytes_max: max_bytes.unwrap_or(BYTES_MAX),
+                ..Values::default()
+            };
             let first = bucket.deadline(timeout)?;
             let all = bucket.deadline(timeout.or(Some(PATIENCE)))?;
-            let topic = Topic { is_channel: false, is_prefix: true, name: prefix };
+            let topic = Topic {
+                is_channel: false,
+                is_prefix: true,
+                name: prefix,
+            };
             let watcher = Watcher::start(bucket, topic, Some(values), PATIENCE, first).await?;
-            watcher.finish_first_scan(all).await.map(|()| Mirror { watcher, max_age })
+            watcher
+                .finish_first_scan(all)
+                .await
+                .map(|()| Mirror { watcher, max_age })
         };
         Box::pin(async move { start.await.map_err(|error| error.during("mirror")) })
     }
@@ -139,10 +155,19 @@ impl Mirror {
 
     /// Fails if the mirror has ended or is too old. Otherwise returns the result of `look`.
     fn look<T>(&self, look: impl FnOnce(&Values) -> Result<T>) -> Result<T> {
-        let values = self.watcher.shared.values.as_ref().expect("a mirror's watcher has values");
+        let values = self
+            .watcher
+            .shared
+            .values
+            .as_ref()
+            .expect("a mirror's watcher has values");
         let seen = look(values);
         if values.has_ended.load(Ordering::Acquire) {
-            self.watcher.shared.changes.check().map_err(|error| error.during("mirror"))?;
+            self.watcher
+                .shared
+                .changes
+                .check()
+                .map_err(|error| error.during("mirror"))?;
         }
         let seen = seen.map_err(|error| error.during("mirror"))?;
         match self.max_age.map(|most| (self.age(), most)) {
@@ -179,7 +204,11 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn items(&self) -> Result<Vec<(Bytes, Bytes)>> {
-        self.read(|map| map.iter().map(|(key, value)| (key.clone(), value.clone())).collect())
+        self.read(|map| {
+            map.iter()
+                .map(|(key, value)| (key.clone(), value.clone()))
+                .collect()
+        })
     }
 
     /// Returns the number of keys.
@@ -203,7 +232,11 @@ impl Mirror {
     /// # Errors
     /// The same as for `get`.
     pub fn generation(&self) -> Result<u64> {
-        self.look(|values| values.check_size().map(|()| values.generation.load(Ordering::Acquire)))
+        self.look(|values| {
+            values
+                .check_size()
+                .map(|()| values.generation.load(Ordering::Acquire))
+        })
     }
 
     /// Returns the time since the mirror last was known to have all changes. It is up to a second while nothing changes.
@@ -219,7 +252,11 @@ impl Mirror {
     /// `Timeout`, `QuorumUnavailable`, and the final errors of `get`.
     pub fn sync(&self, timeout: Option<Duration>) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let synced = async { self.watcher.sync(self.watcher.bucket.deadline(timeout)?).await };
+            let synced = async {
+                self.watcher
+                    .sync(self.watcher.bucket.deadline(timeout)?)
+                    .await
+            };
             synced.await.map_err(|error| error.during("sync"))
         })
     }

@@ -118,7 +118,9 @@ impl Feeds {
     pub(crate) fn close(&self) {
         let mut open = self.open.lock();
         open.is_closed = true;
-        std::mem::take(&mut open.feeds).values().for_each(|feed| feed.end(&closed("store")));
+        std::mem::take(&mut open.feeds)
+            .values()
+            .for_each(|feed| feed.end(&closed("store")));
     }
 }
 
@@ -133,8 +135,12 @@ impl Bucket {
         let most = self.store.driver.settings().limits.key_bytes as usize;
         if topic.name.len() > most || topic.name.is_empty() && !topic.is_prefix {
             let name = match topic {
-                Topic { is_prefix: true, .. } => "prefix",
-                Topic { is_channel: true, .. } => "channel",
+                Topic {
+                    is_prefix: true, ..
+                } => "prefix",
+                Topic {
+                    is_channel: true, ..
+                } => "channel",
                 _ => "key",
             };
             return Err(Error::invalid(format!(
@@ -144,10 +150,16 @@ impl Bucket {
         }
         let resolved = self.resolve_or_wait(deadline).await?;
         let partition = match topic.is_prefix {
-            true => resolved.topology.partition_of_prefix(resolved.id, &topic.name),
+            true => resolved
+                .topology
+                .partition_of_prefix(resolved.id, &topic.name),
             false => Some(resolved.partition(&topic.name)),
         };
-        let entry = Entry { topic, partition, listener };
+        let entry = Entry {
+            topic,
+            partition,
+            listener,
+        };
         let mut open = self.store.feeds.open.lock();
         if open.is_closed {
             return Err(closed("store"));
@@ -155,8 +167,13 @@ impl Bucket {
         if let Some(Ok(registration)) = open.feeds.get(&resolved.id).map(|feed| feed.add(&entry)) {
             return Ok(registration);
         }
-        let feed = Feed::new(Arc::clone(&self.store.driver), resolved.id, &resolved.topology);
-        open.feeds.retain(|_, feed| feed.state.lock().ended.is_none());
+        let feed = Feed::new(
+            Arc::clone(&self.store.driver),
+            resolved.id,
+            &resolved.topology,
+        );
+        open.feeds
+            .retain(|_, feed| feed.state.lock().ended.is_none());
         open.feeds.insert(resolved.id, Arc::clone(&feed));
         let registration = feed.add(&entry);
         links::start(feed);
@@ -180,7 +197,14 @@ impl Feed {
             ended: None,
         });
         let (revised, confirmed, outdated) = Default::default();
-        Arc::new(Self { driver, bucket, state, revised, confirmed, outdated })
+        Arc::new(Self {
+            driver,
+            bucket,
+            state,
+            revised,
+            confirmed,
+            outdated,
+        })
     }
 
     fn env(&self) -> &Env {
@@ -188,15 +212,27 @@ impl Feed {
     }
 
     fn add(self: &Arc<Self>, entry: &Entry) -> Result<Registration> {
-        let Entry { topic, partition, listener } = entry;
+        let Entry {
+            topic,
+            partition,
+            listener,
+        } = entry;
         let mut state = self.state.lock();
         state.ended.clone().map_or(Ok(()), Err)?;
         let revision = self.revise(&mut state);
         let listeners = state.followers.add(topic, revision);
         state.announce(topic, listeners);
-        let entry = Entry { topic: topic.clone(), partition: *partition, listener: Arc::clone(listener) };
+        let entry = Entry {
+            topic: topic.clone(),
+            partition: *partition,
+            listener: Arc::clone(listener),
+        };
         state.listeners.insert(revision, entry);
-        Ok(Registration { feed: Arc::clone(self), revision, partition: *partition })
+        Ok(Registration {
+            feed: Arc::clone(self),
+            revision,
+            partition: *partition,
+        })
     }
 
     /// Begins a revision. Each member confirms it with a page that has all earlier changes.
@@ -221,7 +257,9 @@ impl Feed {
                 changed.await;
             }
         });
-        confirmed.await.map_err(|late| self.state.lock().failure.as_ref().map_or(late, unavailable))?
+        confirmed
+            .await
+            .map_err(|late| self.state.lock().failure.as_ref().map_or(late, unavailable))?
     }
 
     /// The time of the cluster in Unix milliseconds. A client's own clock may be wrong.
@@ -237,7 +275,9 @@ impl Feed {
 
     fn end_locked(&self, state: &mut State, reason: &Error) {
         let reason = state.ended.get_or_insert_with(|| reason.clone());
-        std::mem::take(&mut state.listeners).values().for_each(|entry| entry.listener.ended(reason));
+        std::mem::take(&mut state.listeners)
+            .values()
+            .for_each(|entry| entry.listener.ended(reason));
         self.confirmed.notify_waiters();
         self.outdated.notify_one();
     }
@@ -247,7 +287,12 @@ impl Registration {
     /// Removes the listener, and ends it with this reason. Idempotent.
     fn leave(&self, reason: &Error) {
         let mut state = self.feed.state.lock();
-        let Some(Entry { topic, listener, .. }) = state.listeners.remove(&self.revision) else { return };
+        let Some(Entry {
+            topic, listener, ..
+        }) = state.listeners.remove(&self.revision)
+        else {
+            return;
+        };
         listener.ended(reason);
         let listeners = state.followers.remove(&topic, &self.revision);
         state.announce(&topic, listeners);
@@ -259,15 +304,23 @@ impl State {
     /// Notes the number of a topic's listeners for all sessions.
     fn announce(&mut self, topic: &Topic, listeners: usize) {
         let listeners = u32::try_from(listeners).unwrap_or(u32::MAX);
-        self.unsent.values_mut().for_each(|unsent| _ = unsent.insert(topic.clone(), listeners));
+        self.unsent
+            .values_mut()
+            .for_each(|unsent| _ = unsent.insert(topic.clone(), listeners));
     }
 }
 
 fn closed(what: &str) -> Error {
-    Error::new(ErrorKind::Closed, format!("the {what} was closed: open it again"))
+    Error::new(
+        ErrorKind::Closed,
+        format!("the {what} was closed: open it again"),
+    )
 }
 
 fn unavailable(cause: &Error) -> Error {
-    let text = format!("too few members answer ({}). Check them with `ringkeep status`", cause.message());
+    let text = format!(
+        "too few members answer ({}). Check them with `ringkeep status`",
+        cause.message()
+    );
     Error::new(ErrorKind::QuorumUnavailable, text)
 }

@@ -47,14 +47,24 @@ impl Bucket {
     #[must_use]
     pub fn watch(&self, options: WatchOptions) -> BoxFuture<'static, Result<Watch>> {
         let bucket = self.clone();
-        let WatchOptions { key, prefix, timeout } = options;
+        let WatchOptions {
+            key,
+            prefix,
+            timeout,
+        } = options;
         let start = async move {
             if key.is_some() && !prefix.is_empty() {
                 return Err(Error::invalid("key and prefix together: give one of them"));
             }
-            let topic = Topic { is_channel: false, is_prefix: key.is_none(), name: key.unwrap_or(prefix) };
+            let topic = Topic {
+                is_channel: false,
+                is_prefix: key.is_none(),
+                name: key.unwrap_or(prefix),
+            };
             let deadline = bucket.deadline(timeout)?;
-            Watcher::start(bucket, topic, None, timeout.unwrap_or(PATIENCE), deadline).await.map(Watch)
+            Watcher::start(bucket, topic, None, timeout.unwrap_or(PATIENCE), deadline)
+                .await
+                .map(Watch)
         };
         Box::pin(async move { start.await.map_err(|error| error.during("watch")) })
     }

@@ -89,11 +89,16 @@ struct Mark {
 impl Work {
     fn mark(&mut self, complete: Instant) -> Mark {
         self.marks += 1;
-        Mark { number: self.marks, complete }
+        Mark {
+            number: self.marks,
+            complete,
+        }
     }
 
     fn unfinished(&self) -> impl Iterator<Item = Mark> {
-        [self.named, self.reading, self.missed, self.scanning].into_iter().flatten()
+        [self.named, self.reading, self.missed, self.scanning]
+            .into_iter()
+            .flatten()
     }
 
     fn add(&mut self, key: &[u8], version: Time, mark: Mark) {
@@ -152,10 +157,15 @@ impl Watcher {
         patience: Duration,
         deadline: Deadline,
     ) -> Result<Self> {
-        let shared = Arc::new(Shared { values, ..Shared::default() });
+        let shared = Arc::new(Shared {
+            values,
+            ..Shared::default()
+        });
         let now = bucket.env().now();
         shared.missed(now);
-        let registration = bucket.listen(topic.clone(), Arc::clone(&shared) as _, deadline).await?;
+        let registration = bucket
+            .listen(topic.clone(), Arc::clone(&shared) as _, deadline)
+            .await?;
         let task = Task {
             bucket: bucket.clone(),
             shared: Arc::clone(&shared),
@@ -170,19 +180,32 @@ impl Watcher {
             rested: now,
         };
         bucket.env().spawn(task.run());
-        let watcher = Self { bucket, shared, registration };
-        watcher.wait(deadline, |work| work.has_page).await.map(|()| watcher)
+        let watcher = Self {
+            bucket,
+            shared,
+            registration,
+        };
+        watcher
+            .wait(deadline, |work| work.has_page)
+            .await
+            .map(|()| watcher)
     }
 
     /// Waits until the work that is known now is finished.
     pub(super) async fn finish(&self, deadline: Deadline) -> Result<()> {
         let last = self.shared.work.lock().marks;
-        self.wait(deadline, |work| work.unfinished().all(|mark| mark.number > last)).await
+        self.wait(deadline, |work| {
+            work.unfinished().all(|mark| mark.number > last)
+        })
+        .await
     }
 
     /// Waits until the first scan has ended.
     pub(super) async fn finish_first_scan(&self, deadline: Deadline) -> Result<()> {
-        self.wait(deadline, |work| work.unfinished().all(|mark| mark.number > 1)).await
+        self.wait(deadline, |work| {
+            work.unfinished().all(|mark| mark.number > 1)
+        })
+        .await
     }
 
     /// Waits until all writes that a majority has confirmed before are reported.
@@ -212,20 +235,37 @@ impl Watcher {
                 progressed.await;
             }
         });
-        done.await.map_err(|late| self.shared.work.lock().failure.clone().map_or(late, |(error, _)| error))?
+        done.await.map_err(|late| {
+            self.shared
+                .work
+                .lock()
+                .failure
+                .clone()
+                .map_or(late, |(error, _)| error)
+        })?
     }
 
     /// The time since the watcher last had all changes.
     pub(super) fn age(&self) -> Duration {
         // First, because the feed names keys before it advances.
         let complete = self.registration.feed.state.lock().coverage.complete;
-        let complete =
-            self.shared.work.lock().unfinished().map(|mark| mark.complete).fold(complete, Instant::min);
+        let complete = self
+            .shared
+            .work
+            .lock()
+            .unfinished()
+            .map(|mark| mark.complete)
+            .fold(complete, Instant::min);
         self.bucket.env().now().saturating_duration_since(complete)
     }
 
     pub(super) fn close(&self) {
-        self.registration.leave(&closed(if self.shared.values.is_some() { "mirror" } else { "watch" }));
+        self.registration
+            .leave(&closed(if self.shared.values.is_some() {
+                "mirror"
+            } else {
+                "watch"
+            }));
     }
 }
 
@@ -305,7 +345,11 @@ impl Task {
 
     /// Begins the next round of names and the next scan, if they are due. Returns why a scan cannot begin.
     fn take_work(&mut self) -> Option<Error> {
-        let Registration { feed, revision, partition } = &self.registration;
+        let Registration {
+            feed,
+            revision,
+            partition,
+        } = &self.registration;
         let now = feed.env().now();
         let now_ms = feed.unix_ms();
         // Under the lock of the feed, no link can fail between the check and the start of the scan.
@@ -314,7 +358,9 @@ impl Task {
         // A change before the first page would wait for an application that still waits for that page.
         if self.reading.is_empty() && work.has_page {
             if let Some(mark) = work.reading.take() {
-                self.failed.drain(..).for_each(|key| work.add(&key, UNKNOWN, mark));
+                self.failed
+                    .drain(..)
+                    .for_each(|key| work.add(&key, UNKNOWN, mark));
             }
             while let Some((_, key)) = self.expiries.first().filter(|(due, _)| *due <= now_ms) {
                 let mark = work.mark(state.coverage.complete);
@@ -334,7 +380,10 @@ impl Task {
             return Some(unavailable(state.failure.as_ref().unwrap_or(&silent)));
         }
         if now >= self.rested {
-            self.cursor = Some(Cursor { after: None, began: now });
+            self.cursor = Some(Cursor {
+                after: None,
+                began: now,
+            });
             work.scanning = work.missed.take();
         }
         None
@@ -343,8 +392,12 @@ impl Task {
     /// How long an idle task may sleep.
     fn pause(&self, is_blocked: bool) -> Option<Duration> {
         let feed = &self.registration.feed;
-        let until = |(due, _): &(u64, Bytes)| Duration::from_millis(due.saturating_sub(feed.unix_ms()));
-        let expiry = self.expiries.first().map(|first| until(first).min(EXPIRY_WAIT_MAX));
+        let until =
+            |(due, _): &(u64, Bytes)| Duration::from_millis(due.saturating_sub(feed.unix_ms()));
+        let expiry = self
+            .expiries
+            .first()
+            .map(|first| until(first).min(EXPIRY_WAIT_MAX));
         let scan = match is_blocked {
             true => Some(STALL_INTERVAL.max(self.patience / 8)),
             false => self
@@ -370,7 +423,9 @@ impl Task {
         };
         let mut since = before.map_or(now, |(_, since)| since);
         if now.saturating_duration_since(since) >= self.patience {
-            self.shared.changes.fill(|changes| changes.warning = Some(error.clone()));
+            self.shared
+                .changes
+                .fill(|changes| changes.warning = Some(error.clone()));
             since = now;
         }
         work.failure = Some((error, since));
@@ -378,8 +433,11 @@ impl Task {
 
     /// Reads some named keys, and a page of the scan.
     async fn step(&mut self) -> Result<()> {
-        let is_news =
-            |(key, version): &(Bytes, Time)| self.known.get(key).is_none_or(|(dot, _)| dot.time < *version);
+        let is_news = |(key, version): &(Bytes, Time)| {
+            self.known
+                .get(key)
+                .is_none_or(|(dot, _)| dot.time < *version)
+        };
         let names = std::iter::from_fn(|| self.reading.pop_first()).filter(is_news);
         let keys: Vec<_> = names.take(READ_KEYS).map(|(key, _)| key).collect();
         let read = self.read(keys).await;
@@ -390,7 +448,11 @@ impl Task {
         let deadline = self.bucket.deadline(None)?;
         let resolved = self.bucket.resolve_or_wait(deadline).await?;
         let id = self.registration.feed.bucket;
-        if resolved.id == id { Ok((resolved, deadline)) } else { Err(gone(id)) }
+        if resolved.id == id {
+            Ok((resolved, deadline))
+        } else {
+            Err(gone(id))
+        }
     }
 
     /// Reads keys, and reports their changes. Those that fail are kept for the next round.
@@ -398,10 +460,16 @@ impl Task {
         if keys.is_empty() {
             return Ok(());
         }
-        let (resolved, deadline) = self.resolve().await.inspect_err(|_| self.failed.extend(keys.clone()))?;
+        let (resolved, deadline) = self
+            .resolve()
+            .await
+            .inspect_err(|_| self.failed.extend(keys.clone()))?;
         let mut found = Vec::new();
         let mut ended = Ok(());
-        for (key, result) in keys.iter().zip(read(&self.bucket, &resolved, &keys, deadline).await) {
+        for (key, result) in keys
+            .iter()
+            .zip(read(&self.bucket, &resolved, &keys, deadline).await)
+        {
             match result {
                 Ok(value) => found.push((key.clone(), value)),
                 Err(error) => {
@@ -416,15 +484,30 @@ impl Task {
 
     /// Compares the next page of the scan, if one runs, with the known keys.
     async fn scan_page(&mut self) -> Result<()> {
-        let Some(Cursor { after, began }) = &self.cursor else { return Ok(()) };
+        let Some(Cursor { after, began }) = &self.cursor else {
+            return Ok(());
+        };
         let after = after.clone();
         let began = *began;
         let (resolved, deadline) = self.resolve().await?;
         let (mut found, last) = match self.topic.is_prefix {
-            true => page(&self.bucket, &resolved, &self.topic.name, after.clone(), deadline).await?,
+            true => {
+                page(
+                    &self.bucket,
+                    &resolved,
+                    &self.topic.name,
+                    after.clone(),
+                    deadline,
+                )
+                .await?
+            }
             false => {
                 let key = [self.topic.name.clone()];
-                let value = read(&self.bucket, &resolved, &key, deadline).await.pop().transpose()?.flatten();
+                let value = read(&self.bucket, &resolved, &key, deadline)
+                    .await
+                    .pop()
+                    .transpose()?
+                    .flatten();
                 (vec![(self.topic.name.clone(), value)], None)
             }
         };
@@ -432,8 +515,18 @@ impl Task {
             after.map_or(Bound::Unbounded, Bound::Excluded),
             last.clone().map_or(Bound::Unbounded, Bound::Included),
         );
-        let lacks = |key: &&Bytes| found.binary_search_by(|(listed, _)| listed.cmp(key)).is_err();
-        let deleted: Vec<_> = self.known.range(range).map(|(key, _)| key).filter(lacks).cloned().collect();
+        let lacks = |key: &&Bytes| {
+            found
+                .binary_search_by(|(listed, _)| listed.cmp(key))
+                .is_err()
+        };
+        let deleted: Vec<_> = self
+            .known
+            .range(range)
+            .map(|(key, _)| key)
+            .filter(lacks)
+            .cloned()
+            .collect();
         planted!(ScansKeepDeletedKeys => let deleted = Vec::new());
         found.extend(deleted.into_iter().map(|key| (key, None)));
         self.compare(resolved.kind, found);
@@ -443,11 +536,17 @@ impl Task {
         let now = self.bucket.env().now();
         let mut work = self.shared.work.lock();
         work.has_page = true;
-        self.cursor = last.map(|last| Cursor { after: Some(last), began });
+        self.cursor = last.map(|last| Cursor {
+            after: Some(last),
+            began,
+        });
         if self.cursor.is_none() {
             work.scanning = None;
             self.shared.values.iter().for_each(Values::complete);
-            self.rested = now + now.saturating_duration_since(began).min(Duration::from_secs(1));
+            self.rested = now
+                + now
+                    .saturating_duration_since(began)
+                    .min(Duration::from_secs(1));
         }
         self.shared.progressed.notify_waiters();
         Ok(())
@@ -461,24 +560,41 @@ impl Task {
             let known = self.known.remove_entry(&key);
             let before = known.as_ref().map(|(_, (dot, _))| *dot);
             // A slice would keep its whole page in memory.
-            let (key, (_, due)) = known.unwrap_or_else(|| (Bytes::copy_from_slice(&key), Default::default()));
+            let (key, (_, due)) =
+                known.unwrap_or_else(|| (Bytes::copy_from_slice(&key), Default::default()));
             due.map(|due| self.expiries.remove(&(due, key.clone())));
             if let Some(Found { dot, expires, .. }) = found {
-                let due =
-                    expires.map(|expires| if before == Some(dot) { expires.max(retry_ms) } else { expires });
+                let due = expires.map(|expires| {
+                    if before == Some(dot) {
+                        expires.max(retry_ms)
+                    } else {
+                        expires
+                    }
+                });
                 self.expiries.extend(due.map(|due| (due, key.clone())));
                 self.known.insert(key.clone(), (dot, due));
             }
             let dot = found.as_ref().map(|found| found.dot);
             if dot != before {
-                let version = dot.filter(|_| kind == Kind::Strong).map(|dot| Version::from(dot.time));
-                changes.push(Change { key, value: found.map(|found| found.value), version });
+                let version = dot
+                    .filter(|_| kind == Kind::Strong)
+                    .map(|dot| Version::from(dot.time));
+                changes.push(Change {
+                    key,
+                    value: found.map(|found| found.value),
+                    version,
+                });
             }
         }
         match &Arc::clone(&self.shared).values {
             _ if changes.is_empty() => {}
-            Some(values) => values.apply(changes).unwrap_or_else(|pause| self.begin_again(pause)),
-            None => self.shared.changes.fill(|queue| changes.into_iter().for_each(|one| queue.push(one, 0))),
+            Some(values) => values
+                .apply(changes)
+                .unwrap_or_else(|pause| self.begin_again(pause)),
+            None => self
+                .shared
+                .changes
+                .fill(|queue| changes.into_iter().for_each(|one| queue.push(one, 0))),
         }
     }
 
@@ -486,7 +602,8 @@ impl Task {
     fn begin_again(&mut self, pause: Duration) {
         (self.known, self.expiries, self.reading, self.cursor) = Default::default();
         self.rested = self.bucket.env().now() + pause;
-        self.shared.missed(self.registration.feed.state.lock().coverage.complete);
+        self.shared
+            .missed(self.registration.feed.state.lock().coverage.complete);
         self.shared.progressed.notify_waiters();
     }
 }
@@ -503,9 +620,15 @@ async fn read(
         let command = Command::GetLatest;
         planted!(WatchersReadLocally => let command = Command::Get);
         let calls: Vec<_> = keys.iter().map(|key| command.call([key.clone()])).collect();
-        let many = Many { limit: TimeLimit(Some(deadline)), caller: Caller::Thread, stale: false };
+        let many = Many {
+            limit: TimeLimit(Some(deadline)),
+            caller: Caller::Thread,
+            stale: false,
+        };
         let replies = bucket.run_each(resolved, &calls, many).await.into_iter();
-        return replies.map(|replied| Ok(replied?.0.into_found().and_then(strong_value))).collect();
+        return replies
+            .map(|replied| Ok(replied?.0.into_found().and_then(strong_value)))
+            .collect();
     }
     let one = |key: &Bytes| {
         let reading = bucket.store.driver.read(ReadRequest {
@@ -554,30 +677,64 @@ async fn page(
     });
     Ok(match deadline.limit(scanning).await?? {
         Scanned::Strong(page) => {
-            let last = page.items.last().map(|(key, _)| Bytes::copy_from_slice(key)).unwrap_or_default();
-            let value = |found: FoundValue| (found.version > Time(0)).then(|| strong_value(found)).flatten();
+            let last = page
+                .items
+                .last()
+                .map(|(key, _)| Bytes::copy_from_slice(key))
+                .unwrap_or_default();
+            let value = |found: FoundValue| {
+                (found.version > Time(0))
+                    .then(|| strong_value(found))
+                    .flatten()
+            };
             (
-                page.items.into_iter().map(|(key, found)| (key, value(found))).collect(),
+                page.items
+                    .into_iter()
+                    .map(|(key, found)| (key, value(found)))
+                    .collect(),
                 page.more.then_some(last),
             )
         }
         Scanned::Eventual(page) => {
-            let found = page.items.into_iter().map(|(key, record)| (key, shown(resolved, &record, page.now)));
+            let found = page
+                .items
+                .into_iter()
+                .map(|(key, record)| (key, shown(resolved, &record, page.now)));
             (found.collect(), page.more.then_some(page.last))
         }
     })
 }
 
 /// A collection of a Redis client counts as absent.
-fn strong_value(FoundValue { version, expires, value }: FoundValue) -> Option<Found> {
-    let dot = Dot { time: version, actor: Actor::default() };
-    (!ringkeep_commands::collections::is_collection(&value)).then_some(Found { dot, expires, value })
+fn strong_value(
+    FoundValue {
+        version,
+        expires,
+        value,
+    }: FoundValue,
+) -> Option<Found> {
+    let dot = Dot {
+        time: version,
+        actor: Actor::default(),
+    };
+    (!ringkeep_commands::collections::is_collection(&value)).then_some(Found {
+        dot,
+        expires,
+        value,
+    })
 }
 
 /// The value of a record. Of several siblings, it is the newest.
 fn shown(resolved: &Resolved, record: &Record, now: Time) -> Option<Found> {
     let now = now.unix_ms();
-    let sibling =
-        if resolved.resolver == Resolver::Siblings { record.live(now).last() } else { record.shown(now) }?;
-    Some(Found { dot: sibling.dot, expires: sibling.expires, value: sibling.value(now)?.clone() })
+    let sibling = if resolved.resolver == Resolver::Siblings {
+        record.live(now).last()
+    } else {
+        record.shown(now)
+    }?;
+    Some(Found {
+        dot: sibling.dot,
+        expires: sibling.expires,
+        value: sibling.value(now)?.clone(),
+    })
 }

@@ -77,7 +77,9 @@ struct Caller<'a> {
 impl<'a> Caller<'a> {
     fn arrive(bucket: &'a Bucket, key: Bytes) -> Self {
         let mut all = bucket.store.computations.0.lock();
-        let computation = all.entry((bucket.name().to_owned(), key.clone())).or_default();
+        let computation = all
+            .entry((bucket.name().to_owned(), key.clone()))
+            .or_default();
         let mut seen = computation.seen.lock();
         seen.arrived += 1;
         Self {
@@ -95,7 +97,11 @@ impl<'a> Caller<'a> {
 
     fn note_holder(&self, holder: &Bytes) {
         let mut seen = self.computation.seen.lock();
-        if seen.holder.replace(holder.clone()).is_some_and(|before| before != holder) {
+        if seen
+            .holder
+            .replace(holder.clone())
+            .is_some_and(|before| before != holder)
+        {
             seen.failures += 1;
         }
     }
@@ -122,14 +128,22 @@ impl<'a> Caller<'a> {
         if let Some(value) = self.shared_value() {
             return Ok(Cached::Value(value));
         }
-        let guard = Guard::new(self.bucket.clone(), lock_key, TTL, Subject::Lock { permits: 1 })?;
+        let guard = Guard::new(
+            self.bucket.clone(),
+            lock_key,
+            TTL,
+            Subject::Lock { permits: 1 },
+        )?;
         let goes_on = |holder: Option<&Bytes>| {
             let Some(holder) = holder else { return false };
             self.note_holder(holder);
             self.is_patient()
         };
         while self.is_patient() {
-            if let Ok(fence) = guard.acquire_while(Some(deadline.remaining()), &goes_on).await? {
+            if let Ok(fence) = guard
+                .acquire_while(Some(deadline.remaining()), &goes_on)
+                .await?
+            {
                 self.note_holder(guard.value());
                 return Ok(Cached::Missing(Lock { guard, fence }));
             }
@@ -142,7 +156,10 @@ impl<'a> Caller<'a> {
             }
         }
         // This lock was never acquired, so it stores nothing.
-        Ok(Cached::Missing(Lock { guard, fence: Version::from_number(0) }))
+        Ok(Cached::Missing(Lock {
+            guard,
+            fence: Version::from_number(0),
+        }))
     }
 }
 
@@ -166,7 +183,13 @@ impl Bucket {
         F: FnOnce() -> C + Send + 'static,
         C: Future<Output = Result<Bytes>> + Send,
     {
-        GetOrSet { bucket: self.clone(), key: key.into(), compute, ttl: None, wait: None }
+        GetOrSet {
+            bucket: self.clone(),
+            key: key.into(),
+            compute,
+            ttl: None,
+            wait: None,
+        }
     }
 
     /// Returns the value of a key, or the right to compute it. Only for the crates of Ringkeep.
@@ -174,20 +197,31 @@ impl Bucket {
     /// # Errors
     /// `Timeout` if another process still computes after `wait`. Otherwise as for a write.
     #[doc(hidden)]
-    pub async fn get_or_lock(&self, key: impl Into<Bytes>, wait: Option<Duration>) -> Result<Cached> {
+    pub async fn get_or_lock(
+        &self,
+        key: impl Into<Bytes>,
+        wait: Option<Duration>,
+    ) -> Result<Cached> {
         let key = key.into();
         let run = async {
             let lock_key = Inner::Computing.key(&key, [])?;
             if let Some(value) = self.get_cached(&key).await? {
                 return Ok(Cached::Value(value));
             }
-            Caller::arrive(self, key).get_or_lock(lock_key, self.env().deadline(wait.unwrap_or(WAIT))).await
+            Caller::arrive(self, key)
+                .get_or_lock(lock_key, self.env().deadline(wait.unwrap_or(WAIT)))
+                .await
         };
         run.await.map_err(|error: Error| error.during("get_or_set"))
     }
 
     async fn get_cached(&self, key: &Bytes) -> Result<Option<Bytes>> {
-        self.get(key.clone()).options(ReadOptions { event_loop: true, ..ReadOptions::default() }).await
+        self.get(key.clone())
+            .options(ReadOptions {
+                event_loop: true,
+                ..ReadOptions::default()
+            })
+            .await
     }
 }
 
@@ -199,7 +233,16 @@ impl Lock {
     #[doc(hidden)]
     pub fn fill(&self, value: Bytes, options: WriteOptions) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            let filled = self.guard.fill(value, &WriteOptions { event_loop: true, ..options }).await;
+            let filled = self
+                .guard
+                .fill(
+                    value,
+                    &WriteOptions {
+                        event_loop: true,
+                        ..options
+                    },
+                )
+                .await;
             filled.map_err(|error| error.with_request(None).during("get_or_set"))
         })
     }
@@ -209,7 +252,11 @@ impl<F> GetOrSet<F> {
     /// Sets the time to live of a computed value. Zero means that it never expires.
     #[must_use]
     pub fn ttl(mut self, ttl: Duration) -> Self {
-        self.ttl = Some(if ttl.is_zero() { Ttl::Never } else { Ttl::After(ttl) });
+        self.ttl = Some(if ttl.is_zero() {
+            Ttl::Never
+        } else {
+            Ttl::After(ttl)
+        });
         self
     }
 
@@ -229,7 +276,13 @@ where
     type Output = Result<Bytes>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
-        let Self { bucket, key, compute, ttl, wait } = self;
+        let Self {
+            bucket,
+            key,
+            compute,
+            ttl,
+            wait,
+        } = self;
         Box::pin(async move {
             // Dropping the lock releases it.
             let lock = match bucket.get_or_lock(key, wait).await? {
@@ -237,7 +290,14 @@ where
                 Cached::Missing(lock) => lock,
             };
             let value = compute().await?;
-            lock.fill(value.clone(), WriteOptions { ttl, ..WriteOptions::default() }).await?;
+            lock.fill(
+                value.clone(),
+                WriteOptions {
+                    ttl,
+                    ..WriteOptions::default()
+                },
+            )
+            .await?;
             Ok(value)
         })
     }

@@ -94,11 +94,19 @@ pub(crate) struct Locks {
 
 impl Locks {
     pub(crate) fn new() -> Self {
-        Self { holders: Mutex::new(Some(BTreeMap::new())), is_closing: AtomicBool::new(false) }
+        Self {
+            holders: Mutex::new(Some(BTreeMap::new())),
+            is_closing: AtomicBool::new(false),
+        }
     }
 
     fn all(&self) -> Vec<Arc<Holder>> {
-        self.holders.lock().iter().flat_map(BTreeMap::values).filter_map(Weak::upgrade).collect()
+        self.holders
+            .lock()
+            .iter()
+            .flat_map(BTreeMap::values)
+            .filter_map(Weak::upgrade)
+            .collect()
     }
 
     /// Refuses new claims, and ends those that wait. Returns whether the application still works under any holder.
@@ -128,13 +136,17 @@ impl Locks {
     pub(crate) async fn close(&self, deadline: Deadline) {
         let holders = self.holders.lock().take().unwrap_or_default();
         let mut holders: Vec<_> = holders.values().filter_map(Weak::upgrade).collect();
-        for holder in
-            holders.extract_if(.., |one| !one.is_job() && one.is_running() && !one.life.lock().has_ended())
-        {
+        for holder in holders.extract_if(.., |one| {
+            !one.is_job() && one.is_running() && !one.life.lock().has_ended()
+        }) {
             holder.abandon();
         }
         for holder in &holders {
-            holder.end(holder.is_running().then_some((Ending::Stopped, milliseconds(holder.ttl))));
+            holder.end(
+                holder
+                    .is_running()
+                    .then_some((Ending::Stopped, milliseconds(holder.ttl))),
+            );
         }
         let release = async |holder: &Arc<Holder>| {
             while holder.send(deadline).await.is_ok_and(|sent| sent) {}
@@ -155,8 +167,19 @@ impl Guard {
         let life = Mutex::new(Life::new(ttl));
         let waiter = Waiter::new(bucket.clone(), id);
         let (progress, turn, ended) = Default::default();
-        let holder =
-            Arc::new(Holder { bucket, key, subject, id, value, ttl, life, progress, waiter, turn, ended });
+        let holder = Arc::new(Holder {
+            bucket,
+            key,
+            subject,
+            id,
+            value,
+            ttl,
+            life,
+            progress,
+            waiter,
+            turn,
+            ended,
+        });
         let added = holder
             .bucket
             .store
@@ -212,11 +235,21 @@ impl Guard {
     /// Stores the value that this holder has computed, which also releases its lock.
     pub(crate) async fn fill(&self, value: Bytes, options: &WriteOptions) -> Result<()> {
         let holder = &self.0;
-        let Some(key) = inner::name(&holder.key).filter(|_| holder.life.lock().stored().is_some()) else {
+        let Some(key) = inner::name(&holder.key).filter(|_| holder.life.lock().stored().is_some())
+        else {
             return Ok(());
         };
         let call = Command::Fill.call([holder.key.slice_ref(key), value, holder.value.clone()]);
-        holder.bucket.command(Call { expiry: expiry(options.ttl), ..call }, options).await?;
+        holder
+            .bucket
+            .command(
+                Call {
+                    expiry: expiry(options.ttl),
+                    ..call
+                },
+                options,
+            )
+            .await?;
         holder.abandon();
         Ok(())
     }
@@ -248,9 +281,15 @@ impl Guard {
         }
         let (was_running, is_finished, may_be_finished) = {
             let mut progress = holder.progress.lock();
-            (std::mem::take(&mut progress.is_running), progress.is_finished, progress.may_be_finished)
+            (
+                std::mem::take(&mut progress.is_running),
+                progress.is_finished,
+                progress.may_be_finished,
+            )
         };
-        if ending == Ending::Done && first.is_none_or(|(first, _)| first == Ending::Stopped && was_running) {
+        if ending == Ending::Done
+            && first.is_none_or(|(first, _)| first == Ending::Stopped && was_running)
+        {
             // The store has given the job back when it closed.
             return Err(closed());
         }
@@ -265,10 +304,13 @@ impl Guard {
             Status::Lost(_) if is_job && is_finished => Ok(()),
             // A request that got no answer may have ended the lease.
             _ if sent.is_ok() && is_job && !is_finished && may_be_finished => {
-                let text = "the claim has ended, but the answer was lost: the job may be delivered again";
+                let text =
+                    "the claim has ended, but the answer was lost: the job may be delivered again";
                 Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))
             }
-            Status::Lost(reason) => Err(holder.lost(reason).maybe_applied_if(is_job && sent.is_err())),
+            Status::Lost(reason) => Err(holder
+                .lost(reason)
+                .maybe_applied_if(is_job && sent.is_err())),
             _ if sent.is_ok() && is_job && !is_finished => Err(holder.lost("it has ended")),
             _ => sent.map(drop).map_err(|error| error.maybe_applied_if(true)),
         }
@@ -318,7 +360,9 @@ impl Holder {
     fn lost(&self, reason: &str) -> Error {
         let text = match self.subject {
             Subject::Lock { .. } => {
-                format!("the lock is lost: {reason}. Stop the work that it protects, and acquire it again")
+                format!(
+                    "the lock is lost: {reason}. Stop the work that it protects, and acquire it again"
+                )
             }
             Subject::Job { .. } => {
                 format!("the lease is lost: {reason}. Stop, because another worker may get the job")
@@ -371,7 +415,10 @@ impl Holder {
                 (_, _, Ok(_)) => {}
                 (_, _, Err(refusal)) if refusal.kind() == ErrorKind::ConditionFailed => {
                     let other = match refusal.detail() {
-                        Detail::ConditionFailed { found: Some((other, _)), .. } => Some(other),
+                        Detail::ConditionFailed {
+                            found: Some((other, _)),
+                            ..
+                        } => Some(other),
                         _ => None,
                     };
                     if is_last || !goes_on(other) {
@@ -382,7 +429,8 @@ impl Holder {
                     self.waiter.sleep(waiting).await;
                 }
                 (_, _, Err(error)) if error.retryable() && is_patient && !waiting.passed() => {
-                    env.sleep(backoff.jittered(env).min(waiting.remaining())).await;
+                    env.sleep(backoff.jittered(env).min(waiting.remaining()))
+                        .await;
                 }
                 (_, _, Err(error)) => return Err(error),
             }
@@ -426,25 +474,39 @@ impl Holder {
         let sending = async move {
             let _turn = deadline.limit(holder.turn.lock()).await?;
             let sent = holder.env().uptime();
-            let Some(request) = holder.life.lock().request(sent) else { return Ok(false) };
+            let Some(request) = holder.life.lock().request(sent) else {
+                return Ok(false);
+            };
             let result = holder.call(&request, deadline).await;
             let reply = holder.reply(&result);
-            if let (Request::Delete(_), Reply::Failed { maybe_applied: true, .. }) = (&request, &reply) {
+            if let (
+                Request::Delete(_),
+                Reply::Failed {
+                    maybe_applied: true,
+                    ..
+                },
+            ) = (&request, &reply)
+            {
                 holder.progress.lock().may_be_finished = true;
             }
-            holder.life.lock().reply(&request, sent, reply.clone(), holder.env().uptime());
+            holder
+                .life
+                .lock()
+                .reply(&request, sent, reply.clone(), holder.env().uptime());
             match (result, reply, request) {
                 (_, Reply::Gone(FOREIGN), Request::Take) => Err(Error::invalid(
                     "the key has a value that is not a lock: use another key, or delete the value",
                 )),
                 // The caller cannot repeat this request.
-                (Err(error), Reply::Gone(_), Request::Take) | (Err(error), Reply::Failed { .. }, _) => {
-                    Err(error.with_request(None))
-                }
+                (Err(error), Reply::Gone(_), Request::Take)
+                | (Err(error), Reply::Failed { .. }, _) => Err(error.with_request(None)),
                 _ => Ok(true),
             }
         };
-        let mut detached = Detached { env: self.env(), future: None };
+        let mut detached = Detached {
+            env: self.env(),
+            future: None,
+        };
         let sent = detached.future.insert(Box::pin(sending)).await;
         detached.future = None;
         sent
@@ -459,34 +521,61 @@ impl Holder {
         let ticket = || self.waiter.ticket().pack();
         let call = match (self.subject, request) {
             (Subject::Lock { permits }, Request::Renew(own) | Request::Delete(own)) => {
-                let command = if let Request::Renew(_) = request { Command::Renew } else { Command::Release };
-                command.call([key, self.value.clone(), pack([permits.into(), own.time().0])])
+                let command = if let Request::Renew(_) = request {
+                    Command::Renew
+                } else {
+                    Command::Release
+                };
+                command.call([
+                    key,
+                    self.value.clone(),
+                    pack([permits.into(), own.time().0]),
+                ])
             }
-            (Subject::Lock { permits }, _) => {
-                Command::Acquire.call([key, self.value.clone(), pack([permits.into(), waits]), ticket()])
-            }
+            (Subject::Lock { permits }, _) => Command::Acquire.call([
+                key,
+                self.value.clone(),
+                pack([permits.into(), waits]),
+                ticket(),
+            ]),
             (Subject::Job { .. }, Request::Renew(_) | Request::Delete(_)) => {
-                let lease = progress.job.map(|[due, serial]| pack([due, serial, self.id]))?;
-                let unasked = if progress.undelivered.is_some() { Ending::Unseen } else { Ending::Released };
+                let lease = progress
+                    .job
+                    .map(|[due, serial]| pack([due, serial, self.id]))?;
+                let unasked = if progress.undelivered.is_some() {
+                    Ending::Unseen
+                } else {
+                    Ending::Released
+                };
                 let (ending, delay_ms) = progress.ending.unwrap_or((unasked, 0));
                 match request {
                     Request::Renew(_) => Command::Extend.call([key, lease]),
                     _ => Command::Finish.call([key, lease, pack([ending as u64, delay_ms])]),
                 }
             }
-            (Subject::Job { attempts_max }, _) => {
-                Command::Claim.call([key, pack([self.id, ttl_ms, attempts_max.into(), waits]), ticket()])
-            }
+            (Subject::Job { attempts_max }, _) => Command::Claim.call([
+                key,
+                pack([self.id, ttl_ms, attempts_max.into(), waits]),
+                ticket(),
+            ]),
         };
-        Some(Call { expiry: Expiry::ElapsedMs(ttl_ms), ..call })
+        Some(Call {
+            expiry: Expiry::ElapsedMs(ttl_ms),
+            ..call
+        })
     }
 
     async fn call(&self, request: &Request, deadline: Deadline) -> Result<Option<Version>> {
         let resolved = self.bucket.resolve_or_wait(deadline).await?;
         let trace = self.env().trace();
-        let shard = ShardId { partition: resolved.partition(&self.key), bucket: resolved.id };
+        let shard = ShardId {
+            partition: resolved.partition(&self.key),
+            bucket: resolved.id,
+        };
         let message = match request {
-            Request::Cancel(name) => TransactRequest::cancel(resolved.id, name.clone(), deadline, trace),
+            Request::Cancel(name) => {
+                TransactRequest::cancel(resolved.id, name.clone(), deadline, trace)
+            }
             _ => {
                 let call = self.command(request).ok_or_else(|| self.refusal(None))?;
                 TransactRequest {
@@ -496,7 +585,10 @@ impl Holder {
             }
         };
         // The caller may be an event loop's thread, which must not wait for the disk.
-        let message = TransactRequest { caller: Caller::EventLoop, ..message };
+        let message = TransactRequest {
+            caller: Caller::EventLoop,
+            ..message
+        };
         let (reply, version) = transact(&self.bucket, &resolved, message).await?.last()?;
         match (request, reply) {
             (Request::Take, commands::Reply::Null) => return Ok(None),
@@ -529,9 +621,12 @@ impl Holder {
         let found = other.map(|found| (found.value, found.version.0));
         let text = match found {
             Some(_) => "another process holds the lock: try again later, or wait for it",
-            None => "the lock goes to a process that has waited longer: try again later, or wait for it",
+            None => {
+                "the lock goes to a process that has waited longer: try again later, or wait for it"
+            }
         };
-        Error::new(ErrorKind::ConditionFailed, text).with_detail(Detail::ConditionFailed { key, found })
+        Error::new(ErrorKind::ConditionFailed, text)
+            .with_detail(Detail::ConditionFailed { key, found })
     }
 
     fn reply(&self, result: &Result<Option<Version>>) -> Reply {
@@ -542,8 +637,12 @@ impl Holder {
         let Detail::ConditionFailed { found, .. } = error.detail() else {
             let name = error.request().map(str::to_owned);
             // Another owner takes over from one with a bad disk or clock.
-            let passing =
-                [ErrorKind::Io, ErrorKind::StorageFull, ErrorKind::Corruption, ErrorKind::ClockSkew];
+            let passing = [
+                ErrorKind::Io,
+                ErrorKind::StorageFull,
+                ErrorKind::Corruption,
+                ErrorKind::ClockSkew,
+            ];
             return Reply::Failed {
                 retryable: error.retryable() || passing.contains(&error.kind()),
                 maybe_applied: error.maybe_applied(),
@@ -551,7 +650,9 @@ impl Holder {
             };
         };
         match (found, self.subject) {
-            (Some((value, version)), _) if *value == self.value => Reply::Own(Version::from_number(*version)),
+            (Some((value, version)), _) if *value == self.value => {
+                Reply::Own(Version::from_number(*version))
+            }
             (Some((value, _)), _) if value.starts_with(LOCK_MARK) => {
                 Reply::Gone("another process has taken it")
             }

@@ -47,7 +47,11 @@ pub(super) enum Reply {
     /// The key does not have this holder's lock, for this reason.
     Gone(&'static str),
     /// There is no answer. `name` identifies the request if it may still take effect.
-    Failed { retryable: bool, maybe_applied: bool, name: Option<String> },
+    Failed {
+        retryable: bool,
+        maybe_applied: bool,
+        name: Option<String>,
+    },
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -103,7 +107,14 @@ impl Life {
     pub(super) fn new(ttl: Duration) -> Self {
         let phase = Phase::Acquiring;
         let unanswered = VecDeque::new();
-        Self { ttl, phase, stored: None, unanswered, due: Duration::ZERO, backoff: BACKOFF }
+        Self {
+            ttl,
+            phase,
+            stored: None,
+            unanswered,
+            due: Duration::ZERO,
+            backoff: BACKOFF,
+        }
     }
 
     pub(super) fn status(&mut self, now: Duration) -> Status {
@@ -115,7 +126,10 @@ impl Life {
                 self.phase = Phase::Lost(LATE);
                 Status::Lost(LATE)
             }
-            Phase::Lost(loss) | Phase::Ended { loss: Some(loss), .. } => Status::Lost(loss),
+            Phase::Lost(loss)
+            | Phase::Ended {
+                loss: Some(loss), ..
+            } => Status::Lost(loss),
             Phase::Ended { loss: None, .. } => Status::Released,
         }
     }
@@ -131,8 +145,15 @@ impl Life {
 
     /// Stops the holder. No renewal is sent from now on, whatever becomes of the release.
     pub(super) fn end(&mut self, now: Duration) {
-        let loss = if let Status::Lost(loss) = self.status(now) { Some(loss) } else { None };
-        self.phase = Phase::Ended { loss, cleanup_until: now.saturating_add(self.ttl.max(CLEANUP_MIN)) };
+        let loss = if let Status::Lost(loss) = self.status(now) {
+            Some(loss)
+        } else {
+            None
+        };
+        self.phase = Phase::Ended {
+            loss,
+            cleanup_until: now.saturating_add(self.ttl.max(CLEANUP_MIN)),
+        };
         self.due = now;
     }
 
@@ -160,9 +181,11 @@ impl Life {
     pub(super) fn request(&mut self, now: Duration) -> Option<Request> {
         self.status(now);
         match self.phase {
-            Phase::Acquiring => {
-                Some(self.stored.filter(|own| *own != UNKNOWN).map_or(Request::Take, Request::Renew))
-            }
+            Phase::Acquiring => Some(
+                self.stored
+                    .filter(|own| *own != UNKNOWN)
+                    .map_or(Request::Take, Request::Renew),
+            ),
             Phase::Held { .. } => self.stored.map(Request::Renew),
             Phase::Ended { .. } => self
                 .stored
@@ -179,7 +202,9 @@ impl Life {
         match (request, reply) {
             // The leader has only cleaned up its queue.
             (Request::Take, Reply::Done(None)) => {}
-            (Request::Take | Request::Renew(_), Reply::Done(version)) => self.stored_at(version, sent, now),
+            (Request::Take | Request::Renew(_), Reply::Done(version)) => {
+                self.stored_at(version, sent, now)
+            }
             (Request::Delete(_), Reply::Done(_)) => self.stored = None,
             (Request::Cancel(_), Reply::Done(canceled)) => {
                 self.unanswered.pop_front();
@@ -191,13 +216,22 @@ impl Life {
                 match &mut self.phase {
                     Phase::Held { .. } => self.phase = Phase::Lost(reason),
                     // After a failed release, the key may be gone because of that release.
-                    Phase::Ended { loss: loss @ None, .. } if was_known && backoff == BACKOFF => {
+                    Phase::Ended {
+                        loss: loss @ None, ..
+                    } if was_known && backoff == BACKOFF => {
                         *loss = Some(reason);
                     }
                     _ => {}
                 }
             }
-            (request, Reply::Failed { retryable, maybe_applied, name }) => {
+            (
+                request,
+                Reply::Failed {
+                    retryable,
+                    maybe_applied,
+                    name,
+                },
+            ) => {
                 // Several attempts must fit between a renewal that fails and the end of the lock.
                 self.backoff = backoff;
                 self.due = now + self.backoff.pause().min(self.ttl / 10);
@@ -230,7 +264,8 @@ impl Life {
             Request::Take if maybe_applied => {
                 self.stored = Some(UNKNOWN);
                 self.unanswered.extend(name);
-                self.unanswered.drain(..self.unanswered.len().saturating_sub(UNANSWERED_MAX));
+                self.unanswered
+                    .drain(..self.unanswered.len().saturating_sub(UNANSWERED_MAX));
             }
             // Another one may be canceled meanwhile.
             Request::Cancel(_) => self.unanswered.rotate_left(1),
@@ -254,7 +289,11 @@ mod tests {
     }
 
     fn timeout(name: Option<&str>) -> Reply {
-        Reply::Failed { retryable: true, maybe_applied: true, name: name.map(str::to_owned) }
+        Reply::Failed {
+            retryable: true,
+            maybe_applied: true,
+            name: name.map(str::to_owned),
+        }
     }
 
     /// Checks the request at this second, and answers it at once.
@@ -274,8 +313,16 @@ mod tests {
         let mut life = held();
         assert_eq!(life.next(at(1)), Next::Wait(at(9)));
         for second in 10..27 {
-            assert_eq!((life.status(at(second)), life.next(at(second))), (Status::Held, Next::Send));
-            exchange(&mut life, second, &Request::Renew(version(1)), timeout(None));
+            assert_eq!(
+                (life.status(at(second)), life.next(at(second))),
+                (Status::Held, Next::Send)
+            );
+            exchange(
+                &mut life,
+                second,
+                &Request::Renew(version(1)),
+                timeout(None),
+            );
         }
         assert_eq!(life.status(at(27)), Status::Lost(LATE));
     }
@@ -283,11 +330,27 @@ mod tests {
     #[test]
     fn a_lost_lock_stays_lost_and_its_key_is_deleted_at_the_end() {
         let mut life = held();
-        life.reply(&Request::Renew(version(1)), at(26), Reply::Done(Some(version(2))), at(28));
-        assert_eq!((life.status(at(28)), life.request(at(28))), (Status::Lost(LATE), None));
+        life.reply(
+            &Request::Renew(version(1)),
+            at(26),
+            Reply::Done(Some(version(2))),
+            at(28),
+        );
+        assert_eq!(
+            (life.status(at(28)), life.request(at(28))),
+            (Status::Lost(LATE), None)
+        );
         life.end(at(29));
-        exchange(&mut life, 29, &Request::Delete(version(2)), Reply::Done(None));
-        assert_eq!((life.status(at(29)), life.next(at(29))), (Status::Lost(LATE), Next::Finish));
+        exchange(
+            &mut life,
+            29,
+            &Request::Delete(version(2)),
+            Reply::Done(None),
+        );
+        assert_eq!(
+            (life.status(at(29)), life.next(at(29))),
+            (Status::Lost(LATE), Next::Finish)
+        );
     }
 
     #[test]
@@ -295,11 +358,24 @@ mod tests {
         let mut life = held();
         life.end(at(1));
         for second in 1..100 {
-            exchange(&mut life, second, &Request::Delete(version(1)), timeout(None));
+            exchange(
+                &mut life,
+                second,
+                &Request::Delete(version(1)),
+                timeout(None),
+            );
         }
         assert_eq!(life.next(at(121)), Next::Finish, "the cleanup has a limit");
-        exchange(&mut life, 100, &Request::Delete(version(1)), Reply::Gone("deleted"));
-        assert_eq!((life.status(at(100)), life.next(at(100))), (Status::Released, Next::Finish));
+        exchange(
+            &mut life,
+            100,
+            &Request::Delete(version(1)),
+            Reply::Gone("deleted"),
+        );
+        assert_eq!(
+            (life.status(at(100)), life.next(at(100))),
+            (Status::Released, Next::Finish)
+        );
     }
 
     #[test]
@@ -307,11 +383,31 @@ mod tests {
         let mut life = Life::new(TTL);
         exchange(&mut life, 0, &Request::Take, timeout(Some("a")));
         life.end(at(1));
-        exchange(&mut life, 1, &Request::Delete(UNKNOWN), Reply::Gone("absent"));
+        exchange(
+            &mut life,
+            1,
+            &Request::Delete(UNKNOWN),
+            Reply::Gone("absent"),
+        );
         // The attempt arrives between the two requests.
-        exchange(&mut life, 1, &Request::Cancel("a".to_owned()), Reply::Done(None));
-        exchange(&mut life, 1, &Request::Delete(UNKNOWN), Reply::Own(version(5)));
-        exchange(&mut life, 1, &Request::Delete(version(5)), Reply::Done(None));
+        exchange(
+            &mut life,
+            1,
+            &Request::Cancel("a".to_owned()),
+            Reply::Done(None),
+        );
+        exchange(
+            &mut life,
+            1,
+            &Request::Delete(UNKNOWN),
+            Reply::Own(version(5)),
+        );
+        exchange(
+            &mut life,
+            1,
+            &Request::Delete(version(5)),
+            Reply::Done(None),
+        );
         assert_eq!(life.next(at(1)), Next::Finish);
     }
 
@@ -320,9 +416,19 @@ mod tests {
         let mut life = Life::new(TTL);
         exchange(&mut life, 0, &Request::Take, timeout(Some("a")));
         exchange(&mut life, 5, &Request::Take, Reply::Own(version(1)));
-        life.reply(&Request::Renew(version(1)), at(5), Reply::Done(Some(version(2))), at(40));
+        life.reply(
+            &Request::Renew(version(1)),
+            at(5),
+            Reply::Done(Some(version(2))),
+            at(40),
+        );
         assert_eq!(life.status(at(40)), Status::Acquiring);
-        exchange(&mut life, 40, &Request::Renew(version(2)), Reply::Done(Some(version(3))));
+        exchange(
+            &mut life,
+            40,
+            &Request::Renew(version(2)),
+            Reply::Done(Some(version(3))),
+        );
         assert_eq!(life.status(at(66)), Status::Held);
     }
 }

@@ -50,7 +50,13 @@ impl Bucket {
     /// Takes a lock, and waits if another process holds it. Waiters get it in the order of their arrival. Only in
     /// strong buckets.
     pub fn lock(&self, key: impl Into<Bytes>) -> Acquire {
-        Acquire { bucket: self.clone(), key: key.into(), ttl: TTL, wait: None, permits: 1 }
+        Acquire {
+            bucket: self.clone(),
+            key: key.into(),
+            ttl: TTL,
+            wait: None,
+            permits: 1,
+        }
     }
 }
 
@@ -59,7 +65,9 @@ pub(crate) fn check_ttl(name: &str, ttl: Duration) -> Result<()> {
     if ttl < TTL_MIN {
         let ms = ttl.as_millis();
         let least = TTL_MIN.as_millis();
-        let text = format!("{name}={ms} ms is below {least} ms: raise it, so that it can be renewed in time");
+        let text = format!(
+            "{name}={ms} ms is below {least} ms: raise it, so that it can be renewed in time"
+        );
         return Err(Error::invalid(text));
     }
     Ok(())
@@ -91,11 +99,20 @@ impl Acquire {
     }
 
     async fn run(self) -> Result<Lock> {
-        let Self { bucket, key, ttl, wait, permits } = self;
+        let Self {
+            bucket,
+            key,
+            ttl,
+            wait,
+            permits,
+        } = self;
         check_ttl("ttl", ttl)?;
         bucket.check_key(&key)?;
         let guard = Guard::new(bucket, key, ttl, Subject::Lock { permits })?;
-        Ok(Lock { fence: guard.acquire(wait).await??, guard })
+        Ok(Lock {
+            fence: guard.acquire(wait).await??,
+            guard,
+        })
     }
 }
 
@@ -137,7 +154,10 @@ impl Lock {
     /// and the release is repeated in the background.
     pub fn release(&self) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
-            self.guard.finish(Ending::Released, 0).await.map_err(|error| error.during("release"))
+            self.guard
+                .finish(Ending::Released, 0)
+                .await
+                .map_err(|error| error.during("release"))
         })
     }
 }

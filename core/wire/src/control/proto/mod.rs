@@ -1,7 +1,10 @@
 //! The protobuf control messages, declared in Rust. Field numbers are never reused. Values are not validated
 //! here, but by the conversions in the parent module.
 
-#![allow(missing_docs, reason = "a field is documented where its name does not say everything")]
+#![allow(
+    missing_docs,
+    reason = "a field is documented where its name does not say everything"
+)]
 
 mod agreement;
 mod health;
@@ -11,13 +14,15 @@ mod topology;
 
 pub use super::buckets::{Bucket, Earlier, Level, PerDataCentre, bucket, earlier, level};
 pub use agreement::{
-    Accept, Accepted, AskMoves, Ballot, Decree, FetchTopology, Join, JoinReply, Learn, MovesReply, Patch,
-    Prepare, Promise, Reached, TopologyReply, Vote,
+    Accept, Accepted, AskMoves, Ballot, Decree, FetchTopology, Join, JoinReply, Learn, MovesReply,
+    Patch, Prepare, Promise, Reached, TopologyReply, Vote,
 };
-pub use health::{Digest, Gossip, GossipDelta, GossipReply, NodeStatus, Peer, State, Status, StatusReply};
+pub use health::{
+    Digest, Gossip, GossipDelta, GossipReply, NodeStatus, Peer, State, Status, StatusReply,
+};
 pub use inquiry::{
-    ClusterEvent, EventsReply, Explain, ExplainReply, FetchEvents, HeldRecord, Inspect, InspectReply,
-    Persist, PersistReply, ReadAnswer, ReplicaReply,
+    ClusterEvent, EventsReply, Explain, ExplainReply, FetchEvents, HeldRecord, Inspect,
+    InspectReply, Persist, PersistReply, ReadAnswer, ReplicaReply,
 };
 pub use jobs::{CancelJob, Failure, JobReply, JobStatus, StartJob, SweepReply, SweepStatus};
 pub use topology::{DataCentre, Departing, Epoch, Member, Move, Relocating, Topology};
