@@ -19,9 +19,10 @@ pub fn is_inner(key: &[u8]) -> bool {
 /// Builds an inner key. `None` if the name is too long.
 #[must_use]
 pub fn key(kind: u8, name: &[u8], suffix: &[u8]) -> Option<Vec<u8>> {
-    let length = u16::try_from(name.len())
-        .ok()
-        .filter(|_| name.len() <= NAME_BYTES_MAX)?;
+    if name.len() > NAME_BYTES_MAX {
+        return None;
+    }
+    let length = u16::try_from(name.len()).ok()?;
     Some([MARK, &[kind], &length.to_be_bytes(), name, suffix].concat())
 }
 

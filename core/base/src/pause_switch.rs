@@ -33,7 +33,9 @@ impl PauseSwitch {
             state.still = false;
             std::mem::take(&mut state.held)
         };
-        held.into_iter().for_each(Waker::wake);
+        for waker in held {
+            waker.wake();
+        }
     }
 
     /// Wraps a future of the process, so that it is not polled during a pause.

@@ -321,10 +321,12 @@ impl Settings {
                 faults.push(format!("seeds: {}", error.message()));
             }
         }
-        if let Some(address) = self
-            .advertise
-            .as_ref()
-            .or(self.listen.as_ref().filter(|_| self.seeds.is_empty()))
+        let announced = if self.advertise.is_none() && self.seeds.is_empty() {
+            &self.listen
+        } else {
+            &self.advertise
+        };
+        if let Some(address) = announced
             && let Ok((host, port)) = parse_address(address)
             && (host
                 .parse::<IpAddr>()

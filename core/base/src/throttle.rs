@@ -108,10 +108,12 @@ impl Throttle {
     pub fn adjust(&self, latencies: Distribution) {
         let mut state = self.state.lock();
         let recent = latencies.since(&state.latencies);
-        let Some(p99) = recent
-            .quantile(0.99)
-            .filter(|_| recent.count() >= REQUESTS_MIN)
-        else {
+        let p99 = if recent.count() >= REQUESTS_MIN {
+            recent.quantile(0.99)
+        } else {
+            None
+        };
+        let Some(p99) = p99 else {
             // Only a few requests can be delayed, so a slow pace is not worth it.
             state.factor = state.factor.min(FACTOR_FIRST);
             return;

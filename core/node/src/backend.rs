@@ -78,7 +78,10 @@ impl Backend for NodeCore {
     ) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             // A long poll is neither measured nor awaited by `close`.
-            let guard = Some(self.gate.enter()?).filter(|_| !request.is_long_poll());
+            let mut guard = Some(self.gate.enter()?);
+            if request.is_long_poll() {
+                drop(guard.take());
+            }
             let mut ended =
                 account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
             if guard.is_none() {
@@ -91,11 +94,12 @@ impl Backend for NodeCore {
                     .ok()
                     .and_then(|results| results.0.get_mut(index)?.as_mut().ok());
                 // Commands that only share a transaction count one by one. An empty one only finds the leader.
-                for calls in calls.chunks(if request.has_independent_calls {
+                let calls_per_operation = if request.has_independent_calls {
                     1
                 } else {
                     usize::MAX
-                }) {
+                };
+                for calls in calls.chunks(calls_per_operation) {
                     self.latencies.note(
                         super::requests::operation(calls.iter()),
                         took,
@@ -302,9 +306,11 @@ fn keep_outcome(outcome: &mut Outcome) {
         }
     };
     match outcome {
-        Outcome::Done { replies, .. } => replies
-            .iter_mut()
-            .for_each(|reply| reply.for_each_mut(&mut keep)),
+        Outcome::Done { replies, .. } => {
+            for reply in replies {
+                reply.for_each_mut(&mut keep);
+            }
+        }
         Outcome::Refused {
             found: Some(found), ..
         } => account::keep(found.value.len(), &mut found.value),

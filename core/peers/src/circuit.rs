@@ -17,8 +17,10 @@ const SILENCE_MIN: Duration = Duration::from_millis(250);
 const SILENCE_TIMES: u64 = 8;
 /// Assumed latency before the first answer: slower than most round trips in a data centre.
 pub(super) const INITIAL_LATENCY: Duration = Duration::from_millis(20);
-/// Limits of the delay before a hedged request. Shorter ones double the work, longer ones are noticeable.
-const HEDGE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(100));
+/// The shortest delay before a hedged request. Shorter ones double the work.
+const HEDGE_MIN: Duration = Duration::from_millis(1);
+/// The longest such delay. Longer ones are noticeable.
+const HEDGE_MAX: Duration = Duration::from_millis(100);
 
 /// Health of one member. Times are nanoseconds since an origin that the caller chooses.
 #[derive(Debug, Default)]
@@ -175,7 +177,7 @@ impl Circuit {
     pub(super) fn hedge(&self) -> Duration {
         match self.usual.load(Ordering::Relaxed) {
             0 => INITIAL_LATENCY,
-            usual => Duration::from_nanos(usual).clamp(HEDGE.0, HEDGE.1),
+            usual => Duration::from_nanos(usual).clamp(HEDGE_MIN, HEDGE_MAX),
         }
     }
 

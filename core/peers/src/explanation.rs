@@ -106,7 +106,7 @@ pub fn role(owner: bool) -> String {
 }
 
 impl From<Explanation> for proto::ExplainReply {
-    fn from(member_error: Explanation) -> Self {
+    fn from(explanation: Explanation) -> Self {
         let replica = |replica: ReplicaInfo| proto::ReplicaReply {
             id: replica.id,
             number: replica.number,
@@ -132,12 +132,12 @@ impl From<Explanation> for proto::ExplainReply {
             reason: read.reason,
         };
         Self {
-            bucket: member_error.bucket,
-            partition: member_error.partition,
-            epoch: member_error.epoch,
-            answered_by: member_error.answered_by,
-            replicas: member_error.replicas.into_iter().map(replica).collect(),
-            reads: member_error.reads.into_iter().map(read).collect(),
+            bucket: explanation.bucket,
+            partition: explanation.partition,
+            epoch: explanation.epoch,
+            answered_by: explanation.answered_by,
+            replicas: explanation.replicas.into_iter().map(replica).collect(),
+            reads: explanation.reads.into_iter().map(read).collect(),
         }
     }
 }

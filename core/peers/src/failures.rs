@@ -26,7 +26,9 @@ impl Failures {
     /// Records why a member did not serve the request, and its epoch if that is newer.
     pub(super) fn leaves(&mut self, node: NodeNumber, error: Error, newer: Option<Epoch>) {
         self.newer = self.newer.max(newer);
-        self.refusals += usize::from(error.kind() == ErrorKind::Overloaded);
+        if error.kind() == ErrorKind::Overloaded {
+            self.refusals += 1;
+        }
         let hopeless = !error.retryable() && newer.is_none();
         self.hopeless = Some(hopeless && self.hopeless.unwrap_or(true));
         self.add(node, error);

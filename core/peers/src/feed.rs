@@ -50,17 +50,19 @@ impl<T: Ord> Followers<T> {
             return 0;
         };
         followers.remove(follower);
-        let left = followers.len();
-        if left == 0 {
+        let remaining = followers.len();
+        if remaining == 0 {
             names.remove(&topic.name);
         }
-        left
+        remaining
     }
 
     /// Visits the followers of each topic that includes a key or a channel.
     pub fn visit(&self, is_channel: bool, name: &[u8], mut visit: impl FnMut(&T)) {
         self.visit_topics(is_channel, name, |_, followers| {
-            followers.iter().for_each(&mut visit)
+            for follower in followers {
+                visit(follower);
+            }
         });
     }
 

@@ -37,10 +37,12 @@ pub enum HealthObservation {
 
 impl HealthObservation {
     fn of(error: &Error) -> Self {
-        match error.is_refused() {
-            true => Self::Refused,
-            false if is_no_member(error) => Self::Stranger,
-            false => Self::Unanswered,
+        if error.is_refused() {
+            Self::Refused
+        } else if is_no_member(error) {
+            Self::Stranger
+        } else {
+            Self::Unanswered
         }
     }
 }

@@ -133,7 +133,8 @@ impl Pool {
             return then(Err(Error::new(ErrorKind::Overloaded, text)));
         }
         slot.waiting.push((deadline, Box::new(then)));
-        if !std::mem::replace(&mut slot.dialing, true) {
+        if !slot.dialing {
+            slot.dialing = true;
             drop(slots);
             let pool = Arc::clone(self);
             let address = address.to_owned();
@@ -159,7 +160,7 @@ impl Pool {
     ) -> Result<Arc<Connection>> {
         let (sender, connected) = oneshot::channel();
         self.connect(address, deadline, |connection| {
-            drop(sender.send(connection))
+            drop(sender.send(connection));
         });
         deadline
             .limit(connected)
@@ -264,9 +265,9 @@ impl Pool {
             if let Some(open) = slot.open {
                 open.close();
             }
-            slot.waiting
-                .into_iter()
-                .for_each(|(_, then)| then(Err(closed())));
+            for (_, then) in slot.waiting {
+                then(Err(closed()));
+            }
         }
     }
 
@@ -372,9 +373,9 @@ impl Drop for Dial {
             slot.open = self.result.as_ref().ok().cloned();
             std::mem::take(&mut slot.waiting)
         };
-        waiting
-            .into_iter()
-            .for_each(|(_, then)| then(self.result.clone()));
+        for (_, then) in waiting {
+            then(self.result.clone());
+        }
     }
 }
 

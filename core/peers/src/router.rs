@@ -139,9 +139,10 @@ impl Router {
                 let ask = |node| {
                     let message = request.message(route, timeout_ms(attempt));
                     async move {
-                        let reply = match R::REPEATABLE {
-                            true => self.peers.call(node, message, attempt).await,
-                            false => self.peers.call_coordinator(node, message, attempt).await,
+                        let reply = if R::REPEATABLE {
+                            self.peers.call(node, message, attempt).await
+                        } else {
+                            self.peers.call_coordinator(node, message, attempt).await
                         };
                         self.tried(node, reply, R::REPEATABLE)
                     }
@@ -186,12 +187,11 @@ impl Router {
         deadline: Deadline,
     ) -> Result<()> {
         backoff.rounds -= 1;
-        match (
-            failures.newer.take(),
-            std::mem::take(&mut failures.refusals),
-        ) {
-            (Some(epoch), _) => self.source.refresh(epoch, deadline).await?,
-            (None, 1..) => {
+        let newer = failures.newer.take();
+        let refusals = std::mem::take(&mut failures.refusals);
+        match newer {
+            Some(epoch) => self.source.refresh(epoch, deadline).await?,
+            None if refusals > 0 => {
                 // If the account of a client lacks room, the operation waits in its queue instead.
                 account::check_room()?;
                 // An overload applies nothing and passes. Retry until the deadline; this uses up no round.

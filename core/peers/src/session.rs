@@ -96,8 +96,10 @@ impl Session {
     /// Estimates the cluster's time. `None` without a recent answer.
     pub(super) fn time(&self, now: Instant) -> Option<Time> {
         let (clock, heard) = (*self.clock.lock())?;
-        let elapsed =
-            Some(now.saturating_duration_since(heard)).filter(|elapsed| *elapsed < ESTIMATE_MAX)?;
+        let elapsed = now.saturating_duration_since(heard);
+        if elapsed >= ESTIMATE_MAX {
+            return None;
+        }
         let elapsed_ms = u64::try_from(elapsed.as_millis()).ok()?;
         Some(clock.max(Time::from_unix_ms(clock.unix_ms() + elapsed_ms)))
     }

@@ -18,8 +18,10 @@ use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::Topology;
 use ringkeep_wire::strong::{Transaction, Transactions};
 
-/// Most commands that share a transaction, and most bytes of their arguments. A larger command has its own.
-const TRANSACTION: (usize, usize) = (256, 256 << 10);
+/// Most commands that share a transaction.
+const TRANSACTION_CALLS_MAX: usize = 256;
+/// Most bytes of the arguments in a shared transaction. A larger command has its own.
+const TRANSACTION_BYTES_MAX: usize = 256 << 10;
 /// Most bytes of the replies in a batch. Commands with larger ones run by themselves.
 const REPLY_BYTES_MAX: u32 = 1 << 20;
 
@@ -35,49 +37,73 @@ pub struct Round {
 /// Groups commands on one key each into transactions of a moderate size. The rounds must run in their order.
 #[must_use]
 pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Round> {
-    let placed = calls
-        .iter()
-        .enumerate()
-        .map(|(index, call)| (topology.partition_of(bucket, call.key()), index, call));
-    let mut placed = placed.collect::<Vec<_>>();
+    let mut placed_calls = Vec::with_capacity(calls.len());
+    for (index, call) in calls.iter().enumerate() {
+        let partition = topology.partition_of(bucket, call.key());
+        placed_calls.push(PlacedCall {
+            partition,
+            index,
+            call,
+        });
+    }
+    placed_calls.sort_unstable_by_key(|placed| (placed.partition, placed.index));
+
     let mut rounds = Vec::<Round>::new();
-    placed.sort_unstable_by_key(|(partition, index, _)| (*partition, *index));
-    for mut rest in placed.chunk_by(|one, other| one.0 == other.0) {
-        for number in 0.. {
-            let mut bytes = 0;
-            let fits = |(.., call): &&Placed<'_>| {
-                bytes += call.byte_len();
-                bytes <= TRANSACTION.1
-            };
-            let length = rest
-                .iter()
-                .take(TRANSACTION.0)
-                .take_while(fits)
-                .count()
-                .max(1);
-            let Some((group, later)) = rest.split_at_checked(length) else {
-                break;
-            };
-            rounds.resize_with(rounds.len().max(number + 1), Round::default);
-            rounds[number].add(group);
-            rest = later;
+    for shard_calls in placed_calls.chunk_by(|placed, next| placed.partition == next.partition) {
+        let mut remaining = shard_calls;
+        let mut round = 0;
+        while !remaining.is_empty() {
+            let (group, later) = remaining.split_at(group_len(remaining));
+            if round == rounds.len() {
+                rounds.push(Round::default());
+            }
+            rounds[round].add(group);
+            remaining = later;
+            round += 1;
         }
     }
     rounds
 }
 
-/// A command with its partition and its index.
-type Placed<'a> = (PartitionId, usize, &'a Call);
+/// Returns how many of the first commands share a transaction: at least one.
+fn group_len(calls: &[PlacedCall<'_>]) -> usize {
+    let mut count = 0;
+    let mut bytes = 0;
+    for placed in calls.iter().take(TRANSACTION_CALLS_MAX) {
+        bytes += placed.call.byte_len();
+        if bytes > TRANSACTION_BYTES_MAX {
+            break;
+        }
+        count += 1;
+    }
+    count.max(1)
+}
+
+/// A command with its partition and its index in the input.
+#[derive(Clone, Copy)]
+struct PlacedCall<'a> {
+    partition: PartitionId,
+    index: usize,
+    call: &'a Call,
+}
+
+/// A command that must run by itself, and the place for its result.
+struct SingleCall<'a> {
+    partition: PartitionId,
+    call: &'a Call,
+    result: &'a mut Option<Result<Replied>>,
+}
 
 impl Round {
     /// Adds commands of one shard. Replicas keep the replies of a transaction that writes. So reads get one of their
     /// own, unless their order with the writes matters.
-    fn add(&mut self, group: &[Placed<'_>]) {
-        let writes = || group.iter().filter(|(.., call)| call.writes());
-        let reads = || group.iter().filter(|(.., call)| !call.writes());
-        let are_apart = writes().next().is_some() && reads().next().is_some() && {
-            let written: BTreeSet<_> = writes().map(|(.., call)| call.key()).collect();
-            !reads().any(|(.., call)| written.contains(call.key()))
+    fn add(&mut self, group: &[PlacedCall<'_>]) {
+        let writes = || group.iter().filter(|placed| placed.call.writes());
+        let reads = || group.iter().filter(|placed| !placed.call.writes());
+        let is_mixed = writes().next().is_some() && reads().next().is_some();
+        let are_apart = is_mixed && {
+            let written: BTreeSet<_> = writes().map(|placed| placed.call.key()).collect();
+            !reads().any(|placed| written.contains(placed.call.key()))
         };
         if are_apart {
             self.push(&reads().copied().collect::<Vec<_>>());
@@ -87,14 +113,11 @@ impl Round {
         }
     }
 
-    fn push(&mut self, group: &[Placed<'_>]) {
-        self.indexes.extend(group.iter().map(|(_, index, _)| index));
-        let calls: Calls = group.iter().map(|(.., call)| Call::clone(call)).collect();
-        self.transactions.extend(
-            group
-                .first()
-                .map(|(partition, ..)| Transaction::new(*partition, calls)),
-        );
+    fn push(&mut self, group: &[PlacedCall<'_>]) {
+        let partition = group[0].partition;
+        let calls: Calls = group.iter().map(|placed| placed.call.clone()).collect();
+        self.indexes.extend(group.iter().map(|placed| placed.index));
+        self.transactions.push(Transaction::new(partition, calls));
     }
 }
 
@@ -118,21 +141,15 @@ impl Bucket {
         calls: &'a [Call],
     ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
         Box::pin(async move {
-            match self.resolve() {
-                Ok(resolved) => {
-                    self.together(
-                        &resolved,
-                        calls,
-                        Many {
-                            limit: TimeLimit(None),
-                            caller: Caller::Thread,
-                            stale: false,
-                        },
-                    )
-                    .await
-                }
-                Err(_) => vec![None; calls.len()],
-            }
+            let Ok(resolved) = self.resolve() else {
+                return vec![None; calls.len()];
+            };
+            let many = Many {
+                limit: TimeLimit(None),
+                caller: Caller::Thread,
+                stale: false,
+            };
+            self.together(&resolved, calls, many).await
         })
     }
 
@@ -144,52 +161,41 @@ impl Bucket {
     ) -> Vec<Option<Result<Replied>>> {
         let mut results = vec![None; calls.len()];
         let mut stopped = BTreeSet::new();
-        for Round {
-            transactions,
-            indexes,
-        } in rounds(&resolved.topology, resolved.id, calls)
-        {
-            let mut indexes = indexes.into_iter();
-            let mut kept = (Transactions::new(), Vec::with_capacity(calls.len()));
-            for transaction in transactions {
-                let own = indexes.by_ref().take(transaction.calls.len());
-                if stopped.contains(&transaction.partition)
-                    || self.check_calls(&transaction.calls).is_err()
-                {
-                    stopped.insert(transaction.partition);
-                    own.for_each(drop);
+        for round in rounds(&resolved.topology, resolved.id, calls) {
+            let mut transactions = Transactions::new();
+            let mut sent = Vec::with_capacity(round.transactions.len());
+            let mut remaining = round.indexes.as_slice();
+            for transaction in round.transactions {
+                let partition = transaction.partition;
+                let (indexes, later) = remaining.split_at(transaction.calls.len());
+                remaining = later;
+                if stopped.contains(&partition) || self.check_calls(&transaction.calls).is_err() {
+                    stopped.insert(partition);
                 } else {
-                    kept.1.extend(own);
-                    kept.0.push(transaction);
+                    sent.push((partition, indexes));
+                    transactions.push(transaction);
                 }
             }
-            let shapes: Vec<_> = kept
-                .0
-                .iter()
-                .map(|one| (one.partition, one.calls.len()))
-                .collect();
-            let mut indexes = kept.1.into_iter();
-            for ((partition, length), ended) in shapes
-                .into_iter()
-                .zip(self.send(resolved, kept.0, many).await)
-            {
-                if ended.as_ref().is_err_and(runs_alone) {
-                    stopped.insert(partition);
-                }
-                let mut ended =
-                    ended.map(|Executed { version, replies }| (version, replies.into_iter()));
-                for index in indexes.by_ref().take(length) {
-                    results[index] = match &mut ended {
-                        Ok((version, replies)) => Some(
-                            replies
-                                .next()
-                                .map(|reply| (reply, *version))
-                                .ok_or_else(strong::no_reply),
-                        ),
-                        Err(error) if runs_alone(error) => None,
+            let outcomes = self.send(resolved, transactions, many).await;
+            for ((partition, indexes), outcome) in sent.into_iter().zip(outcomes) {
+                match outcome {
+                    Ok(Executed { version, replies }) => {
+                        let mut replies = replies.into_iter();
+                        for &index in indexes {
+                            let reply = replies.next().ok_or_else(strong::no_reply);
+                            results[index] = Some(reply.map(|reply| (reply, version)));
+                        }
+                    }
+                    Err(error) if runs_alone(&error) => {
+                        stopped.insert(partition);
+                    }
+                    Err(error) => {
                         // A single command could not repeat this request.
-                        Err(error) => Some(Err(error.clone().with_request(None))),
-                    };
+                        let error = error.with_request(None);
+                        for &index in indexes {
+                            results[index] = Some(Err(error.clone()));
+                        }
+                    }
                 }
             }
         }
@@ -223,13 +229,8 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
-            timed(
-                self,
-                "transact",
-                (trace, deadline),
-                self.store.driver.transact(request),
-            )
-            .await
+            let transacting = self.store.driver.transact(request);
+            timed(self, "transact", trace, deadline, transacting).await
         };
         match sending.await {
             Ok(results) => results
@@ -248,22 +249,26 @@ impl Bucket {
         calls: &[Call],
         mut many: Many,
     ) -> Vec<Result<Replied>> {
-        if many.caller == Caller::EventLoop && calls.len() > TRANSACTION.0 {
+        if many.caller == Caller::EventLoop && calls.len() > TRANSACTION_CALLS_MAX {
             // Leave the event loop's thread, even if everything is in memory. Another thread continues.
             tokio::task::yield_now().await;
             many.caller = Caller::Thread;
         }
         let mut results = self.together(resolved, calls, many).await;
-        let left = results
-            .iter_mut()
-            .zip(calls)
-            .filter(|(result, _)| result.is_none());
-        let mut left: Vec<_> = left
-            .map(|(result, call)| (resolved.partition(call.key()), call, result))
-            .collect();
-        left.sort_by_key(|(partition, ..)| *partition);
-        let shards = left
-            .chunk_by_mut(|one, other| one.0 == other.0)
+        let mut singles = Vec::new();
+        for (result, call) in results.iter_mut().zip(calls) {
+            if result.is_none() {
+                let partition = resolved.partition(call.key());
+                singles.push(SingleCall {
+                    partition,
+                    call,
+                    result,
+                });
+            }
+        }
+        singles.sort_by_key(|single| single.partition);
+        let shards = singles
+            .chunk_by_mut(|single, next| single.partition == next.partition)
             .map(|shard| self.run_alone(resolved, shard, many));
         stream::iter(shards.collect::<Vec<_>>())
             .buffer_unordered(super::many::CONCURRENCY)
@@ -273,13 +278,8 @@ impl Bucket {
     }
 
     /// Runs commands one after the other, and fills in their results.
-    async fn run_alone(
-        &self,
-        resolved: &Resolved,
-        calls: &mut [(PartitionId, &Call, &mut Option<Result<Replied>>)],
-        many: Many,
-    ) {
-        for (_, call, result) in calls {
+    async fn run_alone(&self, resolved: &Resolved, calls: &mut [SingleCall<'_>], many: Many) {
+        for SingleCall { call, result, .. } in calls {
             let run = async {
                 let new = resolved.request(
                     self,

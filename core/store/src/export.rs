@@ -120,11 +120,9 @@ impl Bucket {
             if resolver != Some(Resolver::Lww) {
                 let entry = self.read(key.clone()).await?;
                 resolver = Some(entry.resolver);
-                held = if entry.resolver == Resolver::Siblings {
-                    entry.siblings
-                } else {
-                    held
-                };
+                if entry.resolver == Resolver::Siblings {
+                    held = entry.siblings;
+                }
             }
             let passed = self.env().now().saturating_duration_since(read_at);
             let now =
@@ -152,7 +150,9 @@ impl Bucket {
                 written += 1;
             }
             imported.values += written;
-            imported.keys += u64::from(written > 0);
+            if written > 0 {
+                imported.keys += 1;
+            }
             advance(imported.keys);
         }
         Ok(imported)

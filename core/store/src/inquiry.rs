@@ -20,8 +20,10 @@ use ringkeep_peers::{
 use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
 
-/// Events per request of a stream, and the longest wait for the first one in milliseconds.
-const STREAM: (u32, u32) = (64, 10_000);
+/// Events per request of a stream.
+const STREAM_EVENTS_MAX: u32 = 64;
+/// The longest wait for the first event of such a request.
+const STREAM_WAIT_MS: u32 = 10_000;
 /// Time limit for finding the leaders of a bucket.
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
 /// Number of partitions that are asked for their leader concurrently.
@@ -207,8 +209,8 @@ impl ClusterEvents {
     fn take(&mut self, page: EventsPage) {
         self.next = EventsRequest {
             after: Some(page.last),
-            max: STREAM.0,
-            wait_ms: STREAM.1,
+            max: STREAM_EVENTS_MAX,
+            wait_ms: STREAM_WAIT_MS,
             source: page.source,
             since_ms: page.time_ms,
         };

@@ -30,7 +30,8 @@ impl Progress {
     /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the job succeeds.
     pub(crate) fn set(&self, done: f64, detail: String) {
         self.0.change(|report| {
-            (report.progress, report.detail) = (done.clamp(report.progress, 0.999), detail)
+            report.progress = done.clamp(report.progress, 0.999);
+            report.detail = detail;
         });
     }
 
@@ -84,11 +85,9 @@ impl Job {
                 outcome = work => outcome,
             };
             running.0.change(|report| {
-                report.progress = if outcome.is_ok() {
-                    1.0
-                } else {
-                    report.progress
-                };
+                if outcome.is_ok() {
+                    report.progress = 1.0;
+                }
                 report.outcome = Some(outcome);
             });
             drop(running);

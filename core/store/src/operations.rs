@@ -338,7 +338,7 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
     };
     let span = tracing::debug_span!("read", %trace, bucket = bucket.name());
     let reading = bucket.store.driver.read(request).instrument(span);
-    let (record, now) = timed(bucket, "read", (trace, deadline), reading).await?;
+    let (record, now) = timed(bucket, "read", trace, deadline, reading).await?;
     let record = record.map(|bytes| encoding::decode(&bytes)).transpose()?;
     bucket.store.absorb(
         record
@@ -429,7 +429,7 @@ async fn store_eventual(
             .driver
             .write(request.clone())
             .instrument(span.clone());
-        let error = match timed(bucket, "write", (request.trace, deadline), writing).await {
+        let error = match timed(bucket, "write", request.trace, deadline, writing).await {
             Err(error) if error.kind() == ErrorKind::ClockSkew => error,
             written => break written?,
         };

@@ -322,9 +322,11 @@ async fn fetch(
     with_collections: bool,
 ) -> Result<Page> {
     let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
-    let measured = (request.trace, request.deadline);
+    let trace = request.trace;
+    let deadline = request.deadline;
     let scanning = bucket.store.driver.scan(request).instrument(span);
-    let (listed, items, more, last) = match timed(bucket, "scan", measured, scanning).await? {
+    let scanned = timed(bucket, "scan", trace, deadline, scanning).await?;
+    match scanned {
         Scanned::Strong(Listed {
             mut items, more, ..
         }) => {
@@ -337,7 +339,13 @@ async fn fetch(
             items.retain(|(_, found)| {
                 found.version > Time(0) && (with_collections || !is_collection(&found.value))
             });
-            (listed, Items::Strong(items.into_iter()), more, last)
+            Ok(Page {
+                sparse: items.len() < listed,
+                items: Items::Strong(items.into_iter()),
+                resolved: resolved.clone(),
+                more,
+                last,
+            })
         }
         Scanned::Eventual(ScannedPage {
             mut items,
@@ -348,22 +356,16 @@ async fn fetch(
             let listed = items.len();
             let now = now.unix_ms();
             items.retain(|(_, record)| resolved.has_value(record, now));
-            (
-                listed,
-                Items::Eventual {
+            Ok(Page {
+                sparse: items.len() < listed,
+                items: Items::Eventual {
                     records: items.into_iter(),
                     now,
                 },
+                resolved: resolved.clone(),
                 more,
                 last,
-            )
+            })
         }
-    };
-    Ok(Page {
-        sparse: items.len() < listed,
-        items,
-        resolved: resolved.clone(),
-        more,
-        last,
-    })
+    }
 }

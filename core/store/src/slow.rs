@@ -11,7 +11,8 @@ use ringkeep_base::ids::TraceId;
 pub(super) async fn timed<T>(
     bucket: &Bucket,
     operation: &'static str,
-    (trace, deadline): (TraceId, Deadline),
+    trace: TraceId,
+    deadline: Deadline,
     request: impl Future<Output = T>,
 ) -> T {
     tracing::debug!(

@@ -151,7 +151,8 @@ pub(super) fn transact<'a>(
         .first()
         .map(|only| Arc::clone(&only.calls))
         .unwrap_or_default();
-    let measured = (request.trace, request.deadline);
+    let trace = request.trace;
+    let deadline = request.deadline;
     let checked = match resolved.kind {
         Kind::Strong => bucket.check_calls(&calls),
         Kind::Eventual => Err(only_strong(
@@ -166,7 +167,9 @@ pub(super) fn transact<'a>(
     async move {
         executed(
             bucket,
-            timed(bucket, "transact", measured, doing?).await?.only()?,
+            timed(bucket, "transact", trace, deadline, doing?)
+                .await?
+                .only()?,
             &calls,
         )
     }
@@ -397,12 +400,13 @@ impl Bucket {
     /// Checks the size of keys and values, before they are sent.
     pub(crate) fn check_calls(&self, calls: &[Call]) -> Result<()> {
         let key_bytes_max = self.store.driver.settings().limits.key_bytes as usize;
-        calls.iter().try_for_each(|call| {
+        for call in calls {
             call.validate(key_bytes_max)?;
-            call.values()
-                .iter()
-                .try_for_each(|value| self.check_value(value))
-        })
+            for value in call.values() {
+                self.check_value(value)?;
+            }
+        }
+        Ok(())
     }
 
     /// Runs a command, and returns its reply.

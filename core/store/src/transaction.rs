@@ -127,14 +127,11 @@ struct Contention {
 impl Contention {
     /// The commands that reserve the keys for this time. Zero ends the reservation.
     fn reserve(&self, time_ms: u64) -> Vec<Call> {
-        let call = |(key, owner): (&Bytes, u64)| {
-            Command::Reserve.call([key.clone(), pack([owner, time_ms])])
+        let Some(owner) = self.owner else {
+            return Vec::new();
         };
-        self.keys
-            .iter()
-            .zip(self.owner.into_iter().cycle())
-            .map(call)
-            .collect()
+        let call = |key: &Bytes| Command::Reserve.call([key.clone(), pack([owner, time_ms])]);
+        self.keys.iter().map(call).collect()
     }
 }
 
@@ -288,10 +285,10 @@ impl Transaction {
     #[must_use]
     pub fn earlier_request(&self) -> Option<String> {
         let repeated = self.repeated.lock();
-        repeated
-            .request
-            .clone()
-            .filter(|_| repeated.canceled.is_none())
+        if repeated.canceled.is_some() {
+            return None;
+        }
+        repeated.request.clone()
     }
 
     /// Adds the operation to an error, and says so if an earlier call may have taken effect.
@@ -358,22 +355,15 @@ impl Transaction {
                 return Ok(found.clone());
             }
             steps.check_tags(&self.bucket, Some(&key))?;
-            (
-                steps.seen.len(),
-                steps
-                    .seen
-                    .values()
-                    .flatten()
-                    .map(|found| found.version)
-                    .max(),
-            )
+            let versions = steps.seen.values().flatten().map(|found| found.version);
+            (steps.seen.len(), versions.max())
         };
         let get = || Call::get(key.clone());
         let mut found = None;
         planted!(ReadsSkipValidation => found = self.run(vec![get()]).await?);
         if count > CHECKED_AT_ONCE {
             // Versions rise within a shard. So a value that is no newer than one of the snapshot belongs to it.
-            let belongs = |one: &FoundValue| Some(one.version) <= newest;
+            let belongs = |value: &FoundValue| Some(value.version) <= newest;
             found = self.run(vec![get()]).await?.filter(belongs);
         }
         if found.is_none() {
@@ -428,12 +418,13 @@ impl Transaction {
         if !error.retryable() || waited >= earlier.max(own) || self.deadline.remaining() > waited {
             return error;
         }
-        let text = match earlier >= own {
-            true => CONFLICTS.to_owned(),
-            false => format!(
+        let text = if earlier >= own {
+            CONFLICTS.to_owned()
+        } else {
+            format!(
                 "the deadline passed: the caller's own code took {} ms. Raise the timeout",
                 own.as_millis()
-            ),
+            )
         };
         let request = error.request().map(str::to_owned);
         Error::new(ErrorKind::Timeout, text)
@@ -472,9 +463,11 @@ impl Transaction {
             steps.seen.contains_key(&key) || before.is_some_and(|change| change.was_read);
         let keeps = was_read && value.is_some();
         planted!(ChangesDropExpiry => let keeps = false);
-        let kept = before
-            .map_or(Some(Ttl::Keep), |change| change.ttl)
-            .filter(|_| keeps);
+        let kept = if keeps {
+            before.map_or(Some(Ttl::Keep), |change| change.ttl)
+        } else {
+            None
+        };
         steps.changes.insert(
             key,
             StagedWrite {
@@ -559,16 +552,15 @@ impl Transaction {
                 None => Call::delete(key),
             });
         let resolved = self.bucket.resolve().ok();
-        let changes = changes.map(|call| {
-            resolved
-                .iter()
-                .fold(call, |call, resolved| resolved.change(call))
+        let changes = changes.map(|call| match &resolved {
+            Some(resolved) => resolved.change(call),
+            None => call,
         });
         let pushes = std::mem::take(&mut steps.pushes);
-        let mut all = contention.reserve(0);
-        all.extend(steps.checks().chain(changes).chain(pushes));
+        let mut calls = contention.reserve(0);
+        calls.extend(steps.checks().chain(changes).chain(pushes));
         steps.seen.clear();
-        Ok(Some(all))
+        Ok(Some(calls))
     }
 
     /// Counts a conflict. After several, it reserves the keys, so that the next run gets its turn. Returns whether it
@@ -602,7 +594,9 @@ impl Transaction {
             .await
         };
         let is_reserved = !calls.is_empty() && send.await.is_ok();
-        self.contention.lock().owner.take_if(|_| !is_reserved);
+        if !is_reserved {
+            self.contention.lock().owner = None;
+        }
         is_reserved
     }
 

@@ -66,17 +66,19 @@ impl Appender {
         let info = BatchInfo::new(position, changes.0.iter().map(|(key, _)| key), request);
         // The reads of watchers wait for the lock of the shard.
         self.deps.sessions.changed(id.bucket, version, info.keys());
-        let locks = changes
-            .0
-            .iter()
-            .map(|(key, record)| (key, record.as_ref().and_then(|one| one.expiry?.countdown)));
-        let locks =
-            locks.filter(|(key, lock)| lock.is_some() || state.checkpoints.contains_key(*key));
-        let locks: Vec<_> = locks.map(|(key, lock)| (key.clone(), lock)).collect();
+        let mut locks = Vec::new();
+        for (key, record) in &changes.0 {
+            let lock = record.as_ref().and_then(|record| record.expiry?.countdown);
+            if lock.is_some() || state.checkpoints.contains_key(key) {
+                locks.push((key.clone(), lock));
+            }
+        }
         let dated = |record: Record| Record {
-            version: Some(record.version)
-                .filter(|kept| *kept > Time(0))
-                .unwrap_or(version),
+            version: if record.version > Time(0) {
+                record.version
+            } else {
+                version
+            },
             ..record
         };
         let changes = changes
@@ -89,9 +91,9 @@ impl Appender {
         let waits = self.deps.engine().durability() == Durability::Sync || is_alone && shares_write;
         match state.lead(id, info, changes, waits || !is_alone, self.deps.engine()) {
             Ok(lsn) => {
-                locks
-                    .iter()
-                    .for_each(|(key, lock)| self.checkpoints.track_lock(id, state, key, *lock));
+                for (key, lock) in &locks {
+                    self.checkpoints.track_lock(id, state, key, *lock);
+                }
                 if let Some(leading) = &mut state.leading {
                     self.replicator.unannounced.add(id, leading);
                     if !waits {
@@ -119,47 +121,61 @@ impl Appender {
     pub(crate) async fn stored_within(
         self: &Arc<Self>,
         shard: &Arc<Shard>,
-        (lsn, position): (Lsn, Position),
+        lsn: Lsn,
+        position: Position,
         deadline: Deadline,
     ) -> Result<()> {
         let mut unstored = Unstored {
             appender: self,
-            batches: smallvec![(Arc::clone(shard), lsn, position)],
+            batches: smallvec![UnstoredBatch {
+                shard: Arc::clone(shard),
+                lsn,
+                position
+            }],
         };
         deadline.limit(unstored.store()).await?
     }
 
     /// Waits for the local disk, then counts this node as one owner that has these batches.
-    async fn store(&self, batches: &[(Arc<Shard>, Lsn, Position)]) -> Result<()> {
-        let Some((_, last, _)) = batches.last() else {
+    async fn store(&self, batches: &[UnstoredBatch]) -> Result<()> {
+        let Some(last) = batches.last() else {
             return Ok(());
         };
-        let written = match self.deps.engine().acknowledged(*last) {
+        let written = match self.deps.engine().acknowledged(last.lsn) {
             Some(stored) => stored.await.map(Ok)?,
             None => self.deps.engine().write_buffered(),
         };
-        for (shard, _, position) in batches {
+        for UnstoredBatch {
+            shard, position, ..
+        } in batches
+        {
             let mut state = shard.state.lock();
-            let is_same = |leading: &mut Leading| leading.term == position.term;
-            // The next leader stores a batch of its own, and with it this one.
-            state
-                .leading
-                .take_if(|leading| written.is_err() && is_same(leading));
             if let Some(leading) = &mut state.leading
-                && is_same(leading)
+                && leading.term == position.term
             {
-                leading.stored(position.version);
+                if written.is_ok() {
+                    leading.stored(position.version);
+                } else {
+                    // The next leader stores a batch of its own, and with it this one.
+                    state.leading = None;
+                }
             }
         }
         written
     }
 }
 
+pub(crate) struct UnstoredBatch {
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) lsn: Lsn,
+    pub(crate) position: Position,
+}
+
 /// The batches of a leader that are not on its disk yet. Later reads depend on them. So if the caller stops
 /// waiting, a task waits instead.
 pub(crate) struct Unstored<'a> {
     appender: &'a Arc<Appender>,
-    pub(crate) batches: SmallVec<[(Arc<Shard>, Lsn, Position); 1]>,
+    pub(crate) batches: SmallVec<[UnstoredBatch; 1]>,
 }
 
 impl<'a> Unstored<'a> {
@@ -171,10 +187,9 @@ impl<'a> Unstored<'a> {
     }
 
     pub(crate) async fn store(&mut self) -> Result<()> {
-        self.appender
-            .store(&self.batches)
-            .await
-            .map(|()| self.batches.clear())
+        self.appender.store(&self.batches).await?;
+        self.batches.clear();
+        Ok(())
     }
 }
 

@@ -67,11 +67,10 @@ fn scan(prefix: &Bytes, range: Range<'_>, bytes: usize, engine: &dyn Engine) -> 
         bytes / (2 * RECORD_BYTES),
         bytes,
     )?;
-    let stop = page
-        .items
-        .last()
-        .filter(|_| page.more)
-        .map(|(key, _)| keys::user_key(after(key)));
+    let stop = match page.items.last() {
+        Some((key, _)) if page.more => Some(keys::user_key(after(key))),
+        _ => None,
+    };
     let items = page
         .items
         .into_iter()
@@ -82,7 +81,8 @@ fn scan(prefix: &Bytes, range: Range<'_>, bytes: usize, engine: &dyn Engine) -> 
 
 /// The hashes of about one page of a replica's records.
 pub(crate) fn digest(
-    (id, generation): (ShardId, u64),
+    id: ShardId,
+    generation: u64,
     from: Bytes,
     urgent: bool,
     engine: &dyn Engine,
@@ -144,13 +144,11 @@ impl Source<'_> {
                 .position
                 .filter(|position| self.state.knows_changes_since(*position));
             page.compare = known.is_none();
-            page.to = match (
-                known,
-                progress
-                    .digest
-                    .as_ref()
-                    .filter(|digest| digest.from == section.from),
-            ) {
+            let digest = progress
+                .digest
+                .as_ref()
+                .filter(|digest| digest.from == section.from);
+            page.to = match (known, digest) {
                 (Some(position), _) => builder.add_changed(range, position, &progress.diverged)?,
                 (None, Some(digest)) => builder.add_different(range, digest)?,
                 (None, None) => Some(section.from.clone()),
@@ -234,7 +232,7 @@ impl Builder<'_> {
             .backlog
             .later_than(since.version)
             .flat_map(BatchInfo::keys);
-        let all = listed
+        let changed_keys = listed
             .map(|(key, _)| key)
             .chain(diverged)
             .map(|key| &**key)
@@ -243,10 +241,8 @@ impl Builder<'_> {
             end: stop.as_ref().or(range.end),
             ..range
         };
-        for key in all
-            .filter(|key| range.contains(key))
-            .collect::<BTreeSet<_>>()
-        {
+        let in_range: BTreeSet<_> = changed_keys.filter(|key| range.contains(key)).collect();
+        for key in in_range {
             if self.bytes >= enough || !self.add(self.source.read(key)?) {
                 return Ok(Some(Bytes::copy_from_slice(key)));
             }
@@ -259,11 +255,10 @@ impl Builder<'_> {
         let Source {
             id, state, engine, ..
         } = *self.source;
-        let last = digest
-            .hashes
-            .last()
-            .filter(|_| digest.more)
-            .map(|(key, _)| after(key));
+        let last = match digest.hashes.last() {
+            Some((key, _)) if digest.more => Some(after(key)),
+            _ => None,
+        };
         let last = last.filter(|last| range.contains(last));
         let range = Range {
             end: last.as_ref().or(range.end),

@@ -146,10 +146,11 @@ impl State {
             Some(index) => added.get(index),
             None => self.backlog.back(removed + STORED - 1 - added.len()),
         };
-        let crowded = self
-            .backlog
-            .back(removed + self.backlog.len() / 2)
-            .filter(|_| self.backlog.exceeds(2));
+        let crowded = if self.backlog.exceeds(2) {
+            self.backlog.back(removed + self.backlog.len() / 2)
+        } else {
+            None
+        };
         let due = oldest
             .into_iter()
             .chain(crowded)
@@ -185,8 +186,11 @@ impl State {
                 .span()
                 .last()
                 .is_some_and(|end| end.version > since.version);
-        let due = self.due(removed, added).or(is_cut.then_some(Time(0)));
-        let due = due?;
+        let due = match self.due(removed, added) {
+            Some(due) => due,
+            None if is_cut => Time(0),
+            None => return None,
+        };
         let mut span = self.span().to_vec();
         if is_cut {
             // Entries of the batches that are taken back do no harm.
@@ -313,10 +317,10 @@ impl Pruner {
                         .scan(&bounds.from, &bounds.to, PAGE_KEYS, usize::MAX)?;
                 let mut batch = Batch::new();
                 ChangedKeys::give_up(id, generation, &mut batch);
-                page.items
-                    .iter()
-                    .for_each(|(key, _)| batch.delete(key.clone()));
-                let last = page.items.last().filter(|_| page.more);
+                for (key, _) in &page.items {
+                    batch.delete(key.clone());
+                }
+                let last = if page.more { page.items.last() } else { None };
                 if last.is_none() {
                     batch.delete(keys::changed_span(id, generation));
                 }
@@ -343,10 +347,10 @@ impl Pruner {
                 .engine()
                 .scan(&bounds.from, &bounds.to, PAGE_KEYS, 1 << 20)?;
             count += page.items.len();
-            let Some((last, _)) = page.items.last().filter(|_| page.more) else {
-                break;
-            };
-            bounds.from = after(last);
+            match page.items.last() {
+                Some((last, _)) if page.more => bounds.from = after(last),
+                _ => break,
+            }
             self.deps.throttle.rest(began).await;
         }
         Ok(count)

@@ -39,7 +39,8 @@ pub(crate) struct Unannounced {
 impl Unannounced {
     pub(crate) fn add(&self, id: ShardId, leading: &mut Leading) {
         let is_shared = !leading.followers().is_empty() || leading.has_holders();
-        if is_shared && !std::mem::replace(&mut leading.is_unannounced, true) {
+        if is_shared && !leading.is_unannounced {
+            leading.is_unannounced = true;
             self.shards.lock().insert(id);
             self.added.notify_one();
         }
@@ -124,17 +125,12 @@ impl State {
         // An absent key has no version. A batch that has left the backlog may have deleted it.
         let knows_all = self.backlog.base().version <= committed;
         let keys: BTreeSet<&[u8]> = reads.iter().map(|read| &**read.key()).collect();
-        replies.iter().all(|reply| {
-            if let Reply::Value(found) = reply {
-                found.version <= committed
-            } else {
-                knows_all
-            }
-        }) && !self
-            .backlog
-            .later_than(committed)
-            .flat_map(BatchInfo::keys)
-            .any(|key| keys.contains(key))
+        let is_committed = |reply: &Reply| match reply {
+            Reply::Value(found) => found.version <= committed,
+            _ => knows_all,
+        };
+        let mut uncommitted_keys = self.backlog.later_than(committed).flat_map(BatchInfo::keys);
+        replies.iter().all(is_committed) && !uncommitted_keys.any(|key| keys.contains(key))
     }
 }
 

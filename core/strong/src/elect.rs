@@ -48,8 +48,10 @@ const ELECTIONS_MAX: usize = 4;
 /// collide again.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// The most keys and bytes of a shard whose new owners count at once.
-const SMALL_SHARD: (usize, usize) = (256, 64 << 10);
+/// The most keys of a shard whose new owners count at once.
+const SMALL_SHARD_KEYS: usize = 256;
+/// The most bytes of such a shard.
+const SMALL_SHARD_BYTES: usize = 64 << 10;
 
 /// A leader that was found, and the time of the search.
 #[derive(Clone, Copy, Debug)]
@@ -256,23 +258,27 @@ impl Elections {
         let ask = |node: NodeNumber| async move {
             let peers = &self.deps.peers;
             let ballot = Request::Ballot(ballot);
-            match is_cut_off {
-                true => (node, peers.call_either_way(node, ballot, limit).await),
-                false => (node, peers.call(node, ballot, limit).await),
-            }
+            let answer = if is_cut_off {
+                peers.call_either_way(node, ballot, limit).await
+            } else {
+                peers.call(node, ballot, limit).await
+            };
+            (node, answer)
         };
         let mut asked: FuturesUnordered<_> = others.copied().map(ask).collect();
         while let Some((node, answer)) = asked.next().await {
             match answer {
-                Ok(Response::Vote(vote)) => drop(poll.votes.insert(node, vote)),
+                Ok(Response::Vote(vote)) => {
+                    poll.votes.insert(node, vote);
+                }
                 Ok(Response::Failed(error)) | Err(error) => {
                     poll.failures
                         .insert(format!("n{node}"), error.message().to_owned());
                 }
-                Ok(_) => drop(
+                Ok(_) => {
                     poll.failures
-                        .insert(format!("n{node}"), "an unexpected answer".to_owned()),
-                ),
+                        .insert(format!("n{node}"), "an unexpected answer".to_owned());
+                }
             }
             let mut missing = owners.iter().filter(|node| !poll.votes.contains_key(node));
             let rest_is_down = missing.all(|node| !self.deps.peers.is_healthy(*node));
@@ -343,7 +349,7 @@ impl Elections {
             round,
             leader: self.deps.number,
         };
-        let current_term = {
+        let term_lsn = {
             let mut state = shard.writable()?;
             if poll.electorate.is_moving
                 && !self.needs_learners(shard.id, &state, &poll.electorate)?
@@ -369,12 +375,8 @@ impl Elections {
         if poll.electorate.owners.len() > 1 {
             // The candidate's own promise may reach the disk at the same time as those of the voters.
             let stored = async {
-                match current_term {
-                    Some(current_term) => {
-                        deadline
-                            .limit(self.deps.engine().synced(current_term))
-                            .await?
-                    }
+                match term_lsn {
+                    Some(term_lsn) => deadline.limit(self.deps.engine().synced(term_lsn)).await?,
                     None => Ok(()),
                 }
             };
@@ -388,10 +390,9 @@ impl Elections {
             let mut state = shard.state.lock();
             let now = self.deps.env.uptime();
             state.granted.expire(now);
-            votes
-                .votes
-                .values()
-                .for_each(|vote| state.granted.adopt(&vote.holders, now));
+            for vote in votes.votes.values() {
+                state.granted.adopt(&vote.holders, now);
+            }
         }
         self.begin(shard, &poll.electorate, term, deadline).await
     }
@@ -415,7 +416,12 @@ impl Elections {
             && self
                 .deps
                 .engine()
-                .scan(&bounds.from, &bounds.to, SMALL_SHARD.0, SMALL_SHARD.1)?
+                .scan(
+                    &bounds.from,
+                    &bounds.to,
+                    SMALL_SHARD_KEYS,
+                    SMALL_SHARD_BYTES,
+                )?
                 .more)
     }
 
@@ -431,12 +437,11 @@ impl Elections {
         loop {
             let needed = match self.begin_now(shard, electorate, term)? {
                 Begun::Leads(None) => return Ok(true),
-                Begun::Leads(Some(batch)) => {
-                    return self
-                        .appender
-                        .stored_within(shard, batch, deadline)
-                        .await
-                        .map(|()| true);
+                Begun::Leads(Some((lsn, position))) => {
+                    self.appender
+                        .stored_within(shard, lsn, position, deadline)
+                        .await?;
+                    return Ok(true);
                 }
                 Begun::Deposed => return Ok(false),
                 Begun::Lease(needed) => needed,
@@ -500,8 +505,9 @@ impl Elections {
             state.hard_state = hard_state;
         }
         let mut sets = topology.replica_set(shard.id.partition, bucket).sets();
-        sets.iter_mut()
-            .for_each(|set| set.retain(|node| !topology.is_removed(*node)));
+        for set in &mut sets {
+            set.retain(|node| !topology.is_removed(*node));
+        }
         sets.retain(|set| !set.is_empty());
         let mut leading = Leading::new(term, first, before, sets, self.deps.env.uptime_ms());
         let now = self.deps.env.uptime();

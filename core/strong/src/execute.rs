@@ -193,9 +193,11 @@ pub(crate) fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Resu
     if bytes == 0 {
         return Ok(());
     }
-    let left = room.checked_sub(bytes);
-    *room = left.unwrap_or(0);
-    left.ok_or_else(too_many_replies)?;
+    if bytes > *room {
+        *room = 0;
+        return Err(too_many_replies());
+    }
+    *room -= bytes;
     // Several values are copied into one message.
     account::hold(if has_others || reply.bytes().is_none() {
         2 * bytes
@@ -217,10 +219,9 @@ impl ShardView<'_> {
             None if Inner::Computing.has(key) && self.expired.find(key).is_ok() => (None, false),
             None => ((self.read)(key)?, true),
         };
-        self.work(
-            usize::from(is_stored) * LOOKUP_BYTES
-                + record.as_ref().map_or(0, |one| one.value.len()),
-        )?;
+        let lookup_bytes = if is_stored { LOOKUP_BYTES } else { 0 };
+        let value_bytes = record.as_ref().map_or(0, |record| record.value.len());
+        self.work(lookup_bytes + value_bytes)?;
         match record {
             Some(record) if is_stored => self.unexpired(key, record),
             record => Ok(record),
@@ -305,10 +306,10 @@ impl View for ShardView<'_> {
         let mut from = from.clone();
         while found.len() < limit && from < *to {
             let (stored, more) = scan(&from, to, limit - found.len())?;
-            let end = stored
-                .last()
-                .filter(|_| more)
-                .map_or_else(|| to.clone(), |(last, _)| after(last));
+            let end = match stored.last() {
+                Some((last, _)) if more => after(last),
+                _ => to.clone(),
+            };
             self.work(LOOKUP_BYTES)?;
             let mut page = BTreeMap::new();
             for (key, record) in stored {
@@ -419,18 +420,10 @@ impl View for ShardView<'_> {
     }
 
     fn checkpoint(&mut self, key: &Bytes) -> Result<()> {
-        let Some(
-            lock @ Record {
-                expiry:
-                    Some(
-                        expiry @ Expiry {
-                            countdown: Some(_), ..
-                        },
-                    ),
-                ..
-            },
-        ) = self.record(key)?
-        else {
+        let Some(lock) = self.record(key)? else {
+            return Ok(());
+        };
+        let Some(expiry) = lock.expiry.filter(|expiry| expiry.countdown.is_some()) else {
             return Ok(());
         };
         let policy = (self.policy)();

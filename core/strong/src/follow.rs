@@ -71,9 +71,9 @@ impl<'a> Group<'a> {
             let written = engine.apply(std::mem::take(&mut self.batch));
             let lsn = written.inspect_err(|_| applied.answers.truncate(self.first))?;
             applied.stored = applied.stored.max(Some(lsn));
-            shards
-                .into_iter()
-                .for_each(|(mut state, update)| state.extended(update, lsn));
+            for (mut state, update) in shards {
+                state.extended(update, lsn);
+            }
         }
         self.first = applied.answers.len();
         Ok(())
@@ -145,12 +145,13 @@ impl Receiver {
         applied.is_full =
             self.has_refused_updates.load(Ordering::Relaxed) && self.deps.engine().stats().is_full;
         let topology = current(self.deps.source.as_ref())?;
-        let mut all = updates.iter().zip(&shards);
-        let ended = all.try_for_each(|(update, shard)| {
+        let mut pending = updates.iter().zip(&shards);
+        let ended = pending.try_for_each(|(update, shard)| {
             let shard = shard.as_ref().map_err(Error::clone)?;
             self.apply_one(shard, update, &topology, &mut applied, &mut group)
         });
-        let ended = ended.and(group.write(&mut applied, self.deps.engine()));
+        let written = group.write(&mut applied, self.deps.engine());
+        let ended = ended.and(written);
         let is_full = applied.is_full
             || ended
                 .as_ref()

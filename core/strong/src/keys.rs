@@ -82,7 +82,8 @@ pub(crate) fn read(
 pub(crate) fn scan(
     shard: ShardId,
     generation: u64,
-    [from, to]: [&[u8]; 2],
+    from: &[u8],
+    to: &[u8],
     limit: usize,
     engine: &dyn Engine,
 ) -> Result<Page> {

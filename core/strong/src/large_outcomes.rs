@@ -16,25 +16,30 @@ pub(crate) struct LargeOutcomes {
     tokens: BTreeMap<u64, Kept>,
 }
 
-/// The outcomes of one token, oldest first: the second in which each arrived, its hash and its bytes.
+/// The outcomes of one token, oldest first.
 #[derive(Debug, Default)]
 struct Kept {
-    outcomes: VecDeque<(u32, u64, Bytes)>,
+    outcomes: VecDeque<Entry>,
     bytes: usize,
+}
+
+#[derive(Debug)]
+struct Entry {
+    /// The second in which the outcome arrived.
+    second: u32,
+    hash: u64,
+    outcome: Bytes,
 }
 
 impl Kept {
     fn find(&self, hash: u64) -> Option<usize> {
-        self.outcomes
-            .iter()
-            .rposition(|(_, other, _)| *other == hash)
+        self.outcomes.iter().rposition(|entry| entry.hash == hash)
     }
 
     fn remove(&mut self, index: usize) {
-        self.bytes -= self
-            .outcomes
-            .remove(index)
-            .map_or(0, |(.., outcome)| ENTRY_BYTES + outcome.len());
+        if let Some(entry) = self.outcomes.remove(index) {
+            self.bytes -= ENTRY_BYTES + entry.outcome.len();
+        }
     }
 }
 
@@ -51,7 +56,11 @@ impl LargeOutcomes {
         self.remove(token, hash);
         let kept = self.tokens.entry(token).or_default();
         kept.bytes += ENTRY_BYTES + outcome.len();
-        kept.outcomes.push_back((second, hash, outcome));
+        kept.outcomes.push_back(Entry {
+            second,
+            hash,
+            outcome,
+        });
         while self.tokens.values().map(|kept| kept.bytes).sum::<usize>() > self.bytes_max {
             if let Some(largest) = self.tokens.values_mut().max_by_key(|kept| kept.bytes) {
                 largest.remove(0);
@@ -63,7 +72,7 @@ impl LargeOutcomes {
         let kept = self.tokens.get(&token)?;
         kept.outcomes
             .get(kept.find(hash)?)
-            .map(|(.., outcome)| outcome.clone())
+            .map(|entry| entry.outcome.clone())
     }
 
     pub(crate) fn remove(&mut self, token: u64, hash: u64) {
@@ -80,7 +89,7 @@ impl LargeOutcomes {
             while kept
                 .outcomes
                 .front()
-                .is_some_and(|(arrived, ..)| *arrived < second)
+                .is_some_and(|entry| entry.second < second)
             {
                 kept.remove(0);
             }

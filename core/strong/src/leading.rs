@@ -55,8 +55,7 @@ pub(crate) struct Leading {
     learners: Option<Nodes>,
     /// The records of the batches that are not committed. With them, an update can end after any of these batches.
     uncommitted: VecDeque<(Time, BatchRecords)>,
-    /// The last two versions at which another `LAG_BYTES_MAX` had been written, and the bytes since.
-    milestones: (Time, Time, usize),
+    milestones: Milestones,
     /// When a follower that commits depend on has last stored a page.
     pub(crate) advanced: Option<tokio::time::Instant>,
     /// The version up to which the leader's own replica is durable.
@@ -98,8 +97,8 @@ pub(crate) struct Follower {
     pub(crate) mode: Mode,
     /// Whether a message has failed since the follower last reached a position.
     pub(crate) is_failing: bool,
-    /// The leader's latest version at a request for a lease, and the uptime then. It stays until the follower has it.
-    offered: (Time, Duration),
+    /// The offer stays until the follower has its version.
+    offered: Offer,
 }
 
 /// The records of one batch.
@@ -114,6 +113,21 @@ pub(crate) enum Mode {
     Asking,
     /// The page that follows this progress.
     CatchingUp(Box<Progress>),
+}
+
+/// The last two versions at which another `LAG_BYTES_MAX` had been written.
+#[derive(Debug)]
+struct Milestones {
+    previous: Time,
+    latest: Time,
+    bytes_since: usize,
+}
+
+/// The leader's latest version at a request for a lease, and the uptime then.
+#[derive(Debug)]
+struct Offer {
+    version: Time,
+    uptime: Duration,
 }
 
 #[derive(Debug)]
@@ -176,7 +190,10 @@ impl Leading {
                     diverged: Vec::new(),
                     mode: Mode::Following,
                     is_failing: false,
-                    offered: (Time(0), Duration::ZERO),
+                    offered: Offer {
+                        version: Time(0),
+                        uptime: Duration::ZERO,
+                    },
                 });
             }
         }
@@ -197,7 +214,11 @@ impl Leading {
             sets,
             learners,
             uncommitted: VecDeque::new(),
-            milestones: (Time(0), Time(0), 0),
+            milestones: Milestones {
+                previous: Time(0),
+                latest: Time(0),
+                bytes_since: 0,
+            },
             advanced: None,
             stored: Time(0),
             committed: Time(0),
@@ -259,14 +280,14 @@ impl Leading {
         backlog: &Backlog,
         due: Time,
     ) -> impl Iterator<Item = &Follower> {
-        let due = due.max(self.milestones.0).min(self.committed);
-        let is_behind = move |one: &&Follower| {
+        let due = due.max(self.milestones.previous).min(self.committed);
+        let is_behind = move |follower: &&Follower| {
             let next = backlog
-                .later_than(one.position.version)
+                .later_than(follower.position.version)
                 .next()
                 .map(|info| info.position().version);
-            !one.is_following()
-                || one.is_failing && one.stored < backlog.position().version
+            !follower.is_following()
+                || follower.is_failing && follower.stored < backlog.position().version
                 || next.is_some_and(|next| next <= due)
         };
         self.followers.iter().filter(is_behind)
@@ -306,9 +327,13 @@ impl Leading {
     /// Keeps the records of a new batch until it is committed.
     pub(crate) fn keep_uncommitted(&mut self, version: Time, records: BatchRecords) {
         if !self.followers.is_empty() {
-            self.milestones.2 += records.iter().map(bytes_of).sum::<usize>();
-            if self.milestones.2 >= LAG_BYTES_MAX {
-                self.milestones = (self.milestones.1, version, 0);
+            self.milestones.bytes_since += records.iter().map(bytes_of).sum::<usize>();
+            if self.milestones.bytes_since >= LAG_BYTES_MAX {
+                self.milestones = Milestones {
+                    previous: self.milestones.latest,
+                    latest: version,
+                    bytes_since: 0,
+                };
             }
             self.uncommitted.push_back((version, records));
         }
@@ -348,7 +373,7 @@ impl Leading {
         // A follower can be in sync while it still works through the batches of earlier terms.
         let has_caught_up = |node: &NodeNumber| {
             self.get(*node)
-                .is_none_or(|one| one.is_in_sync() && one.stored >= self.first)
+                .is_none_or(|follower| follower.is_in_sync() && follower.stored >= self.first)
         };
         self.learners.as_ref().is_some_and(|next| {
             let is_ready =
@@ -360,9 +385,9 @@ impl Leading {
 
     /// Whether a learner that answers is catching up.
     pub(crate) fn is_teaching(&self) -> bool {
-        self.followers
-            .iter()
-            .any(|one| self.is_learner(one.node) && !one.is_following() && !one.is_failing)
+        self.followers.iter().any(|follower| {
+            self.is_learner(follower.node) && !follower.is_following() && !follower.is_failing
+        })
     }
 
     /// Whether no majority includes this follower yet.
@@ -426,11 +451,11 @@ impl Leading {
     /// Whether the last batch is committed as soon as the sender of its request has stored it, and that will be soon.
     pub(crate) fn commits_with(&self, sender: Sender, backlog: &Backlog) -> bool {
         // The acknowledgement of the sender's previous write may still be on its way.
-        let keeps_up = |one: &Follower| {
-            one.is_in_sync()
+        let keeps_up = |follower: &Follower| {
+            follower.is_in_sync()
                 && backlog
                     .back(2)
-                    .is_none_or(|third| third.position().version <= one.stored)
+                    .is_none_or(|third| third.position().version <= follower.stored)
         };
         let has_other_holders = self.holders.nodes().any(|holder| holder != sender.node);
         planted!(AnswersEarlyDespiteLease => let has_other_holders = false);
@@ -528,12 +553,16 @@ impl Leading {
         let Some(follower) = self.follower(node) else {
             return false;
         };
-        if follower.stored >= follower.offered.0 {
-            follower.offered = (latest, now);
+        if follower.stored >= follower.offered.version {
+            follower.offered = Offer {
+                version: latest,
+                uptime: now,
+            };
         }
         let is_cut_off = follower.is_failing && follower.stored < latest;
-        let keeps_up =
-            follower.is_following() && !is_cut_off && now < follower.offered.1 + HOLDER_LAG_MAX;
+        let keeps_up = follower.is_following()
+            && !is_cut_off
+            && now < follower.offered.uptime + HOLDER_LAG_MAX;
         planted!(StuckHoldersRenew => let keeps_up = true);
         if keeps_up {
             self.holders.add(node, process, now + GRANTED);
@@ -567,7 +596,7 @@ impl Leading {
     fn has_waited(&self, now: tokio::time::Instant, longest: Duration) -> bool {
         self.waiting
             .front()
-            .is_some_and(|one| now.saturating_duration_since(one.since) >= longest)
+            .is_some_and(|waiting| now.saturating_duration_since(waiting.since) >= longest)
     }
 
     fn advances(&self, now: tokio::time::Instant, longest: Duration) -> bool {
@@ -599,7 +628,7 @@ impl Leading {
         while self
             .waiting
             .front()
-            .is_some_and(|one| one.version <= committed && one.read_index <= confirmed)
+            .is_some_and(|waiting| waiting.version <= committed && waiting.read_index <= confirmed)
         {
             if let Some(Waiting { done, .. }) = self.waiting.pop_front() {
                 // Callers that have timed out no longer listen.

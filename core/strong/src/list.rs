@@ -97,8 +97,8 @@ impl Leader {
             }
             let record = cursor.ready.pop().and_then(|(_, record)| record);
             let merged = page.items.len();
-            let left = listing.items_max as usize - page.items.len();
-            let items = |taken| refill(taken, merged, left).max(skipped).min(PIECE_ITEMS);
+            let missing = listing.items_max as usize - page.items.len();
+            let items = |taken| refill(taken, merged, missing).max(skipped).min(PIECE_ITEMS);
             let following = self.next_key(cursor, items, chunk_bytes)?;
             let Some(key) = keys.replace_first(following) else {
                 continue;
@@ -264,11 +264,10 @@ impl Leader {
                 bytes_max,
             )?;
             drop(state);
-            cursor.next = page
-                .items
-                .last()
-                .filter(|_| page.more)
-                .map(|(key, _)| after(key));
+            cursor.next = match page.items.last() {
+                Some((key, _)) if page.more => Some(after(key)),
+                _ => None,
+            };
             account::work(SEEK_WORK);
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
@@ -305,7 +304,10 @@ impl Leader {
     ) -> Result<()> {
         let (anchors, keys): (Vec<_>, Vec<_>) =
             keys.iter().cloned().partition(|key| is_anchor(key));
-        for anchor in anchors.iter().take_while(|_| !deadline.passed()) {
+        for anchor in &anchors {
+            if deadline.passed() {
+                break;
+            }
             let collect = |pages| [Command::Collect.call([anchor.clone(), pack([pages])])];
             match self
                 .transact_own(shard, collect(COLLECTED_MAX), deadline)
@@ -315,7 +317,8 @@ impl Leader {
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => {
                     self.transact_own(shard, collect(2), deadline).await?;
                 }
-                ended => drop(ended?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
             tokio::task::yield_now().await;
         }
@@ -333,7 +336,8 @@ impl Leader {
                         tokio::task::yield_now().await;
                     }
                 }
-                ended => drop(ended?),
+                Err(error) => return Err(error),
+                Ok(_) => {}
             }
         }
         Ok(())

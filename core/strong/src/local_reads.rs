@@ -149,16 +149,16 @@ impl LocalReads {
                     "only the leader knows this key",
                 )),
             };
-            let mut left = *room;
+            let mut room_left = *room;
             let (outcome, _) = execute(
                 calls,
                 &|| self.replicas.expiry_policy(0),
                 rules,
-                &mut left,
+                &mut room_left,
                 &mut read,
             )
             .ok()?;
-            *room = left;
+            *room = room_left;
             Some(outcome)
         })
     }
@@ -226,9 +226,9 @@ impl LocalReads {
             ..
         } in &renewals
         {
-            grantors
-                .iter()
-                .for_each(|node| shards.entry(*node).or_default().push((shard.id, *term)));
+            for node in grantors {
+                shards.entry(*node).or_default().push((shard.id, *term));
+            }
         }
         let ask = |(node, shards)| self.ask_grantor(node, shards, false, self.limits.peer_timeout);
         let mut calls: FuturesUnordered<_> = shards.into_iter().map(ask).collect();
@@ -236,9 +236,9 @@ impl LocalReads {
             let of_node = renewals
                 .iter_mut()
                 .filter(|renewal| renewal.grantors.contains(&node));
-            of_node
-                .zip(answers)
-                .for_each(|(renewal, answer)| renewal.count(answer, asked));
+            for (renewal, answer) in of_node.zip(answers) {
+                renewal.count(answer, asked);
+            }
         }
     }
 
@@ -330,16 +330,13 @@ impl LocalReads {
         };
         let mut shards = BTreeMap::<NodeNumber, Vec<_>>::new();
         for id in self.wanted.lock().iter() {
-            let owners = topology
-                .buckets
-                .get(&id.bucket)
-                .map(|bucket| topology.leaders(id.partition, bucket));
-            for node in owners
-                .into_iter()
-                .flatten()
-                .filter(|node| *node != self.deps.number)
-            {
-                shards.entry(node).or_default().push((*id, Term::default()));
+            let Some(bucket) = topology.buckets.get(&id.bucket) else {
+                continue;
+            };
+            for node in topology.leaders(id.partition, bucket) {
+                if node != self.deps.number {
+                    shards.entry(node).or_default().push((*id, Term::default()));
+                }
             }
         }
         let release = |(node, shards)| self.ask_grantor(node, shards, true, RELEASE_TIMEOUT);
@@ -359,7 +356,10 @@ impl LocalReads {
                 .filter(|bucket| bucket.local_reads)?;
             let owners = topology.leaders(id.partition, bucket);
             let are_owners = owners.contains(&holder) && owners.contains(&self.deps.number);
-            let shard = are_owners.then(|| self.replicas.shard(id).ok())??;
+            if !are_owners {
+                return None;
+            }
+            let shard = self.replicas.shard(id).ok()?;
             let mut state = shard.writable().ok()?;
             if request.releases {
                 state.granted.release(holder, request.process);
@@ -401,7 +401,9 @@ impl Renewal {
         }
         self.missing = self.missing.saturating_sub(1);
         planted!(LeaderAloneGrants => self.missing = 0);
-        if let Some(version) = self.version.take_if(|_| self.missing == 0) {
+        if self.missing == 0
+            && let Some(version) = self.version.take()
+        {
             self.shard
                 .state
                 .lock()
@@ -428,13 +430,13 @@ impl State {
             return None;
         }
         let version = self.backlog.position().version;
-        let answer = match self
-            .leading
-            .as_mut()
-            .map(|one| one.grant_lease(holder, process, version, now))
-        {
-            Some(true) => LeaseAnswer::Leads { version },
-            Some(false) => return None,
+        let answer = match &mut self.leading {
+            Some(leading) => {
+                if !leading.grant_lease(holder, process, version, now) {
+                    return None;
+                }
+                LeaseAnswer::Leads { version }
+            }
             None => LeaseAnswer::Follows,
         };
         self.granted.add(holder, process, now + GRANTED);

@@ -59,7 +59,8 @@ impl ClusterView {
     /// removed concerns all shards, other changes only those whose owners or settings they alter.
     fn concerns(&self, now: &Self, id: ShardId, topology: &Topology) -> bool {
         let bucket = topology.buckets.get(&id.bucket);
-        (&self.down, &self.departing) != (&now.down, &now.departing)
+        self.down != now.down
+            || self.departing != now.departing
             || bucket.is_none_or(|bucket| topology.changed_for(id.partition, bucket) > self.epoch)
     }
 }
@@ -95,8 +96,8 @@ fn compared_from(state: &State, follower: &Follower) -> Option<Bytes> {
         Mode::CatchingUp(progress) => progress
             .sections
             .iter()
-            .find(|one| !is_listed(one.position))
-            .map(|one| one.from.clone()),
+            .find(|section| !is_listed(section.position))
+            .map(|section| section.from.clone()),
     }
 }
 
@@ -272,7 +273,7 @@ impl Maintenance {
         let shards = self.replicas.all();
         let due = Time::from_unix_ms(self.deps.env.unix_ms().saturating_sub(LAG_MS_MAX));
         // An estimate cannot tell the buckets of a partition apart, so it begins at the first key that is left.
-        let mut left: BTreeMap<(NodeNumber, PartitionId), Bytes> = BTreeMap::new();
+        let mut uncompared: BTreeMap<(NodeNumber, PartitionId), Bytes> = BTreeMap::new();
         for shard in shards {
             let id = shard.id;
             let state = shard.state.lock();
@@ -285,7 +286,7 @@ impl Maintenance {
                     *lag.followers.entry(follower.node).or_default() += 1;
                     if let Some(from) = compared_from(&state, follower) {
                         let from = keys::record(id, state.hard_state.generation, &from);
-                        let first = left
+                        let first = uncompared
                             .entry((follower.node, id.partition))
                             .or_insert_with(|| from.clone());
                         *first = from.min(first.clone());
@@ -299,7 +300,7 @@ impl Maintenance {
                 .estimate_bytes(&from, &keys::partition(partition).to)
         };
         Lag {
-            bytes: left.into_iter().map(bytes).sum(),
+            bytes: uncompared.into_iter().map(bytes).sum(),
             ..lag
         }
     }

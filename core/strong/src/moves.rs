@@ -103,7 +103,9 @@ impl Moves {
         let mut checks = stream::iter(work).buffer_unordered(CONCURRENCY);
         while let Some((partition, agreed)) = checks.next().await {
             let shards = unchecked.entry(partition).or_default();
-            *shards -= usize::from(agreed.is_ok());
+            if agreed.is_ok() {
+                *shards -= 1;
+            }
             // At once, so that no partition waits for a slower one.
             if *shards == 0 {
                 self.agreed

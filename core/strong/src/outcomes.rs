@@ -136,9 +136,8 @@ impl TokenOutcomes {
     fn remove_oldest(&mut self) {
         let mut seconds: Vec<u32> = self.latest.values().map(|entry| entry.second).collect();
         let eighth = seconds.len() / 8;
-        self.kept_since = self
-            .kept_since
-            .max(*seconds.select_nth_unstable(eighth).1 + 1);
+        let (_, last_removed, _) = seconds.select_nth_unstable(eighth);
+        self.kept_since = self.kept_since.max(*last_removed + 1);
         self.remove_before(self.kept_since);
     }
 }
@@ -168,8 +167,8 @@ impl Table {
             }
             btree_map::Entry::Occupied(mut earlier) => {
                 let earlier = earlier.insert(entry);
-                if let Some((hash, _)) =
-                    split_large(&earlier.outcome).filter(|_| earlier.number < id.number)
+                if earlier.number < id.number
+                    && let Some((hash, _)) = split_large(&earlier.outcome)
                 {
                     self.large.remove(id.token, hash);
                 }
@@ -246,9 +245,9 @@ impl Outcomes {
             forgotten,
             seconds: VecDeque::new(),
         };
-        backlog
-            .later_than(Time(0))
-            .for_each(|info| outcomes.note(info));
+        for info in backlog.later_than(Time(0)) {
+            outcomes.note(info);
+        }
         outcomes
     }
 }
@@ -396,18 +395,20 @@ impl ShardOutcomes {
         let table = self.all.0.lock();
         let own = table.tokens.get(&id.token);
         let slot = (id.client, id.slot);
-        let is_it = |entry: &Entry| (entry.number, entry.log) == (id.number, self.log);
-        let has_it = |token: &TokenOutcomes| token.latest.get(&slot).is_some_and(is_it);
+        let is_request = |entry: &Entry| (entry.number, entry.log) == (id.number, self.log);
+        let has_request = |token: &TokenOutcomes| token.latest.get(&slot).is_some_and(is_request);
         match own.and_then(|token| token.latest.get(&slot)) {
             Some(entry) if entry.number > id.number => return RequestState::Over,
-            Some(entry) if is_it(entry) && entry.version > seen => {
+            Some(entry) if is_request(entry) && entry.version > seen => {
                 return RequestState::Answered(
                     entry.version,
                     Bytes::copy_from_slice(&entry.outcome),
                 );
             }
-            Some(entry) if is_it(entry) => return RequestState::New,
-            None if again && table.tokens.values().any(has_it) => return RequestState::Foreign,
+            Some(entry) if is_request(entry) => return RequestState::New,
+            None if again && table.tokens.values().any(has_request) => {
+                return RequestState::Foreign;
+            }
             _ => {}
         }
         let since = table

@@ -27,7 +27,7 @@ pub(crate) struct Electorate {
 
 impl Electorate {
     pub(crate) fn of(id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Self {
-        let all = topology.replica_set(id.partition, bucket).present().len();
+        let replicas = topology.replica_set(id.partition, bucket).present().len();
         let owners = topology.leaders(id.partition, bucket);
         // Both of two owners have each committed batch, so one of them can elect itself if the other's
         // data is damaged.
@@ -38,7 +38,7 @@ impl Electorate {
         };
         // A majority of all owners, also of removed ones, has each committed batch. So among `complete`
         // owners is one that has it. If fewer remain, they continue with the data they have.
-        let complete = all + 1 - majority(all);
+        let complete = replicas + 1 - majority(replicas);
         let needed = votes.max(complete).min(owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
         let is_moving = topology.replica_set(id.partition, bucket).sets().len() > 1;
@@ -46,7 +46,7 @@ impl Electorate {
             epoch,
             needed,
             is_moving,
-            has_lost: owners.len() < all,
+            has_lost: owners.len() < replicas,
             owners,
         }
     }
@@ -92,17 +92,18 @@ impl Poll {
     /// The owner that should be elected.
     pub(crate) fn candidate(&self) -> Result<NodeNumber> {
         let Electorate { owners, needed, .. } = &self.electorate;
-        let most = majority(owners.len());
-        if self.votes.len() < most {
+        let quorum = majority(owners.len());
+        if self.votes.len() < quorum {
             // A leader could not commit anything.
-            return Err(self.unavailable(most, self.votes.len()));
+            return Err(self.unavailable(quorum, self.votes.len()));
         }
         // An only owner continues with what it has.
         let readable =
             |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
-        let all = self.votes.values().filter(readable).count() == owners.len();
-        let counts =
-            |vote: &&Vote| readable(vote) && (all || vote.replica_state == ReplicaState::Whole);
+        let all_are_readable = self.votes.values().filter(readable).count() == owners.len();
+        let counts = |vote: &&Vote| {
+            readable(vote) && (all_are_readable || vote.replica_state == ReplicaState::Whole)
+        };
         let counted = self.votes.values().filter(counts).count();
         // Owners vote for a candidate whose log is at least as long as theirs. See `elects`.
         let wins = |candidate: &&Vote| {
@@ -119,12 +120,12 @@ impl Poll {
         };
         // If most disks are full, a full owner leads. It refuses writes at once, while reads and deletes
         // continue to work. Another leader would accept writes that it cannot commit.
-        let has_space = self.votes.values().filter(|vote| vote.has_space).count() >= most;
-        let best = owners
+        let has_space = self.votes.values().filter(|vote| vote.has_space).count() >= quorum;
+        let voters = owners
             .iter()
             .rev()
             .filter_map(|node| Some((node, self.votes.get(node)?)));
-        let best = best
+        let best = voters
             .filter(|(_, vote)| wins(vote))
             // An owner with a wrong clock leads only if no other has all data. It brings them up to date.
             .max_by_key(|(_, vote)| {
@@ -139,7 +140,8 @@ impl Poll {
         match best {
             // A replica that is partly updated leads only if the owners with more were removed.
             Some((node, vote))
-                if counted >= *needed && (!vote.is_partial || all && self.electorate.has_lost) =>
+                if counted >= *needed
+                    && (!vote.is_partial || all_are_readable && self.electorate.has_lost) =>
             {
                 Ok(*node)
             }

@@ -43,7 +43,10 @@ impl LocalReads {
                     .expiry_policy(leading.elected_ms)
                     .has_expired(record)
         };
-        (!record.as_ref().is_some_and(has_expired)).then(|| record.map(Record::into_found))
+        if record.as_ref().is_some_and(has_expired) {
+            return None;
+        }
+        Some(record.map(Record::into_found))
     }
 
     /// Whether this node may read the disk if it gets a command on this key. Followers only run `stale` reads, and
@@ -91,18 +94,18 @@ impl LocalReads {
             uptime_ms: 0,
             elected_ms: 0,
         };
-        let mut left = *room;
-        let (outcome, _) = execute(calls, &|| policy, rules, &mut left, &mut |key| {
+        let mut room_left = *room;
+        let (outcome, _) = execute(calls, &|| policy, rules, &mut room_left, &mut |key| {
             state.read(id, key, self.deps.engine())
         })
-        .inspect_err(|_| *room = left)?;
+        .inspect_err(|_| *room = room_left)?;
         let Outcome::Done { replies, .. } = &outcome else {
             return Ok(None);
         };
         if !state.is_committed(calls, replies) {
             return Ok(None);
         }
-        *room = left;
+        *room = room_left;
         Ok(Some(outcome))
     }
 }

@@ -63,9 +63,9 @@ impl Record {
                 left_ms,
             }) = countdown
             {
-                [timer, since_ms, left_ms]
-                    .into_iter()
-                    .for_each(|number| bytes.put_u64_le(number));
+                bytes.put_u64_le(timer);
+                bytes.put_u64_le(since_ms);
+                bytes.put_u64_le(left_ms);
             }
         }
         bytes.put_slice(&self.value);

@@ -130,10 +130,13 @@ impl LocalReplicas {
 
     /// The replica of a shard, unless it is not loaded and belongs to other nodes.
     pub(crate) fn owned(&self, id: ShardId) -> Option<Arc<Shard>> {
-        self.get(id).or_else(|| {
-            self.is_owner(self.deps.number, id)
-                .then(|| self.shard(id).ok())?
-        })
+        if let Some(shard) = self.get(id) {
+            return Some(shard);
+        }
+        if !self.is_owner(self.deps.number, id) {
+            return None;
+        }
+        self.shard(id).ok()
     }
 
     /// The replica of a shard, to answer a trial ballot. A replica that was never written is not
@@ -286,7 +289,7 @@ impl LocalReplicas {
                     let shards = self.shards.write();
                     match shards.get(&id) {
                         Some(shard) => {
-                            drop(shard.doubt(ReplicaState::Incomplete, self.deps.engine())?)
+                            shard.doubt(ReplicaState::Incomplete, self.deps.engine())?;
                         }
                         None => Shard::note_damage(id, self.deps.engine())?,
                     }

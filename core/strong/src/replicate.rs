@@ -49,6 +49,14 @@ const BACKOFF: Backoff = Backoff::from_ms(20, 1_000);
 /// question before it.
 const PAGES_PROBATION: Duration = Duration::from_secs(3);
 
+/// The updates of one message.
+struct Prepared {
+    sent: Vec<Sent>,
+    updates: Vec<Update>,
+    /// The shards that could not be read.
+    unread: Vec<Queued>,
+}
+
 /// An update in flight.
 struct Sent {
     shard: Arc<Shard>,
@@ -129,9 +137,9 @@ impl Replicator {
             if !failed.is_empty() {
                 self.deps.env.sleep(backoff.pause()).await;
                 probation = self.deps.env.deadline(PAGES_PROBATION);
-                failed
-                    .into_iter()
-                    .for_each(|(shard, term)| channel.push(shard, term));
+                for (shard, term) in failed {
+                    channel.push(shard, term);
+                }
             } else if lane != Lane::Pages || probation.passed() {
                 backoff = BACKOFF;
             }
@@ -148,18 +156,22 @@ impl Replicator {
         channel: &Channel,
     ) -> Vec<Queued> {
         let began = self.deps.env.now();
-        let (sent, updates, mut failed) = self.prepare_all(shards, node, channel);
+        let Prepared {
+            sent,
+            updates,
+            unread: mut failed,
+        } = self.prepare_all(shards, node, channel);
         if sent.is_empty() || !self.write_batches(&sent) {
             return failed;
         }
-        for (one, update) in sent.iter().zip(&updates) {
+        for (in_flight, update) in sent.iter().zip(&updates) {
             if update.page.as_ref().is_some_and(|page| !page.urgent) {
                 self.deps.throttle.rest(began).await;
-                self.await_commit(one).await;
+                self.await_commit(in_flight).await;
             }
         }
         // A power failure must not leave a partial replica with the latest position.
-        if sent.iter().any(|one| one.is_first_page)
+        if sent.iter().any(|in_flight| in_flight.is_first_page)
             && self
                 .deps
                 .engine()
@@ -167,7 +179,10 @@ impl Replicator {
                 .await
                 .is_err()
         {
-            failed.extend(sent.into_iter().map(|one| (one.shard, one.term)));
+            failed.extend(
+                sent.into_iter()
+                    .map(|in_flight| (in_flight.shard, in_flight.term)),
+            );
             return failed;
         }
         let changed = updates
@@ -188,27 +203,31 @@ impl Replicator {
             Ok(Response::Replicated(answers)) => answers,
             Ok(_) => Vec::new(),
             Err(_) => {
-                self.resign_if_cut_off(sent.iter().map(|one| &*one.shard));
+                self.resign_if_cut_off(sent.iter().map(|in_flight| &*in_flight.shard));
                 Vec::new()
             }
         };
-        let mut sent = sent.into_iter();
-        for (one, answer) in sent.by_ref().take(answers.len()).zip(answers) {
+        let mut unanswered = sent.into_iter();
+        for (in_flight, answer) in unanswered.by_ref().take(answers.len()).zip(answers) {
             let was_page = matches!(answer, Updated::CatchingUp(_));
-            match self.answered(node, &one, answer) {
+            match self.answered(node, &in_flight, answer) {
                 Some(Lane::Pages) if was_page => {
                     self.channel(node, Lane::Pages)
-                        .push_first(one.shard, one.term);
+                        .push_first(in_flight.shard, in_flight.term);
                 }
-                Some(Lane::Retries) if lane == Lane::Retries => failed.push((one.shard, one.term)),
-                Some(lane) => self.channel(node, lane).push(one.shard, one.term),
+                Some(Lane::Retries) if lane == Lane::Retries => {
+                    failed.push((in_flight.shard, in_flight.term));
+                }
+                Some(lane) => self
+                    .channel(node, lane)
+                    .push(in_flight.shard, in_flight.term),
                 None => {}
             }
         }
         // Put the refused update last, so that the others are not delayed by it again.
-        let refused = sent.next();
-        for one in sent.chain(refused) {
-            let mut state = one.shard.state.lock();
+        let refused = unanswered.next();
+        for in_flight in unanswered.chain(refused) {
+            let mut state = in_flight.shard.state.lock();
             if let Some(follower) = state
                 .leading
                 .as_mut()
@@ -221,7 +240,7 @@ impl Replicator {
                 }
             }
             drop(state);
-            failed.push((one.shard, one.term));
+            failed.push((in_flight.shard, in_flight.term));
         }
         failed
     }
@@ -270,14 +289,13 @@ impl Replicator {
         let _committed = self.deps.env.deadline(COMMIT_WAIT).limit(committed).await;
     }
 
-    /// Prepares the updates that fit into one message, and queues the other shards again. Also returns the
-    /// shards that could not be read.
+    /// Prepares the updates that fit into one message, and queues the other shards again.
     fn prepare_all(
         self: &Arc<Self>,
         shards: Vec<Queued>,
         node: NodeNumber,
         channel: &Channel,
-    ) -> (Vec<Sent>, Vec<Update>, Vec<Queued>) {
+    ) -> Prepared {
         let mut sent = Vec::with_capacity(shards.len());
         let mut updates = Vec::with_capacity(shards.len());
         let mut unread = Vec::new();
@@ -288,7 +306,7 @@ impl Replicator {
                 continue;
             }
             match self.prepare(&shard, term, node) {
-                Ok(Some((one, update))) => {
+                Ok(Some((in_flight, update))) => {
                     let batches = update.batches.iter().map(backlog::bytes_of);
                     bytes += batches
                         .chain(update.records.iter().map(bytes_of))
@@ -298,7 +316,7 @@ impl Replicator {
                         .iter()
                         .map(|(_, outcome)| outcome.len())
                         .sum::<usize>();
-                    sent.push(one);
+                    sent.push(in_flight);
                     updates.push(update);
                 }
                 Ok(None) => {}
@@ -306,7 +324,11 @@ impl Replicator {
                 Err(_) => unread.push((shard, term)),
             }
         }
-        (sent, updates, unread)
+        Prepared {
+            sent,
+            updates,
+            unread,
+        }
     }
 
     /// Writes the leader's buffered batches to its log. A follower's answer commits them, so this must happen
@@ -315,12 +337,13 @@ impl Replicator {
         planted!(SendsUnwritten => return true);
         let is_written = self.deps.engine().write_buffered().is_ok();
         if !is_written {
-            for one in sent {
-                one.shard
+            for in_flight in sent {
+                in_flight
+                    .shard
                     .state
                     .lock()
                     .leading
-                    .take_if(|leading| leading.term == one.term);
+                    .take_if(|leading| leading.term == in_flight.term);
             }
         }
         is_written
@@ -483,7 +506,10 @@ impl Replicator {
             Updated::Behind { ends } => {
                 // An empty log continues at the first position, which the backlog of a new shard still has.
                 // But a learner gets pages: a large shard must not delay the updates of the others.
-                let common = common.or((ends.is_empty() && !is_learner).then(Position::default));
+                let common = match common {
+                    None if ends.is_empty() && !is_learner => Some(Position::default()),
+                    common => common,
+                };
                 let common = common.filter(|common| *common != sent.since);
                 follower.mode = if common.is_some() {
                     Mode::Following
@@ -553,12 +579,10 @@ pub(crate) type Records = Vec<(Bytes, Option<Bytes>)>;
 impl Source<'_> {
     /// The next update for a follower. `None` if it needs a catch-up first.
     fn next(&self, node: NodeNumber) -> Result<Option<Part>> {
-        let Some((leading, follower)) = self
-            .state
-            .leading
-            .as_ref()
-            .and_then(|one| Some((one, one.get(node)?)))
-        else {
+        let Some(leading) = &self.state.leading else {
+            return Ok(None);
+        };
+        let Some(follower) = leading.get(node) else {
             return Ok(None);
         };
         let since = follower.position;
@@ -570,8 +594,10 @@ impl Source<'_> {
                     .back(1)
                     .is_some_and(|last| last.position() == since) =>
             {
-                self.uncommitted(leading, follower)
-                    .map_or_else(|| self.changes(follower), |part| Ok(Some(part)))
+                match self.uncommitted(leading, follower) {
+                    Some(part) => Ok(Some(part)),
+                    None => self.changes(follower),
+                }
             }
             Mode::Following => Ok(self
                 .changes(follower)?
@@ -613,9 +639,16 @@ impl Source<'_> {
             .leading
             .as_ref()
             .and_then(|leading| leading.uncommitted(version));
-        let kept = written
-            .and_then(|all| all.get(all.binary_search_by(|(other, _)| other[..].cmp(key)).ok()?));
-        let record = kept.map_or_else(|| self.read(key), |kept| Ok(kept.clone()))?;
+        let kept = written.and_then(|batch| {
+            let index = batch
+                .binary_search_by(|(other, _)| other[..].cmp(key))
+                .ok()?;
+            batch.get(index)
+        });
+        let record = match kept {
+            Some(record) => record.clone(),
+            None => self.read(key)?,
+        };
         *bytes += bytes_of(&record);
         records.push(record);
         Ok(())
@@ -624,12 +657,10 @@ impl Source<'_> {
     /// The follower's next batch, if it is not committed yet. So a follower that has all committed batches never
     /// needs a catch-up, however large the later ones are.
     fn uncommitted(&self, leading: &Leading, follower: &Follower) -> Option<Part> {
-        let next = self
-            .state
-            .backlog
-            .since(follower.position)?
-            .next()
-            .filter(|_| follower.diverged.is_empty())?;
+        let next = self.state.backlog.since(follower.position)?.next()?;
+        if !follower.diverged.is_empty() {
+            return None;
+        }
         let records = leading.uncommitted(next.position().version)?.to_vec();
         Some(Part::extending(
             follower.position,
@@ -645,7 +676,9 @@ impl Source<'_> {
             return Ok(None);
         };
         let mut later = since.clone();
-        if let (Some(info), None, true) = (later.next(), later.next(), follower.diverged.is_empty())
+        if let Some(info) = later.next()
+            && later.next().is_none()
+            && follower.diverged.is_empty()
         {
             // The usual case.
             let mut records = Vec::with_capacity(1);

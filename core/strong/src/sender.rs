@@ -19,10 +19,10 @@ impl Receiver {
     /// This node as the sender of a transaction that has already begun. `None` if its replica would not count.
     #[must_use]
     pub fn sender(&self, id: ShardId) -> Option<Sender> {
-        let shard = self
-            .replicas
-            .owned(id)
-            .filter(|_| !self.has_refused_updates.load(Ordering::Relaxed))?;
+        let shard = self.replicas.owned(id)?;
+        if self.has_refused_updates.load(Ordering::Relaxed) {
+            return None;
+        }
         shard.used.store(true, Ordering::Relaxed);
         let state = shard.writable().ok()?;
         let counts = state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial();

@@ -288,7 +288,11 @@ impl Shard {
             let value = state.catch_up(self.id, update, page, engine)?;
             state.is_current |= value == Updated::Done;
             // Pages wait for the disk, so that a slow disk slows down the catch-up instead of other writes.
-            let written = state.written.filter(|_| !update.records.is_empty());
+            let written = if update.records.is_empty() {
+                None
+            } else {
+                state.written
+            };
             return Ok(Answer {
                 value,
                 stored: state.written,

@@ -50,19 +50,19 @@ impl Snapshots {
     }
 
     fn take(&self, shard: ShardId, cursor: Time) -> Option<Peekable<Snapshot>> {
-        let mut all = self.0.lock();
-        let index = all
+        let mut snapshots = self.0.lock();
+        let index = snapshots
             .iter()
             .position(|open| (open.shard, open.cursor) == (shard, cursor))?;
-        Some(all.remove(index).records)
+        Some(snapshots.remove(index).records)
     }
 
     fn keep(&self, open: Open) {
-        let mut all = self.0.lock();
-        if all.len() == OPEN_MAX {
-            all.remove(0);
+        let mut snapshots = self.0.lock();
+        if snapshots.len() == OPEN_MAX {
+            snapshots.remove(0);
         }
-        all.push(open);
+        snapshots.push(open);
     }
 
     /// Runs `Command::Snapshot`. The caller holds the lock of the shard.

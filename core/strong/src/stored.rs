@@ -14,8 +14,10 @@ use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
 use ringkeep_wire::strong::FoundValue;
 
-/// The most keys and bytes to read at once.
-const PAGE: (usize, usize) = (1_024, 1 << 20);
+/// The most keys to read at once.
+const PAGE_KEYS: usize = 1_024;
+/// The most bytes to read at once.
+const PAGE_BYTES: usize = 1 << 20;
 
 /// A replica in a backup.
 #[derive(Clone, Copy, Debug)]
@@ -67,7 +69,7 @@ impl StoredShard {
         let from = behind.map_or(bounds.from, |key| {
             after(&keys::record(self.id, self.generation, key))
         });
-        let page = engine.scan(&from, &bounds.to, PAGE.0, PAGE.1)?;
+        let page = engine.scan(&from, &bounds.to, PAGE_KEYS, PAGE_BYTES)?;
         let read = |(key, bytes): (Bytes, Bytes)| {
             Ok((keys::user_key(key), Record::decode(&bytes)?.into_found()))
         };

@@ -26,13 +26,16 @@ use ringkeep_commands::collections::anchor_due_ms;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::Batch;
 
-/// The most entries in a page, and the most bytes of their records.
-const PAGE: (usize, usize) = (512, 1 << 20);
+/// The most entries in a page.
+const PAGE_ENTRIES: usize = 512;
+/// The most bytes of a page's records.
+const PAGE_BYTES: usize = 1 << 20;
 /// The most pages of one sweep.
 const PAGES: usize = 32;
-/// The least and the most time until an expired record is checked again, in milliseconds. It grows while no leader
-/// deletes the record.
-const AGAIN_MS: (u64, u64) = (5_000, 60_000);
+/// The least time until an expired record is checked again.
+const RECHECK_MS_MIN: u64 = 5_000;
+/// That time grows up to this limit while no leader deletes the record.
+const RECHECK_MS_MAX: u64 = 60_000;
 /// A value that lives longer than this many milliseconds gets an entry before its time. See `first_check_ms`.
 const EXACT_MS: u64 = 60_000;
 
@@ -64,19 +67,15 @@ pub(crate) fn first_check_ms(key: &[u8], record: &Record) -> Option<u64> {
 /// When to check a record again after its entry at `due_ms`. `None` if it needs no entry, or has a later one.
 fn next_check_ms(key: &[u8], record: &Record, due_ms: u64, now_ms: u64) -> Option<u64> {
     let first_ms = first_check_ms(key, record).filter(|first_ms| *first_ms <= due_ms)?;
-    Some(
-        match record.expiry.unwrap_or(Expiry {
-            at_ms: first_ms,
-            countdown: None,
-        }) {
-            Expiry {
-                countdown: Some(lock),
-                ..
-            } => now_ms.saturating_add(checkpoint_interval_ms(lock.left_ms)),
-            Expiry { at_ms, .. } if at_ms > now_ms => at_ms,
-            Expiry { at_ms, .. } => now_ms + (now_ms - at_ms).clamp(AGAIN_MS.0, AGAIN_MS.1),
-        },
-    )
+    let at_ms = record.expiry.map_or(first_ms, |expiry| expiry.at_ms);
+    if let Some(lock) = record.expiry.and_then(|expiry| expiry.countdown) {
+        return Some(now_ms.saturating_add(checkpoint_interval_ms(lock.left_ms)));
+    }
+    if at_ms > now_ms {
+        return Some(at_ms);
+    }
+    let overdue_ms = now_ms - at_ms;
+    Some(now_ms + overdue_ms.clamp(RECHECK_MS_MIN, RECHECK_MS_MAX))
 }
 
 /// The findings of a page.
@@ -124,13 +123,13 @@ impl Sweeper {
             let page = self
                 .deps
                 .engine()
-                .scan(&due.from, &due.to, PAGE.0, PAGE.1)?;
+                .scan(&due.from, &due.to, PAGE_ENTRIES, PAGE_BYTES)?;
             if page.items.is_empty() || self.deps.has_wrong_clock() {
                 break;
             }
             let mut swept = Swept::default();
             for (entry, _) in page.items {
-                if swept.bytes < PAGE.1 {
+                if swept.bytes < PAGE_BYTES {
                     self.check_entry(entry, now_ms, &mut swept)?;
                 }
             }
@@ -164,7 +163,7 @@ impl Sweeper {
                 next_ms
             }
             // A damaged replica must not hold up the others.
-            _ => Some(now_ms + AGAIN_MS.1),
+            _ => Some(now_ms + RECHECK_MS_MAX),
         };
         let mut batch = Batch::new();
         batch.delete(entry);
@@ -185,7 +184,9 @@ impl Sweeper {
         if policy.has_expired(record) || anchor_due_ms(key, &record.value).is_some() {
             return true;
         }
-        if record.expiry.is_some_and(|one| one.countdown.is_some())
+        if record
+            .expiry
+            .is_some_and(|expiry| expiry.countdown.is_some())
             && !state.checkpoints.contains_key(key)
         {
             self.checkpoints

@@ -14,7 +14,7 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::append::{Appender, Unstored};
+use super::append::{Appender, Unstored, UnstoredBatch};
 use super::elect::Elections;
 use super::execute::{LeaderParts, WriteSet, execute_at, reserve, too_many_replies};
 use super::leading::Leading;
@@ -40,9 +40,11 @@ use ringkeep_wire::strong::{
     Answer, Answers, RequestId, Transact, Transacted, Transaction, Transactions,
 };
 
-/// The bytes of an answer besides its values: for each transaction, which may have an error, and for each command. No
-/// transaction is executed whose answer would not fit into a message.
-const FRAMING_BYTES: (usize, usize) = (256, 24);
+/// The bytes of an answer besides its values, for each transaction, which may have an error. No transaction is executed
+/// whose answer would not fit into a message.
+const TRANSACTION_FRAMING_BYTES: usize = 256;
+/// The same for each command.
+const CALL_FRAMING_BYTES: usize = 24;
 
 /// The shards in which a node runs the transactions of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -166,12 +168,15 @@ impl Leader {
             }
             let started = match self.admit(&mut run, transaction) {
                 Ok(None) => self.start(&mut run, index, transaction),
-                ended => ended.map(|answer| answer.map_or(Started::Follows, Started::Answered)),
+                Ok(Some(answer)) => Ok(Started::Answered(answer)),
+                Err(error) => Err(error),
             };
             answers.push(match started {
                 Ok(Started::Answered(answer)) => answer,
                 Ok(Started::Lease(_) | Started::Reserved(..) | Started::Follows) => {
-                    later.extend((shards == Shards::Owned).then_some((index, transaction)));
+                    if shards == Shards::Owned {
+                        later.push((index, transaction));
+                    }
                     Answer::NotLeader(self.deps.number)
                 }
                 Err(error) => Answer::Failed(error),
@@ -259,10 +264,10 @@ impl Leader {
                         };
                     }
                     Started::Lease(needed) => {
-                        deadline.limit(self.deps.lease.extend(needed)).await??
+                        deadline.limit(self.deps.lease.extend(needed)).await??;
                     }
-                    Started::Reserved(shard, left) => {
-                        let longest = left.min(patience.remaining());
+                    Started::Reserved(shard, time_left) => {
+                        let longest = time_left.min(patience.remaining());
                         waiters::await_reservations(
                             &self.deps.env,
                             &shard,
@@ -309,8 +314,8 @@ impl Leader {
         bucket: &'a BucketSettings,
         shards: Shards,
     ) -> Run<'a> {
-        let framing = FRAMING_BYTES.0 * (request.transactions.len() + 4)
-            + FRAMING_BYTES.1 * request.calls().count();
+        let framing = TRANSACTION_FRAMING_BYTES * (request.transactions.len() + 4)
+            + CALL_FRAMING_BYTES * request.calls().count();
         let room = self
             .limits
             .results_bytes_max
@@ -369,15 +374,14 @@ impl Leader {
             // Other nodes take the one that answers for the leader.
             let may_read = bucket.local_reads
                 && (run.shards == Shards::Unshared || self.replicas.leads(shard));
-            let outcome = may_read.then(|| {
-                self.local_reads.execute_leased(
-                    shard,
-                    calls,
-                    self.limits.rules(bucket),
-                    &mut run.room,
-                )
-            });
-            return Ok(outcome.flatten().map(|outcome| self.answer(outcome)));
+            if !may_read {
+                return Ok(None);
+            }
+            let rules = self.limits.rules(bucket);
+            let outcome = self
+                .local_reads
+                .execute_leased(shard, calls, rules, &mut run.room);
+            return Ok(outcome.map(|outcome| self.answer(outcome)));
         }
         Ok(self
             .local_reads
@@ -419,9 +423,10 @@ impl Leader {
             leading.probe();
         }
         if !run.ignores_reservations
-            && let Some(left) = waiters::reservation(&self.deps.env, leading, &transaction.calls)
+            && let Some(time_left) =
+                waiters::reservation(&self.deps.env, leading, &transaction.calls)
         {
-            return Ok(Started::Reserved(Arc::clone(&shard), left));
+            return Ok(Started::Reserved(Arc::clone(&shard), time_left));
         }
         let elected_ms = leading.elected_ms;
         let before = state.backlog.position();
@@ -447,12 +452,15 @@ impl Leader {
         }
         self.replicator.notify(&shard, leading);
         // A retry may come from a sender that has waited for the batch in vain.
-        let sender = transaction
-            .sender
-            .filter(|_| version > before.version && !transaction.again);
+        let is_new_write = version > before.version && !transaction.again;
+        let sender = if is_new_write {
+            transaction.sender
+        } else {
+            None
+        };
         Ok(Started::Answered(match answer {
             Answer::Transacted(done)
-                if sender.is_some_and(|one| leading.commits_with(one, &state.backlog)) =>
+                if sender.is_some_and(|sender| leading.commits_with(sender, &state.backlog)) =>
             {
                 Answer::Early(Box::new(done), version)
             }
@@ -493,7 +501,7 @@ impl Leader {
             let reserved = match &known {
                 Outcome::Done { replies, .. } => replies
                     .iter()
-                    .try_for_each(|one| reserve(&mut run.room, one, replies.len() > 1)),
+                    .try_for_each(|reply| reserve(&mut run.room, reply, replies.len() > 1)),
                 Outcome::Refused { found, .. } => {
                     reserve(&mut run.room, &Reply::found(found.clone()), false)
                 }
@@ -503,11 +511,8 @@ impl Leader {
                 .map(|()| Ok(known))
                 .map_err(|error| error.maybe_applied_if(true));
         }
-        let (mut outcome, changes) = match calls
-            .first()
-            .filter(|_| is_only(transaction, Command::Snapshot))
-        {
-            Some(call) => {
+        let (mut outcome, changes) = match calls.first() {
+            Some(call) if is_only(transaction, Command::Snapshot) => {
                 let cursor = number(call.argument(0)).and_then(|cursor| u64::try_from(cursor).ok());
                 (
                     self.snapshots
@@ -515,7 +520,7 @@ impl Leader {
                     WriteSet::default(),
                 )
             }
-            None => self.execute(run, shard, state, calls, elected_ms)?,
+            _ => self.execute(run, shard, state, calls, elected_ms)?,
         };
         let is_retried_write = writes && *again;
         planted!(ForgetsRefusals => let is_retried_write = false);
@@ -549,9 +554,11 @@ impl Leader {
             self.appender
                 .write(shard.id, state, version, changes, kept, shares_write)?
         {
-            run.unstored
-                .batches
-                .push((Arc::clone(shard), lsn, position));
+            run.unstored.batches.push(UnstoredBatch {
+                shard: Arc::clone(shard),
+                lsn,
+                position,
+            });
         }
         Ok(Ok(outcome))
     }
@@ -571,7 +578,7 @@ impl Leader {
         let engine = self.deps.engine();
         let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
         let scan = |from: &[u8], to: &[u8], limit| {
-            keys::scan(shard.id, generation, [from, to], limit, engine)
+            keys::scan(shard.id, generation, from, to, limit, engine)
         };
         let topology = run.topology;
         let extension = &*self.deps.extension;
@@ -665,7 +672,8 @@ impl Leader {
                         replies: smallvec![Reply::Ok],
                     })
                 }
-                outcome => Some(outcome).filter(|_| !cancels),
+                _ if cancels => None,
+                outcome => Some(outcome),
             }),
             RequestState::Unknown => Ok(Some(Outcome::Unknown)),
             RequestState::Foreign => Err(Error::invalid(
@@ -763,7 +771,7 @@ fn date(outcome: &mut Outcome, batch: Time, unchanged: bool) {
     let Outcome::Done { version, replies } = outcome else {
         return;
     };
-    *version = Some(batch).filter(|_| !unchanged);
+    *version = if unchanged { None } else { Some(batch) };
     for reply in replies {
         reply.for_each_mut(&mut |reply| match reply {
             Reply::Value(found) if found.version == Time(0) => found.version = batch,

@@ -61,7 +61,7 @@ impl Transfers {
             // The next round tries again.
             shards
                 .for_each_concurrent(CONCURRENCY, |shard| async move {
-                    drop(strong.balance(&shard).await)
+                    drop(strong.balance(&shard).await);
                 })
                 .await;
         }
@@ -90,9 +90,9 @@ impl Transfers {
         let mut poll = self.ask_owners(shard, &topology).await?;
         // Those that keep up will have the same position.
         poll.votes.retain(|node, _| keeps_up(node));
-        poll.votes
-            .values_mut()
-            .for_each(|vote| vote.position = Position::default());
+        for vote in poll.votes.values_mut() {
+            vote.position = Position::default();
+        }
         if poll.candidate()? != self.deps.number && self.step_down(shard).await {
             self.leader
                 .barrier(
@@ -149,7 +149,7 @@ impl Transfers {
             state
                 .leading
                 .as_mut()
-                .is_some_and(|one| !one.followers().is_empty())
+                .is_some_and(|leading| !leading.followers().is_empty())
         };
         let shards = stream::iter(self.replicas.loaded(is_shared));
         shards
@@ -169,7 +169,7 @@ impl Transfers {
             state
                 .leading
                 .as_mut()
-                .is_some_and(|one| one.full || is_unfit && !one.followers().is_empty())
+                .is_some_and(|leading| leading.full || is_unfit && !leading.followers().is_empty())
         };
         for shard in self.replicas.loaded(is_impaired) {
             if self

@@ -32,7 +32,8 @@ fn with_lines<T>(
 /// Waits until a condition on the lines holds, the leadership ends, or the time is over.
 async fn until(
     env: &Env,
-    (shard, term): (&Shard, Option<Term>),
+    shard: &Shard,
+    term: Option<Term>,
     longest: Duration,
     condition: impl Fn(&mut Lines, &Context<'_>) -> Poll<()>,
 ) {
@@ -45,7 +46,7 @@ async fn until(
 /// Waits until the command `Poll` has signals to report. Leaves enough time to confirm the leader afterwards.
 pub(crate) async fn await_signals(env: &Env, shard: &Shard, poll: &Call, deadline: Deadline) {
     let longest = Duration::from_millis(POLL_MS).min(deadline.remaining() / 3 * 2);
-    until(env, (shard, None), longest, |lines, context| {
+    until(env, shard, None, longest, |lines, context| {
         lines.poll_signals(poll.argument(0), context)
     })
     .await;
@@ -57,7 +58,10 @@ pub(crate) fn reservation(
     Leading { lines, .. }: &mut Leading,
     calls: &[Call],
 ) -> Option<Duration> {
-    lines.now_ms = lines.has_reservations().then(|| env.uptime_ms())?;
+    if !lines.has_reservations() {
+        return None;
+    }
+    lines.now_ms = env.uptime_ms();
     lines
         .reserved_until(calls)
         .map(|end_ms| Duration::from_millis(end_ms - lines.now_ms))
@@ -70,7 +74,7 @@ pub(crate) async fn await_reservations(
     calls: &[Call],
     longest: Duration,
 ) {
-    until(env, (shard, None), longest, |lines, context| {
+    until(env, shard, None, longest, |lines, context| {
         lines.poll_reservations(calls, context)
     })
     .await;
@@ -78,9 +82,10 @@ pub(crate) async fn await_reservations(
 
 /// Starts the task that runs the timers, if somebody waits and there is none.
 pub(crate) fn start_timers(env: &Env, shard: &Arc<Shard>, leading: &mut Leading) {
-    if leading.lines.is_empty() || std::mem::replace(&mut leading.lines.is_ticking, true) {
+    if leading.lines.is_empty() || leading.lines.is_ticking {
         return;
     }
+    leading.lines.is_ticking = true;
     let clock = env.clone();
     let shard = Arc::clone(shard);
     let term = Some(leading.term);
@@ -91,7 +96,7 @@ pub(crate) fn start_timers(env: &Env, shard: &Arc<Shard>, leading: &mut Leading)
             next_ms.map(|at_ms| (at_ms, Duration::from_millis(at_ms - lines.now_ms)))
         };
         while let Some((at_ms, pause)) = with_lines(&clock, &shard, term, tick).flatten() {
-            until(&clock, (&shard, term), pause, |lines, context| {
+            until(&clock, &shard, term, pause, |lines, context| {
                 lines.poll_timers(at_ms, context)
             })
             .await;

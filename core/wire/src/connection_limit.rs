@@ -20,8 +20,14 @@ struct Taken {
     /// Connections with a pending handshake, oldest first.
     pending: BTreeMap<u64, PendingHandshake>,
     next: u64,
-    /// Per address: the open connections, and how many of them have a pending handshake.
-    by_address: BTreeMap<IpAddr, (u32, u32)>,
+    by_address: BTreeMap<IpAddr, AddressCounts>,
+}
+
+#[derive(Debug, Default)]
+struct AddressCounts {
+    open: u32,
+    /// How many of the open connections have a pending handshake.
+    pending: u32,
 }
 
 #[derive(Debug)]
@@ -35,7 +41,7 @@ impl Taken {
     fn pending_of(&self, address: IpAddr) -> u32 {
         self.by_address
             .get(&address)
-            .map_or(0, |(_, pending)| *pending)
+            .map_or(0, |counts| counts.pending)
     }
 
     /// Removes a pending handshake that has ended. Returns false if the connection was evicted before.
@@ -43,11 +49,10 @@ impl Taken {
         let Some(handshake) = self.pending.remove(&number) else {
             return false;
         };
-        if let Some((_, pending)) = handshake
-            .address
-            .and_then(|address| self.by_address.get_mut(&address))
+        if let Some(address) = handshake.address
+            && let Some(counts) = self.by_address.get_mut(&address)
         {
-            *pending -= 1;
+            counts.pending -= 1;
         }
         true
     }
@@ -55,9 +60,9 @@ impl Taken {
     fn close(&mut self, address: Option<IpAddr>) {
         self.open -= 1;
         let Some(address) = address else { return };
-        if let Some((open, _)) = self.by_address.get_mut(&address) {
-            *open -= 1;
-            if *open == 0 {
+        if let Some(counts) = self.by_address.get_mut(&address) {
+            counts.open -= 1;
+            if counts.open == 0 {
                 self.by_address.remove(&address);
             }
         }
@@ -68,7 +73,7 @@ impl Taken {
         let mut oldest = self
             .pending
             .iter()
-            .filter(|(_, one)| address.is_none() || one.address == address);
+            .filter(|(_, handshake)| address.is_none() || handshake.address == address);
         let Some((&number, handshake)) = oldest.next() else {
             return false;
         };
@@ -139,7 +144,10 @@ impl ConnectionLimit {
         } = self.limits;
         // Check the address first, so that a connection above its limit evicts no other address.
         if let Some(address) = address {
-            let open = taken.by_address.get(&address).map_or(0, |(open, _)| *open);
+            let open = taken
+                .by_address
+                .get(&address)
+                .map_or(0, |counts| counts.open);
             let full = open >= connections_per_address_max;
             if (full || taken.pending_of(address) >= PENDING_PER_ADDRESS_MAX)
                 && !taken.evict(Some(address))
@@ -155,8 +163,9 @@ impl ConnectionLimit {
             return Err(format!("{connections_max} connections are open"));
         }
         if let Some(address) = address {
-            let of_it = taken.by_address.entry(address).or_default();
-            *of_it = (of_it.0 + 1, of_it.1 + 1);
+            let counts = taken.by_address.entry(address).or_default();
+            counts.open += 1;
+            counts.pending += 1;
         }
         let number = taken.next;
         let evicted = CancellationToken::new();

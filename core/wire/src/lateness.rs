@@ -36,8 +36,10 @@ fn millis(age: Duration) -> u64 {
 pub(super) struct Arrivals {
     /// How far this side's clock is ahead, by the fastest recent request. `None` before the first request.
     ahead: Option<u64>,
-    /// When the current measurement began, and its smallest offset so far. It becomes the next `ahead`.
-    since: (Duration, u64),
+    /// When the current measurement began.
+    measuring_since: Duration,
+    /// The smallest offset of the current measurement so far.
+    next_ahead: u64,
 }
 
 impl Arrivals {
@@ -46,20 +48,22 @@ impl Arrivals {
         let ahead = millis(now).wrapping_sub(id >> ID_BITS) & MASK;
         let known = match self.ahead {
             None => {
-                self.since = (now, ahead);
+                self.measuring_since = now;
+                self.next_ahead = ahead;
                 if after(ahead, 0) < FIRST_MS {
                     ahead
                 } else {
                     FIRST_MS
                 }
             }
-            Some(_) if now.saturating_sub(self.since.0) > OFFSET_TTL => {
-                std::mem::replace(&mut self.since, (now, ahead)).1
+            Some(_) if now.saturating_sub(self.measuring_since) > OFFSET_TTL => {
+                self.measuring_since = now;
+                std::mem::replace(&mut self.next_ahead, ahead)
             }
             Some(known) => known,
         };
         let least = |one: u64, other: u64| if is_before(one, other) { one } else { other };
-        self.since.1 = least(ahead, self.since.1);
+        self.next_ahead = least(ahead, self.next_ahead);
         self.ahead = Some(least(ahead, known));
         Duration::from_millis(if is_before(ahead, known) {
             0
@@ -87,19 +91,18 @@ pub(super) fn spend(
     late: Duration,
     patience: Duration,
 ) -> Result<(), Response> {
-    let left = match request {
+    let is_in_time = match request {
         Request::Read { timeout_ms, .. }
         | Request::Write { timeout_ms, .. }
         | Request::Scan(ScanPageRequest { timeout_ms, .. }) => {
-            let waited = std::mem::replace(timeout_ms, 0);
             *timeout_ms =
-                waited.saturating_sub(u32::try_from(late.as_millis()).unwrap_or(u32::MAX));
+                timeout_ms.saturating_sub(u32::try_from(late.as_millis()).unwrap_or(u32::MAX));
             late.is_zero() || *timeout_ms > 0
         }
         Request::Control(_) => late < patience,
         _ => true,
     };
-    if !left {
+    if !is_in_time {
         return Err(Response::Late {
             ms: u32::try_from(late.as_millis()).unwrap_or(u32::MAX),
         });

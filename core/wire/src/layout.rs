@@ -119,7 +119,9 @@ impl<T: Field> Field for Vec<T> {
 
     fn put_field(&self, out: &mut Vec<u8>) {
         put_count(out, self.len());
-        self.iter().for_each(|item| item.put_field(out));
+        for item in self {
+            item.put_field(out);
+        }
     }
 
     /// Grows with the items that it finds, not with the count that the message claims.
@@ -139,7 +141,9 @@ impl<T: Field> Field for Option<T> {
 
     fn put_field(&self, out: &mut Vec<u8>) {
         self.is_some().put(out);
-        self.iter().for_each(|value| value.put_field(out));
+        if let Some(value) = self {
+            value.put_field(out);
+        }
     }
 
     fn read_field(reader: &mut Reader, limit: T::Limit) -> Result<Self> {

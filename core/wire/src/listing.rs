@@ -141,9 +141,9 @@ impl Listed {
         head.put_u8(u8::from(self.more));
         for partitions in [&self.partitions, &self.unused] {
             put_count(head, partitions.len());
-            partitions
-                .iter()
-                .for_each(|partition| head.put_u16_le(partition.0));
+            for partition in partitions {
+                head.put_u16_le(partition.0);
+            }
         }
         put_count(head, self.items.len());
         let Some(((last, found), others)) = self.items.split_last() else {

@@ -113,7 +113,9 @@ impl Pending {
             match &slot.entry {
                 Some((deadline, _)) if *deadline <= now => {
                     slot.scope = None;
-                    expired.extend(slot.entry.take().map(|(_, done)| done));
+                    if let Some((_, done)) = slot.entry.take() {
+                        expired.push(done);
+                    }
                     self.free.push(index);
                 }
                 Some((deadline, _)) => {

@@ -26,7 +26,7 @@ impl Rights {
         let by_token = grant.as_ref().is_some_and(|grant| grant.token.is_some());
         Self {
             grant,
-            token: token.filter(|_| by_token),
+            token: if by_token { token } else { None },
             edition: None,
             gone: false,
         }

@@ -46,7 +46,9 @@ impl Shipment {
     /// `InvalidArgument` if the records are too large for one shipment.
     pub fn pack(batches: &[ShippedBatch]) -> Result<Self> {
         let mut raw = Vec::new();
-        batches.iter().for_each(|batch| batch.put(&mut raw));
+        for batch in batches {
+            batch.put(&mut raw);
+        }
         match u32::try_from(raw.len()) {
             Ok(raw_bytes) if raw.len() <= SHIPMENT_BYTES_MAX => Ok(Self {
                 raw_bytes,

@@ -129,7 +129,9 @@ layout!(Position { term, version });
 pub fn encode_positions(positions: &[Position]) -> Bytes {
     let mut out = Vec::new();
     put_count(&mut out, positions.len());
-    positions.iter().for_each(|position| position.put(&mut out));
+    for position in positions {
+        position.put(&mut out);
+    }
     out.into()
 }
 
@@ -156,7 +158,9 @@ impl BatchInfo {
         with_scratch(|out| {
             position.put(out);
             put_count(out, keys.len());
-            keys.for_each(|key| put_short_bytes(out, key));
+            for key in keys {
+                put_short_bytes(out, key);
+            }
             request
                 .map(|(id, _)| id)
                 .unwrap_or_default()
@@ -346,9 +350,9 @@ impl Update {
 
 pub(super) fn put_batches(out: &mut Vec<u8>, batches: &[BatchInfo]) {
     put_count(out, batches.len());
-    batches
-        .iter()
-        .for_each(|batch| out.put_slice(&batch.encoded));
+    for batch in batches {
+        out.put_slice(&batch.encoded);
+    }
 }
 
 pub(super) fn read_batches(reader: &mut Reader) -> Result<Vec<BatchInfo>> {
@@ -357,7 +361,9 @@ pub(super) fn read_batches(reader: &mut Reader) -> Result<Vec<BatchInfo>> {
 
 pub(super) fn put_keys(out: &mut Vec<u8>, keys: &[Bytes]) {
     put_count(out, keys.len());
-    keys.iter().for_each(|key| put_short_bytes(out, key));
+    for key in keys {
+        put_short_bytes(out, key);
+    }
 }
 
 pub(super) fn read_keys(reader: &mut Reader) -> Result<Vec<Bytes>> {
@@ -452,7 +458,9 @@ impl Updated {
 
 pub(super) fn put_updated(head: &mut Vec<u8>, answers: &[Updated]) {
     put_count(head, answers.len());
-    answers.iter().for_each(|answer| answer.put(head));
+    for answer in answers {
+        answer.put(head);
+    }
 }
 
 pub(super) fn read_updated(reader: &mut Reader) -> Result<Vec<Updated>> {

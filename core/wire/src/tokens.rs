@@ -167,11 +167,11 @@ fn without_values(text: &str, error: &toml::de::Error) -> String {
         .unwrap_or_default();
     let line = 1 + before.matches('\n').count();
     let message = error.message();
-    let named = message.starts_with("unknown field");
-    let expected = message
-        .rfind("expected ")
-        .filter(|_| !named)
-        .and_then(|at| message.get(at..));
+    let expected = if message.starts_with("unknown field") {
+        None
+    } else {
+        message.rfind("expected ").and_then(|at| message.get(at..))
+    };
     format!("line {line}: {}", expected.unwrap_or(message))
 }
 

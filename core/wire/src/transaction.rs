@@ -217,8 +217,7 @@ impl Transaction {
         put_list(out, &self.calls, put_call)
     }
 
-    /// `room` is the number of commands and arguments that the request may still have.
-    fn read(reader: &mut Reader, room: &mut (usize, usize)) -> Result<Self> {
+    fn read(reader: &mut Reader, room: &mut Room) -> Result<Self> {
         let partition = reader.partition()?;
         let id = RequestId::read(reader)?;
         let (flags, token) = RequestId::read_token(reader, FLAG_AGAIN | FLAG_SENDER)?;
@@ -230,11 +229,11 @@ impl Transaction {
             }),
         };
         let seen = reader.time()?;
-        let count = read_count(reader, &mut room.0)?;
+        let count = read_count(reader, &mut room.calls)?;
         let calls: Calls = match count {
-            1 => [read_call(reader, &mut room.1)?].into(),
+            1 => [read_call(reader, &mut room.items)?].into(),
             _ => (0..count)
-                .map(|_| read_call(reader, &mut room.1))
+                .map(|_| read_call(reader, &mut room.items))
                 .collect::<Result<_>>()?,
         };
         Ok(Self {
@@ -306,7 +305,10 @@ impl Transact {
         let forward = flags & FLAG_FORWARD != 0;
         let timeout_ms = reader.u32()?;
         let reply_bytes_max = reader.u32()?;
-        let mut room = (CALLS_MAX, ARGUMENTS_MAX);
+        let mut room = Room {
+            calls: CALLS_MAX,
+            items: ARGUMENTS_MAX,
+        };
         let transactions = read_items(reader, &mut { TRANSACTIONS_MAX }, |reader| {
             Transaction::read(reader, &mut room)
         })?;
@@ -333,7 +335,7 @@ impl Transacted {
         put_outcome(out, &self.outcome)
     }
 
-    fn read(reader: &mut Reader, room: &mut (usize, usize)) -> Result<Self> {
+    fn read(reader: &mut Reader, room: &mut Room) -> Result<Self> {
         Ok(Self {
             now: reader.time()?,
             leader: NodeNumber(reader.u32()?),
@@ -354,6 +356,14 @@ fn put_list<'a, T>(
         buffer::extend(out, tail);
         put(out, item)
     })
+}
+
+/// The limits for the rest of a message.
+struct Room {
+    /// The number of calls, or of their replies.
+    calls: usize,
+    /// The number of arguments, or of items in the lists of replies.
+    items: usize,
 }
 
 /// Reads the length of a list, and takes it from `room`.
@@ -436,7 +446,10 @@ pub(super) fn put_answers<'a>(out: &mut Vec<u8>, answers: &'a [Answer]) -> &'a B
 }
 
 pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
-    let mut room = (CALLS_MAX, ITEMS_MAX);
+    let mut room = Room {
+        calls: CALLS_MAX,
+        items: ITEMS_MAX,
+    };
     read_list(reader, TRANSACTIONS_MAX, 5, |reader| {
         Ok(match reader.u8()? {
             0 => Answer::Transacted(Transacted::read(reader, &mut room)?),
@@ -471,7 +484,11 @@ pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
 /// `Corruption` if the bytes are invalid.
 pub fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
     let mut reader = Reader::new(bytes);
-    let outcome = read_outcome(&mut reader, &mut (CALLS_MAX, ITEMS_MAX))?;
+    let mut room = Room {
+        calls: CALLS_MAX,
+        items: ITEMS_MAX,
+    };
+    let outcome = read_outcome(&mut reader, &mut room)?;
     reader.end()?;
     Ok(outcome)
 }
@@ -497,12 +514,13 @@ fn put_outcome<'a>(out: &mut Vec<u8>, outcome: &'a Outcome) -> &'a Bytes {
     &EMPTY
 }
 
-/// `room` is the number of replies that the message may still have, and `nested` that of the items in their lists.
-fn read_outcome(reader: &mut Reader, (room, nested): &mut (usize, usize)) -> Result<Outcome> {
+fn read_outcome(reader: &mut Reader, room: &mut Room) -> Result<Outcome> {
     match reader.u8()? {
         0 => Ok(Outcome::Done {
             version: Some(reader.time()?).filter(|version| *version != Time(0)),
-            replies: read_items(reader, room, |reader| read_reply(reader, nested, DEPTH_MAX))?,
+            replies: read_items(reader, &mut room.calls, |reader| {
+                read_reply(reader, &mut room.items, DEPTH_MAX)
+            })?,
         }),
         1 => Ok(Outcome::Refused {
             index: reader.u16()?,

@@ -169,7 +169,7 @@ fn level(grant: &Grant, shared: &Shared) -> Result<AccessLevel, Reply> {
     if grant
         .buckets
         .as_ref()
-        .is_some_and(|buckets| !shared.buckets.iter().any(|one| buckets.contains(one)))
+        .is_some_and(|buckets| !shared.buckets.iter().any(|name| buckets.contains(name)))
     {
         return Err(not_valid(shared.buckets.first().map_or("", String::as_str)));
     }

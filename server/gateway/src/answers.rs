@@ -62,7 +62,7 @@ pub(super) fn config(session: &mut Session, request: &Request) -> Reply {
 }
 
 pub(super) fn info(session: &mut Session, request: &Request) -> Reply {
-    let all = request.len() == 1;
+    let wants_all = request.len() == 1;
     let wanted: Vec<_> = request
         .iter()
         .skip(1)
@@ -74,7 +74,7 @@ pub(super) fn info(session: &mut Session, request: &Request) -> Reply {
     for (name, lines) in session.shared.sections() {
         let named =
             |wanted: &Vec<u8>| wanted.eq_ignore_ascii_case(name.as_bytes()) || everything(wanted);
-        if all || wanted.iter().any(named) {
+        if wants_all || wanted.iter().any(named) {
             let space = if text.is_empty() { "" } else { "\r\n" };
             // Writing to a string cannot fail.
             let _written = write!(text, "{space}# {name}\r\n");

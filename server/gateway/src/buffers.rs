@@ -159,7 +159,9 @@ impl Output {
             }
             Reply::Array(replies) if has_large_value(reply) => {
                 self.write(|out| head(out, b'*', replies.len()));
-                replies.iter().for_each(|reply| self.push(reply, version));
+                for reply in replies {
+                    self.push(reply, version);
+                }
             }
             _ => self.write(|out| {
                 if bytes > OUTPUT_BYTES {
@@ -173,18 +175,15 @@ impl Output {
 
     /// Appends a message or the confirmation of a subscription, which RESP3 tells apart from replies.
     pub(super) fn push_message(&mut self, parts: &[Reply], version: Version) {
-        self.write(|out| {
-            head(
-                out,
-                if version == Version::Resp3 {
-                    b'>'
-                } else {
-                    b'*'
-                },
-                parts.len(),
-            )
-        });
-        parts.iter().for_each(|part| self.push(part, version));
+        let marker = if version == Version::Resp3 {
+            b'>'
+        } else {
+            b'*'
+        };
+        self.write(|out| head(out, marker, parts.len()));
+        for part in parts {
+            self.push(part, version);
+        }
     }
 
     fn write(&mut self, write: impl FnOnce(&mut BytesMut)) {
@@ -214,12 +213,12 @@ impl Output {
         self.full.push_back(charge.attach(size, open.freeze()));
     }
 
-    /// Sends as much as the stream accepts. Ready once at most `left` bytes remain.
+    /// Sends as much as the stream accepts. Ready once at most `unsent_max` bytes remain.
     pub(super) fn poll_send(
         &mut self,
         stream: &mut Stream,
         context: &mut Context<'_>,
-        left: usize,
+        unsent_max: usize,
     ) -> Poll<io::Result<()>> {
         while self.length > 0 {
             let next: &mut dyn Buf = match self.full.front_mut() {
@@ -233,7 +232,7 @@ impl Output {
                     self.length -= sent;
                     self.taken += sent;
                 }
-                Poll::Pending if self.length <= left => return Poll::Ready(Ok(())),
+                Poll::Pending if self.length <= unsent_max => return Poll::Ready(Ok(())),
                 Poll::Pending => return Poll::Pending,
             }
             if self.full.front().is_some_and(Bytes::is_empty) {
@@ -260,19 +259,19 @@ fn has_large_value(reply: &Reply) -> bool {
     }
 }
 
-/// Sends output until at most `left` bytes remain. If `reads` is set, also receives input meanwhile, because
+/// Sends output until at most `unsent_max` bytes remain. If `reads` is set, also receives input meanwhile, because
 /// some clients send everything before they read. Returns the number of received bytes, or `None` once the
 /// output is sent.
 pub(super) async fn exchange(
     stream: &mut Stream,
     input: &mut Input,
     output: &mut Output,
-    left: usize,
+    unsent_max: usize,
     reads: bool,
 ) -> io::Result<Option<usize>> {
     let sends = !output.is_empty();
     poll_fn(|context| {
-        if sends && output.poll_send(stream, context, left)?.is_ready() {
+        if sends && output.poll_send(stream, context, unsent_max)?.is_ready() {
             return Poll::Ready(Ok(None));
         }
         if !reads {

@@ -32,7 +32,9 @@ struct Topic {
 
 /// The number of connections of a port that have subscribed to each topic.
 #[derive(Default, Debug)]
-pub(super) struct Subscribers(Mutex<BTreeMap<Topic, usize>>);
+pub(super) struct Subscribers {
+    counts: Mutex<BTreeMap<Topic, usize>>,
+}
 
 /// The subscriptions of a connection.
 #[derive(Default, Debug)]
@@ -51,17 +53,19 @@ struct Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        let mut all = self.shared.subscribers.0.lock();
-        match all.get_mut(&self.topic) {
+        let mut counts = self.shared.subscribers.counts.lock();
+        match counts.get_mut(&self.topic) {
             Some(count @ 2..) => *count -= 1,
-            _ => drop(all.remove(&self.topic)),
+            _ => {
+                counts.remove(&self.topic);
+            }
         }
     }
 }
 
 impl Subscribers {
     fn of_channel(&self, name: &Bytes) -> usize {
-        self.0
+        self.counts
             .lock()
             .get(&Topic {
                 is_pattern: false,
@@ -73,8 +77,8 @@ impl Subscribers {
 
     /// The patterns that pass a test, with their numbers of subscribers.
     fn patterns(&self, keeps: impl Fn(&[u8]) -> bool) -> Vec<(Bytes, usize)> {
-        let all = self.0.lock();
-        let patterns = all
+        let counts = self.counts.lock();
+        let patterns = counts
             .range(
                 Topic {
                     is_pattern: true,
@@ -90,10 +94,10 @@ impl Subscribers {
 
     fn channels(&self, pattern: &[u8]) -> Result<Reply, Reply> {
         glob::check(pattern)?;
-        let all = self.0.lock();
+        let counts = self.counts.lock();
         let prefix = glob::prefix(pattern);
         let mut work = 0;
-        let topics = all.range(
+        let topics = counts.range(
             Topic {
                 is_pattern: false,
                 name: Bytes::copy_from_slice(prefix),
@@ -111,7 +115,9 @@ impl Subscribers {
                     "there are too many channels: give a pattern with a longer prefix",
                 ));
             }
-            names.extend(glob::matches(pattern, name).then(|| Reply::Bulk(name.clone())));
+            if glob::matches(pattern, name) {
+                names.push(Reply::Bulk(name.clone()));
+            }
         }
         Ok(Reply::Array(names))
     }
@@ -202,7 +208,9 @@ impl Subscriptions {
                 is_pattern,
                 name: name.clone(),
             }) {
-                is_pattern.then(|| glob::check(name)).transpose()?;
+                if is_pattern {
+                    glob::check(name)?;
+                }
                 // Each member keeps the name, too.
                 let mut charge = keyspace.account.input();
                 charge.set(16 * (ITEM_BYTES + name.len()))?;
@@ -222,7 +230,7 @@ impl Subscriptions {
                 let listening = inbox.listen(start, label, &keyspace.account).await?;
                 *shared
                     .subscribers
-                    .0
+                    .counts
                     .lock()
                     .entry(topic.clone())
                     .or_default() += 1;
@@ -239,10 +247,9 @@ impl Subscriptions {
             }
             replies.push(self.confirmation(&command, Some(name.clone())));
         }
-        if let Some((inbox, last)) = self
-            .inbox
-            .as_ref()
-            .zip(added.last().and_then(|last| self.topics.get(last)))
+        if let Some(inbox) = &self.inbox
+            && let Some(topic) = added.last()
+            && let Some(last) = self.topics.get(topic)
         {
             inbox.confirm(&last.listening).await?;
         }
@@ -251,7 +258,9 @@ impl Subscriptions {
 
     fn remove(&mut self, topic: &Topic) {
         self.topics.remove(topic);
-        self.inbox.take_if(|_| self.topics.is_empty());
+        if self.topics.is_empty() {
+            self.inbox = None;
+        }
     }
 }
 
@@ -272,7 +281,9 @@ pub(super) fn subscribe<'a>(
             .add(shared, keyspace, request, &mut added)
             .await
             .unwrap_or_else(|refusal| {
-                added.iter().for_each(|topic| subscriptions.remove(topic));
+                for topic in &added {
+                    subscriptions.remove(topic);
+                }
                 refusal
             })
     })
@@ -311,11 +322,9 @@ pub(super) fn unsubscribe<'a>(
             subscriptions.remove(&topic);
             replies.push(subscriptions.confirmation(&command, Some(topic.name)));
         }
-        replies.extend(
-            replies
-                .is_empty()
-                .then(|| subscriptions.confirmation(&command, None)),
-        );
+        if replies.is_empty() {
+            replies.push(subscriptions.confirmation(&command, None));
+        }
         Reply::Array(replies)
     })
 }
@@ -355,11 +364,9 @@ pub(super) fn publish<'a>(
         for (pattern, subscribers) in patterns {
             account::work(pattern.len() * channel.len());
             account::turn().await;
-            count += if glob::matches(&pattern, &channel) {
-                subscribers
-            } else {
-                0
-            };
+            if glob::matches(&pattern, &channel) {
+                count += subscribers;
+            }
         }
         Reply::count(count)
     })

@@ -29,22 +29,34 @@ struct NodeSlots {
 /// connected to.
 fn seats(gateways: Vec<Gateway>, me: &str, local: Option<IpAddr>) -> Vec<NodeSlots> {
     let remote = local.filter(|ip| !ip.is_loopback());
-    let reach = |Gateway { id, address }| {
-        let (host, port) = parse_address(&address).ok()?;
+    let without_slots = |Gateway { id, address }| {
+        let (mut host, port) = parse_address(&address).ok()?;
         // If this node announces a loopback address, a remote client needs the address that it connected to.
-        let reached = remote.filter(|_| id == me && is_loopback(&host));
-        Some((id, (reached.map_or(host, |ip| ip.to_string()), port)))
+        if let Some(ip) = remote
+            && id == me
+            && is_loopback(&host)
+        {
+            host = ip.to_string();
+        }
+        Some(NodeSlots {
+            id,
+            host,
+            port,
+            first: 0,
+            last: 0,
+        })
     };
-    let reached: Vec<_> = gateways.into_iter().filter_map(reach).take(SLOTS).collect();
-    let count = reached.len();
-    let seat = |(index, (id, (host, port)))| NodeSlots {
-        id,
-        host,
-        port,
-        first: index * SLOTS / count,
-        last: (index + 1) * SLOTS / count - 1,
-    };
-    reached.into_iter().enumerate().map(seat).collect()
+    let mut nodes: Vec<NodeSlots> = gateways
+        .into_iter()
+        .filter_map(without_slots)
+        .take(SLOTS)
+        .collect();
+    let count = nodes.len();
+    for (index, node) in nodes.iter_mut().enumerate() {
+        node.first = index * SLOTS / count;
+        node.last = (index + 1) * SLOTS / count - 1;
+    }
+    nodes
 }
 
 pub(super) fn run(session: &mut Session, request: &Request) -> Reply {

@@ -184,11 +184,11 @@ pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
             run: Run::Extension(command),
         }
     });
-    let mut all: Vec<_> = OWN.into_iter().chain(on_keys).chain(extensions).collect();
-    all.sort_by_key(|command| command.name);
+    let mut commands: Vec<_> = OWN.into_iter().chain(on_keys).chain(extensions).collect();
+    commands.sort_by_key(|command| command.name);
     // The gateway's own version comes first.
-    all.dedup_by_key(|command| command.name);
-    all
+    commands.dedup_by_key(|command| command.name);
+    commands
 });
 
 /// The commands that the gateway runs itself.

@@ -25,11 +25,13 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio_util::sync::CancellationToken;
 
 use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Output, Stream, exchange};
+use super::channels::Subscriptions;
 use super::command::{self, Alone, Command, Keys, Run, Running, call_of};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::{Malformed, Parser, Request, RequestLimits};
 use super::session::Session;
+use super::transaction::Transaction;
 use super::{blocking, keys, scripts};
 
 /// Maximum number of concurrent commands. Enough to use a round trip to another node, few enough to compare
@@ -38,8 +40,10 @@ const IN_FLIGHT_MAX: usize = 64;
 /// Number of commands after which other clients get a turn. Smaller than the budget of a Tokio task, after which
 /// operations of the store would do the same one by one.
 const COMMANDS_PER_TURN: u64 = 100;
-/// The most commands in a batch, and the bytes after which it ends.
-const BATCH: (usize, usize) = (256, 256 << 10);
+/// Maximum number of commands in a batch.
+const BATCH_CALLS_MAX: usize = 256;
+/// A batch ends once it exceeds this size.
+const BATCH_BYTES: usize = 256 << 10;
 /// Maximum number of keys to compare. A command with more counts as touching all keys.
 const KEYS_COMPARED_MAX: usize = 16;
 /// Minimum read rate of a client in bytes per second while its account is more than half full.
@@ -77,11 +81,13 @@ impl Touched {
 
     /// Whether the commands must run one after the other.
     fn meets(&self, other: &Self) -> bool {
-        (self.writes || other.writes)
-            && match (&self.keys, &other.keys) {
-                (Some(mine), Some(theirs)) => mine.iter().any(|key| theirs.contains(key)),
-                _ => true,
-            }
+        if !self.writes && !other.writes {
+            return false;
+        }
+        match (&self.keys, &other.keys) {
+            (Some(mine), Some(theirs)) => mine.iter().any(|key| theirs.contains(key)),
+            _ => true,
+        }
     }
 }
 
@@ -190,13 +196,17 @@ impl Connection {
             let reads = self.make_space(waits);
             // With full output, the connection waits for the client. Otherwise it waits for the account.
             let lacks_room = !self.output.is_full() && (waits || !reads);
-            room_by = lacks_room.then(|| room_by.unwrap_or_else(|| env.deadline(wait_max)));
+            if !lacks_room {
+                room_by = None;
+            } else if room_by.is_none() {
+                room_by = Some(env.deadline(wait_max));
+            }
             if room_by.is_some_and(Deadline::passed) {
                 self.settle().await;
                 self.say(&Reply::from(self.keyspace.account.refusal()));
                 return Stop::Part;
             }
-            let left = if self.output.is_full() {
+            let unsent_max = if self.output.is_full() {
                 OUTPUT_BYTES / 2
             } else {
                 0
@@ -210,7 +220,7 @@ impl Connection {
                 // Another connection needs the slot.
                 () = self.permit.evicted(), if !known => return Stop::Close,
                 Some(reply) = self.under_way.next() => self.answer(&reply),
-                moved = exchange(&mut self.stream, &mut self.input, &mut self.output, left, reads) => self.note(&moved),
+                moved = exchange(&mut self.stream, &mut self.input, &mut self.output, unsent_max, reads) => self.note(&moved),
                 delivery = self.session.subscriptions.next(), if !self.output.is_full() => self.deliver(delivery),
                 _late = reads_by.limit(std::future::pending::<()>()), if self.output.is_full() => {
                     if self.reads_too_slowly(wait_max) {
@@ -233,22 +243,16 @@ impl Connection {
     /// Writes a message, and further ones that have arrived. If some were lost, it closes the connection, as Redis does.
     fn deliver(&mut self, first: ringkeep::Result<Delivery>) {
         let refusal = command::find(b"subscribe").and_then(|command| self.session.refusal(command));
-        let mut next = match first
-            .map_err(Reply::from)
-            .and_then(|first| refusal.map_or(Ok(first), Err))
-        {
+        let mut next = match first {
             Ok(first) => Some(first),
-            Err(refusal) => {
-                self.session.ends = true;
-                return self.say(&refusal);
-            }
+            Err(error) => return self.end_with(&Reply::from(error)),
         };
+        if let Some(refusal) = refusal {
+            return self.end_with(&refusal);
+        }
         while let Some(delivery) = next.take() {
-            if let Some(parts) = self
-                .session
-                .subscriptions
-                .parts(delivery)
-                .filter(|_| !self.gone)
+            if let Some(parts) = self.session.subscriptions.parts(delivery)
+                && !self.gone
             {
                 self.output.push_message(&parts, self.session.version);
             }
@@ -256,6 +260,11 @@ impl Connection {
                 next = self.session.subscriptions.buffered();
             }
         }
+    }
+
+    fn end_with(&mut self, reply: &Reply) {
+        self.session.ends = true;
+        self.say(reply);
     }
 
     fn has_other_account(&self) -> bool {
@@ -299,7 +308,8 @@ impl Connection {
         // Further input is discarded.
         self.input = Input::new(&self.keyspace.account);
         self.parser = Parser::default();
-        (self.session.transaction, self.session.subscriptions) = Default::default();
+        self.session.transaction = Transaction::default();
+        self.session.subscriptions = Subscriptions::default();
         loop {
             let waiting = self.output.len();
             let patience = env.deadline(if known {
@@ -420,11 +430,12 @@ impl Connection {
         let mut is_strong = None;
         self.queue_charge = None;
         // An idle connection keeps little memory.
-        self.queue.shrink_to(if self.input.bytes.is_empty() {
+        let capacity = if self.input.bytes.is_empty() {
             16
         } else {
-            BATCH.0 + 1
-        });
+            BATCH_CALLS_MAX + 1
+        };
+        self.queue.shrink_to(capacity);
         let last = loop {
             let parsed = self.parser.argument_count();
             let request = match self.parser.next(&mut self.input.bytes) {
@@ -438,15 +449,14 @@ impl Connection {
                 }
                 Err(malformed) => break Some(Queued::Malformed(malformed)),
             };
-            bytes += request
-                .iter()
-                .map(|argument| ITEM_BYTES + argument.len())
-                .sum::<usize>();
+            bytes += charged_bytes(&request);
             let has_company = !calls.is_empty() || !self.input.bytes.is_empty();
-            match has_company
-                .then(|| self.batchable(&request, &mut is_strong))
-                .flatten()
-            {
+            let batchable = if has_company {
+                self.batchable(&request, &mut is_strong)
+            } else {
+                None
+            };
+            match batchable {
                 Some(Run::Keys(command)) => calls.push(call_of(command, request)),
                 Some(Run::Extension(command)) => {
                     let key = command::argument(&request, 1);
@@ -455,7 +465,7 @@ impl Connection {
                 }
                 _ => break Some(Queued::Request(request)),
             }
-            if calls.len() == BATCH.0 || bytes > BATCH.1 {
+            if calls.len() == BATCH_CALLS_MAX || bytes > BATCH_BYTES {
                 break None;
             }
         };
@@ -466,29 +476,33 @@ impl Connection {
             charge.account().work(calls.len() * REQUEST_WORK + bytes);
             self.run_batch(calls).await;
         }
-        self.queue.extend(last);
+        if let Some(last) = last {
+            self.queue.push_back(last);
+        }
         !self.queue.is_empty() || !self.input.bytes.is_empty() && self.queue_charge.is_some()
     }
 
     /// The command of a request, if it can be part of a batch. `is_strong` remembers the kind of the bucket.
     fn batchable(&mut self, request: &Request, is_strong: &mut Option<bool>) -> Option<Run> {
-        let command =
-            command::find(request.first()?).filter(|command| command.takes(request.len()))?;
-        let run =
-            Some(command.run).filter(|run| matches!(run, Run::Keys(_) | Run::Extension(_)))?;
+        let command = command::find(request.first()?)?;
+        if !command.takes(request.len()) || !matches!(command.run, Run::Keys(_) | Run::Extension(_))
+        {
+            return None;
+        }
         let has_one_key =
             command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
-        let kind = || {
-            self.keyspace
-                .known_rules()
-                .is_some_and(|rules| rules.kind == Kind::Strong)
-        };
         let is_plain = has_one_key
             && command.names_its_keys()
             && !self.gone
             && !self.session.transaction.has_begun();
-        (is_plain && *is_strong.get_or_insert_with(kind) && self.session.allows(command))
-            .then_some(run)
+        if !is_plain {
+            return None;
+        }
+        let is_strong = *is_strong.get_or_insert_with(|| {
+            let rules = self.keyspace.known_rules();
+            rules.is_some_and(|rules| rules.kind == Kind::Strong)
+        });
+        (is_strong && self.session.allows(command)).then_some(command.run)
     }
 
     /// Runs commands together. Queues their replies, and the commands that must run by themselves.
@@ -512,31 +526,20 @@ impl Connection {
                 }
             }
         };
-        self.queue.extend(
-            calls
-                .into_iter()
-                .zip(results)
-                .map(|(call, result)| match result {
-                    Some(result) => {
-                        Queued::Reply(result.map_or_else(Reply::from, |(reply, _)| reply))
-                    }
-                    None => {
-                        if let Some(request) = ringkeep_redis::unwrap_call(&call) {
-                            return Queued::Request(request.into());
-                        }
-                        let name = Bytes::from_static(call.command.spec().name.as_bytes());
-                        Queued::Request([name].into_iter().chain(call.arguments).collect())
-                    }
-                }),
-        );
+        self.queue.reserve(calls.len());
+        for (call, result) in calls.into_iter().zip(results) {
+            let queued = match result {
+                Some(Ok((reply, _))) => Queued::Reply(reply),
+                Some(Err(error)) => Queued::Reply(Reply::from(error)),
+                None => Queued::Request(request_of(call)),
+            };
+            self.queue.push_back(queued);
+        }
     }
 
     async fn begin(&mut self, request: Request) {
         // The request takes the place of the input from which it was copied.
-        let bytes: usize = request
-            .iter()
-            .map(|argument| ITEM_BYTES + argument.len())
-            .sum();
+        let bytes = charged_bytes(&request);
         let mut charge = self.keyspace.account.input();
         charge.force(REQUEST_BYTES + bytes);
         charge.account().work(REQUEST_WORK + bytes);
@@ -662,11 +665,13 @@ impl Connection {
 
     /// Waits until a command can run concurrently with the ones that are already running.
     async fn wait_for_room(&mut self, touched: &Touched) {
-        while !self.under_way.is_empty()
-            && (self.under_way.len()
-                >= (self.keyspace.reply_bytes_max() / self.largest).clamp(1, IN_FLIGHT_MAX)
-                || self.touched.iter().any(|other| touched.meets(other)))
-        {
+        while !self.under_way.is_empty() {
+            let in_flight_max =
+                (self.keyspace.reply_bytes_max() / self.largest).clamp(1, IN_FLIGHT_MAX);
+            let has_room = self.under_way.len() < in_flight_max;
+            if has_room && !self.touched.iter().any(|other| touched.meets(other)) {
+                return;
+            }
             self.next_reply().await;
         }
     }
@@ -698,9 +703,10 @@ impl Connection {
     }
 
     fn say(&mut self, reply: &Reply) {
-        match self.gone {
-            true => self.fail(),
-            false => self.output.push(reply, self.session.version),
+        if self.gone {
+            self.fail();
+        } else {
+            self.output.push(reply, self.session.version);
         }
     }
 
@@ -721,4 +727,20 @@ impl Connection {
             self.parser.byte_len(),
         )
     }
+}
+
+fn charged_bytes(request: &Request) -> usize {
+    request
+        .iter()
+        .map(|argument| ITEM_BYTES + argument.len())
+        .sum()
+}
+
+/// Turns a call back into a request, so that it can run outside its batch.
+fn request_of(call: Call) -> Request {
+    if let Some(request) = ringkeep_redis::unwrap_call(&call) {
+        return request.into();
+    }
+    let name = Bytes::from_static(call.command.spec().name.as_bytes());
+    [name].into_iter().chain(call.arguments).collect()
 }

@@ -66,7 +66,9 @@ impl View for KeyView {
 
     fn delete(&mut self, key: &Bytes) -> Result<()> {
         // A delete needs the context of a read.
-        self.get(key).map(|_| self.after = Some(None))
+        self.get(key)?;
+        self.after = Some(None);
+        Ok(())
     }
 }
 

@@ -107,12 +107,12 @@ pub(super) fn copy<'a>(
         while let Some(option) = options.next() {
             if option.eq_ignore_ascii_case(b"REPLACE") {
                 replaces = Some(option.clone());
+            } else if option.eq_ignore_ascii_case(b"DB")
+                && let Some(number) = options.next()
+            {
+                database = session.database_of(number)?;
             } else {
-                let number = options
-                    .next()
-                    .filter(|_| option.eq_ignore_ascii_case(b"DB"));
-                database =
-                    session.database_of(number.ok_or_else(|| Reply::error("syntax error"))?)?;
+                return Err(Reply::error("syntax error"));
             }
         }
         let words = |name: &'static str, keys: [Bytes; 2]| {
@@ -131,24 +131,14 @@ pub(super) fn copy<'a>(
                 "NOPERM this token is not valid for database {database}"
             )));
         }
-        Ok(
-            match run(
-                keyspace,
-                Request::from_iter(["ringkeep.dump".into(), source]),
-            )
-            .await
-            {
-                Reply::Bulk(dumped) => {
-                    run(
-                        &keyspace.database(database),
-                        words("ringkeep.restore", [target, dumped]),
-                    )
-                    .await
-                }
-                Reply::Null => Reply::Integer(0),
-                refusal => refusal,
-            },
-        )
+        let dump = Request::from_iter(["ringkeep.dump".into(), source]);
+        let dumped = match run(keyspace, dump).await {
+            Reply::Bulk(dumped) => dumped,
+            Reply::Null => return Ok(Reply::Integer(0)),
+            refusal => return Ok(refusal),
+        };
+        let restore = words("ringkeep.restore", [target, dumped]);
+        Ok(run(&keyspace.database(database), restore).await)
     };
     Box::pin(async move { copy.await.unwrap_or_else(|refusal: Reply| refusal) })
 }
@@ -169,16 +159,18 @@ async fn run(bucket: &Keyspace, call: Call) -> Result<Reply> {
 
 /// Runs a command on keys that may lie on different nodes, for each by itself. Combines the replies.
 async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
-    let mut all = call.for_each_key();
+    let mut remaining = call.for_each_key();
     let is_strong = bucket.rules().await?.kind == Kind::Strong;
     let mut values = Vec::new();
     let mut bytes = 0;
     let mut count = 0;
     let mut changed = false;
     loop {
-        let mut calls: Vec<_> = all.by_ref().take(CHUNK_KEYS).collect();
+        let mut calls: Vec<_> = remaining.by_ref().take(CHUNK_KEYS).collect();
+        if calls.is_empty() {
+            break;
+        }
         let concurrency = match call.command {
-            _ if calls.is_empty() => break,
             Command::MSet => {
                 // If a key occurs twice, the last value wins.
                 calls.reverse();
@@ -216,7 +208,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
         while let Some(reply) = replies.next().await {
             changed |= has_effect(&reply);
             match reply {
-                Ok(Reply::Integer(one)) => count += one,
+                Ok(Reply::Integer(keys)) => count += keys,
                 // The key has another type.
                 Ok(Reply::Error(_)) if call.command == Command::MGet => values.push(Reply::Null),
                 Ok(value) if call.command == Command::MGet => {
@@ -235,7 +227,9 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 )));
             }
         }
-        failure.map_or(Ok(()), |error| Err(error.maybe_applied_if(changed)))?;
+        if let Some(error) = failure {
+            return Err(error.maybe_applied_if(changed));
+        }
     }
     Ok(match call.command {
         Command::MGet => Reply::Array(values),

@@ -39,10 +39,10 @@ impl RequestLimits {
     #[must_use]
     pub fn of(account: &Account) -> Self {
         let most = Self::default();
-        let all = account.bytes_max();
+        let account_bytes = account.bytes_max();
         Self {
-            arguments: most.arguments.min(all >> 10),
-            bytes: most.bytes.min(all / 4),
+            arguments: most.arguments.min(account_bytes >> 10),
+            bytes: most.bytes.min(account_bytes / 4),
             ..most
         }
     }

@@ -172,13 +172,11 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
             }
         }
         // The charge lasts as long as the reply.
-        let last = keys
-            .pop()
-            .map(|last| (charge.bytes(), last))
-            .map(|(bytes, last)| charge.attach(bytes, last));
-        Ok(Reply::Array(
-            keys.into_iter().chain(last).map(Reply::Bulk).collect(),
-        ))
+        if let Some(last) = keys.pop() {
+            let bytes = charge.bytes();
+            keys.push(charge.attach(bytes, last));
+        }
+        Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
     })
 }
 

@@ -80,7 +80,9 @@ impl Scripts {
         if hash.len() == HASH_BYTES && self.get(hash).is_none() {
             match keyspace.scripts().get(hash.to_ascii_lowercase()).await {
                 // This computes the hash again, so a writer of the bucket cannot replace a script.
-                Ok(Some(source)) => drop(self.load(&source)),
+                Ok(Some(source)) => {
+                    let _unknown_if_invalid = self.load(&source);
+                }
                 Err(error) if error.kind() != ErrorKind::NoSuchBucket => return Err(error),
                 _ => {}
             }
@@ -156,11 +158,12 @@ pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<C
     let scripts = &session.shared.scripts;
     let mut arguments = request.get(1..).unwrap_or_default().to_vec();
     let unknown = || Reply::Error("NOSCRIPT No matching script. Please use EVAL.".to_owned());
-    match arguments.first_mut() {
-        Some(hash) if name.starts_with(b"evalsha") => {
-            *hash = scripts.get(hash).ok_or_else(unknown)?
-        }
-        _ => drop(scripts.load(&argument(request, 1))?),
+    if name.starts_with(b"evalsha")
+        && let Some(hash) = arguments.first_mut()
+    {
+        *hash = scripts.get(hash).ok_or_else(unknown)?;
+    } else {
+        scripts.load(&argument(request, 1))?;
     }
     let command = ringkeep_redis::find(if name.ends_with(b"_ro") {
         b"eval_ro"
@@ -174,7 +177,10 @@ pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<C
 /// Publishes the messages of a script that has run, and returns its reply.
 pub(super) async fn finish(session: &Session, keyspace: &Keyspace, reply: Reply) -> Reply {
     let (reply, messages) = split_script_reply(reply);
-    for [channel, message] in messages.into_iter().filter(|_| session.may_use(0)) {
+    if !session.may_use(0) {
+        return reply;
+    }
+    for [channel, message] in messages {
         // The script has taken effect, and a message arrives at most once.
         let _lost = channels::send(keyspace, channel, message).await;
     }

@@ -88,7 +88,7 @@ impl Session {
     /// Updates the line of this connection in `CLIENT LIST`, and returns it.
     fn describe(&self) -> String {
         let name = String::from_utf8_lossy(&self.name);
-        let version = 2 + u8::from(self.has_resp3());
+        let version = if self.has_resp3() { 3 } else { 2 };
         let line = format!(
             "id={} addr={} name={name} db={} resp={version}\n",
             self.id, self.peer, self.database
@@ -264,7 +264,9 @@ impl Session {
     pub(super) fn reset(&mut self, _: &Request) -> Reply {
         self.version = Version::default();
         self.name = Bytes::new();
-        (self.transaction, self.database, self.subscriptions) = Default::default();
+        self.transaction = Transaction::default();
+        self.database = 0;
+        self.subscriptions = Subscriptions::default();
         // A stranger keeps its account, and with it the time limit for authentication.
         if self.is_known() {
             match Access::first(&self.shared, self.certified) {
@@ -364,7 +366,9 @@ impl Session {
             );
         }
         self.version = version;
-        self.name = name.unwrap_or_else(|| self.name.clone());
+        if let Some(name) = name {
+            self.name = name;
+        }
         self.describe();
         Reply::map([
             ("server", Reply::bulk("redis")),
@@ -401,11 +405,12 @@ impl Session {
             (b"setinfo", [_, _]) => Reply::Ok,
             (b"info", []) => Reply::Text(self.describe()),
             (b"list", []) => {
-                let all = self.shared.descriptions.lock();
+                let descriptions = self.shared.descriptions.lock();
                 let own = self.account().principal().id;
-                self.account().work(all.len() * 16);
+                self.account().work(descriptions.len() * 16);
                 Reply::Text(
-                    all.values()
+                    descriptions
+                        .values()
                         .filter(|(client, _)| *client == own)
                         .map(|(_, line)| &**line)
                         .collect(),

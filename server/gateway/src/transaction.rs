@@ -79,6 +79,14 @@ enum State {
     Refused,
 }
 
+/// Where a command of a transaction gets its reply.
+enum ReplySource {
+    Leader,
+    Gateway,
+    /// The command has no valid call, for example because its script is unknown.
+    Refusal(Reply),
+}
+
 impl Queue {
     /// Makes `EXEC` fail. The commands are not needed any more.
     fn fail(&mut self) {
@@ -316,68 +324,70 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         .into_iter()
         .map(|(key, expected)| Call::check(key, expected))
         .collect();
-    // For each command that has a call, whether the leader gets it.
     let checked = calls.len();
-    let mut sent = Vec::with_capacity(queue.calls.len());
+    let mut sources = Vec::with_capacity(queue.calls.len());
     for queued in &queue.calls {
         account::turn().await;
         scripts::prepare(session, keyspace, &queued.request).await?;
-        sent.push(
-            queued
-                .call(session, &key)
-                .map(|call| call.map(|call| calls.push(call))),
-        );
+        let source = match queued.call(session, &key) {
+            Some(Ok(call)) => {
+                calls.push(call);
+                ReplySource::Leader
+            }
+            Some(Err(refusal)) => ReplySource::Refusal(refusal),
+            None => ReplySource::Gateway,
+        };
+        sources.push(source);
     }
     let calls = Calls::from(calls);
     let writes = calls.iter().any(Call::writes);
-    let mut done = match if calls.is_empty() {
+    let result = if calls.is_empty() {
         Ok(Replies::new())
     } else {
         keyspace.run(calls).await
-    } {
+    };
+    let mut done = match result {
         Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(Reply::NullArray),
         done => done?.into_iter().skip(checked),
     };
     let mut replies = Vec::with_capacity(queue.calls.len());
     let mut charge = keyspace.account.results();
-    for (Queued { command, request }, sent) in queue.calls.iter().zip(sent) {
-        let reply = match (sent, command.run) {
-            (Some(Ok(())), Run::Script) => {
+    for (Queued { command, request }, source) in queue.calls.iter().zip(sources) {
+        let reply = match (source, command.run) {
+            (ReplySource::Leader, Run::Script) => {
                 replies.push(
                     scripts::finish(session, keyspace, done.next().unwrap_or(Reply::Null)).await,
                 );
                 continue;
             }
-            (Some(Ok(())), _) => {
-                replies.extend(done.next());
+            (ReplySource::Leader, _) => {
+                if let Some(reply) = done.next() {
+                    replies.push(reply);
+                }
                 continue;
             }
-            (Some(Err(refusal)), _) => refusal,
-            (None, Run::Now(run)) => run(session, request),
-            (None, Run::Alone(run)) => run(session, keyspace, request).await,
-            (None, _) => Reply::Null,
+            (ReplySource::Refusal(refusal), _) => refusal,
+            (ReplySource::Gateway, Run::Now(run)) => run(session, request),
+            (ReplySource::Gateway, Run::Alone(run)) => run(session, keyspace, request).await,
+            (ReplySource::Gateway, _) => Reply::Null,
         };
         account::turn().await;
         account::work(REQUEST_WORK + reply.byte_len());
         let bytes = charge.bytes() + reply.byte_len();
         let most = keyspace.reply_bytes_max();
-        let too_large = || {
-            Error::invalid(format!(
+        let charged = if bytes > most {
+            Err(Error::invalid(format!(
                 "the values of the transaction have more than {most} bytes together"
-            ))
+            )))
+        } else {
+            charge.set(bytes)
         };
-        replies.push(
-            match if bytes > most {
-                Err(too_large())
-            } else {
-                charge.set(bytes)
-            } {
-                Ok(()) => reply,
-                // The client needs the replies of the writes, which have taken effect.
-                Err(_) if writes => Reply::error("reply too large"),
-                Err(error) => return Err(error),
-            },
-        );
+        match charged {
+            Ok(()) => replies.push(reply),
+            // The client needs the replies of the writes, which have taken effect.
+            Err(_) if writes => replies.push(Reply::error("reply too large")),
+            Err(error) => return Err(error),
+        }
     }
     Ok(Reply::Array(replies))
 }

@@ -57,15 +57,15 @@ impl Settings {
     /// Divides `memory_bytes`. If it is 0, the result is the same on every machine.
     #[must_use]
     pub fn memory(&self) -> MemoryShares {
-        let all = if self.memory_bytes == 0 {
+        let total = if self.memory_bytes == 0 {
             USUAL_BYTES
         } else {
             self.memory_bytes
         };
         let work = if self.path.is_some() {
-            all
+            total
         } else {
-            all.min(USUAL_BYTES)
+            total.min(USUAL_BYTES)
         };
         // Three sixteenths are left for the outcomes, the state of shards, messages and compactions.
         let sixteenth = work / 16;
@@ -81,7 +81,7 @@ impl Settings {
             } else {
                 storage.memtable_bytes.max(64 << 10)
             },
-            data: all - 10 * sixteenth,
+            data: total - 10 * sixteenth,
             accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 4 * MIB),
             writer: (4 * sixteenth).max(ACCOUNT_BYTES_MIN),
             reader: ACCOUNT_BYTES_MIN,

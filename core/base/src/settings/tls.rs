@@ -64,18 +64,21 @@ impl TlsSettings {
     }
 
     pub(super) fn check_paths(&self) -> Result<()> {
-        [
+        for (name, value) in [
             ("tls.cert", &self.cert),
             ("tls.key", &self.key),
             ("tls.ca", &self.ca),
-        ]
-        .into_iter()
-        .filter(|(_, value)| value.as_deref().and_then(pem_text).is_none())
-        .chain([("tls.tokens", &self.tokens)])
-        .try_for_each(|(name, path)| {
-            path.as_deref()
-                .map_or(Ok(()), |path| check_path(name, path))
-        })
+        ] {
+            if let Some(path) = value.as_deref()
+                && pem_text(path).is_none()
+            {
+                check_path(name, path)?;
+            }
+        }
+        if let Some(path) = self.tokens.as_deref() {
+            check_path("tls.tokens", path)?;
+        }
+        Ok(())
     }
 
     /// Whether any file is set.

@@ -484,8 +484,8 @@ impl AttachedCore {
     /// Adds to an error why there is no node.
     fn explain(&self, error: Error) -> Error {
         let failed = self.failed.lock().clone();
-        match failed.filter(|_| !self.found.get()) {
-            Some(reason) => {
+        match failed {
+            Some(reason) if !self.found.get() => {
                 let text = format!(
                     "{}; no process could open the node again: {reason}",
                     error.message()
@@ -494,7 +494,7 @@ impl AttachedCore {
                     .maybe_applied_if(error.maybe_applied())
                     .with_request(error.request().map(str::to_owned))
             }
-            None => error,
+            _ => error,
         }
     }
 }

@@ -159,23 +159,24 @@ impl Departures {
             // During the window, any of the others may begin to close. Later, one that stays is enough.
             let is_asked = |node: &NodeNumber| {
                 !self.peers.is_down(*node)
-                    && staying.is_none_or(|one| one == *node || !window.passed())
+                    && staying.is_none_or(|staying| staying == *node || !window.passed())
             };
             let mut reports = self
                 .ask(others.iter().copied().filter(is_asked), &topology)
                 .await;
             reports.remove(&me);
             closing.retain(|node| !reports.contains_key(node));
-            closing.extend(
-                reports
-                    .iter()
-                    .filter(|(_, report)| report.closing)
-                    .map(|(node, _)| *node),
-            );
+            for (node, report) in &reports {
+                if report.closing {
+                    closing.insert(*node);
+                }
+            }
             staying = reports.keys().copied().find(|node| !closing.contains(node));
-            silence = staying
-                .is_none()
-                .then(|| silence.unwrap_or_else(|| self.env.deadline(SILENCE_MAX)));
+            if staying.is_some() {
+                silence = None;
+            } else if silence.is_none() {
+                silence = Some(self.env.deadline(SILENCE_MAX));
+            }
             match silence {
                 _ if others.is_empty() && (window.passed() || topology.members.len() == 1) => {
                     return Ok(());

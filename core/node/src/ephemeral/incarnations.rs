@@ -52,44 +52,24 @@ impl Incarnations {
         disk: Arc<dyn Engine>,
         listener: Option<Box<dyn Listener>>,
     ) -> Result<Arc<Self>> {
-        let core = match is_former_member(disk.as_ref())? {
-            false => {
-                start(
-                    &host,
-                    host.settings.clone(),
-                    Arc::clone(&disk),
-                    listener,
-                    Incarnation::First,
-                )
-                .await?
-            }
-            true if host.settings.ephemeral && !host.settings.seeds.is_empty() => {
-                start(
-                    &host,
-                    host.settings.clone(),
-                    no_disk(&host)?,
-                    listener,
-                    Incarnation::Applicant,
-                )
-                .await?
-            }
-            true => {
-                return Err(Error::invalid(
-                    "the node of this directory has left the cluster or was removed: start it on an empty \
+        let (engine, incarnation) = if !is_former_member(disk.as_ref())? {
+            (Arc::clone(&disk), Incarnation::First)
+        } else if host.settings.ephemeral && !host.settings.seeds.is_empty() {
+            (no_disk(&host)?, Incarnation::Applicant)
+        } else {
+            return Err(Error::invalid(
+                "the node of this directory has left the cluster or was removed: start it on an empty \
                     directory, as a new node. With ephemeral and seeds, it does that by itself",
-                ));
-            }
+            ));
         };
-        let current = Watched::new(core);
-        let disk = Mutex::new(disk);
-        let (socket, turn, closed) = Default::default();
+        let core = start(&host, host.settings.clone(), engine, listener, incarnation).await?;
         let incarnations = Arc::new(Self {
             host,
-            current,
-            disk,
-            socket,
-            turn,
-            closed,
+            current: Watched::new(core),
+            disk: Mutex::new(disk),
+            socket: Mutex::default(),
+            turn: tokio::sync::Mutex::default(),
+            closed: AtomicBool::new(false),
         });
         if incarnations.host.settings.ephemeral {
             incarnations.host.env.spawn(Arc::clone(&incarnations).run());
@@ -136,7 +116,10 @@ impl Incarnations {
                     return;
                 }
                 match self.start_after(&before, &mut is_erased).await {
-                    Ok(next) => break drop(self.current.replace(next)),
+                    Ok(next) => {
+                        self.current.replace(next);
+                        break;
+                    }
                     Err(error) => tracing::warn!(%error, "this node cannot join again yet"),
                 }
                 self.host.env.sleep(RETRY_PAUSE).await;

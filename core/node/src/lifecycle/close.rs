@@ -32,12 +32,17 @@ impl NodeCore {
             let core = Arc::clone(&self);
             let mut end = Box::pin(async move { core.shutdown.end(timeout, leaves).await });
             match poll_once(end.as_mut()).await {
-                Some(ended) => drop(self.gate.ended.replace(Some(ended))),
+                Some(ended) => {
+                    self.gate.ended.replace(Some(ended));
+                }
                 None => {
                     let core = Arc::clone(&self);
                     // Runs outside the node's environment, because closing stops all tasks there. Callers may
                     // give up, or call `close` again.
-                    let end = async move { drop(core.gate.ended.replace(Some(end.await))) };
+                    let end = async move {
+                        let ended = end.await;
+                        core.gate.ended.replace(Some(ended));
+                    };
                     drop(self.env.handle().spawn(end));
                 }
             }
@@ -84,7 +89,9 @@ impl Shutdown {
         let _closing = leaves
             .is_some()
             .then(|| self.topology.standing.announce_closing());
-        if let Some(until) = leaves.filter(|_| !self.gate.is_closed()) {
+        if let Some(until) = leaves
+            && !self.gate.is_closed()
+        {
             tokio::select! {
                 biased;
                 () = until => {}
@@ -105,7 +112,9 @@ impl Shutdown {
         let _answered = limit.limit(self.answered()).await;
         self.context.peers.pool().close();
         self.context.env.stop();
-        engines(&self.context.serving).for_each(|engine| engine.close());
+        for engine in engines(&self.context.serving) {
+            engine.close();
+        }
         self.context.engine.close()
     }
 
@@ -150,7 +159,9 @@ impl Shutdown {
     /// Waits until peers and clients have received their responses, then closes their connections.
     async fn answered(&self) {
         let listeners = std::mem::take(&mut *self.listeners.lock());
-        listeners.iter().for_each(Serving::close);
+        for listener in &listeners {
+            listener.close();
+        }
         for listener in listeners {
             listener.closed().await;
         }

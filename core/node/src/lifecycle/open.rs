@@ -48,12 +48,10 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
     let transport =
         TcpTransport::new(&env, ringkeep_wire::Limits::of(&settings)).secured_by(&tls)?;
     // `ringkeep leave --path` finds the node there.
-    let socket = settings
-        .path
-        .as_deref()
-        .filter(|_| settings.ephemeral)
-        .map(socket_in)
-        .transpose()?;
+    let socket = match &settings.path {
+        Some(path) if settings.ephemeral => Some(socket_in(path)?),
+        _ => None,
+    };
     let node = open_with(NodeParts {
         settings,
         env,
@@ -210,7 +208,7 @@ async fn load(
     let rejections = Arc::new(Rejections::new(env.clone(), Arc::clone(&events)));
     let reports = Arc::clone(&rejections);
     let skew_ms_max = settings.limits.clock_skew_ms;
-    let previous = Some(issued).filter(|_| has_peers && topology.is_some());
+    let previous = (has_peers && topology.is_some()).then_some(issued);
     let clock = Arc::new(NodeClock::new(
         env.clone(),
         Arc::clone(&hlc),
@@ -498,10 +496,10 @@ impl NodeCore {
         }
         // A newer topology must find the copies open, because it may have to mark them.
         let _turn = self.topology.confirming.lock().await;
-        let current = self
-            .topology
-            .current()
-            .filter(|_| self.serving.get().is_none());
+        let current = self.topology.current();
+        if self.serving.get().is_some() {
+            return Ok(());
+        }
         let Some(topology) = current.as_deref() else {
             return Ok(());
         };

@@ -84,9 +84,8 @@ impl NodeCore {
 
     /// This node's number, if it could not store the key's new owners. The router must then skip this node.
     fn number_if_outdated(&self, bucket: BucketId, key: &[u8]) -> Option<NodeNumber> {
-        self.topology
-            .number()
-            .filter(|_| self.topology.is_outdated_for(bucket, key))
+        let number = self.topology.number()?;
+        self.topology.is_outdated_for(bucket, key).then_some(number)
     }
 
     /// Sends a local write to another owner, because this node's disk is full or broken.
@@ -163,7 +162,11 @@ impl NodeCore {
         if coordinates(role, from_member) && fit.is_ok() {
             return coordinator.put(request).await;
         }
-        let me = role.filter(|_| fit.is_ok()).map(|_| replica.number());
+        let me = if role.is_some() && fit.is_ok() {
+            Some(replica.number())
+        } else {
+            None
+        };
         let except = self.number_if_outdated(request.bucket, &request.key);
         match (
             Box::pin(self.router.coordinate(request, me, except)).await,
@@ -298,7 +301,9 @@ impl NodeCore {
 
     pub(crate) async fn coordinate_read(
         self: &Arc<Self>,
-        (route, key, need): (Route, Bytes, ringkeep_ring::RequestedLevel),
+        route: Route,
+        key: Bytes,
+        need: ringkeep_ring::RequestedLevel,
         deadline: Deadline,
         from_member: bool,
     ) -> Result<Response> {

@@ -148,15 +148,8 @@ impl NodeCore {
         let topology = self.topology.current();
         let owners = topology.as_ref().and_then(|topology| {
             let settings = topology.buckets.get(&request.bucket)?;
-            Some(
-                topology
-                    .replica_set(
-                        topology.partition_of(request.bucket, &request.key),
-                        settings,
-                    )
-                    .present()
-                    .len(),
-            )
+            let partition = topology.partition_of(request.bucket, &request.key);
+            Some(topology.replica_set(partition, settings).present().len())
         });
         let r = u32::try_from(majority(owners.unwrap_or_default())).unwrap_or(u32::MAX);
         let read = async {
@@ -173,18 +166,11 @@ impl NodeCore {
         };
         match read.await {
             Ok(read) => {
-                let found = read.outcome.into_found().is_some();
-                (
-                    Some(read.leader),
-                    read_answer(
-                        r,
-                        if found {
-                            ReadOutcome::Value
-                        } else {
-                            ReadOutcome::Absent
-                        },
-                    ),
-                )
+                let outcome = match read.outcome.into_found() {
+                    Some(_) => ReadOutcome::Value,
+                    None => ReadOutcome::Absent,
+                };
+                (Some(read.leader), read_answer(r, outcome))
             }
             Err(error) => (
                 None,

@@ -48,10 +48,9 @@ impl Handler for Service {
         if let Request::Transact(mut batch) = request {
             let from_member = peer.hello().role != Role::Client;
             if !from_member {
-                batch
-                    .transactions
-                    .iter_mut()
-                    .for_each(|one| one.id = one.id.with_token(peer.token_name()));
+                for transaction in &mut batch.transactions {
+                    transaction.id = transaction.id.with_token(peer.token_name());
+                }
             }
             let answer = async move {
                 core.answer_batch(batch, from_member)
@@ -246,7 +245,9 @@ impl NodeCore {
             } => {
                 let _guard = self.gate.enter()?;
                 Box::pin(self.coordinate_read(
-                    (route, key, need),
+                    route,
+                    key,
+                    need,
                     self.limit(timeout_ms),
                     from_member,
                 ))

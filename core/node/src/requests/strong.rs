@@ -103,21 +103,21 @@ impl NodeCore {
             .leader
             .transact(&batch, bucket, Shards::Unshared, request.deadline)
             .await;
-        let is_left = |answer: &Answer| matches!(answer, Answer::NotLeader(_));
+        let needs_routing = |answer: &Answer| matches!(answer, Answer::NotLeader(_));
         let mut routed = Vec::new();
-        if answers.iter().any(is_left) {
-            let left = batch
+        if answers.iter().any(needs_routing) {
+            let refused = batch
                 .transactions
                 .into_iter()
                 .zip(&answers)
-                .filter(|(_, answer)| is_left(answer));
-            let left = TransactRequest {
-                transactions: left.map(|(one, _)| one).collect(),
+                .filter(|(_, answer)| needs_routing(answer));
+            let retry = TransactRequest {
+                transactions: refused.map(|(transaction, _)| transaction).collect(),
                 ..request.clone()
             };
-            routed = match Box::pin(self.route(&left)).await {
+            routed = match Box::pin(self.route(&retry)).await {
                 Ok(results) => results.0.into_vec(),
-                Err(error) => vec![Err(error); left.transactions.len()],
+                Err(error) => vec![Err(error); retry.transactions.len()],
             };
         }
         let mut routed = routed.into_iter();
@@ -192,14 +192,13 @@ impl NodeCore {
             bucket: bucket.id,
         };
         let strong = &self.serving().ok()?.strong;
-        let found = match has_one_owner(topology, bucket) {
-            true => strong.local_reads.read_now(
-                shard,
-                topology.changed_for(shard.partition, bucket),
-                key,
-                caller,
-            )?,
-            false => strong.local_reads.read_leased(shard, key, caller)?,
+        let found = if has_one_owner(topology, bucket) {
+            let owner_since = topology.changed_for(shard.partition, bucket);
+            strong
+                .local_reads
+                .read_now(shard, owner_since, key, caller)?
+        } else {
+            strong.local_reads.read_leased(shard, key, caller)?
         };
         if bucket.max_bytes.is_some() {
             strong
@@ -252,7 +251,7 @@ impl NodeCore {
         let partition = batch
             .transactions
             .iter()
-            .map(|one| one.partition)
+            .map(|transaction| transaction.partition)
             .max()
             .unwrap_or_default();
         let route = Route {
@@ -283,14 +282,14 @@ impl NodeCore {
             .transact(batch, (&topology, bucket), Shards::Owned, deadline)
             .await;
         let now = self.trusted_time();
-        for (answer, one) in answers.iter_mut().zip(&batch.transactions) {
+        for (answer, transaction) in answers.iter_mut().zip(&batch.transactions) {
             match answer {
                 Answer::Transacted(done) if done.outcome != Outcome::Unknown => done.now = now,
                 Answer::Early(done, _) => done.now = now,
                 // A client with an old topology may not know the leader's address.
                 Answer::NotLeader(_) => {
                     if let Some(Response::StaleEpoch { epoch }) =
-                        self.checks.stale(epoch, Some(one.partition))
+                        self.checks.stale(epoch, Some(transaction.partition))
                     {
                         *answer = Answer::Moved(epoch);
                     }
@@ -375,7 +374,12 @@ impl NodeCore {
         // A node that closes does not wait for long polls.
         let is_poll =
             batch.calls().next().is_some_and(Call::is_long_poll) && batch.calls().nth(1).is_none();
-        let _guard = Some(self.gate.enter()?).filter(|_| !is_poll);
+        let _guard = if is_poll {
+            drop(self.gate.enter()?);
+            None
+        } else {
+            Some(self.gate.enter()?)
+        };
         let deadline = self.limit(batch.timeout_ms);
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(batch.epoch).await?;
@@ -494,11 +498,10 @@ impl NodeCore {
                 .map(|partition| Transaction::new(partition, []))
                 .collect();
             let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
-            self.route(&lead)
-                .await?
-                .0
-                .into_iter()
-                .try_for_each(|led| led.map(drop))?;
+            let TransactResults(results) = self.route(&lead).await?;
+            for result in results {
+                result?;
+            }
             if request.deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
             }
@@ -568,24 +571,19 @@ fn listers(
     me: NodeNumber,
 ) -> Vec<NodeNumber> {
     let ScanRequest { bucket, prefix, .. } = request;
-    match topology
-        .partition_of_prefix(*bucket, prefix)
-        .zip(topology.buckets.get(bucket))
+    if let Some(partition) = topology.partition_of_prefix(*bucket, prefix)
+        && let Some(settings) = topology.buckets.get(bucket)
     {
-        Some((partition, _))
-            if strong.leader.lists(
-                ShardId {
-                    partition,
-                    bucket: *bucket,
-                },
-                topology,
-            ) =>
-        {
-            vec![me]
+        let shard = ShardId {
+            partition,
+            bucket: *bucket,
+        };
+        if strong.leader.lists(shard, topology) {
+            return vec![me];
         }
-        Some((partition, settings)) => topology.owners(partition, settings).to_vec(),
-        None => topology.members.keys().copied().collect(),
+        return topology.owners(partition, settings).to_vec();
     }
+    topology.members.keys().copied().collect()
 }
 
 /// The partitions that may have keys of the scan, and that no leader has listed. A majority has each committed batch,
@@ -593,19 +591,17 @@ fn listers(
 fn unlisted(lists: &[Listed], request: &ScanRequest, topology: &Topology) -> Vec<PartitionId> {
     let listed: BTreeSet<_> = lists.iter().flat_map(|list| &list.partitions).collect();
     let mut unused = BTreeMap::<_, usize>::new();
-    lists
-        .iter()
-        .flat_map(|list| &list.unused)
-        .for_each(|partition| *unused.entry(partition).or_default() += 1);
+    for partition in lists.iter().flat_map(|list| &list.unused) {
+        *unused.entry(partition).or_default() += 1;
+    }
     let is_empty = |partition: &PartitionId| {
-        let owners = topology
-            .buckets
-            .get(&request.bucket)
-            .map(|bucket| topology.replica_set(*partition, bucket).present());
+        let Some(bucket) = topology.buckets.get(&request.bucket) else {
+            return false;
+        };
+        let owners = topology.replica_set(*partition, bucket).present();
         unused
             .get(partition)
-            .zip(owners)
-            .is_some_and(|(count, owners)| *count >= majority(owners.len()))
+            .is_some_and(|count| *count >= majority(owners.len()))
     };
     let partitions = topology.partitions_with(request.bucket, &request.prefix);
     partitions

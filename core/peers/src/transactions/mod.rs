@@ -276,7 +276,7 @@ impl<'a> Sending<'a> {
             Wait::Election(pause) => {
                 self.router
                     .pause(Backoff::jitter(pause, env), deadline)
-                    .await
+                    .await;
             }
             Wait::Overload(pause) => {
                 // If the account of a client lacks room, the operation waits in its queue instead.

@@ -104,11 +104,12 @@ fn changed() -> Error {
 /// Reads the whole input. Returns a file at the start of the same bytes, their contents and their number.
 fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File, Contents, u64)> {
     let fault = |error| Error::io(path.display(), error);
-    let mut file = match path == Path::new(STANDARD_STREAM) {
-        true => io::stdin().as_fd().try_clone_to_owned().map(File::from),
-        false => File::open(path),
-    }
-    .map_err(fault)?;
+    let opened = if path == Path::new(STANDARD_STREAM) {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
+    } else {
+        File::open(path)
+    };
+    let mut file = opened.map_err(fault)?;
     let metadata = file.metadata().map_err(fault)?;
     if metadata.is_dir() {
         let text = format!(
@@ -138,10 +139,9 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
         if !is_inner_key(&key) {
             limits.check_key(&key).map_err(at)?;
         }
-        values
-            .iter()
-            .try_for_each(|value| limits.check_value(&value.bytes))
-            .map_err(at)?;
+        for value in &values {
+            limits.check_value(&value.bytes).map_err(at)?;
+        }
         if reader.bytes - reported >= CHUNK_BYTES {
             reported = reader.bytes;
             let done = if is_seekable {
@@ -343,13 +343,15 @@ async fn load(
     } else {
         Command::Restore
     };
-    let puts = |Item { key, values, .. }: &Item| {
-        Vec::from_iter(values.iter().map(|value| Call {
-            expiry: expiry(Some(ttl_of(value))),
-            ..command.call([key.clone(), value.bytes.clone()])
-        }))
-    };
-    let calls: Vec<_> = items.iter().flat_map(puts).collect();
+    let mut calls = Vec::new();
+    for item in items {
+        for value in &item.values {
+            calls.push(Call {
+                expiry: expiry(Some(ttl_of(value))),
+                ..command.call([item.key.clone(), value.bytes.clone()])
+            });
+        }
+    }
     match merge {
         Some(merge) => merge.load(store, bucket, calls).await,
         None => run_all(store, bucket, &calls).await.map(drop),

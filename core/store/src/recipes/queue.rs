@@ -151,9 +151,9 @@ impl Bucket {
             let mut scan = self.scan(options);
             let mut queues = Vec::new();
             while let Some(item) = scan.next().await? {
-                queues.extend(
-                    inner::name(&item.key).map(|name| self.queue(Bytes::copy_from_slice(name))),
-                );
+                if let Some(name) = inner::name(&item.key) {
+                    queues.push(self.queue(Bytes::copy_from_slice(name)));
+                }
             }
             queues.sort_by(|one, other| one.name.cmp(&other.name));
             let mut all = Vec::new();
@@ -243,11 +243,11 @@ impl Queue {
     }
 
     async fn command<const N: usize>(&self, command: Command, numbers: [u64; N]) -> Result<Reply> {
-        let call = command.call(
-            [self.name.clone()]
-                .into_iter()
-                .chain((N > 0).then(|| pack(numbers))),
-        );
+        let call = if N == 0 {
+            command.call([self.name.clone()])
+        } else {
+            command.call([self.name.clone(), pack(numbers)])
+        };
         // The caller may be an event loop's thread, which must not wait for the disk.
         let options = WriteOptions {
             event_loop: true,

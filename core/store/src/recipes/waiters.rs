@@ -13,13 +13,14 @@ use futures_util::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
 use crate::bucket::Bucket;
+use crate::driver::Driver;
 use crate::handle::StoreInner;
 use crate::strong::no_reply;
 use ringkeep_base::Backoff;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::sync::Mutex;
-use ringkeep_commands::{Command, Outcome, POLL_MS, Reply, Ticket, pack, unpack};
+use ringkeep_commands::{Call, Command, Outcome, POLL_MS, Reply, Ticket, pack, unpack};
 use ringkeep_peers::TransactRequest;
 use ringkeep_ring::shard::ShardId;
 
@@ -62,9 +63,11 @@ impl State {
             polling.incarnation = incarnation;
             polling.received = 0;
             let lost = std::mem::take(&mut polling.asleep);
-            lost.iter()
-                .filter_map(|waiter| self.signals.get(waiter))
-                .for_each(|signal| signal.notify_one());
+            for waiter in lost {
+                if let Some(signal) = self.signals.get(&waiter) {
+                    signal.notify_one();
+                }
+            }
         }
         polling
     }
@@ -79,9 +82,11 @@ impl State {
         let incarnation = numbers.next().unwrap_or(0);
         let received = numbers.next().unwrap_or(0);
         self.follow(shard, incarnation).received = received;
-        numbers
-            .filter_map(|waiter| self.signals.get(&waiter))
-            .for_each(|signal| signal.notify_one());
+        for waiter in numbers {
+            if let Some(signal) = self.signals.get(&waiter) {
+                signal.notify_one();
+            }
+        }
     }
 }
 
@@ -132,10 +137,10 @@ impl Waiter {
 
     /// Takes the part of a reply that says where it waits. Null if it does not.
     pub(crate) fn place(&self, shard: ShardId, reply: &Reply) -> Result<()> {
-        let place = reply.bytes().map(|bytes| unpack(bytes)).transpose()?;
-        place
-            .iter()
-            .for_each(|[arrival, _]| self.arrival.store(*arrival, Ordering::Relaxed));
+        let place = reply.bytes().map(|bytes| unpack::<2>(bytes)).transpose()?;
+        if let Some([arrival, _]) = place {
+            self.arrival.store(arrival, Ordering::Relaxed);
+        }
         *self.place.lock() = place.map(|[_, incarnation]| (shard, incarnation));
         Ok(())
     }
@@ -169,7 +174,10 @@ impl Waiter {
             }
             state.follow(shard, incarnation).asleep.insert(self.number);
         }
-        let _asleep = Asleep(self, shard);
+        let _asleep = Asleep {
+            waiter: self,
+            shard,
+        };
         let _late = deadline.limit(self.signal.notified()).await;
     }
 
@@ -210,16 +218,15 @@ impl Places {
     /// # Errors
     /// `NoSuchBucket`, and `InvalidArgument` for other replies.
     pub fn note(&self, key: &[u8], replies: &[Reply]) -> Result<()> {
-        self.0.iter().zip(replies).try_for_each(|(waiter, reply)| {
+        for (waiter, reply) in self.0.iter().zip(replies) {
             let resolved = waiter.bucket.resolve()?;
-            waiter.place(
-                ShardId {
-                    partition: resolved.partition(key),
-                    bucket: resolved.id,
-                },
-                reply,
-            )
-        })
+            let shard = ShardId {
+                partition: resolved.partition(key),
+                bucket: resolved.id,
+            };
+            waiter.place(shard, reply)?;
+        }
+        Ok(())
     }
 
     /// Waits for a signal in any line.
@@ -232,7 +239,10 @@ impl Places {
 
     /// Gives up all places.
     pub async fn leave(&self, deadline: Deadline) {
-        for waiter in self.0.iter().take_while(|_| !deadline.passed()) {
+        for waiter in &self.0 {
+            if deadline.passed() {
+                break;
+            }
             waiter.leave(deadline).await;
         }
     }
@@ -250,21 +260,43 @@ impl Drop for Waiter {
     }
 }
 
-struct Asleep<'a>(&'a Waiter, ShardId);
+struct NextPoll {
+    driver: Arc<Driver>,
+    call: Call,
+    restart: Arc<Notify>,
+}
+
+impl NextPoll {
+    /// Ends the polling of the shard and returns `None` if no waiter sleeps there, or if the store is gone.
+    fn prepare(store: &Weak<StoreInner>, shard: ShardId, session: u64) -> Option<Self> {
+        let store = store.upgrade()?;
+        let mut state = store.waiters.state.lock();
+        let polling = state.polls.get(&shard)?;
+        if polling.asleep.is_empty() {
+            state.polls.remove(&shard);
+            return None;
+        }
+        let numbers = [session, polling.incarnation, polling.received];
+        let restart = Arc::clone(&polling.restart);
+        drop(state);
+        Some(Self {
+            driver: Arc::clone(&store.driver),
+            call: Command::Poll.call([pack(numbers)]),
+            restart,
+        })
+    }
+}
+
+struct Asleep<'a> {
+    waiter: &'a Waiter,
+    shard: ShardId,
+}
 
 impl Drop for Asleep<'_> {
     fn drop(&mut self) {
-        if let Some(polling) = self
-            .0
-            .bucket
-            .store
-            .waiters
-            .state
-            .lock()
-            .polls
-            .get_mut(&self.1)
-        {
-            polling.asleep.remove(&self.0.number);
+        let mut state = self.waiter.bucket.store.waiters.state.lock();
+        if let Some(polling) = state.polls.get_mut(&self.shard) {
+            polling.asleep.remove(&self.waiter.number);
         }
     }
 }
@@ -272,23 +304,12 @@ impl Drop for Asleep<'_> {
 /// Fetches the signals of a shard while any waiter sleeps there. It does not keep the store open.
 async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
     let mut backoff = BACKOFF;
-    while let Some((driver, numbers, restart)) = store.upgrade().and_then(|store| {
-        let polls = &mut store.waiters.state.lock().polls;
-        let Some(polling) = polls
-            .get(&shard)
-            .filter(|polling| !polling.asleep.is_empty())
-        else {
-            polls.remove(&shard);
-            return None;
-        };
-        let numbers = [session, polling.incarnation, polling.received];
-        Some((
-            Arc::clone(&store.driver),
-            numbers,
-            Arc::clone(&polling.restart),
-        ))
-    }) {
-        let call = Command::Poll.call([pack(numbers)]);
+    while let Some(next) = NextPoll::prepare(&store, shard, session) {
+        let NextPoll {
+            driver,
+            call,
+            restart,
+        } = next;
         let request = TransactRequest::new(shard, [call], env.deadline(POLL_TIMEOUT), env.trace());
         let polled = tokio::select! {
             biased;

@@ -170,10 +170,9 @@ impl FetchedTopology {
             if self.seeds.contains(&address) {
                 let found = self.peers.pool().expand(&address).await;
                 if found.len() > 1 {
-                    found
-                        .into_iter()
-                        .rev()
-                        .for_each(|address| addresses.push_front(address));
+                    for address in found.into_iter().rev() {
+                        addresses.push_front(address);
+                    }
                     continue;
                 }
             }
@@ -198,16 +197,20 @@ impl FetchedTopology {
                 Err(error) => {
                     maybe_applied |= changes && error.maybe_applied();
                     is_unauthorized |= error.kind() == ErrorKind::Unauthorized;
-                    of_other_clusters += usize::from(error.kind() == ErrorKind::InvalidArgument);
+                    if error.kind() == ErrorKind::InvalidArgument {
+                        of_other_clusters += 1;
+                    }
                     reasons.push_str(&format!("; {address}: {}", error.message()));
                 }
             }
         }
         // Another attempt would fail, too, if the token or the cluster name is wrong.
-        let kind = match (is_unauthorized, members > 0 && of_other_clusters == members) {
-            (true, _) => ErrorKind::Unauthorized,
-            (false, true) => ErrorKind::InvalidArgument,
-            (false, false) => ErrorKind::QuorumUnavailable,
+        let kind = if is_unauthorized {
+            ErrorKind::Unauthorized
+        } else if members > 0 && of_other_clusters == members {
+            ErrorKind::InvalidArgument
+        } else {
+            ErrorKind::QuorumUnavailable
         };
         let error = Error::new(kind, format!("no member answered{reasons}{ADVICE}"));
         Err(error.maybe_applied_if(maybe_applied))

@@ -114,7 +114,11 @@ impl Evictor {
         loop {
             let had_caches = !self.hands.is_empty();
             let is_due = |topology: &Arc<Topology>| {
-                had_caches || topology.buckets.values().any(|one| one.max_bytes.is_some())
+                had_caches
+                    || topology
+                        .buckets
+                        .values()
+                        .any(|bucket| bucket.max_bytes.is_some())
             };
             let topology = topologies
                 .wait(|topology| topology.clone().filter(is_due))
@@ -190,9 +194,9 @@ impl Evictor {
             let freed = self.evict(bucket.id, &cache, wanted, largest).await?;
             goes_on |= freed > 0 && freed < excess;
             let mut inflows = self.caches().inflows.lock();
-            let left = inflows.entry(bucket.id).or_default();
-            left.bytes = left.bytes.saturating_sub(inflow);
-            left.allowance =
+            let pending = inflows.entry(bucket.id).or_default();
+            pending.bytes = pending.bytes.saturating_sub(inflow);
+            pending.allowance =
                 (cache.limit.min(room) / ALLOWANCE_PART).clamp(ALLOWANCE_MIN, ALLOWANCE_MAX);
         }
         Ok(goes_on)
@@ -201,10 +205,10 @@ impl Evictor {
     fn measure(&self, bucket: &BucketSettings, topology: &Topology) -> Result<Cache> {
         let Leader { deps, replicas, .. } = &*self.leader;
         let mut cache = Cache::default();
-        let mut all = 0;
+        let mut partitions = 0;
         let mut owned = 0;
         for partition in topology.partitions_with(bucket.id, b"") {
-            all += 1;
+            partitions += 1;
             if !topology.owners(partition, bucket).contains(&deps.number) {
                 continue;
             }
@@ -231,7 +235,7 @@ impl Evictor {
                 cache.shards.insert(partition, generation);
             }
         }
-        cache.limit = part(bucket.max_bytes.unwrap_or(0), owned, all);
+        cache.limit = part(bucket.max_bytes.unwrap_or(0), owned, partitions);
         Ok(cache)
     }
 
@@ -304,11 +308,11 @@ impl Evictor {
             };
             while from < to {
                 let engine = self.leader.deps.engine();
-                let (records, more) = keys::scan(id, generation, [&from, to], PAGE_KEYS, engine)?;
-                from = records
-                    .last()
-                    .filter(|_| more)
-                    .map_or_else(|| to.clone(), |(key, _)| after(key));
+                let (records, more) = keys::scan(id, generation, &from, to, PAGE_KEYS, engine)?;
+                from = match records.last() {
+                    Some((key, _)) if more => after(key),
+                    _ => to.clone(),
+                };
                 for (key, record) in records
                     .into_iter()
                     .filter(|(key, record)| size(key, record) > 0)

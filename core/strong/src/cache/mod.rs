@@ -109,7 +109,9 @@ impl Caches {
                     | Command::Touch,
                     _,
                 ) => {
-                    call.keys().for_each(|key| self.note_use(bucket, key));
+                    for key in call.keys() {
+                        self.note_use(bucket, key);
+                    }
                 }
                 _ => {}
             }
@@ -159,7 +161,7 @@ impl Caches {
                 .inflows
                 .lock()
                 .get(&bucket)
-                .is_none_or(|one| one.bytes <= 2 * one.allowance);
+                .is_none_or(|inflow| inflow.bytes <= 2 * inflow.allowance);
             if has_room || patience.limit(ended).await.is_err() {
                 return;
             }

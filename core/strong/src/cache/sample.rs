@@ -54,10 +54,10 @@ impl Sample {
     pub(super) fn push(&mut self, candidate: Candidate) {
         self.seen += 1;
         self.seen_bytes += candidate.bytes;
-        let rank = |one: &Candidate| (Reverse(one.age_ms), one.version);
+        let rank = |candidate: &Candidate| (Reverse(candidate.age_ms), candidate.version);
         let at = self
             .oldest
-            .partition_point(|one| rank(one) <= rank(&candidate));
+            .partition_point(|other| rank(other) <= rank(&candidate));
         self.oldest.insert(at, candidate);
         self.oldest.truncate(VICTIMS_MAX);
     }
@@ -69,9 +69,9 @@ impl Sample {
         let old = self
             .oldest
             .iter()
-            .filter(|one| one.age_ms >= self.old_age_ms);
+            .filter(|candidate| candidate.age_ms >= self.old_age_ms);
         let has_old = old.clone().count() == VICTIMS_MAX
-            || old.map(|one| one.bytes).sum::<u64>() >= self.wanted_bytes;
+            || old.map(|candidate| candidate.bytes).sum::<u64>() >= self.wanted_bytes;
         has_choice && has_old || self.seen >= SEEN_MAX || self.seen_bytes >= SEEN_BYTES_MAX
     }
 

@@ -95,7 +95,8 @@ pub(super) fn count(
         let (records, more) = keys::scan(
             id,
             generation,
-            [&from, &Inner::Anchor.prefix()],
+            &from,
+            &Inner::Anchor.prefix(),
             PAGE_KEYS,
             engine,
         )?;
@@ -103,17 +104,21 @@ pub(super) fn count(
             .iter()
             .map(|(key, record)| size(key, record))
             .sum::<u64>();
-        usage.uncounted = records.last().filter(|_| more).map(|(key, _)| after(key));
+        usage.uncounted = match records.last() {
+            Some((key, _)) if more => Some(after(key)),
+            _ => None,
+        };
     }
     let mut written = 0;
     let mut replaced = Vec::new();
     for (key, record) in &changes.0 {
         if may_count(key) && usage.uncounted.as_ref().is_none_or(|first| key < first) {
             let old = keys::read(id, generation, key, engine)?;
-            replaced.extend(
-                pages_of(old.as_ref())
-                    .filter(|pages| pages_of(record.as_ref()).as_ref() != Some(pages)),
-            );
+            if let Some(pages) = pages_of(old.as_ref())
+                && pages_of(record.as_ref()).as_ref() != Some(&pages)
+            {
+                replaced.push(pages);
+            }
             let old = old.map_or(0, |record| size(key, &record));
             let new = record.as_ref().map_or(0, |record| size(key, record));
             usage.bytes = (usage.bytes + new).saturating_sub(old);

@@ -65,8 +65,10 @@ impl State {
         engine: &dyn Engine,
     ) -> Result<Updated> {
         let position = self.backlog.position();
-        let fits = |one: &Reported| {
-            (one.token, one.term, one.position) == (page.token, update.term, position)
+        let fits = |reported: &Reported| {
+            reported.token == page.token
+                && reported.term == update.term
+                && reported.position == position
         };
         let mut reported = self.reported.take().filter(fits);
         if page.to.is_none() && reported.take_if(|reported| reported.is_sweep).is_some() {
@@ -127,11 +129,13 @@ impl State {
             .last_mut()
             .map(|last| self.diverged(last))
             .unwrap_or_default();
-        let is_new =
-            matches!(&*sections, [one] if one.position.is_none_or(|at| at == Position::default()));
-        let digest =
-            || catch_up::digest((id, self.hard_state.generation), from, page.urgent, engine);
-        let digest = (page.compare || is_new).then(digest).transpose()?;
+        let is_new = matches!(&*sections, [only] if only.position.is_none_or(|at| at == Position::default()));
+        let digest = if page.compare || is_new {
+            let generation = self.hard_state.generation;
+            Some(catch_up::digest(id, generation, from, page.urgent, engine)?)
+        } else {
+            None
+        };
         // Every change of the replica's data changes this number. A late page of a sweep must not pass for another.
         let token = 2 * (engine.stats().applied.0 + 1) + u64::from(is_sweep);
         self.reported = Some(Reported {
@@ -247,19 +251,18 @@ impl State {
         engine: &dyn Engine,
     ) -> Result<()> {
         let mut backlog = Backlog::after(update.since);
-        update
-            .batches
-            .iter()
-            .for_each(|info| backlog.push(info.clone()));
+        for info in &update.batches {
+            backlog.push(info.clone());
+        }
         self.replace_log(
             id,
             backlog,
             self.page_batch(id, &update.records, engine),
             engine,
         )?;
-        page.outcomes
-            .iter()
-            .for_each(|info| self.outcomes.note(info));
+        for info in &page.outcomes {
+            self.outcomes.note(info);
+        }
         Ok(())
     }
 
@@ -274,8 +277,9 @@ impl State {
         let generation = self.hard_state.generation;
         let is_damaged = self.hard_state.replica_state == ReplicaState::Incomplete;
         if is_damaged || self.backlog.position() != Position::default() {
-            (0..backlog::STORED as u64)
-                .for_each(|number| batch.delete(keys::batch(id, generation, number)));
+            for number in 0..backlog::STORED as u64 {
+                batch.delete(keys::batch(id, generation, number));
+            }
         }
         let base = BatchInfo::new(backlog.base(), [].iter(), None);
         let base = Some(&base).filter(|base| base.position() != Position::default());
@@ -288,8 +292,11 @@ impl State {
             keys::put_entry(&mut batch, id, generation, number, info);
         }
         batch.delete(keys::sections(id, generation));
-        let void = (is_damaged || self.changed.is_stored())
-            .then(|| ChangedKeys::give_up(id, generation, &mut batch));
+        let void = if is_damaged || self.changed.is_stored() {
+            Some(ChangedKeys::give_up(id, generation, &mut batch))
+        } else {
+            None
+        };
         let hard_state = HardState {
             replica_state: ReplicaState::Whole,
             ..self.hard_state

@@ -145,24 +145,24 @@ impl Connection {
     ) -> Result<()> {
         with_scratch(|head| {
             // The operation has ended, so nothing else covers the values and their copy.
-            let mut copying = account
-                .filter(|_| response.is_copied())
-                .map(Account::results);
-            if let Some(charge) = &mut copying {
-                charge.force(2 * response.content_bytes());
-            }
+            let mut copying = None;
             if response.is_copied() {
+                if let Some(account) = account {
+                    let charge = copying.insert(account.results());
+                    charge.force(2 * response.content_bytes());
+                }
                 // A buffer that grows by doubling would take up to three times the memory.
                 buffer::reserve(head, response.content_bytes());
             }
             let tail = response.encode(head);
             let bytes = head.len() + tail.len();
-            let account = account
-                .inspect(|account| account.work(bytes))
-                .filter(|_| bytes >= LARGE_BYTES);
             let Some(account) = account else {
                 return self.send(response.kind(), id, head, tail);
             };
+            account.work(bytes);
+            if bytes < LARGE_BYTES {
+                return self.send(response.kind(), id, head, tail);
+            }
             if !response.is_copied() {
                 return self.send(
                     response.kind(),

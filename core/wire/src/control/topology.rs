@@ -275,7 +275,7 @@ fn move_of(partition: PartitionId, stage: &Stage) -> proto::Move {
 }
 
 fn moves(moves: Vec<proto::Move>) -> Result<BTreeMap<PartitionId, Stage>> {
-    let one = |entry: proto::Move| {
+    let decode = |entry: proto::Move| {
         let partition = u16::try_from(entry.partition)
             .map_err(|_| Error::invalid(format!("a move of partition {}", entry.partition)))?;
         let leavers: BTreeSet<_> = entry.leavers.into_iter().map(NodeNumber).collect();
@@ -286,7 +286,7 @@ fn moves(moves: Vec<proto::Move>) -> Result<BTreeMap<PartitionId, Stage>> {
         };
         Ok((PartitionId(partition), stage))
     };
-    moves.into_iter().map(one).collect()
+    moves.into_iter().map(decode).collect()
 }
 
 fn departing(message: proto::Departing) -> (NodeNumber, Departure) {

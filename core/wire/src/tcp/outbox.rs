@@ -57,7 +57,9 @@ impl Batch {
     /// Inserts bytes at the front.
     fn put_back(&mut self, bytes: &[u8]) {
         self.copied.splice(..0, bytes.iter().copied());
-        self.large.iter_mut().for_each(|(at, _)| *at += bytes.len());
+        for (at, _) in &mut self.large {
+            *at += bytes.len();
+        }
         self.update_charge();
     }
 
@@ -136,11 +138,10 @@ impl Outbox {
     /// leaves them to the writing task.
     fn write_directly(&self, mut queue: MutexGuard<'_, Queue>) {
         let is_small = queue.batch.large.is_empty() && queue.batch.byte_len() <= KEPT_BYTES_MAX;
-        let Some(socket) = queue
-            .socket
-            .clone()
-            .filter(|_| is_small && queue.writing == 0)
-        else {
+        if !is_small || queue.writing != 0 {
+            return self.wake_writer(queue);
+        }
+        let Some(socket) = queue.socket.clone() else {
             return self.wake_writer(queue);
         };
         let frames = std::mem::take(&mut queue.batch.copied);

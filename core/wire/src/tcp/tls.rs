@@ -239,13 +239,13 @@ pub(super) fn grant(stream: &Secured) -> Grant {
     let certificate =
         certificate.and_then(|certificate| webpki::EndEntityCert::try_from(certificate).ok());
     let named = |level: &AccessLevel| {
-        let name = ServerName::try_from(level.name()).ok();
-        certificate
-            .as_ref()
-            .zip(name)
-            .is_some_and(|(certificate, name)| {
-                certificate.verify_is_valid_for_subject_name(&name).is_ok()
-            })
+        if let Some(certificate) = &certificate
+            && let Ok(name) = ServerName::try_from(level.name())
+        {
+            certificate.verify_is_valid_for_subject_name(&name).is_ok()
+        } else {
+            false
+        }
     };
     let level = AccessLevel::ALL
         .into_iter()

@@ -59,19 +59,17 @@ impl Publisher {
         let id = *self.id.get_or_insert_with(|| bucket.env().random());
         let members = || topology.members.keys().copied();
         let home = bucket.store.driver.home().filter(is_member);
-        let member = home
-            .or(self
-                .member
-                .filter(|last| is_member(last) && !self.has_failed))
-            .or_else(|| {
+        let member = match self.member {
+            _ if home.is_some() => home,
+            Some(last) if is_member(&last) && !self.has_failed => Some(last),
+            Some(last) => members()
+                .find(|member| *member > last)
+                .or_else(|| members().next()),
+            None => {
                 let first = usize::try_from(id % members().len().max(1) as u64).unwrap_or(0);
-                match self.member {
-                    Some(last) => members()
-                        .find(|member| *member > last)
-                        .or_else(|| members().next()),
-                    None => members().nth(first),
-                }
-            });
+                members().nth(first)
+            }
+        };
         // After a failure, even the same member may get the messages over two connections.
         if std::mem::take(&mut self.has_failed)
             || self.member.is_some_and(|last| Some(last) != member)
@@ -86,8 +84,14 @@ impl Publisher {
 /// The latest route of the publishers that have changed theirs.
 #[derive(Debug, Default)]
 pub(super) struct Routes {
-    /// Each route, and when it was last seen.
-    latest: BTreeMap<u64, (u64, u64)>,
+    latest: BTreeMap<u64, LatestRoute>,
+    seen: u64,
+}
+
+/// A publisher's route, and when it was last seen.
+#[derive(Debug)]
+struct LatestRoute {
+    route: u64,
     seen: u64,
 }
 
@@ -98,15 +102,18 @@ impl Routes {
         let latest = self
             .latest
             .get(&message.publisher)
-            .map_or(0, |(route, _)| *route);
+            .map_or(0, |latest| latest.route);
         if message.route > 0 && message.route >= latest {
             self.seen += 1;
-            self.latest
-                .insert(message.publisher, (message.route, self.seen));
+            let route = LatestRoute {
+                route: message.route,
+                seen: self.seen,
+            };
+            self.latest.insert(message.publisher, route);
         }
         if self.latest.len() > ROUTES_MAX {
             self.latest
-                .retain(|_, (_, seen)| *seen + ROUTES_MAX as u64 / 2 > self.seen);
+                .retain(|_, latest| latest.seen + ROUTES_MAX as u64 / 2 > self.seen);
         }
         message.route >= latest
     }
@@ -267,7 +274,8 @@ impl Publish {
             let Publisher {
                 id, member, route, ..
             } = feeds.publisher.lock().choose(&bucket, &resolved.topology);
-            let (publisher, member) = id.zip(member).ok_or_else(ringkeep_peers::no_cluster)?;
+            let publisher = id.ok_or_else(ringkeep_peers::no_cluster)?;
+            let member = member.ok_or_else(ringkeep_peers::no_cluster)?;
             let message = Published {
                 publisher,
                 route,

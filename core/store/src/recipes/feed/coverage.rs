@@ -55,9 +55,10 @@ impl Reread {
     pub(super) fn includes(&self, partition: Option<PartitionId>) -> bool {
         match self {
             Self::All => true,
-            Self::In(partitions) => {
-                partition.map_or(!partitions.is_empty(), |one| partitions.contains(&one))
-            }
+            Self::In(partitions) => match partition {
+                Some(partition) => partitions.contains(&partition),
+                None => !partitions.is_empty(),
+            },
         }
     }
 }
@@ -84,10 +85,9 @@ impl Coverage {
             spare: 0,
             complete: now,
         };
-        topology
-            .buckets
-            .get(&bucket)
-            .map(|bucket| coverage.review(topology, bucket));
+        if let Some(bucket) = topology.buckets.get(&bucket) {
+            coverage.review(topology, bucket);
+        }
         coverage
     }
 
@@ -99,9 +99,10 @@ impl Coverage {
 
     /// Whether enough owners of one partition answer, or of all.
     pub(super) fn covers(&self, partition: Option<PartitionId>) -> bool {
-        partition.map_or(self.uncovered.is_empty(), |one| {
-            !self.uncovered.contains(&one)
-        })
+        match partition {
+            Some(partition) => !self.uncovered.contains(&partition),
+            None => self.uncovered.is_empty(),
+        }
     }
 
     /// Draws the conclusions after a change of the topology, or of a link's flags.
@@ -115,22 +116,21 @@ impl Coverage {
             epoch: self.epoch,
             heard: self.complete,
         };
-        topology
-            .members
-            .keys()
-            .for_each(|member| _ = self.links.entry(*member).or_insert(new));
+        for member in topology.members.keys() {
+            self.links.entry(*member).or_insert(new);
+        }
         let since: Vec<_> = topology
             .partition_ids()
-            .map(|one| topology.changed_for(one, bucket))
+            .map(|partition| topology.changed_for(partition, bucket))
             .collect();
         let before = std::mem::replace(&mut self.owners_since, since);
-        let moved = topology
-            .partition_ids()
-            .zip(before.iter().zip(&self.owners_since));
-        let moved: Vec<_> = moved
-            .filter(|(_, (before, now))| before != now)
-            .map(|(one, _)| one)
-            .collect();
+        let epochs = before.iter().zip(&self.owners_since);
+        let mut moved = Vec::new();
+        for (partition, (before, now)) in topology.partition_ids().zip(epochs) {
+            if before != now {
+                moved.push(partition);
+            }
+        }
         self.epoch = topology.epoch;
         let (lacking, spare) = self.lacking(topology, bucket, |link| link.is_trusted);
         let (uncovered, spare_of_all) = self.lacking(topology, bucket, |link| !link.is_down);
@@ -140,9 +140,9 @@ impl Coverage {
         if lacking == self.uncovered {
             return Reread::In(lacking.into_iter().chain(moved).collect());
         }
-        self.links
-            .values_mut()
-            .for_each(|link| link.is_trusted = !link.is_down);
+        for link in self.links.values_mut() {
+            link.is_trusted = !link.is_down;
+        }
         self.spare = spare_of_all;
         Reread::All
     }
@@ -165,9 +165,11 @@ impl Coverage {
                     .iter()
                     .filter(|owner| self.links.get(owner).is_some_and(&counts))
                     .count();
-                match heard.checked_sub(needed.min(owners.len())) {
-                    Some(more) => spare = spare.min(more),
-                    None => _ = lacking.insert(partition),
+                let needed = needed.min(owners.len());
+                if heard >= needed {
+                    spare = spare.min(heard - needed);
+                } else {
+                    lacking.insert(partition);
                 }
             }
         }
@@ -179,8 +181,8 @@ impl Coverage {
         let trusted = self.links.values().filter(|link| link.is_trusted);
         let mut heard: smallvec::SmallVec<[Instant; 8]> = trusted.map(|link| link.heard).collect();
         heard.sort_unstable();
-        self.complete = heard
-            .get(self.spare)
-            .map_or(self.complete, |heard| self.complete.max(*heard));
+        if let Some(heard) = heard.get(self.spare) {
+            self.complete = self.complete.max(*heard);
+        }
     }
 }

@@ -62,12 +62,11 @@ impl Feed {
                 if state.ended.is_some() {
                     return;
                 }
-                let new = state
-                    .coverage
-                    .links
-                    .keys()
-                    .filter(|member| linked.insert(**member));
-                links.extend(new.map(|member| self.link(*member)));
+                for &member in state.coverage.links.keys() {
+                    if linked.insert(member) {
+                        links.push(self.link(member));
+                    }
+                }
             }
             tokio::select! {
                 biased;
@@ -146,10 +145,9 @@ impl Feed {
         {
             let state = &mut *self.state.lock();
             let unsent = state.unsent.entry(session).or_default();
-            state
-                .listeners
-                .values()
-                .for_each(|entry| *unsent.entry(entry.topic.clone()).or_default() += 1);
+            for entry in state.listeners.values() {
+                *unsent.entry(entry.topic.clone()).or_default() += 1;
+            }
         }
         let mut sent = self.send_topics(member, session, true).await?;
         let revising = async {
@@ -189,15 +187,8 @@ impl Feed {
     async fn send_topics(&self, member: NodeNumber, session: u64, mut opens: bool) -> Result<u64> {
         let (latest, mut unsent) = {
             let mut state = self.state.lock();
-            (
-                state.revision,
-                state
-                    .unsent
-                    .get_mut(&session)
-                    .map(std::mem::take)
-                    .unwrap_or_default()
-                    .into_iter(),
-            )
+            let unsent = state.unsent.get_mut(&session).map(std::mem::take);
+            (state.revision, unsent.unwrap_or_default().into_iter())
         };
         loop {
             let topics = unsent.by_ref().take(TOPICS_MAX).collect();
@@ -364,10 +355,10 @@ impl Feed {
 
 impl State {
     fn miss_messages(&self) {
-        let subscribers = self
-            .listeners
-            .values()
-            .filter(|entry| entry.topic.is_channel);
-        subscribers.for_each(|entry| entry.listener.missed(self.coverage.complete));
+        for entry in self.listeners.values() {
+            if entry.topic.is_channel {
+                entry.listener.missed(self.coverage.complete);
+            }
+        }
     }
 }

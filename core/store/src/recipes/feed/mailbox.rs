@@ -100,11 +100,12 @@ impl<T> Mailbox<T> {
                     if let Some(item) = contents.pop() {
                         return Ok(Some(item));
                     }
-                    contents
-                        .ended
-                        .clone()
-                        .or_else(|| contents.warning.take())
-                        .map_or(Ok(()), Err)?;
+                    if let Some(reason) = &contents.ended {
+                        return Err(reason.clone());
+                    }
+                    if let Some(warning) = contents.warning.take() {
+                        return Err(warning);
+                    }
                 }
                 if wait.is_some_and(|wait| wait.is_zero()) {
                     return Ok(None);

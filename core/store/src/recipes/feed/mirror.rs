@@ -48,8 +48,7 @@ pub struct Mirror {
 /// The contents of a mirror.
 #[derive(Debug, Default)]
 pub(super) struct Values {
-    /// The values, and their size.
-    map: RwLock<(BTreeMap<Bytes, Bytes>, u64)>,
+    contents: RwLock<Contents>,
     bytes_max: u64,
     generation: AtomicU64,
     has_ended: AtomicBool,
@@ -57,23 +56,33 @@ pub(super) struct Values {
     is_too_large: AtomicBool,
 }
 
+/// The values, and their size.
+#[derive(Debug, Default)]
+struct Contents {
+    map: BTreeMap<Bytes, Bytes>,
+    bytes: u64,
+}
+
 impl Values {
     /// Fails if the contents have become too large and are dropped, with the pause before the next attempt.
     pub(super) fn apply(&self, changes: Vec<Change>) -> Result<(), Duration> {
-        let (map, bytes) = &mut *self.map.write();
+        let Contents { map, bytes } = &mut *self.contents.write();
         self.generation.fetch_add(1, Ordering::Release);
         for Change { key, value, .. } in changes {
             let size = |value: &Bytes| KEY_BYTES + (key.len() + value.len()) as u64;
             *bytes += value.as_ref().map_or(0, size);
             *bytes -= map.remove(&key).as_ref().map_or(0, size);
             // A slice would keep its whole page in memory.
-            map.extend(value.map(|value| (key, Bytes::copy_from_slice(&value))));
+            if let Some(value) = value {
+                map.insert(key, Bytes::copy_from_slice(&value));
+            }
         }
         if *bytes <= self.bytes_max {
             return Ok(());
         }
         self.is_too_large.store(true, Ordering::Release);
-        (*map, *bytes) = Default::default();
+        map.clear();
+        *bytes = 0;
         Err(Duration::from_secs(1) + Duration::from_micros(self.bytes_max / RETRY_BYTES_PER_US))
     }
 
@@ -94,7 +103,7 @@ impl Values {
 
     pub(super) fn end(&self) {
         self.has_ended.store(true, Ordering::Release);
-        *self.map.write() = Default::default();
+        *self.contents.write() = Contents::default();
     }
 }
 
@@ -126,18 +135,16 @@ impl Bucket {
                 bytes_max: max_bytes.unwrap_or(BYTES_MAX),
                 ..Values::default()
             };
-            let first = bucket.deadline(timeout)?;
-            let all = bucket.deadline(timeout.or(Some(PATIENCE)))?;
+            let first_page = bucket.deadline(timeout)?;
+            let whole_scan = bucket.deadline(timeout.or(Some(PATIENCE)))?;
             let topic = Topic {
                 is_channel: false,
                 is_prefix: true,
                 name: prefix,
             };
-            let watcher = Watcher::start(bucket, topic, Some(values), PATIENCE, first).await?;
-            watcher
-                .finish_first_scan(all)
-                .await
-                .map(|()| Mirror { watcher, max_age })
+            let watcher = Watcher::start(bucket, topic, Some(values), PATIENCE, first_page).await?;
+            watcher.finish_first_scan(whole_scan).await?;
+            Ok(Mirror { watcher, max_age })
         };
         Box::pin(async move { start.await.map_err(|error| error.during("mirror")) })
     }
@@ -148,8 +155,9 @@ impl Mirror {
     fn read<T>(&self, read: impl FnOnce(&BTreeMap<Bytes, Bytes>) -> T) -> Result<T> {
         self.look(|values| {
             // The contents are dropped under this lock, so they are complete if the check passes.
-            let map = values.map.read();
-            values.check_size().map(|()| read(&map.0))
+            let contents = values.contents.read();
+            values.check_size()?;
+            Ok(read(&contents.map))
         })
     }
 

@@ -118,9 +118,9 @@ impl Feeds {
     pub(crate) fn close(&self) {
         let mut open = self.open.lock();
         open.is_closed = true;
-        std::mem::take(&mut open.feeds)
-            .values()
-            .for_each(|feed| feed.end(&closed("store")));
+        for feed in std::mem::take(&mut open.feeds).values() {
+            feed.end(&closed("store"));
+        }
     }
 }
 
@@ -134,14 +134,12 @@ impl Bucket {
     ) -> Result<Registration> {
         let most = self.store.driver.settings().limits.key_bytes as usize;
         if topic.name.len() > most || topic.name.is_empty() && !topic.is_prefix {
-            let name = match topic {
-                Topic {
-                    is_prefix: true, ..
-                } => "prefix",
-                Topic {
-                    is_channel: true, ..
-                } => "channel",
-                _ => "key",
+            let name = if topic.is_prefix {
+                "prefix"
+            } else if topic.is_channel {
+                "channel"
+            } else {
+                "key"
             };
             return Err(Error::invalid(format!(
                 "the {name} has {} bytes: give it 1 to {most}",
@@ -149,11 +147,12 @@ impl Bucket {
             )));
         }
         let resolved = self.resolve_or_wait(deadline).await?;
-        let partition = match topic.is_prefix {
-            true => resolved
+        let partition = if topic.is_prefix {
+            resolved
                 .topology
-                .partition_of_prefix(resolved.id, &topic.name),
-            false => Some(resolved.partition(&topic.name)),
+                .partition_of_prefix(resolved.id, &topic.name)
+        } else {
+            Some(resolved.partition(&topic.name))
         };
         let entry = Entry {
             topic,
@@ -196,14 +195,13 @@ impl Feed {
             failure: None,
             ended: None,
         });
-        let (revised, confirmed, outdated) = Default::default();
         Arc::new(Self {
             driver,
             bucket,
             state,
-            revised,
-            confirmed,
-            outdated,
+            revised: Notify::new(),
+            confirmed: Notify::new(),
+            outdated: Notify::new(),
         })
     }
 
@@ -275,9 +273,9 @@ impl Feed {
 
     fn end_locked(&self, state: &mut State, reason: &Error) {
         let reason = state.ended.get_or_insert_with(|| reason.clone());
-        std::mem::take(&mut state.listeners)
-            .values()
-            .for_each(|entry| entry.listener.ended(reason));
+        for entry in std::mem::take(&mut state.listeners).values() {
+            entry.listener.ended(reason);
+        }
         self.confirmed.notify_waiters();
         self.outdated.notify_one();
     }
@@ -304,9 +302,9 @@ impl State {
     /// Notes the number of a topic's listeners for all sessions.
     fn announce(&mut self, topic: &Topic, listeners: usize) {
         let listeners = u32::try_from(listeners).unwrap_or(u32::MAX);
-        self.unsent
-            .values_mut()
-            .for_each(|unsent| _ = unsent.insert(topic.clone(), listeners));
+        for unsent in self.unsent.values_mut() {
+            unsent.insert(topic.clone(), listeners);
+        }
     }
 }
 

@@ -134,7 +134,9 @@ impl Listener for Shared {
 
     fn ended(&self, reason: &Error) {
         self.changes.end(reason);
-        self.values.iter().for_each(Values::end);
+        if let Some(values) = &self.values {
+            values.end();
+        }
         self.wake.notify_one();
         self.progressed.notify_waiters();
     }
@@ -228,7 +230,9 @@ impl Watcher {
                 // Check the work before the size: a mirror that drops its contents also ends its work.
                 let is_done = is_done(&self.shared.work.lock());
                 self.shared.changes.check()?;
-                self.shared.values.iter().try_for_each(Values::check_size)?;
+                if let Some(values) = &self.shared.values {
+                    values.check_size()?;
+                }
                 if is_done {
                     return Ok(());
                 }
@@ -295,8 +299,8 @@ struct Task {
     registration: Registration,
     topic: Topic,
     patience: Duration,
-    /// The keys that have a value, each with its write and its entry in `expiries`.
-    known: BTreeMap<Bytes, (Dot, Option<u64>)>,
+    /// The keys that have a value.
+    known: BTreeMap<Bytes, KnownKey>,
     expiries: BTreeSet<(u64, Bytes)>,
     /// The names of this round. Later ones wait for the next, so that busy keys cannot starve others.
     reading: BTreeMap<Bytes, Time>,
@@ -304,6 +308,14 @@ struct Task {
     cursor: Option<Cursor>,
     /// No scan begins before this time, so that scans take at most half of the time.
     rested: Instant,
+}
+
+#[derive(Clone, Copy)]
+struct KnownKey {
+    /// The write that stored the value.
+    dot: Dot,
+    /// The time of the key's entry in `expiries`.
+    due: Option<u64>,
 }
 
 impl Task {
@@ -358,9 +370,9 @@ impl Task {
         // A change before the first page would wait for an application that still waits for that page.
         if self.reading.is_empty() && work.has_page {
             if let Some(mark) = work.reading.take() {
-                self.failed
-                    .drain(..)
-                    .for_each(|key| work.add(&key, UNKNOWN, mark));
+                for key in self.failed.drain(..) {
+                    work.add(&key, UNKNOWN, mark);
+                }
             }
             while let Some((_, key)) = self.expiries.first().filter(|(due, _)| *due <= now_ms) {
                 let mark = work.mark(state.coverage.complete);
@@ -398,14 +410,12 @@ impl Task {
             .expiries
             .first()
             .map(|first| until(first).min(EXPIRY_WAIT_MAX));
-        let scan = match is_blocked {
-            true => Some(STALL_INTERVAL.max(self.patience / 8)),
-            false => self
-                .shared
-                .work
-                .lock()
-                .missed
-                .map(|_| self.rested.saturating_duration_since(feed.env().now())),
+        let scan = if is_blocked {
+            Some(STALL_INTERVAL.max(self.patience / 8))
+        } else if self.shared.work.lock().missed.is_some() {
+            Some(self.rested.saturating_duration_since(feed.env().now()))
+        } else {
+            None
         };
         expiry.into_iter().chain(scan).min()
     }
@@ -436,7 +446,7 @@ impl Task {
         let is_news = |(key, version): &(Bytes, Time)| {
             self.known
                 .get(key)
-                .is_none_or(|(dot, _)| dot.time < *version)
+                .is_none_or(|known| known.dot.time < *version)
         };
         let names = std::iter::from_fn(|| self.reading.pop_first()).filter(is_news);
         let keys: Vec<_> = names.take(READ_KEYS).map(|(key, _)| key).collect();
@@ -490,26 +500,23 @@ impl Task {
         let after = after.clone();
         let began = *began;
         let (resolved, deadline) = self.resolve().await?;
-        let (mut found, last) = match self.topic.is_prefix {
-            true => {
-                page(
-                    &self.bucket,
-                    &resolved,
-                    &self.topic.name,
-                    after.clone(),
-                    deadline,
-                )
-                .await?
-            }
-            false => {
-                let key = [self.topic.name.clone()];
-                let value = read(&self.bucket, &resolved, &key, deadline)
-                    .await
-                    .pop()
-                    .transpose()?
-                    .flatten();
-                (vec![(self.topic.name.clone(), value)], None)
-            }
+        let (mut found, last) = if self.topic.is_prefix {
+            page(
+                &self.bucket,
+                &resolved,
+                &self.topic.name,
+                after.clone(),
+                deadline,
+            )
+            .await?
+        } else {
+            let key = [self.topic.name.clone()];
+            let value = read(&self.bucket, &resolved, &key, deadline)
+                .await
+                .pop()
+                .transpose()?
+                .flatten();
+            (vec![(self.topic.name.clone(), value)], None)
         };
         let range = (
             after.map_or(Bound::Unbounded, Bound::Excluded),
@@ -542,7 +549,9 @@ impl Task {
         });
         if self.cursor.is_none() {
             work.scanning = None;
-            self.shared.values.iter().for_each(Values::complete);
+            if let Some(values) = &self.shared.values {
+                values.complete();
+            }
             self.rested = now
                 + now
                     .saturating_duration_since(began)
@@ -557,12 +566,15 @@ impl Task {
         let mut changes = Vec::new();
         let retry_ms = self.registration.feed.unix_ms() + EXPIRY_RETRY_MS;
         for (key, found) in found {
-            let known = self.known.remove_entry(&key);
-            let before = known.as_ref().map(|(_, (dot, _))| *dot);
-            // A slice would keep its whole page in memory.
-            let (key, (_, due)) =
-                known.unwrap_or_else(|| (Bytes::copy_from_slice(&key), Default::default()));
-            due.map(|due| self.expiries.remove(&(due, key.clone())));
+            let (key, known) = match self.known.remove_entry(&key) {
+                Some((key, known)) => (key, Some(known)),
+                // A slice would keep its whole page in memory.
+                None => (Bytes::copy_from_slice(&key), None),
+            };
+            let before = known.map(|known| known.dot);
+            if let Some(due) = known.and_then(|known| known.due) {
+                self.expiries.remove(&(due, key.clone()));
+            }
             if let Some(Found { dot, expires, .. }) = found {
                 let due = expires.map(|expires| {
                     if before == Some(dot) {
@@ -571,14 +583,17 @@ impl Task {
                         expires
                     }
                 });
-                self.expiries.extend(due.map(|due| (due, key.clone())));
-                self.known.insert(key.clone(), (dot, due));
+                if let Some(due) = due {
+                    self.expiries.insert((due, key.clone()));
+                }
+                self.known.insert(key.clone(), KnownKey { dot, due });
             }
             let dot = found.as_ref().map(|found| found.dot);
             if dot != before {
-                let version = dot
-                    .filter(|_| kind == Kind::Strong)
-                    .map(|dot| Version::from(dot.time));
+                let version = match kind {
+                    Kind::Strong => dot.map(|dot| Version::from(dot.time)),
+                    Kind::Eventual => None,
+                };
                 changes.push(Change {
                     key,
                     value: found.map(|found| found.value),
@@ -586,21 +601,28 @@ impl Task {
                 });
             }
         }
-        match &Arc::clone(&self.shared).values {
-            _ if changes.is_empty() => {}
-            Some(values) => values
-                .apply(changes)
-                .unwrap_or_else(|pause| self.begin_again(pause)),
-            None => self
-                .shared
-                .changes
-                .fill(|queue| changes.into_iter().for_each(|one| queue.push(one, 0))),
+        if changes.is_empty() {
+            return;
+        }
+        if let Some(values) = &self.shared.values {
+            if let Err(pause) = values.apply(changes) {
+                self.begin_again(pause);
+            }
+        } else {
+            self.shared.changes.fill(|queue| {
+                for change in changes {
+                    queue.push(change, 0);
+                }
+            });
         }
     }
 
     /// Forgets all keys, and scans again after a pause.
     fn begin_again(&mut self, pause: Duration) {
-        (self.known, self.expiries, self.reading, self.cursor) = Default::default();
+        self.known.clear();
+        self.expiries.clear();
+        self.reading.clear();
+        self.cursor = None;
         self.rested = self.bucket.env().now() + pause;
         self.shared
             .missed(self.registration.feed.state.lock().coverage.complete);
@@ -630,7 +652,7 @@ async fn read(
             .map(|replied| Ok(replied?.0.into_found().and_then(strong_value)))
             .collect();
     }
-    let one = |key: &Bytes| {
+    let read_key = |key: &Bytes| {
         let reading = bucket.store.driver.read(ReadRequest {
             bucket: resolved.id,
             key: key.clone(),
@@ -650,7 +672,7 @@ async fn read(
                 .and_then(|record| shown(resolved, &record, now)))
         }
     };
-    join_all(keys.iter().map(one)).await
+    join_all(keys.iter().map(read_key)).await
 }
 
 /// Reads the page of a range after a key. Also returns its last key, unless the range ends with it.
@@ -683,9 +705,11 @@ async fn page(
                 .map(|(key, _)| Bytes::copy_from_slice(key))
                 .unwrap_or_default();
             let value = |found: FoundValue| {
-                (found.version > Time(0))
-                    .then(|| strong_value(found))
-                    .flatten()
+                if found.version > Time(0) {
+                    strong_value(found)
+                } else {
+                    None
+                }
             };
             (
                 page.items

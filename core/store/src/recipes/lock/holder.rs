@@ -24,8 +24,10 @@ use ringkeep_ring::shard::ShardId;
 
 /// Pauses between attempts while the cluster cannot be reached.
 const BACKOFF: Backoff = Backoff::from_ms(20, 200);
-/// The least timeout of a repeated request, and the longest of one in the background.
-const TIMEOUTS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(5));
+/// The least timeout of a repeated request.
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// The longest timeout of a request in the background.
+const BACKGROUND_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// How often a closing store looks whether its work has ended.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
 const FOREIGN: &str = "another value was stored under its key";
@@ -136,8 +138,8 @@ impl Locks {
     pub(crate) async fn close(&self, deadline: Deadline) {
         let holders = self.holders.lock().take().unwrap_or_default();
         let mut holders: Vec<_> = holders.values().filter_map(Weak::upgrade).collect();
-        for holder in holders.extract_if(.., |one| {
-            !one.is_job() && one.is_running() && !one.life.lock().has_ended()
+        for holder in holders.extract_if(.., |holder| {
+            !holder.is_job() && holder.is_running() && !holder.life.lock().has_ended()
         }) {
             holder.abandon();
         }
@@ -166,7 +168,6 @@ impl Guard {
         let value = Bytes::from([LOCK_MARK, format!("{id:016x}").as_bytes()].concat());
         let life = Mutex::new(Life::new(ttl));
         let waiter = Waiter::new(bucket.clone(), id);
-        let (progress, turn, ended) = Default::default();
         let holder = Arc::new(Holder {
             bucket,
             key,
@@ -175,20 +176,17 @@ impl Guard {
             value,
             ttl,
             life,
-            progress,
+            progress: Mutex::default(),
             waiter,
-            turn,
-            ended,
+            turn: tokio::sync::Mutex::default(),
+            ended: tokio::sync::Notify::new(),
         });
-        let added = holder
-            .bucket
-            .store
-            .locks
-            .holders
-            .lock()
-            .as_mut()
-            .map(|all| all.insert(id, Arc::downgrade(&holder)));
-        if added.is_none() || holder.is_job() && holder.is_closing() {
+        if let Some(holders) = &mut *holder.bucket.store.locks.holders.lock() {
+            holders.insert(id, Arc::downgrade(&holder));
+        } else {
+            return Err(closed());
+        }
+        if holder.is_job() && holder.is_closing() {
             return Err(closed());
         }
         Ok(Self(holder))
@@ -235,10 +233,12 @@ impl Guard {
     /// Stores the value that this holder has computed, which also releases its lock.
     pub(crate) async fn fill(&self, value: Bytes, options: &WriteOptions) -> Result<()> {
         let holder = &self.0;
-        let Some(key) = inner::name(&holder.key).filter(|_| holder.life.lock().stored().is_some())
-        else {
+        let Some(key) = inner::name(&holder.key) else {
             return Ok(());
         };
+        if holder.life.lock().stored().is_none() {
+            return Ok(());
+        }
         let call = Command::Fill.call([holder.key.slice_ref(key), value, holder.value.clone()]);
         holder
             .bucket
@@ -434,7 +434,7 @@ impl Holder {
                 }
                 (_, _, Err(error)) => return Err(error),
             }
-            attempt = env.deadline(timeout.min(waiting.remaining().max(TIMEOUTS.0)));
+            attempt = env.deadline(timeout.min(waiting.remaining().max(TIMEOUT_MIN)));
         }
     }
 
@@ -448,7 +448,7 @@ impl Holder {
     async fn maintain(self: Arc<Self>) {
         let env = self.env();
         // A request to a leader that hangs must leave time to ask another.
-        let timeout = (self.ttl / 3).clamp(TIMEOUTS.0, TIMEOUTS.1);
+        let timeout = (self.ttl / 3).clamp(TIMEOUT_MIN, BACKGROUND_TIMEOUT_MAX);
         // An attempt to take the lock may still be in flight.
         drop(self.turn.lock().await);
         self.waiter.leave(env.deadline(timeout)).await;
@@ -679,7 +679,9 @@ struct Detached<'a> {
 
 impl Drop for Detached<'_> {
     fn drop(&mut self) {
-        if let Some(future) = self.future.take().filter(|_| !std::thread::panicking()) {
+        if let Some(future) = self.future.take()
+            && !std::thread::panicking()
+        {
             self.env.spawn(async move { drop(future.await) });
         }
     }

@@ -208,7 +208,9 @@ impl Life {
             (Request::Delete(_), Reply::Done(_)) => self.stored = None,
             (Request::Cancel(_), Reply::Done(canceled)) => {
                 self.unanswered.pop_front();
-                self.stored = self.stored.or(Some(UNKNOWN).filter(|_| canceled.is_none()));
+                if self.stored.is_none() && canceled.is_none() {
+                    self.stored = Some(UNKNOWN);
+                }
             }
             (_, Reply::Own(version)) => self.stored = Some(version),
             (_, Reply::Gone(reason)) => {
@@ -238,7 +240,7 @@ impl Life {
                 planted!(FailedReleaseRenews if matches!(request, Request::Delete(_)) =>
                     self.phase = Phase::Held { until: now + self.ttl });
                 self.failed(request, maybe_applied, name);
-                if let (Phase::Ended { cleanup_until, .. }, false) = (&mut self.phase, retryable) {
+                if !retryable && let Phase::Ended { cleanup_until, .. } = &mut self.phase {
                     *cleanup_until = now;
                 }
             }
@@ -263,9 +265,11 @@ impl Life {
         match request {
             Request::Take if maybe_applied => {
                 self.stored = Some(UNKNOWN);
-                self.unanswered.extend(name);
-                self.unanswered
-                    .drain(..self.unanswered.len().saturating_sub(UNANSWERED_MAX));
+                if let Some(name) = name {
+                    self.unanswered.push_back(name);
+                }
+                let excess = self.unanswered.len().saturating_sub(UNANSWERED_MAX);
+                self.unanswered.drain(..excess);
             }
             // Another one may be canceled meanwhile.
             Request::Cancel(_) => self.unanswered.rotate_left(1),
