@@ -212,8 +212,8 @@ pub unsafe extern "C" fn rk_entry_expires_ms(e: *const rk_entry, i: usize) -> i6
 /// The context that covers all siblings: opaque bytes to pass to rk_put or rk_delete.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_entry_context(e: *const rk_entry) -> rk_bytes {
-    // SAFETY: guaranteed by this function's caller.
     guard_or(EMPTY, || {
+        // SAFETY: guaranteed by this function's caller.
         unsafe { e.as_ref() }.map_or(EMPTY, |entry| entry.context.bytes())
     })
 }
@@ -250,8 +250,8 @@ pub unsafe extern "C" fn rk_entry_free(e: *mut rk_entry) {
 /// The context that covers this write and the versions that it replaced.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_receipt_context(r: *const rk_receipt) -> rk_bytes {
-    // SAFETY: guaranteed by this function's caller.
     guard_or(EMPTY, || {
+        // SAFETY: guaranteed by this function's caller.
         unsafe { r.as_ref() }.map_or(EMPTY, |receipt| receipt.context.bytes())
     })
 }

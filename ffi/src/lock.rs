@@ -85,8 +85,8 @@ unsafe fn lock_operation(
         wait_ms,
         permits: Some(permits.into()),
     };
-    // SAFETY: the caller passes NULL or valid pointers.
     Ok(Operation::Lock {
+        // SAFETY: the caller passes NULL or valid pointers.
         key: unsafe { input::bytes(key, "the key")? },
         options,
     })

@@ -131,9 +131,9 @@ pub unsafe extern "C" fn rk_transaction_delete(
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
         let transaction = unsafe { input::handle(t, "the transaction")? };
-        // SAFETY: as above.
         transaction
             .0
+            // SAFETY: as above.
             .delete(unsafe { input::bytes(key, "the key")? })?;
         Ok(errors::OK)
     };

@@ -73,7 +73,7 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
             out.extend_from_slice(&receipt.context().to_bytes());
         }
         Reply::Record((_, items)) | Reply::List(items) => {
-            list(items.into_iter().map(Ok).collect(), out)
+            list(items.into_iter().map(Ok).collect(), out);
         }
         Reply::Values(values) => list(values, out),
         Reply::Entries(entries) => list(entries, out),

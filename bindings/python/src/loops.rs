@@ -56,9 +56,9 @@ impl Drain {
         // Release the GIL: the remaining operations may need it to finish.
         py.detach(|| {
             if cancels {
-                self.queue.cancel_and_drain()
+                self.queue.cancel_and_drain();
             } else {
-                self.queue.finish()
+                self.queue.finish();
             }
         });
         if let Some(fd) = self.queue.fd() {

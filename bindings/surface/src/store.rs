@@ -148,7 +148,7 @@ async fn attach(settings: Settings, env: Env, is_heir: bool) -> Result<Opened> {
             Ok(node)
         })
     });
-    let attached = Attached::open_by(settings.clone(), env.clone(), open).await?;
+    let attached = Attached::open_by(settings.clone(), env.clone(), open, is_heir).await?;
     if attached.node().is_none() {
         env.spawn(ringkeep_gateway::warn_of_closed_ports(
             settings,
@@ -290,10 +290,6 @@ impl StoreHandle {
         let inherited = self.clone();
         let adopting = async move {
             let heir = opening.into_future().await?;
-            if let Some(Opened::Attached(attached, _)) = &heir.0.opened {
-                // The node leaves when the parent ends, which may kill its children without a signal.
-                let _is_last = attached.withdraw();
-            }
             inherited
                 .0
                 .heirs

@@ -64,7 +64,7 @@ impl Variables {
         for (variable, value) in &self.0 {
             match (settings.get(variable), value.to_str()) {
                 (_, None) => {
-                    builder.fault(variable, "the value is not UTF-8: set it again as text")
+                    builder.fault(variable, "the value is not UTF-8: set it again as text");
                 }
                 (Some(name), Some(text)) => builder.set_text(variable, name, text),
                 _ if others.contains(variable) || tests.contains(variable) => {}

@@ -111,7 +111,7 @@ pub(crate) fn set(view: &mut dyn View, call: &Call) -> Done {
         match option.to_ascii_uppercase().as_slice() {
             b"GET" => get = true,
             b"KEEPTTL" if expiry.is_none_or(|expiry| expiry == Expiry::Keep) => {
-                expiry = Some(Expiry::Keep)
+                expiry = Some(Expiry::Keep);
             }
             b"NX" if present != Some(true) => present = Some(false),
             b"XX" if present != Some(false) => present = Some(true),

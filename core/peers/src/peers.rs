@@ -399,7 +399,7 @@ impl Peers {
         self.pool.connect(&address, deadline, move |connected| {
             match connected.and_then(|connection| checked(connection, meant)) {
                 Ok(connection) => {
-                    Scope::enter(scope, || connection.submit(&request, deadline, done))
+                    Scope::enter(scope, || connection.submit(&request, deadline, done));
                 }
                 Err(error) => done(Err(error)),
             }

@@ -38,6 +38,10 @@ pub trait Succession: Send + Sync + Debug + 'static {
         error: Error,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<()>>;
+    /// Turns the error of a backend into that of the handle, for an operation that does not run again.
+    fn final_error(&self, error: Error) -> Error {
+        error
+    }
     /// Waits until any of the backends is ready.
     fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>>;
     /// See [`Control::close`].
@@ -117,7 +121,7 @@ impl Driver {
                 let nonce = succession.nonce();
                 let error = match operation(succession.backend(), request.clone()).await {
                     Err(error) if effect == Effect::Idempotent || !error.maybe_applied() => error,
-                    result => return result,
+                    result => return result.map_err(|error| succession.final_error(error)),
                 };
                 succession.await_successor(nonce, error, deadline).await?;
             }

@@ -119,7 +119,7 @@ impl Pending {
                     self.free.push(index);
                 }
                 Some((deadline, _)) => {
-                    next = Some(next.map_or(*deadline, |next| next.min(*deadline)))
+                    next = Some(next.map_or(*deadline, |next| next.min(*deadline)));
                 }
                 None => {}
             }

@@ -47,7 +47,7 @@ impl Wanted {
                     wanted.pattern = value.clone();
                 }
                 b"TYPE" => {
-                    wanted.kind = Some(value.iter().take(16).map(u8::to_ascii_lowercase).collect())
+                    wanted.kind = Some(value.iter().take(16).map(u8::to_ascii_lowercase).collect());
                 }
                 b"COUNT" => {
                     let count = number(value).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;

@@ -281,7 +281,6 @@ impl Session {
         Reply::simple("RESET")
     }
 
-    /// The database that a `SELECT` names.
     /// Parses the number of a database.
     pub(super) fn database_of(&self, text: &[u8]) -> Result<usize, Reply> {
         let index = number(text).ok_or_else(|| Reply::error(NOT_AN_INTEGER))?;

@@ -79,7 +79,7 @@ enum State {
     Refused,
 }
 
-/// Where a command of a transaction gets its reply.
+/// The source of the reply to a command of a transaction.
 enum ReplySource {
     Leader,
     Gateway,

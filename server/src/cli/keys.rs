@@ -482,7 +482,7 @@ pub(super) async fn watch(client: Client, out: Output, wanted: Watch) -> Outcome
             let key = String::from_utf8_lossy(&key);
             match value {
                 Some(value) => {
-                    out.stored(&format!("{key}\t{}", String::from_utf8_lossy(&value)))?
+                    out.stored(&format!("{key}\t{}", String::from_utf8_lossy(&value)))?;
                 }
                 None => out.stored(&key)?,
             }

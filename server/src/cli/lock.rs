@@ -110,7 +110,7 @@ impl Lock {
         loop {
             match connect(&self.client).await {
                 Err(error) if error.retryable() && !waiting.passed() => {
-                    env.sleep(CONNECT_PAUSE).await
+                    env.sleep(CONNECT_PAUSE).await;
                 }
                 connected => return connected,
             }

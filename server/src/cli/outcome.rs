@@ -53,7 +53,7 @@ impl Failure {
                 let _told = error.print();
             }
             Self::Line(error) if !as_json => {
-                complain(redact(&error.render().to_string()).trim_end())
+                complain(redact(&error.render().to_string()).trim_end());
             }
             _ => {
                 for line in self.lines(as_json) {

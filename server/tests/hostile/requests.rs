@@ -316,7 +316,7 @@ impl Generator {
                 );
             }
             Request::Write { change, .. } => {
-                *change = ringkeep_causality::Payload::Value(self.argument())
+                *change = ringkeep_causality::Payload::Value(self.argument());
             }
             Request::Scan(ScanPageRequest {
                 bucket,

@@ -48,7 +48,7 @@ fn no_schedule_asks_for_more_than_its_extent() {
                     down.retain(|other| *other != node);
                 }
                 Fault::Skew { ahead_ms, .. } => {
-                    assert!(ahead_ms.unsigned_abs() <= EXTENT.skew_ms_max)
+                    assert!(ahead_ms.unsigned_abs() <= EXTENT.skew_ms_max);
                 }
                 Fault::Cut { from, to } => assert_ne!(from, to),
                 Fault::Pause { node } => still.push(node),

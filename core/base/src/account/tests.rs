@@ -159,7 +159,7 @@ async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
     };
     let reads = || {
         Scope::enter(Some(Scope::new(Arc::clone(&account))), || {
-            (0..200).for_each(|_| read_disk(read))
+            (0..200).for_each(|_| read_disk(read));
         });
     };
     std::thread::scope(|threads| (0..8).for_each(|_| drop(threads.spawn(reads))));

@@ -49,8 +49,13 @@ impl Replica {
         &self,
         read: impl FnOnce() -> T + Send + 'static,
     ) -> Option<T> {
-        let _thread = self.reading_threads.acquire().await;
-        self.env.aside(read).await
+        let thread = Arc::clone(&self.reading_threads).acquire_owned().await;
+        // A read goes on after it was cancelled.
+        let counted_read = move || {
+            let _thread = thread;
+            read()
+        };
+        self.env.aside(counted_read).await
     }
 
     /// Reads a key's record on another thread, so that the next read finds it in memory. Returns at once if

@@ -165,7 +165,7 @@ pub struct Replica {
     pub(super) env: Env,
     number: NodeNumber,
     pub(super) limits: Limits,
-    pub(super) reading_threads: tokio::sync::Semaphore,
+    pub(super) reading_threads: Arc<tokio::sync::Semaphore>,
     freed: FreedSpace,
     sibling_stats: SiblingStats,
 }
@@ -206,7 +206,7 @@ impl Replica {
             env,
             number,
             limits,
-            reading_threads: tokio::sync::Semaphore::new(limits.reading_threads),
+            reading_threads: Arc::new(tokio::sync::Semaphore::new(limits.reading_threads)),
             freed: FreedSpace::default(),
             sibling_stats: SiblingStats::default(),
         })

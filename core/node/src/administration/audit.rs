@@ -48,7 +48,7 @@ impl AuditLog {
         let node = &self.node;
         match done {
             Ok(_) => {
-                tracing::info!(target: "ringkeep::audit", node, %by, action, "admin operation done")
+                tracing::info!(target: "ringkeep::audit", node, %by, action, "admin operation done");
             }
             Err(error) => {
                 tracing::warn!(

@@ -23,7 +23,7 @@ use ringkeep_wire::strong::Transactions;
 struct LatestReplica<'a> {
     engine: &'a dyn Engine,
     shard: StoredShard,
-    /// The number of backups that have a replica of the shard.
+    /// The number of backups that have a whole replica of the shard.
     backups: usize,
 }
 
@@ -132,7 +132,9 @@ fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<BTreeMap<ShardId, LatestRepl
                 shard,
                 backups: 0,
             });
-            known.backups += 1;
+            if !shard.is_partial {
+                known.backups += 1;
+            }
             // A partial replica has no position, but more than an empty one.
             if (shard.position, shard.is_partial) > (known.shard.position, known.shard.is_partial) {
                 known.engine = *engine;

@@ -81,12 +81,14 @@ impl Attached {
                 settings,
                 env,
                 Arc::new(|settings, env| Node::open(settings, env)),
+                false,
             )
             .await
         })
     }
 
     /// Like `open`, with a custom function that opens the node. Each takeover attempt calls it again.
+    /// A forked child does not keep an ephemeral node in the cluster: its parent may kill it without a signal.
     ///
     /// # Errors
     /// The same as for `open`.
@@ -95,11 +97,17 @@ impl Attached {
         settings: Settings,
         env: Env,
         open: OpenNode,
+        is_forked_child: bool,
     ) -> BoxFuture<'static, Result<Self>> {
         Box::pin(async move {
             let core =
                 AttachedCore::new(settings, env, open).map_err(|error| error.during("open"))?;
-            core.enter().await.map_err(|error| error.during("open"))?;
+            let entered = if is_forked_child {
+                core.begin().await
+            } else {
+                core.enter().await
+            };
+            entered.map_err(|error| error.during("open"))?;
             let target = Target::Changing(Arc::clone(&core) as _);
             let driver = Driver::new(core.env.clone(), core.settings.clone(), target);
             Ok(Self {
@@ -358,7 +366,7 @@ impl AttachedCore {
                         } else {
                             PAUSE
                         })
-                        .await
+                        .await;
                 }
             }
         }

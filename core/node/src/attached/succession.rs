@@ -41,7 +41,7 @@ impl Succession for AttachedCore {
             let has_changed = nonce.is_none() || self.nonce() != nonce;
             let is_gone = error.kind() == ErrorKind::Closed || has_changed && error.retryable();
             if !is_gone || deadline.remaining() <= PAUSE {
-                return Err(self.explain(error));
+                return Err(self.explain(self.final_error(error)));
             }
             self.env.sleep(PAUSE).await;
             // If no node is found in time, the operation reports that.
@@ -50,6 +50,16 @@ impl Succession for AttachedCore {
                 .await;
             Ok(())
         })
+    }
+
+    fn final_error(&self, error: Error) -> Error {
+        if error.kind() != ErrorKind::Closed || self.closed() {
+            return error;
+        }
+        let text = "the process that ran the node has closed it: try again";
+        Error::new(ErrorKind::QuorumUnavailable, text)
+            .maybe_applied_if(error.maybe_applied())
+            .with_request(error.request().map(str::to_owned))
     }
 
     fn await_ready(self: Arc<Self>, wait: ReadyWait) -> BoxFuture<'static, Result<()>> {

@@ -142,9 +142,9 @@ impl Latencies {
         self.throttle.note_request();
         if let Some(Histograms { done, failed }) = self.histograms.get(operation as usize) {
             if succeeded {
-                done.note(took)
+                done.note(took);
             } else {
-                failed.note(took)
+                failed.note(took);
             }
         }
     }

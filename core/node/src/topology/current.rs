@@ -192,7 +192,7 @@ impl NodeTopology {
         let now = self.env.now();
         // First, because a new member gossips as soon as it is one, and must not be rejected as unknown.
         self.with_members(|members| {
-            members.admit(topology.epoch, topology.members.keys().copied(), now)
+            members.admit(topology.epoch, topology.members.keys().copied(), now);
         });
         let before = self.current.replace(Some(Arc::new(topology)));
         self.unstored.set(

@@ -201,13 +201,13 @@ impl Paxos {
                     return Ok(Attempt::Behind);
                 }
                 Ok(Some((from, Ok(_)))) => {
-                    reasons.push_str(&format!("; n{from}: unexpected answer"))
+                    reasons.push_str(&format!("; n{from}: unexpected answer"));
                 }
                 Ok(Some((from, Err(error)))) if is_unanimous => {
                     return Err(disagreement(voters, from, &error));
                 }
                 Ok(Some((from, Err(error)))) => {
-                    reasons.push_str(&format!("; n{from}: {}", error.message()))
+                    reasons.push_str(&format!("; n{from}: {}", error.message()));
                 }
                 Ok(None) | Err(_) if enough => break,
                 Ok(None) | Err(_) => return Err(too_few(promises.len(), voters.len(), &reasons)),

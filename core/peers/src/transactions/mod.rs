@@ -75,13 +75,16 @@ impl Router {
             .reply_bytes_max
             .min(if is_charged { ROOM_MIN } else { ROOM_MAX });
         // A client may have sent its transaction to another node before.
-        let is_repeated = request
-            .transactions
-            .iter()
-            .any(|transaction| transaction.again && transaction.writes());
-        let topology = self
-            .topology_with(request.bucket)
-            .map_err(|error| error.maybe_applied_if(is_repeated))?;
+        let is_repeated = request.retry.is_some()
+            || request
+                .transactions
+                .iter()
+                .any(|transaction| transaction.again && transaction.writes());
+        let topology = self.topology_with(request.bucket).map_err(|error| {
+            error
+                .maybe_applied_if(is_repeated)
+                .with_request(request.retry.as_deref().map(str::to_owned))
+        })?;
         let sending = Sending {
             router: self,
             request,

@@ -55,7 +55,7 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
         Value::Boolean(flag) => out.extend(flag.to_string().bytes()),
         Value::Integer(number) => out.extend(format_float(*number as f64, 14).bytes()),
         Value::Number(number) if number.is_finite() => {
-            out.extend(format_float(*number, 14).bytes())
+            out.extend(format_float(*number, 14).bytes());
         }
         Value::Number(_) => {
             return Err(Error::runtime(
@@ -105,7 +105,7 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
             Value::String(text) => write_string(&text.as_bytes(), budget, out)?,
             Value::Integer(number) => write_string(number.to_string().as_bytes(), budget, out)?,
             Value::Number(number) => {
-                write_string(format_float(number, 14).as_bytes(), budget, out)?
+                write_string(format_float(number, 14).as_bytes(), budget, out)?;
             }
             _ => {
                 return Err(Error::runtime(

@@ -121,7 +121,7 @@ mod world {
                     if let Some(value) = written.get(&key) {
                         match kv.get(key.clone()).await {
                             Ok(found) => {
-                                assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key}")
+                                assert_eq!(found.as_deref(), Some(value.as_bytes()), "{key}");
                             }
                             Err(error) if error.kind() == ErrorKind::Internal => panic!("{error}"),
                             Err(error) => failures.push(format!("get {key}: {error}")),

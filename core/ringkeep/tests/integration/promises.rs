@@ -74,9 +74,9 @@ async fn keys_with_different_tags_are_refused_even_in_one_partition() {
         let steps = async |t: &mut Transaction| {
             for (key, reads) in [("{a}k", reads_first), ("{b}k", reads_second)] {
                 if reads {
-                    drop(t.get(key).await?)
+                    drop(t.get(key).await?);
                 } else {
-                    t.put(key, "v")
+                    t.put(key, "v");
                 }
             }
             Ok(())

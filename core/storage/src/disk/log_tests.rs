@@ -123,7 +123,7 @@ fn filler_is_neither_a_torn_write_nor_damage() {
 fn a_write_that_is_torn_before_filler_is_no_damage() {
     let directory = tempfile::tempdir().unwrap();
     let (engine, _) = reopened(directory.path(), |log, end| {
-        log[(end - 4) / 512 * 512..end].fill(FILLER)
+        log[(end - 4) / 512 * 512..end].fill(FILLER);
     });
     assert_eq!(engine.get(&key(100)).unwrap(), None);
     assert!(engine.stats().torn_bytes > 0 && engine.lost_at_opening().is_empty());

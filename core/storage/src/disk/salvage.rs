@@ -244,7 +244,7 @@ fn write(
                 }
             }
             Err(error) if error.kind() == ErrorKind::Corruption && passed < PASSED_MAX => {
-                passed += 1
+                passed += 1;
             }
             Err(error) if error.kind() == ErrorKind::Corruption => break,
             Err(error) => return Err(error),

@@ -136,7 +136,7 @@ fn a_large_dropped_range_frees_its_space_and_leaves_the_other_tables() {
     let (_directory, engine) = filled(6_000);
     let before = engine.stats().table_bytes;
     let bytes = rewritten(&engine, || {
-        engine.drop_range(&key(1_000), &key(4_000)).unwrap()
+        engine.drop_range(&key(1_000), &key(4_000)).unwrap();
     });
     assert!(bytes < before / 10, "{bytes} bytes were written");
     assert!(

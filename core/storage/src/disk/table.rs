@@ -103,7 +103,7 @@ impl Slot {
         let (_, inline) = self.bytes.split_at_mut(self.key_bytes);
         match (&self.value, value) {
             (Value::Inline, Some(value)) if value.len() == inline.len() => {
-                inline.copy_from_slice(value)
+                inline.copy_from_slice(value);
             }
             _ => *self = Self::new(self.hash, key, value),
         }

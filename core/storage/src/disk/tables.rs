@@ -169,7 +169,7 @@ impl Tables {
             discard(
                 error,
                 tables.iter().filter(|table| !ids.contains(&table.id())),
-            )
+            );
         })
     }
 

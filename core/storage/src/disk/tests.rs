@@ -70,7 +70,7 @@ pub(super) fn compact_all(engine: &DiskEngine) -> Result<()> {
         // The compaction thread would otherwise meet the same damage.
         let forget = |_: &_| {
             view.iter()
-                .for_each(|table| table.garbage.store(0, Ordering::Release))
+                .for_each(|table| table.garbage.store(0, Ordering::Release));
         };
         shared
             .tables

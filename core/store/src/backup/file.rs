@@ -222,7 +222,7 @@ impl<R: BufRead> Reader<R> {
                 ));
             }
             Mark::End { .. } if self.read_line()?.is_empty() => {
-                self.contents.checksum = Some(checksum)
+                self.contents.checksum = Some(checksum);
             }
             _ => return Err(self.damaged("it is out of place")),
         }

@@ -48,9 +48,9 @@ impl Merge {
                 }
             }
             if Inner::Page.has(key) || Inner::Dead.has(key) {
-                first.push(call)
+                first.push(call);
             } else {
-                last.push(call)
+                last.push(call);
             }
         }
         run_all(store, bucket, &first).await?;

@@ -407,7 +407,7 @@ impl Control for ClientCore {
                 };
                 match status.await {
                     Ok(status) if !status.available => {
-                        *self.unready.lock() = status.notes.into_iter().next()
+                        *self.unready.lock() = status.notes.into_iter().next();
                     }
                     // Try again: another member may answer, or this one later.
                     Err(error) if error.retryable() => {}

@@ -192,7 +192,7 @@ impl FetchedTopology {
                     }
                 }
                 Ok(other) => {
-                    reasons.push_str(&format!("; {address}: answered with {:?}", other.kind()))
+                    reasons.push_str(&format!("; {address}: answered with {:?}", other.kind()));
                 }
                 Err(error) => {
                     maybe_applied |= changes && error.maybe_applied();
@@ -287,7 +287,7 @@ impl FetchedTopology {
         match operation {
             // In a network partition, the operator chooses the side on which the new era starts.
             AdminOperation::Recover {} if self.peers.relay().is_none() => {
-                addresses.clone_from(&self.seeds)
+                addresses.clone_from(&self.seeds);
             }
             AdminOperation::Leave { node_id: Some(id) }
             | AdminOperation::Remove { node_id: id, .. } => {

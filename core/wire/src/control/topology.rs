@@ -524,13 +524,13 @@ mod tests {
                 t.moves = vec![proto::Move {
                     partition: 0,
                     leavers: Vec::new(),
-                }]
+                }];
             },
             |t| {
                 t.moves = vec![proto::Move {
                     partition: 99,
                     leavers: vec![1],
-                }]
+                }];
             },
             |t| {
                 t.departing = (1..4)
@@ -538,7 +538,7 @@ mod tests {
                         number,
                         removed: true,
                     })
-                    .collect()
+                    .collect();
             },
         ];
         for (at, spoil) in spoil.iter().enumerate() {

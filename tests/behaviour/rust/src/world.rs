@@ -78,7 +78,7 @@ impl World {
             Kind::Memory => self.open("main", None, &setup.settings).await?,
             Kind::Durable => {
                 self.open("main", Some("${dir}/main"), &setup.settings)
-                    .await?
+                    .await?;
             }
             Kind::Cluster => {
                 let options = ClusterOptions {

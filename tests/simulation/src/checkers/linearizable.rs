@@ -106,9 +106,9 @@ pub fn check(operations: &[Operation]) -> Result<(), String> {
     while right + 1 < wrong {
         let middle = usize::midpoint(right, wrong);
         if explains(&front(middle)) {
-            right = middle
+            right = middle;
         } else {
-            wrong = middle
+            wrong = middle;
         }
     }
     let last: Vec<String> = front(wrong)

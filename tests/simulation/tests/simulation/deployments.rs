@@ -37,7 +37,7 @@ pub(crate) fn cut_off(app: &Deployment, some: &[u32]) {
     {
         some.iter().for_each(|one| {
             app.network
-                .cut_both(&format!("m{one}"), &format!("m{other}"))
+                .cut_both(&format!("m{one}"), &format!("m{other}"));
         });
     }
 }

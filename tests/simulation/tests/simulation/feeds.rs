@@ -302,7 +302,7 @@ fn the_sessions_of_subscribers_that_have_gone_cost_the_others_no_message() {
             world
                 .cluster
                 .network()
-                .cut_both("m0", &format!("c{number}"))
+                .cut_both("m0", &format!("c{number}"));
         });
         for _ in 0..40 {
             db.publish("room", vec![0; 100_000]).await.unwrap();

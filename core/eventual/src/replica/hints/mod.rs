@@ -132,7 +132,7 @@ impl Hints {
             for (key, _) in &page.items {
                 match split_hint_key(key)? {
                     (owner, partition, Some((bucket, key))) => {
-                        hints.note(owner, partition, bucket, &key)
+                        hints.note(owner, partition, bucket, &key);
                     }
                     (owner, partition, None) => hints.note_partition(owner, partition),
                 }

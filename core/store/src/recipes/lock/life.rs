@@ -203,7 +203,7 @@ impl Life {
             // The leader has only cleaned up its queue.
             (Request::Take, Reply::Done(None)) => {}
             (Request::Take | Request::Renew(_), Reply::Done(version)) => {
-                self.stored_at(version, sent, now)
+                self.stored_at(version, sent, now);
             }
             (Request::Delete(_), Reply::Done(_)) => self.stored = None,
             (Request::Cancel(_), Reply::Done(canceled)) => {
