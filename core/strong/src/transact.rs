@@ -247,6 +247,8 @@ impl Leader {
                 .env
                 .deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
             loop {
+                // All transactions that have waited for one election go on together.
+                account::turn().await;
                 let topology = current(self.deps.source.as_ref())?;
                 let bucket = topology
                     .buckets
@@ -277,7 +279,6 @@ impl Leader {
                         .await;
                     }
                     Started::Follows => {
-                        account::turn().await;
                         account::work(account::ELECTION_WORK);
                         let shard = self.replicas.shard(ShardId {
                             partition: transaction.partition,
