@@ -41,7 +41,7 @@ struct LocalRead {
 /// The nodes that a read asks.
 struct ReadPlan {
     tally: Tally,
-    /// As many nodes as the level needs.
+    /// The nodes to ask at once: as many as the level needs.
     first: Vec<NodeNumber>,
     /// Asked once one of the first fails or is slow.
     later: Vec<NodeNumber>,
