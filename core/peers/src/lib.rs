@@ -31,4 +31,5 @@ pub use ringkeep_ring::AdminOperation;
 pub use router::{Router, gone};
 pub use source::TopologySource;
 pub use source::{current, no_cluster};
+pub use transactions::{BATCH_CALLS_MAX, Round, rounds};
 pub use transactions::{LocalReplica, ROOM_MAX, TransactRequest, TransactResults};

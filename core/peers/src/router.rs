@@ -11,6 +11,7 @@ use super::peers::Peers;
 use super::request::{KeyRequest, KeyTarget};
 use super::session::Session;
 use super::source::{TopologySource, current};
+use super::transactions::Links;
 use ringkeep_base::Backoff;
 use ringkeep_base::account;
 use ringkeep_base::env::Deadline;
@@ -34,6 +35,7 @@ const ROUND_PAUSE: Duration = Duration::from_millis(20);
 pub struct Router {
     pub(super) env: ringkeep_base::Env,
     pub(super) session: Session,
+    pub(super) links: Links,
     pub(super) peers: Arc<Peers>,
     pub(super) source: Arc<dyn TopologySource>,
     pub(super) data_centre: Option<String>,
@@ -88,6 +90,7 @@ impl Router {
         Self {
             env,
             session,
+            links: Links::default(),
             peers,
             source,
             data_centre,

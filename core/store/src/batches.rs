@@ -12,113 +12,19 @@ use super::strong::{self, Executed};
 use super::version::Version;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, PartitionId};
-use ringkeep_commands::{Call, Calls, Reply};
-use ringkeep_peers::{Caller, TransactRequest};
-use ringkeep_ring::Topology;
-use ringkeep_wire::strong::{Transaction, Transactions};
+use ringkeep_base::ids::PartitionId;
+use ringkeep_commands::{Call, Reply};
+use ringkeep_peers::{BATCH_CALLS_MAX, Caller, TransactRequest, rounds};
+use ringkeep_wire::strong::Transactions;
 
-/// Most commands that share a transaction.
-const TRANSACTION_CALLS_MAX: usize = 256;
-/// Most bytes of the arguments in a shared transaction. A larger command has its own.
-const TRANSACTION_BYTES_MAX: usize = 256 << 10;
 /// Most bytes of the replies in a batch. Commands with larger ones run by themselves.
 const REPLY_BYTES_MAX: u32 = 1 << 20;
-
-/// Transactions that can run at the same time.
-#[derive(Debug, Default)]
-pub struct Round {
-    /// The transactions.
-    pub transactions: Transactions,
-    /// The index of each of their commands in the input.
-    indexes: Vec<usize>,
-}
-
-/// Groups commands on one key each into transactions of a moderate size. The rounds must run in their order.
-#[must_use]
-pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Round> {
-    let mut placed_calls = Vec::with_capacity(calls.len());
-    for (index, call) in calls.iter().enumerate() {
-        let partition = topology.partition_of(bucket, call.key());
-        placed_calls.push(PlacedCall {
-            partition,
-            index,
-            call,
-        });
-    }
-    placed_calls.sort_unstable_by_key(|placed| (placed.partition, placed.index));
-
-    let mut rounds = Vec::<Round>::new();
-    for shard_calls in placed_calls.chunk_by(|placed, next| placed.partition == next.partition) {
-        let mut remaining = shard_calls;
-        let mut round = 0;
-        while !remaining.is_empty() {
-            let (group, later) = remaining.split_at(group_len(remaining));
-            if round == rounds.len() {
-                rounds.push(Round::default());
-            }
-            rounds[round].add(group);
-            remaining = later;
-            round += 1;
-        }
-    }
-    rounds
-}
-
-/// Returns how many of the first commands share a transaction: at least one.
-fn group_len(calls: &[PlacedCall<'_>]) -> usize {
-    let mut count = 0;
-    let mut bytes = 0;
-    for placed in calls.iter().take(TRANSACTION_CALLS_MAX) {
-        bytes += placed.call.byte_len();
-        if bytes > TRANSACTION_BYTES_MAX {
-            break;
-        }
-        count += 1;
-    }
-    count.max(1)
-}
-
-/// A command with its partition and its index in the input.
-#[derive(Clone, Copy)]
-struct PlacedCall<'a> {
-    partition: PartitionId,
-    index: usize,
-    call: &'a Call,
-}
 
 /// A command that must run by itself, and the place for its result.
 struct SingleCall<'a> {
     partition: PartitionId,
     call: &'a Call,
     result: &'a mut Option<Result<Replied>>,
-}
-
-impl Round {
-    /// Adds commands of one shard. Replicas keep the replies of a transaction that writes. So reads get one of their
-    /// own, unless their order with the writes matters.
-    fn add(&mut self, group: &[PlacedCall<'_>]) {
-        let writes = || group.iter().filter(|placed| placed.call.writes());
-        let reads = || group.iter().filter(|placed| !placed.call.writes());
-        let is_mixed = writes().next().is_some() && reads().next().is_some();
-        let are_apart = is_mixed && {
-            let written: BTreeSet<_> = writes().map(|placed| placed.call.key()).collect();
-            !reads().any(|placed| written.contains(placed.call.key()))
-        };
-        if are_apart {
-            self.push(&reads().copied().collect::<Vec<_>>());
-            self.push(&writes().copied().collect::<Vec<_>>());
-        } else {
-            self.push(group);
-        }
-    }
-
-    fn push(&mut self, group: &[PlacedCall<'_>]) {
-        let partition = group[0].partition;
-        let calls: Calls = group.iter().map(|placed| placed.call.clone()).collect();
-        self.indexes.extend(group.iter().map(|placed| placed.index));
-        self.transactions.push(Transaction::new(partition, calls));
-    }
 }
 
 /// The options of many commands.
@@ -249,7 +155,7 @@ impl Bucket {
         calls: &[Call],
         mut many: Many,
     ) -> Vec<Result<Replied>> {
-        if many.caller == Caller::EventLoop && calls.len() > TRANSACTION_CALLS_MAX {
+        if many.caller == Caller::EventLoop && calls.len() > BATCH_CALLS_MAX {
             // Leave the event loop's thread, even if everything is in memory. Another thread continues.
             tokio::task::yield_now().await;
             many.caller = Caller::Thread;

@@ -32,7 +32,7 @@ mod version;
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::{Backend, Control, Readiness};
 pub use backup::check_buckets;
-pub use batches::{Replied, Round, rounds};
+pub use batches::Replied;
 pub use bucket::Bucket;
 pub use clear::Clear;
 pub use context::Context;

@@ -5,10 +5,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use ringkeep_base::sync::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::shard::Shard;
 use ringkeep_ring::shard::Term;
+
+/// Messages that the tasks of a channel may have in flight. Calling threads may have as many.
+pub(crate) const IN_FLIGHT_MAX: usize = 2;
 
 /// The queues for each peer. A message is answered as a whole, so slow updates must not share one with others.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -27,13 +30,32 @@ pub(crate) enum Lane {
 pub(crate) type Queued = (Arc<Shard>, Term);
 
 /// The queue of shards whose updates are to be sent to one peer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Channel {
     shards: Mutex<VecDeque<Queued>>,
     filled: Notify,
+    bypasses: Arc<Semaphore>,
+}
+
+impl Default for Channel {
+    fn default() -> Self {
+        Self {
+            shards: Mutex::default(),
+            filled: Notify::new(),
+            bypasses: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+        }
+    }
 }
 
 impl Channel {
+    /// Permits a message that does not wait in the queue. `None` under load, when updates should share messages.
+    pub(crate) fn bypass(&self) -> Option<OwnedSemaphorePermit> {
+        if !self.shards.lock().is_empty() {
+            return None;
+        }
+        Arc::clone(&self.bypasses).try_acquire_owned().ok()
+    }
+
     pub(crate) fn push(&self, shard: Arc<Shard>, term: Term) {
         self.insert(|shards| shards.push_back((shard, term)));
     }
@@ -57,6 +79,10 @@ impl Channel {
     /// Waits for shards, and takes at most this many.
     pub(crate) async fn take(&self, most: usize) -> Vec<Queued> {
         loop {
+            if self.shards.lock().is_empty() {
+                self.filled.notified().await;
+                continue;
+            }
             // Let other tasks that are ready add their shards, because a message costs far more than an
             // update in it.
             tokio::task::yield_now().await;
@@ -72,7 +98,6 @@ impl Channel {
             if !taken.is_empty() {
                 return taken;
             }
-            self.filled.notified().await;
         }
     }
 }

@@ -29,6 +29,9 @@ use ringkeep_wire::strong::{LeaseHolder, Progress, Sender};
 const LAG_BYTES_MAX: usize = 4 << 20;
 /// A follower that takes longer to store a batch gets no lease, so that it cannot hold up writes for good.
 const HOLDER_LAG_MAX: Duration = Duration::from_millis(250);
+/// The most batches that early answers carry to a follower before it has to acknowledge one. With more than the backlog
+/// keeps, all replicas would note the changed keys for it.
+const CARRIED_BATCHES_MAX: usize = backlog::STORED / 4;
 
 /// The leadership of one shard during one term.
 #[derive(Debug)]
@@ -91,6 +94,8 @@ pub(crate) struct Follower {
     read_index: u64,
     /// Whether an update to the follower is queued or in flight.
     pub(crate) busy: bool,
+    /// Whether an early answer has carried its last update, so that `position` is not acknowledged yet.
+    pub(crate) is_unconfirmed: bool,
     /// Keys that only the follower changed, in batches that were never committed. The leader must
     /// resend them.
     pub(crate) diverged: Vec<Bytes>,
@@ -157,9 +162,18 @@ impl Follower {
         self.is_following() && !self.is_failing && self.stored > Time(0)
     }
 
-    /// Whether the follower lacks a batch, a read index that a read waits for, or the announced commits.
+    /// Takes the task of sending the next update, if that is nothing but the batches after `position`. The caller must
+    /// pass the follower to `Replicator::send_now` or `Replicator::carry`.
+    pub(crate) fn claim(&mut self, position: Position) -> bool {
+        let is_idle = !self.busy && self.is_in_sync() && self.position == position;
+        self.busy |= is_idle;
+        is_idle
+    }
+
+    /// Whether the follower may lack a batch, a read index that a read waits for, or the announced commits.
     pub(crate) fn lacks(&self, position: Position, read_index: u64, announced: Time) -> bool {
         !self.is_following()
+            || self.is_unconfirmed
             || !self.diverged.is_empty()
             || self.position != position
             || self.read_index < read_index
@@ -187,6 +201,7 @@ impl Leading {
                     committed: Time(0),
                     read_index: 0,
                     busy: false,
+                    is_unconfirmed: false,
                     diverged: Vec::new(),
                     mode: Mode::Following,
                     is_failing: false,
@@ -455,7 +470,7 @@ impl Leading {
             follower.is_in_sync()
                 && backlog
                     .back(2)
-                    .is_none_or(|third| third.position().version <= follower.stored)
+                    .is_none_or(|third| third.position().version <= follower.position.version)
         };
         let has_other_holders = self.holders.nodes().any(|holder| holder != sender.node);
         planted!(AnswersEarlyDespiteLease => let has_other_holders = false);
@@ -463,6 +478,17 @@ impl Leading {
             && self.stored >= backlog.position().version
             && !has_other_holders
             && self.get(sender.node).is_some_and(keeps_up)
+    }
+
+    /// Whether an early answer may carry a follower's update. It is not acknowledged then, so the other followers must
+    /// commit the batch.
+    pub(crate) fn may_carry(&self, node: NodeNumber, backlog: &Backlog) -> bool {
+        let acknowledged = self.get(node).map_or(Time(0), |follower| follower.stored);
+        let oldest = backlog.back(CARRIED_BATCHES_MAX);
+        !self.has_holders()
+            && self.followers.len() > 1
+            && self.followers.iter().all(Follower::is_in_sync)
+            && oldest.is_none_or(|oldest| oldest.position().version <= acknowledged)
     }
 
     /// Takes a read index that is sent to all followers, to find out whether one of them lacks data.

@@ -18,7 +18,7 @@ use hashbrown::HashMap;
 use rustc_hash::FxBuildHasher;
 
 use super::backlog;
-use super::channel::{Channel, Lane, Queued};
+use super::channel::{Channel, IN_FLIGHT_MAX, Lane, Queued};
 use super::committed::Unannounced;
 use super::keys;
 use super::leading::{Follower, Leading, Mode};
@@ -35,8 +35,8 @@ use ringkeep_storage::Engine;
 use ringkeep_wire::strong::{BatchInfo, Page, Update, Updated};
 use ringkeep_wire::{Request, Response};
 
-/// Messages that may be in flight to one peer.
-const IN_FLIGHT_MAX: usize = 2;
+/// The most bytes of an update that an early answer carries.
+const CARRIED_BYTES_MAX: usize = 16 << 10;
 /// The most updates in one message.
 const UPDATES_MAX: usize = 4_096;
 /// A message is sent once its updates exceed this size.
@@ -107,6 +107,84 @@ impl Replicator {
             self.channel(follower.node, follower.lane())
                 .push(Arc::clone(shard), term);
         }
+    }
+
+    /// Sends the update of a claimed follower from this thread, which saves waking another one.
+    pub(crate) fn send_now(self: &Arc<Self>, shard: &Arc<Shard>, term: Term, node: NodeNumber) {
+        let channel = self.channel(node, Lane::Changes);
+        let Some(permit) = channel.bypass() else {
+            return channel.push(Arc::clone(shard), term);
+        };
+        let Some((sent, update)) = self.prepare_claimed(shard, term, node) else {
+            return;
+        };
+        let replicator = Arc::clone(self);
+        let receive = move |response| {
+            drop(permit);
+            for (shard, term) in replicator.receive(node, Lane::Changes, vec![sent], response) {
+                channel.push(shard, term);
+            }
+        };
+        let request = self.request(vec![update]);
+        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
+        self.deps
+            .peers
+            .submit(node, request, deadline, Box::new(receive));
+    }
+
+    /// Returns the update of a claimed follower, for the early answer to its request. `None` if it needs a message of
+    /// its own. The follower acknowledges it only with the next such message.
+    pub(crate) fn carry(
+        self: &Arc<Self>,
+        shard: &Arc<Shard>,
+        term: Term,
+        node: NodeNumber,
+    ) -> Option<Update> {
+        let (sent, update) = self.prepare_claimed(shard, term, node)?;
+        let enqueue = || {
+            self.channel(node, Lane::Changes)
+                .push(Arc::clone(shard), term);
+        };
+        if update_bytes(&update) > CARRIED_BYTES_MAX {
+            enqueue();
+            return None;
+        }
+        let mut state = shard.state.lock();
+        let latest = state.backlog.position();
+        let leading = state.leading.as_mut()?;
+        if leading.term != term {
+            return None;
+        }
+        let awaited = leading.awaited_read_index();
+        let announced = leading.announced;
+        let follower = leading.follower(node)?;
+        follower.position = sent.position;
+        follower.committed = sent.committed;
+        // Other requests have skipped this follower since it was claimed.
+        follower.is_unconfirmed = false;
+        follower.busy = follower.lacks(latest, awaited, announced);
+        follower.is_unconfirmed = true;
+        if follower.busy {
+            enqueue();
+        }
+        Some(update)
+    }
+
+    /// Prepares the update of a claimed follower, and writes its batches to the log.
+    fn prepare_claimed(
+        self: &Arc<Self>,
+        shard: &Arc<Shard>,
+        term: Term,
+        node: NodeNumber,
+    ) -> Option<(Sent, Update)> {
+        let Ok(prepared) = self.prepare(shard, term, node) else {
+            self.channel(node, Lane::Changes)
+                .push(Arc::clone(shard), term);
+            return None;
+        };
+        let (sent, update) = prepared?;
+        let is_written = self.write_batches(std::slice::from_ref(&sent));
+        is_written.then_some((sent, update))
     }
 
     fn channel(self: &Arc<Self>, node: NodeNumber, lane: Lane) -> Arc<Channel> {
@@ -185,21 +263,31 @@ impl Replicator {
             );
             return failed;
         }
-        let changed = updates
-            .iter()
-            .map(|update| update.term.epoch)
-            .max()
-            .unwrap_or_default();
+        let request = self.request(updates);
+        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
+        let peers = &self.deps.peers;
+        let response = peers.call_either_way(node, request, deadline).await;
+        failed.extend(self.receive(node, lane, sent, response));
+        failed
+    }
+
+    fn request(&self, updates: Vec<Update>) -> Request {
+        let epochs = updates.iter().map(|update| update.term.epoch);
+        let changed = epochs.max().unwrap_or_default();
         let topology = self.deps.source.current();
         let epoch = topology.map_or(changed, |topology| topology.required_epoch(changed));
-        let request = Request::Replicate { epoch, updates };
-        let deadline = self.deps.env.deadline(self.limits.peer_timeout);
-        let answers = match self
-            .deps
-            .peers
-            .call_either_way(node, request, deadline)
-            .await
-        {
+        Request::Replicate { epoch, updates }
+    }
+
+    /// Processes the response to a message. Returns the shards to try again after a pause.
+    fn receive(
+        self: &Arc<Self>,
+        node: NodeNumber,
+        lane: Lane,
+        sent: Vec<Sent>,
+        response: Result<Response>,
+    ) -> Vec<Queued> {
+        let answers = match response {
             Ok(Response::Replicated(answers)) => answers,
             Ok(_) => Vec::new(),
             Err(_) => {
@@ -207,6 +295,7 @@ impl Replicator {
                 Vec::new()
             }
         };
+        let mut failed = Vec::new();
         let mut unanswered = sent.into_iter();
         for (in_flight, answer) in unanswered.by_ref().take(answers.len()).zip(answers) {
             let was_page = matches!(answer, Updated::CatchingUp(_));
@@ -307,15 +396,7 @@ impl Replicator {
             }
             match self.prepare(&shard, term, node) {
                 Ok(Some((in_flight, update))) => {
-                    let batches = update.batches.iter().map(backlog::bytes_of);
-                    bytes += batches
-                        .chain(update.records.iter().map(bytes_of))
-                        .sum::<usize>();
-                    bytes += update
-                        .large_outcomes
-                        .iter()
-                        .map(|(_, outcome)| outcome.len())
-                        .sum::<usize>();
+                    bytes += update_bytes(&update);
                     sent.push(in_flight);
                     updates.push(update);
                 }
@@ -476,6 +557,7 @@ impl Replicator {
                 let mode = std::mem::replace(&mut follower.mode, Mode::Following);
                 follower.position = sent.position;
                 follower.committed = sent.committed;
+                follower.is_unconfirmed = false;
                 follower.diverged.clear();
                 // A replica that may have lost batches does not count towards a majority.
                 if answer == Updated::Done {
@@ -739,6 +821,15 @@ impl Source<'_> {
         }
         Ok(Some(Part::extending(follower.position, batches, records)))
     }
+}
+
+/// The approximate size of an update in a message.
+fn update_bytes(update: &Update) -> usize {
+    let batches: usize = update.batches.iter().map(backlog::bytes_of).sum();
+    let records: usize = update.records.iter().map(bytes_of).sum();
+    let outcomes = update.large_outcomes.iter();
+    let outcomes: usize = outcomes.map(|(_, outcome)| outcome.len()).sum();
+    batches + records + outcomes
 }
 
 /// The approximate size of a record in a message.

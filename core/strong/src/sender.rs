@@ -29,6 +29,7 @@ impl Receiver {
         counts.then_some(Sender {
             node: self.deps.number,
             term: state.hard_state.current_term,
+            takes_update: false,
         })
     }
 

@@ -34,10 +34,11 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
 use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX, Reply, ShardRules, number};
 use ringkeep_peers::{current, gone};
+use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::strong::{
-    Answer, Answers, RequestId, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, Early, RequestId, Transact, Transacted, Transaction, Transactions,
 };
 
 /// The bytes of an answer besides its values, for each transaction, which may have an error. No transaction is executed
@@ -174,7 +175,7 @@ impl Leader {
             answers.push(match started {
                 Ok(Started::Answered(answer)) => answer,
                 Ok(Started::Lease(_) | Started::Reserved(..) | Started::Follows) => {
-                    if shards == Shards::Owned {
+                    if shards == Shards::Owned && !request.is_shared {
                         later.push((index, transaction));
                     }
                     Answer::NotLeader(self.deps.number)
@@ -451,31 +452,59 @@ impl Leader {
         if leading.is_settled(version) {
             return Ok(Started::Answered(answer));
         }
-        self.replicator.notify(&shard, leading);
         // A retry may come from a sender that has waited for the batch in vain.
         let is_new_write = version > before.version && !transaction.again;
-        let sender = if is_new_write {
-            transaction.sender
-        } else {
-            None
-        };
-        Ok(Started::Answered(match answer {
-            Answer::Transacted(done)
-                if sender.is_some_and(|sender| leading.commits_with(sender, &state.backlog)) =>
+        let term = leading.term;
+        // The updates of several transactions share a message instead.
+        let is_single = run.request.transactions.len() == 1;
+        let answer = match (answer, transaction.sender) {
+            (Answer::Transacted(done), Some(sender))
+                if is_new_write && leading.commits_with(sender, &state.backlog) =>
             {
-                Answer::Early(Box::new(done), version)
-            }
-            answer => {
-                let settled = leading.wait(version, run.arrived);
+                let carries = is_single
+                    && sender.takes_update
+                    && !run.bucket.local_reads
+                    && leading.may_carry(sender.node, &state.backlog)
+                    && leading
+                        .follower(sender.node)
+                        .is_some_and(|follower| follower.claim(before));
+                self.replicator.notify(&shard, leading);
                 drop(guard);
-                run.waiting.push(Waiting {
-                    index,
-                    shard,
-                    settled,
-                });
-                answer
+                let update = if carries {
+                    self.replicator.carry(&shard, term, sender.node)
+                } else {
+                    None
+                };
+                let early = Early {
+                    done,
+                    version,
+                    update,
+                };
+                return Ok(Started::Answered(Answer::Early(Box::new(early))));
             }
-        }))
+            (answer, _) => answer,
+        };
+        let mut claimed = Nodes::new();
+        // A task of the runtime needs no other thread for the queued updates.
+        if is_single && tokio::task::try_id().is_none() {
+            for follower in leading.followers() {
+                if follower.claim(before) {
+                    claimed.push(follower.node);
+                }
+            }
+        }
+        self.replicator.notify(&shard, leading);
+        let settled = leading.wait(version, run.arrived);
+        drop(guard);
+        for node in claimed {
+            self.replicator.send_now(&shard, term, node);
+        }
+        run.waiting.push(Waiting {
+            index,
+            shard,
+            settled,
+        });
+        Ok(Started::Answered(answer))
     }
 
     /// Runs the commands of a transaction and stores their changes, unless it is a retry.

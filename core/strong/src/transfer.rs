@@ -124,7 +124,7 @@ impl Transfers {
 
     /// Steps down once all requests are answered and the followers have all batches, so that none fails. New
     /// requests wait meanwhile, and then go to the next leader. Returns false if that took too long.
-    async fn step_down(&self, shard: &Shard) -> bool {
+    async fn step_down(&self, shard: &Arc<Shard>) -> bool {
         let _electing = shard.electing.lock().await;
         let deadline = self.deps.env.deadline(PAUSE_MAX);
         loop {
@@ -138,6 +138,8 @@ impl Transfers {
                 if !leading.is_paused {
                     return false;
                 }
+                // A follower may not have acknowledged the updates in early answers yet.
+                self.leader.replicator.notify(shard, leading);
             }
             self.deps.env.sleep(POLL_INTERVAL).await;
         }

@@ -170,7 +170,7 @@ impl Response {
             Self::Transacted(answers) => {
                 let bytes = |answer: &Answer| match answer {
                     Answer::Transacted(done) => ITEM_BYTES + done.outcome.byte_len(),
-                    Answer::Early(done, _) => ITEM_BYTES + done.outcome.byte_len(),
+                    Answer::Early(early) => ITEM_BYTES + early.done.outcome.byte_len(),
                     _ => ITEM_BYTES,
                 };
                 answers.iter().map(bytes).sum()

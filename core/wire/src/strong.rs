@@ -23,7 +23,7 @@ pub use super::read_lease::{
     LEASE_HOLDERS_MAX, LEASED_SHARDS_MAX, LeaseAnswer, LeaseHolder, LeaseRequest,
 };
 pub use super::transaction::{
-    Answer, Answers, RequestId, Sender, TRANSACTIONS_MAX, Transact, Transacted, Transaction,
+    Answer, Answers, Early, RequestId, Sender, TRANSACTIONS_MAX, Transact, Transacted, Transaction,
     Transactions, decode_outcome, encode_outcome,
 };
 pub use ringkeep_commands::FoundValue;

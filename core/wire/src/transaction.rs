@@ -12,6 +12,7 @@ use super::codec::{
 use super::failure;
 use super::layout::Layout;
 use super::message::{EMPTY, put_expiry, read_expiry};
+use super::strong::Update;
 use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
@@ -32,6 +33,7 @@ const FLAG_AGAIN: u8 = 1;
 const FLAG_SENDER: u8 = 4;
 const FLAG_STALE: u8 = 1;
 const FLAG_FORWARD: u8 = 2;
+const FLAG_SHARED: u8 = 4;
 /// Says that the token of a request id follows the flags.
 pub(super) const FLAG_TOKEN: u8 = 2;
 
@@ -57,6 +59,8 @@ pub struct Sender {
     pub node: NodeNumber,
     /// The term that it followed at some time after the transaction began.
     pub term: Term,
+    /// Whether an early answer may carry its update. The owner then awaits no other answer, which could overtake it.
+    pub takes_update: bool,
 }
 
 /// Commands on keys of one shard, which take effect together.
@@ -93,6 +97,9 @@ pub struct Transact {
     /// Whether the sender is a member that cannot reach the leader. The receiver then forwards the
     /// request like that of a client, instead of naming the leader.
     pub forward: bool,
+    /// Whether the transactions have different callers, who must not wait for each other. If one needs an election
+    /// or a reserved key, the leader names itself, and gets it again in a batch of its own.
+    pub is_shared: bool,
     /// Timeout of the leader in milliseconds.
     pub timeout_ms: u32,
     /// The most bytes of all replies. The transactions that exceed it fail with `InvalidArgument`, and change nothing.
@@ -113,13 +120,24 @@ pub struct Transacted {
     pub now: Time,
 }
 
+/// An answer that counts once the sender of the transaction has stored its batch, in the same term.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Early {
+    /// The end of the transaction.
+    pub done: Transacted,
+    /// The version of the batch.
+    pub version: Time,
+    /// The update that has the batch, unless that comes in a message of its own.
+    pub update: Option<Update>,
+}
+
 /// A node's answer to one transaction of a batch.
 #[derive(Clone, Debug)]
 pub enum Answer {
     /// The transaction has ended.
     Transacted(Transacted),
-    /// The transaction has ended once its sender has stored the batch with this version, in the same term.
-    Early(Box<Transacted>, Time),
+    /// The transaction lacks only the copy of its sender.
+    Early(Box<Early>),
     /// This other node leads the shard or should lead it. Nothing was executed.
     NotLeader(NodeNumber),
     /// The shard has other owners or rules in this epoch of the answering node. Nothing was executed.
@@ -209,9 +227,10 @@ impl Transaction {
             flag(self.again, FLAG_AGAIN) | flag(self.sender.is_some(), FLAG_SENDER),
             out,
         );
-        if let Some(Sender { node, term }) = self.sender {
-            out.put_u32_le(node.0);
-            term.put(out);
+        if let Some(sender) = self.sender {
+            out.put_u32_le(sender.node.0);
+            sender.term.put(out);
+            out.put_u8(u8::from(sender.takes_update));
         }
         out.put_u64_le(self.seen.0);
         put_list(out, &self.calls, put_call)
@@ -226,6 +245,7 @@ impl Transaction {
             _ => Some(Sender {
                 node: NodeNumber(reader.u32()?),
                 term: Term::read(reader)?,
+                takes_update: reader.bool()?,
             }),
         };
         let seen = reader.time()?;
@@ -264,6 +284,7 @@ impl Transact {
             trace,
             stale: false,
             forward: false,
+            is_shared: false,
             timeout_ms,
             reply_bytes_max,
             transactions,
@@ -288,7 +309,11 @@ impl Transact {
         out.put_u32_le(self.bucket.0);
         put_epoch(out, self.epoch);
         out.put_u64_le(self.trace.0);
-        out.put_u8(flag(self.stale, FLAG_STALE) | flag(self.forward, FLAG_FORWARD));
+        out.put_u8(
+            flag(self.stale, FLAG_STALE)
+                | flag(self.forward, FLAG_FORWARD)
+                | flag(self.is_shared, FLAG_SHARED),
+        );
         out.put_u32_le(self.timeout_ms);
         out.put_u32_le(self.reply_bytes_max);
         put_list(out, &self.transactions, |out, transaction| {
@@ -300,9 +325,10 @@ impl Transact {
         let bucket = reader.bucket()?;
         let epoch = reader.epoch()?;
         let trace = reader.trace()?;
-        let flags = read_flags(reader, FLAG_STALE | FLAG_FORWARD)?;
+        let flags = read_flags(reader, FLAG_STALE | FLAG_FORWARD | FLAG_SHARED)?;
         let stale = flags & FLAG_STALE != 0;
         let forward = flags & FLAG_FORWARD != 0;
+        let is_shared = flags & FLAG_SHARED != 0;
         let timeout_ms = reader.u32()?;
         let reply_bytes_max = reader.u32()?;
         let mut room = Room {
@@ -321,6 +347,7 @@ impl Transact {
             trace,
             stale,
             forward,
+            is_shared,
             timeout_ms,
             reply_bytes_max,
             transactions,
@@ -340,6 +367,33 @@ impl Transacted {
             now: reader.time()?,
             leader: NodeNumber(reader.u32()?),
             outcome: read_outcome(reader, room)?,
+        })
+    }
+}
+
+impl Early {
+    fn put(&self, out: &mut Vec<u8>) -> &Bytes {
+        out.put_u64_le(self.version.0);
+        out.put_u8(u8::from(self.update.is_some()));
+        if let Some(update) = &self.update {
+            let last_record = update.put(out);
+            buffer::extend(out, last_record);
+        }
+        self.done.put(out)
+    }
+
+    fn read(reader: &mut Reader, room: &mut Room) -> Result<Self> {
+        let version = reader.time()?;
+        let update = if reader.bool()? {
+            Some(Update::read(reader)?)
+        } else {
+            None
+        };
+        let done = Transacted::read(reader, room)?;
+        Ok(Self {
+            done,
+            version,
+            update,
         })
     }
 }
@@ -423,10 +477,9 @@ pub(super) fn put_answers<'a>(out: &mut Vec<u8>, answers: &'a [Answer]) -> &'a B
                 out.put_u8(0);
                 return done.put(out);
             }
-            Answer::Early(done, version) => {
+            Answer::Early(early) => {
                 out.put_u8(4);
-                out.put_u64_le(version.0);
-                return done.put(out);
+                return early.put(out);
             }
             Answer::NotLeader(leader) => {
                 out.put_u8(1);
@@ -456,10 +509,7 @@ pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
             1 => Answer::NotLeader(NodeNumber(reader.u32()?)),
             2 => Answer::Moved(reader.epoch()?),
             3 => Answer::Failed(failure::decode(reader)?),
-            4 => {
-                let version = reader.time()?;
-                Answer::Early(Box::new(Transacted::read(reader, &mut room)?), version)
-            }
+            4 => Answer::Early(Box::new(Early::read(reader, &mut room)?)),
             other => {
                 return Err(Error::corrupt(format!(
                     "a transaction has the unknown answer {other}"

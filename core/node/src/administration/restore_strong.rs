@@ -11,11 +11,10 @@ use crate::NodeCore;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_commands::{Call, Command, Expiry, FoundValue};
-use ringkeep_peers::{TransactRequest, current};
+use ringkeep_peers::{TransactRequest, current, rounds};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Engine;
-use ringkeep_store::rounds;
 use ringkeep_strong::StoredShard;
 use ringkeep_wire::strong::Transactions;
 

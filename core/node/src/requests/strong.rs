@@ -27,7 +27,7 @@ use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 use ringkeep_strong::{Shards, Strong};
 use ringkeep_wire::listing::{Listed, Listing, share};
-use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction};
+use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Transaction, Update};
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 /// This node as an owner, for the router.
@@ -58,9 +58,18 @@ impl LocalReplica for Owner<'_> {
         &self,
         shard: ShardId,
         position: Position,
+        update: Option<Update>,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<()>> {
-        Box::pin(self.strong.receiver.await_batch(shard, position, deadline))
+        let receiver = &self.strong.receiver;
+        Box::pin(async move {
+            if let Some(update) = update {
+                let updates = [update];
+                self.core.name_changes(&updates);
+                receiver.update(&updates).await?;
+            }
+            receiver.await_batch(shard, position, deadline).await
+        })
     }
 
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>> {
@@ -285,7 +294,7 @@ impl NodeCore {
         for (answer, transaction) in answers.iter_mut().zip(&batch.transactions) {
             match answer {
                 Answer::Transacted(done) if done.outcome != Outcome::Unknown => done.now = now,
-                Answer::Early(done, _) => done.now = now,
+                Answer::Early(early) => early.done.now = now,
                 // A client with an old topology may not know the leader's address.
                 Answer::NotLeader(_) => {
                     if let Some(Response::StaleEpoch { epoch }) =

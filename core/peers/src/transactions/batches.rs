@@ -6,36 +6,28 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
+use super::cutting::{Batch, batches};
 use super::request::TransactResults;
 use super::routing::{Origin, Step, Target, View, Wait};
 use super::{Sending, reserve};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
-use ringkeep_commands::Call;
 use ringkeep_wire::strong::{Answers, Transacted, Transaction, Transactions};
 
-/// The most commands in a batch. A larger transaction has its own.
-const CALLS_MAX: usize = 512;
-/// The same for the bytes of their arguments.
-const BYTES_MAX: usize = 512 << 10;
 /// The bytes of the replies to a batch, if its client's account has room.
 const ROOM: u32 = 1 << 20;
 /// The most batches of a request that are in flight to one node.
 const IN_FLIGHT_MAX: usize = 8;
 
-#[derive(Default)]
-struct Batch {
-    /// `None` if the shards have no owner.
-    node: Option<NodeNumber>,
-    /// The places of its transactions in the request.
-    indexes: Vec<usize>,
-    calls: usize,
-    bytes: usize,
-}
-
 impl Sending<'_> {
     pub(super) async fn transact_all(&self, transactions: &[Transaction]) -> TransactResults {
-        let batches = self.batches(transactions);
+        let mut batches = batches(transactions, |partition| {
+            let owners = self.owners(partition);
+            let leader = self.known_leader(partition, &owners);
+            leader.or_else(|| self.nearest(&owners))
+        });
+        // This node comes last, so that the others work meanwhile.
+        batches.sort_by_key(|batch| batch.node.map(Origin::Member) == Some(self.origin()));
         let mut slots = BTreeMap::new();
         for batch in &batches {
             slots.insert(batch.node, Semaphore::new(IN_FLIGHT_MAX));
@@ -49,32 +41,6 @@ impl Sending<'_> {
             results[index] = Some(result);
         }
         TransactResults(results.into_iter().flatten().collect())
-    }
-
-    /// Groups transactions by the node to ask first. This node comes last, so that the others work meanwhile.
-    fn batches(&self, transactions: &[Transaction]) -> Vec<Batch> {
-        let mut batches = Vec::new();
-        let mut open = BTreeMap::<_, Batch>::new();
-        for (index, transaction) in transactions.iter().enumerate() {
-            let owners = self.owners(transaction.partition);
-            let node = self
-                .known_leader(transaction.partition, &owners)
-                .or_else(|| self.nearest(&owners));
-            let calls = transaction.calls.len().max(1);
-            let bytes: usize = transaction.calls.iter().map(Call::byte_len).sum();
-            let batch = open.entry(node).or_default();
-            let fits = batch.calls + calls <= CALLS_MAX && batch.bytes + bytes <= BYTES_MAX;
-            if !fits && !batch.indexes.is_empty() {
-                batches.push(std::mem::take(batch));
-            }
-            batch.node = node;
-            batch.indexes.push(index);
-            batch.calls += calls;
-            batch.bytes += bytes;
-        }
-        batches.extend(open.into_values());
-        batches.sort_by_key(|batch| batch.node.map(Origin::Member) == Some(self.origin()));
-        batches
     }
 
     /// Returns the result of each transaction, with its place in the request.
@@ -145,7 +111,9 @@ impl Sending<'_> {
             .map(|index| transactions[*index].clone())
             .collect();
         let partition = own[0].partition;
-        let answers = self.ask(Target::of(node, self.origin()), own, room).await;
+        let answers = self
+            .ask(Target::of(node, self.origin()), own, room, false)
+            .await;
         drop(slot);
         drop(charge);
         if answers

@@ -2,8 +2,10 @@
 //! carries it out: it calls the local leader, sends a frame, or waits.
 
 mod batches;
+mod cutting;
 mod request;
 mod routing;
+mod sharing;
 #[cfg(test)]
 mod tests;
 
@@ -15,6 +17,7 @@ use smallvec::{SmallVec, smallvec};
 use super::retry;
 use super::router::{Router, gone, timeout_ms, unexpected};
 use super::source::current;
+pub use cutting::{BATCH_CALLS_MAX, Round, rounds};
 pub use request::{TransactRequest, TransactResults};
 use ringkeep_base::Backoff;
 use ringkeep_base::account::{self, Charge, Scope};
@@ -27,11 +30,13 @@ use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::strong::{
-    Answer, Answers, Sender, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, Early, Sender, Transact, Transacted, Transaction, Transactions, Update,
 };
 use ringkeep_wire::{Request, Response};
 pub use routing::ROOM_MAX;
 use routing::{Origin, ROOM_MIN, Routing, Step, Target, View, Wait};
+use sharing::InFlight;
+pub(crate) use sharing::Links;
 
 /// How often a transaction looks whether its client's account has room.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
@@ -46,11 +51,12 @@ pub trait LocalReplica: Sync {
     fn leads(&self, shard: ShardId) -> bool;
     /// This node as the sender of a transaction, if its replica counts.
     fn sender(&self, shard: ShardId) -> Option<Sender>;
-    /// Waits until this node has stored the batch of an early answer.
+    /// Waits until this node has stored the batch of an early answer, from the update in it or from a later message.
     fn await_batch(
         &self,
         shard: ShardId,
         position: Position,
+        update: Option<Update>,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<()>>;
     /// Runs a batch on this node.
@@ -154,8 +160,10 @@ impl<'a> Sending<'a> {
         loop {
             step = match step {
                 Step::Ask(target) => {
+                    let transactions = smallvec![routing.transaction.clone()];
+                    let may_share = routing.is_first_attempt && self.may_share();
                     let answers = self
-                        .ask(target, smallvec![routing.transaction.clone()], routing.room)
+                        .ask(target, transactions, routing.room, may_share)
                         .await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
@@ -170,19 +178,38 @@ impl<'a> Sending<'a> {
         }
     }
 
+    /// Whether the request is an ordinary call of this process, which can share its frame with others.
+    fn may_share(&self) -> bool {
+        let request = self.request;
+        let is_own = !request.is_forwarded && Scope::current().is_none();
+        let is_ordinary = !request.stale && !request.has_independent_calls;
+        is_own && is_ordinary && request.retry.is_none()
+    }
+
     /// Makes one attempt, and returns an answer for each transaction. The error is that of the connection.
     async fn ask(
         &self,
         target: Target,
         mut transactions: Transactions,
         room: u32,
+        may_share: bool,
     ) -> Result<Answers> {
         let request = self.request;
+        let is_long_poll = request.is_long_poll();
+        let in_flight = match (target, self.local) {
+            (Target::Send(node), Some(_)) if !is_long_poll => {
+                Some(InFlight::begin(self.router, node))
+            }
+            _ => None,
+        };
         let mut senders = SmallVec::<[_; 1]>::new();
         let mut changed = Epoch::default();
         for transaction in &mut transactions {
             // This also removes what a client claims.
             transaction.sender = self.sender(target, transaction);
+            if let Some(sender) = &mut transaction.sender {
+                sender.takes_update = in_flight.as_ref().is_some_and(InFlight::is_alone);
+            }
             senders.push((transaction.partition, transaction.sender));
             changed = changed.max(
                 self.topology
@@ -190,9 +217,7 @@ impl<'a> Sending<'a> {
             );
         }
         let count = transactions.len();
-        let deadline = self
-            .router
-            .attempt(request.deadline, !request.is_long_poll());
+        let deadline = self.router.attempt(request.deadline, !is_long_poll);
         // A node answers a batch as a whole. It must give up on slow shards while the other answers still count.
         let timeout_ms = timeout_ms(deadline).div_ceil(if count > 1 { 2 } else { 1 });
         let mut batch = request.batch(
@@ -208,19 +233,23 @@ impl<'a> Sending<'a> {
         }
         batch.reply_bytes_max = room;
         batch.forward = matches!(target, Target::Forward(_));
-        let response = self
-            .router
-            .peers
-            .call(target.node(), Request::Transact(batch), deadline)
-            .await?;
-        let mut answers = match response {
-            Response::Transacted(answers) if answers.len() == count => answers,
-            Response::Failed(error) => vec![Answer::Failed(error); count],
-            other => vec![Answer::Failed(unexpected(&other).maybe_applied_if(true)); count],
+        // A caller with little time left would shorten the attempt of all others.
+        let may_share = may_share && deadline < request.deadline;
+        let mut answers = match &in_flight {
+            Some(in_flight) if may_share && in_flight.is_worth_sharing() => {
+                vec![in_flight.share(batch, deadline).await?]
+            }
+            _ => {
+                let message = Request::Transact(batch);
+                let peers = &self.router.peers;
+                let response = peers.call(target.node(), message, deadline).await?;
+                answers_of(response, count)
+            }
         };
         for (answer, (partition, sender)) in answers.iter_mut().zip(senders) {
-            if let Some(sender) = sender {
-                self.commit_early(answer, partition, sender.term, deadline)
+            if let (Answer::Early(early), Some(sender)) = (&mut *answer, sender) {
+                *answer = self
+                    .commit_early(early, partition, sender.term, deadline)
                     .await;
             }
         }
@@ -240,30 +269,28 @@ impl<'a> Sending<'a> {
     /// Makes an early answer final, once this node has stored its batch.
     async fn commit_early(
         &self,
-        answer: &mut Answer,
+        early: &mut Early,
         partition: PartitionId,
         term: Term,
         deadline: Deadline,
-    ) {
-        let (Answer::Early(done, version), Some(local)) = (&*answer, self.local) else {
-            return;
-        };
+    ) -> Answer {
+        let local = self.local.expect("only an owner is a sender");
+        let shard = self.request.shard(partition);
         let position = Position {
             term,
-            version: *version,
+            version: early.version,
         };
-        *answer = match local
-            .await_batch(self.request.shard(partition), position, deadline)
-            .await
-        {
-            Ok(()) => Answer::Transacted(Transacted::clone(done)),
+        let is_asked_for = |update: &mut Update| update.shard == shard && update.term == term;
+        let update = early.update.take_if(is_asked_for);
+        match local.await_batch(shard, position, update, deadline).await {
+            Ok(()) => Answer::Transacted(early.done.clone()),
             Err(error) => {
                 let text = format!("this node has not stored the write: {}", error.message());
                 Answer::Failed(
                     Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true),
                 )
             }
-        };
+        }
     }
 
     /// `charge` keeps the room for larger replies.
@@ -421,6 +448,15 @@ impl View for Sending<'_> {
 
     fn is_late(&self) -> bool {
         self.request.deadline.passed()
+    }
+}
+
+/// The answer to each transaction of a batch.
+fn answers_of(response: Response, count: usize) -> Answers {
+    match response {
+        Response::Transacted(answers) if answers.len() == count => answers,
+        Response::Failed(error) => vec![Answer::Failed(error); count],
+        other => vec![Answer::Failed(unexpected(&other).maybe_applied_if(true)); count],
     }
 }
 

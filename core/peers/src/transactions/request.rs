@@ -200,6 +200,7 @@ impl TransactRequest {
             trace,
             stale,
             forward: false,
+            is_shared: false,
             timeout_ms,
             reply_bytes_max,
             transactions,

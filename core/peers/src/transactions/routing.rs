@@ -136,6 +136,8 @@ pub(super) struct Routing<'a> {
     pub(super) transaction: Transaction,
     /// The most bytes of replies that another node may send for it.
     pub(super) room: u32,
+    /// Whether no node has been asked yet.
+    pub(super) is_first_attempt: bool,
     search: Search,
 }
 
@@ -151,6 +153,7 @@ impl<'a> Routing<'a> {
             session,
             transaction,
             room,
+            is_first_attempt: true,
             search: Search::default(),
         }
     }
@@ -178,6 +181,7 @@ impl<'a> Routing<'a> {
         answer: Result<Answer>,
         view: &impl View,
     ) -> Step {
+        self.is_first_attempt = false;
         if let Ok(Answer::Transacted(done)) = answer {
             return self.receive_outcome(done, view);
         }

@@ -282,6 +282,11 @@ async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close
         assert_eq!(job.id(), id);
         job.done().await.unwrap();
         waiting = rest;
+        for survivor in (0..3).filter(|survivor| *survivor != node) {
+            let metrics = cluster.node(survivor).unwrap().metrics();
+            let refused = metrics["requests_refused_overloaded"];
+            assert!(refused == 0.0, "the waiters have asked all at once");
+        }
         cluster.restart(node).await.unwrap();
         cluster.settle(TIMEOUT).await.unwrap();
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use crate::bucket::Bucket;
 use crate::driver::Driver;
@@ -28,6 +28,9 @@ use ringkeep_ring::shard::ShardId;
 const POLL_TIMEOUT: Duration = Duration::from_millis(POLL_MS * 3 / 2);
 /// Pauses after failed polls.
 const BACKOFF: Backoff = Backoff::from_ms(20, 500);
+/// How many waiters of a shard ask for a lost place at the same time. All together would overload the leader. It would
+/// then refuse the poll, too, and drop their places again.
+const REJOINS_MAX: usize = 32;
 
 /// The waiters of a store.
 #[derive(Default, Debug)]
@@ -44,7 +47,7 @@ struct State {
     polls: BTreeMap<ShardId, Polling>,
 }
 
-#[derive(Default, Debug)]
+#[derive(Debug)]
 struct Polling {
     /// The incarnation of the session at the leader, and the number of its signals that have arrived.
     incarnation: u64,
@@ -53,6 +56,20 @@ struct Polling {
     asleep: BTreeSet<u64>,
     /// Ends a poll for an earlier incarnation.
     restart: Arc<Notify>,
+    /// Permits for the attempts of waiters that have lost their places.
+    rejoins: Arc<Semaphore>,
+}
+
+impl Default for Polling {
+    fn default() -> Self {
+        Self {
+            incarnation: 0,
+            received: 0,
+            asleep: BTreeSet::new(),
+            restart: Arc::default(),
+            rejoins: Arc::new(Semaphore::new(REJOINS_MAX)),
+        }
+    }
 }
 
 impl State {
@@ -99,6 +116,8 @@ pub(crate) struct Waiter {
     /// The shard in which it has a place, and the incarnation of the session there.
     place: Mutex<Option<(ShardId, u64)>>,
     signal: Arc<Notify>,
+    /// Held from the loss of its place until a leader has answered again.
+    rejoin: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Waiter {
@@ -118,6 +137,7 @@ impl Waiter {
             arrival: AtomicU64::new(0),
             place: Mutex::default(),
             signal,
+            rejoin: Mutex::default(),
         }
     }
 
@@ -142,6 +162,7 @@ impl Waiter {
             self.arrival.store(arrival, Ordering::Relaxed);
         }
         *self.place.lock() = place.map(|[_, incarnation]| (shard, incarnation));
+        *self.rejoin.lock() = None;
         Ok(())
     }
 
@@ -153,14 +174,15 @@ impl Waiter {
         self.signal.notify_one();
     }
 
-    /// Waits for a signal. Returns at once without a place.
+    /// Waits for a signal, or for its turn to replace a lost place. Returns at once without a place.
     pub(crate) async fn sleep(&self, deadline: Deadline) {
+        *self.rejoin.lock() = None;
         let Some((shard, incarnation)) = *self.place.lock() else {
             return;
         };
         let store = &self.bucket.store;
         let env = self.bucket.env();
-        {
+        let rejoins = {
             let mut state = store.waiters.state.lock();
             match state.polls.get(&shard) {
                 None => env.spawn(poll(
@@ -172,13 +194,26 @@ impl Waiter {
                 Some(polling) if polling.incarnation != incarnation => polling.restart.notify_one(),
                 Some(_) => {}
             }
-            state.follow(shard, incarnation).asleep.insert(self.number);
-        }
-        let _asleep = Asleep {
+            let polling = state.follow(shard, incarnation);
+            polling.asleep.insert(self.number);
+            Arc::clone(&polling.rejoins)
+        };
+        let asleep = Asleep {
             waiter: self,
             shard,
         };
         let _late = deadline.limit(self.signal.notified()).await;
+        if asleep.has_place() {
+            return;
+        }
+        let permit = tokio::select! {
+            biased;
+            permit = deadline.limit(rejoins.acquire_owned()) => permit,
+            () = self.signal.notified() => return,
+        };
+        if let Ok(Ok(permit)) = permit {
+            *self.rejoin.lock() = Some(permit);
+        }
     }
 
     /// Gives up its place, so that the next waiter need not wait for the end of its grace.
@@ -290,6 +325,15 @@ impl NextPoll {
 struct Asleep<'a> {
     waiter: &'a Waiter,
     shard: ShardId,
+}
+
+impl Asleep<'_> {
+    /// Whether the session at the leader is still the one in which the waiter has fallen asleep.
+    fn has_place(&self) -> bool {
+        let state = self.waiter.bucket.store.waiters.state.lock();
+        let polling = state.polls.get(&self.shard);
+        polling.is_some_and(|polling| polling.asleep.contains(&self.waiter.number))
+    }
 }
 
 impl Drop for Asleep<'_> {

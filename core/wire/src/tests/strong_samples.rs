@@ -75,6 +75,7 @@ fn transactions() -> Transactions {
             sender: Some(Sender {
                 node: NodeNumber(3),
                 term: TERM,
+                takes_update: true,
             }),
             ..second
         },
@@ -305,14 +306,15 @@ pub(super) fn responses() -> Vec<(&'static str, Response)> {
         version: Some(Time(78)),
         replies,
     };
-    let early = Answer::Early(
-        Box::new(Transacted {
+    let early = Answer::Early(Box::new(crate::strong::Early {
+        done: Transacted {
             outcome: done.clone(),
             leader,
             now,
-        }),
-        Time(78),
-    );
+        },
+        version: Time(78),
+        update: Some(update(at(77), None)),
+    }));
     let others = [
         early,
         Answer::NotLeader(leader),
@@ -399,6 +401,7 @@ pub(super) fn any_request(route: Route, seed: u64) -> Request {
         Request::Transact(batch) => {
             batch.stale = random.random();
             batch.forward = random.random();
+            batch.is_shared = random.random();
             for one in &mut batch.transactions {
                 one.again = random.random();
                 one.id.token = random.random_range(0..2);

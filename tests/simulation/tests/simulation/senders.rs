@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ringkeep::Bucket;
 use ringkeep_base::planted::Bug;
 use ringkeep_base::settings::Durability;
 use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
-use ringkeep_wire::LinkQuality;
+use ringkeep_wire::{Kind, LinkQuality};
 
 use super::planted::is_caught;
 use super::strong::{create, owners};
@@ -65,6 +66,92 @@ fn each_of_three_owners_needs_one_round_trip() {
             }
         });
     }
+}
+
+/// Runs calls, and returns the kinds of the frames that they cause before the leader announces its commits.
+async fn frames<T>(world: &World, calls: impl IntoFuture<Output = T>) -> Vec<Kind> {
+    let network = world.cluster.network();
+    network.record();
+    drop(network.take_log());
+    calls.await;
+    world.env.sleep(SECOND / 10).await;
+    let mut kinds = Vec::new();
+    for frame in network.take_log() {
+        if let Kind::Transact | Kind::Transacted | Kind::Replicate | Kind::Replicated = frame.kind {
+            kinds.push(frame.kind);
+        }
+    }
+    kinds
+}
+
+#[test]
+fn the_put_of_a_follower_takes_four_frames() {
+    run(3, Durability::Interval, async |world, [_, sender, _]| {
+        let kinds = frames(world, jobs(world, sender).put("k", "2")).await;
+        assert_eq!(kinds.len(), 4, "{kinds:?}");
+    });
+}
+
+#[test]
+fn a_carried_update_survives_its_leader() {
+    run(
+        4,
+        Durability::Interval,
+        async |world, [leader, sender, third]| {
+            let network = world.cluster.network();
+            network.cut_both(&format!("m{leader}"), &format!("m{third}"));
+            jobs(world, sender).put("k", "2").await.unwrap();
+            world.cluster.apply(&Fault::Isolate { node: leader });
+            world.cluster.apply(&Fault::Kill { node: leader });
+            let read = jobs(world, third).get("k").timeout(20 * SECOND).await;
+            assert_eq!(read.unwrap().unwrap(), "2");
+        },
+    );
+}
+
+#[test]
+fn the_leader_reads_a_carried_write_at_once_without_the_third_owner() {
+    run(
+        5,
+        Durability::Interval,
+        async |world, [leader, sender, third]| {
+            let network = world.cluster.network();
+            network.cut_both(&format!("m{leader}"), &format!("m{third}"));
+            let began_ms = world.stopwatch.elapsed_ms();
+            jobs(world, sender).put("k", "2").await.unwrap();
+            for reader in [sender, leader] {
+                assert_eq!(jobs(world, reader).get("k").await.unwrap().unwrap(), "2");
+            }
+            assert!(world.stopwatch.elapsed_ms() - began_ms < 100);
+        },
+    );
+}
+
+#[test]
+fn concurrent_calls_for_one_leader_share_a_frame() {
+    run(6, Durability::Interval, async |world, [_, sender, _]| {
+        let bucket = jobs(world, sender);
+        let calls = async {
+            let sums = join_all((0..64).map(|_| bucket.incr("k", 1).into_future())).await;
+            let mut sums: Vec<_> = sums.into_iter().map(Result::unwrap).collect();
+            sums.sort_unstable();
+            assert_eq!(sums, Vec::from_iter(2..66));
+        };
+        let kinds = frames(world, calls).await;
+        let requests = kinds.iter().filter(|kind| **kind == Kind::Transact);
+        assert!(requests.count() <= 8, "{kinds:?}");
+    });
+}
+
+#[test]
+fn concurrent_reads_of_large_values_do_not_fail_for_sharing_a_frame() {
+    run(7, Durability::Interval, async |world, [_, sender, _]| {
+        let bucket = jobs(world, sender);
+        bucket.put("k", vec![7_u8; 100_000]).await.unwrap();
+        for read in join_all((0..32).map(|_| bucket.get("k").into_future())).await {
+            assert_eq!(read.unwrap().unwrap().len(), 100_000);
+        }
+    });
 }
 
 #[test]
