@@ -162,14 +162,6 @@ impl Follower {
         self.is_following() && !self.is_failing && self.stored > Time(0)
     }
 
-    /// Takes the task of sending the next update, if that is nothing but the batches after `position`. The caller must
-    /// pass the follower to `Replicator::send_now` or `Replicator::carry`.
-    pub(crate) fn claim(&mut self, position: Position) -> bool {
-        let is_idle = !self.busy && self.is_in_sync() && self.position == position;
-        self.busy |= is_idle;
-        is_idle
-    }
-
     /// Whether the follower may lack a batch, a read index that a read waits for, or the announced commits.
     pub(crate) fn lacks(&self, position: Position, read_index: u64, announced: Time) -> bool {
         !self.is_following()
@@ -478,6 +470,19 @@ impl Leading {
             && self.stored >= backlog.position().version
             && !has_other_holders
             && self.get(sender.node).is_some_and(keeps_up)
+    }
+
+    /// Returns the idle followers that have everything up to a position, and marks them as busy. The caller must pass
+    /// each to `Replicator::send_now` or `Replicator::carry`.
+    pub(crate) fn claim_followers(&mut self, position: Position) -> Nodes {
+        let mut claimed = Nodes::new();
+        for follower in &mut self.followers {
+            if !follower.busy && follower.is_in_sync() && follower.position == position {
+                follower.busy = true;
+                claimed.push(follower.node);
+            }
+        }
+        claimed
     }
 
     /// Whether an early answer may carry a follower's update. It is not acknowledged then, so the other followers must

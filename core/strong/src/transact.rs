@@ -454,57 +454,50 @@ impl Leader {
         }
         // A retry may come from a sender that has waited for the batch in vain.
         let is_new_write = version > before.version && !transaction.again;
-        let term = leading.term;
-        // The updates of several transactions share a message instead.
-        let is_single = run.request.transactions.len() == 1;
-        let answer = match (answer, transaction.sender) {
-            (Answer::Transacted(done), Some(sender))
-                if is_new_write && leading.commits_with(sender, &state.backlog) =>
-            {
-                let carries = is_single
-                    && sender.takes_update
-                    && !run.bucket.local_reads
-                    && leading.may_carry(sender.node, &state.backlog)
-                    && leading
-                        .follower(sender.node)
-                        .is_some_and(|follower| follower.claim(before));
-                self.replicator.notify(&shard, leading);
-                drop(guard);
-                let update = if carries {
-                    self.replicator.carry(&shard, term, sender.node)
-                } else {
-                    None
-                };
-                let early = Early {
-                    done,
-                    version,
-                    update,
-                };
-                return Ok(Started::Answered(Answer::Early(Box::new(early))));
+        let early_sender = match (&answer, transaction.sender) {
+            (Answer::Transacted(_), Some(sender)) if is_new_write => {
+                Some(sender).filter(|sender| leading.commits_with(*sender, &state.backlog))
             }
-            (answer, _) => answer,
+            _ => None,
         };
-        let mut claimed = Nodes::new();
-        // A task of the runtime needs no other thread for the queued updates.
-        if is_single && tokio::task::try_id().is_none() {
-            for follower in leading.followers() {
-                if follower.claim(before) {
-                    claimed.push(follower.node);
-                }
+        let carrier = early_sender.filter(|sender| {
+            sender.takes_update
+                && !run.bucket.local_reads
+                && leading.may_carry(sender.node, &state.backlog)
+        });
+        // Under load, updates should wait in the queue and share a message. Otherwise that only wakes another thread.
+        let is_lone_call = carrier.is_some() || tokio::task::try_id().is_none();
+        let claimed = if is_lone_call && run.request.transactions.len() == 1 {
+            leading.claim_followers(before)
+        } else {
+            Nodes::new()
+        };
+        self.replicator.notify(&shard, leading);
+        if early_sender.is_none() {
+            run.waiting.push(Waiting {
+                index,
+                shard: Arc::clone(&shard),
+                settled: leading.wait(version, run.arrived),
+            });
+        }
+        let term = leading.term;
+        drop(guard);
+        let mut update = None;
+        for node in claimed {
+            if carrier.is_some_and(|sender| sender.node == node) {
+                update = self.replicator.carry(&shard, term, node);
+            } else {
+                self.replicator.send_now(&shard, term, node);
             }
         }
-        self.replicator.notify(&shard, leading);
-        let settled = leading.wait(version, run.arrived);
-        drop(guard);
-        for node in claimed {
-            self.replicator.send_now(&shard, term, node);
-        }
-        run.waiting.push(Waiting {
-            index,
-            shard,
-            settled,
-        });
-        Ok(Started::Answered(answer))
+        Ok(Started::Answered(match answer {
+            Answer::Transacted(done) if early_sender.is_some() => Answer::Early(Box::new(Early {
+                done,
+                version,
+                update,
+            })),
+            answer => answer,
+        }))
     }
 
     /// Runs the commands of a transaction and stores their changes, unless it is a retry.
