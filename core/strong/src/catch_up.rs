@@ -26,7 +26,7 @@ use ringkeep_storage::key::{after, prefix_bounds};
 use ringkeep_wire::strong::{BatchInfo, Digest, Page, Progress};
 
 /// The size of a page: small enough not to delay other requests.
-const PAGE_BYTES: usize = 128 << 10;
+pub(crate) const PAGE_BYTES: usize = 128 << 10;
 /// The same if requests wait for the catch-up.
 const URGENT_PAGE_BYTES: usize = 1 << 20;
 

@@ -14,6 +14,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::backlog::{self, Backlog};
+use super::catch_up::PAGE_BYTES;
 use super::channel::Lane;
 use super::leases::{GRANTED, Holders};
 use super::replicate::bytes_of;
@@ -27,6 +28,8 @@ use ringkeep_wire::strong::{LeaseHolder, Progress, Sender};
 
 /// A follower that lacks this many bytes of a shard may count as behind, and one that lacks twice as many does.
 const LAG_BYTES_MAX: usize = 4 << 20;
+/// The most bytes that writers may get ahead of a catch-up. From half of this on, its pages are urgent.
+const DEBT_BYTES_MAX: usize = 4 << 20;
 /// A follower that takes longer to store a batch gets no lease, so that it cannot hold up writes for good.
 const HOLDER_LAG_MAX: Duration = Duration::from_millis(250);
 
@@ -97,6 +100,8 @@ pub(crate) struct Follower {
     pub(crate) mode: Mode,
     /// Whether a message has failed since the follower last reached a position.
     pub(crate) is_failing: bool,
+    /// The bytes that were written during its catch-up, less half of those that its pages have carried.
+    pub(crate) debt: usize,
     /// The offer stays until the follower has its version.
     offered: Offer,
 }
@@ -152,6 +157,17 @@ impl Follower {
         matches!(self.mode, Mode::Following)
     }
 
+    fn is_catching_up(&self) -> bool {
+        matches!(self.mode, Mode::CatchingUp(_))
+    }
+
+    /// Lets writers add half as much as a page has carried, so that the catch-up gains on them. A page without records
+    /// has advanced, too.
+    pub(crate) fn credit_page(&mut self, record_bytes: usize) {
+        let credit = record_bytes.max(PAGE_BYTES) / 2;
+        self.debt = self.debt.saturating_sub(credit);
+    }
+
     /// Whether the follower has confirmed this term, and keeps up.
     fn is_in_sync(&self) -> bool {
         self.is_following() && !self.is_failing && self.stored > Time(0)
@@ -190,6 +206,7 @@ impl Leading {
                     diverged: Vec::new(),
                     mode: Mode::Following,
                     is_failing: false,
+                    debt: 0,
                     offered: Offer {
                         version: Time(0),
                         uptime: Duration::ZERO,
@@ -327,7 +344,13 @@ impl Leading {
     /// Keeps the records of a new batch until it is committed.
     pub(crate) fn keep_uncommitted(&mut self, version: Time, records: BatchRecords) {
         if !self.followers.is_empty() {
-            self.milestones.bytes_since += records.iter().map(bytes_of).sum::<usize>();
+            let bytes: usize = records.iter().map(bytes_of).sum();
+            for follower in &mut self.followers {
+                if follower.is_catching_up() {
+                    follower.debt += bytes;
+                }
+            }
+            self.milestones.bytes_since += bytes;
             if self.milestones.bytes_since >= LAG_BYTES_MAX {
                 self.milestones = Milestones {
                     previous: self.milestones.latest,
@@ -366,6 +389,18 @@ impl Leading {
         self.sets
             .iter()
             .any(|set| set.contains(&node) && !self.has_majority_in_sync(set))
+    }
+
+    /// Whether requests wait for the pages of this follower, or soon will.
+    pub(crate) fn needs_pages_urgently(&self, follower: &Follower) -> bool {
+        self.depends_on(follower.node) || follower.debt >= DEBT_BYTES_MAX / 2
+    }
+
+    /// Whether writes must wait for a catch-up, which would otherwise never end. A follower that fails holds nobody up.
+    pub(crate) fn outruns_catch_up(&self) -> bool {
+        self.followers
+            .iter()
+            .any(|follower| follower.is_catching_up() && follower.debt >= DEBT_BYTES_MAX)
     }
 
     /// Whether there are learners, and all of them that are up have caught up.

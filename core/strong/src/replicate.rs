@@ -5,7 +5,7 @@
 //! records of all keys that changed since the follower's last known position. If the backlog no
 //! longer reaches back to that position, the follower catches up in pages (`catch_up`). Pages have a
 //! queue of their own, so that no request waits for them. The node's throttle sets their pace, unless
-//! the shard cannot commit without them.
+//! requests wait for them.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
@@ -71,6 +71,8 @@ struct Sent {
     position: Position,
     /// Whether the follower becomes partial by it.
     is_first_page: bool,
+    /// The size of its records.
+    record_bytes: usize,
 }
 
 /// Sends the batches of the shards that this node leads to their followers.
@@ -410,10 +412,11 @@ impl Replicator {
         let version = position.version;
         let latest = position == latest;
         let replicated = state.replicated;
+        let record_bytes: usize = records.iter().map(bytes_of).sum();
         let room = self
             .limits
             .results_bytes_max
-            .saturating_sub(2 * MESSAGE_BYTES + records.iter().map(bytes_of).sum::<usize>());
+            .saturating_sub(2 * MESSAGE_BYTES + record_bytes);
         let large_outcomes = state.outcomes.large(
             batches
                 .iter()
@@ -450,6 +453,7 @@ impl Replicator {
                 since,
                 position,
                 is_first_page,
+                record_bytes,
             },
             update,
         )))
@@ -477,6 +481,7 @@ impl Replicator {
                 follower.position = sent.position;
                 follower.committed = sent.committed;
                 follower.diverged.clear();
+                follower.debt = 0;
                 // A replica that may have lost batches does not count towards a majority.
                 if answer == Updated::Done {
                     current.followed(node, sent.position, sent.read_index);
@@ -529,6 +534,7 @@ impl Replicator {
             }
             Updated::CatchingUp(progress) => {
                 follower.mode = Mode::CatchingUp(progress);
+                follower.credit_page(sent.record_bytes);
                 if current.depends_on(node) {
                     current.advanced = Some(self.deps.env.now());
                 }
@@ -605,7 +611,7 @@ impl Source<'_> {
             Mode::Asking => {
                 let page = Page {
                     to: Some(Bytes::new()),
-                    urgent: leading.depends_on(node),
+                    urgent: leading.needs_pages_urgently(follower),
                     ..Page::default()
                 };
                 Ok(Some(Part {
@@ -614,7 +620,7 @@ impl Source<'_> {
                 }))
             }
             Mode::CatchingUp(progress) => self
-                .page(progress, since, leading.depends_on(node))
+                .page(progress, since, leading.needs_pages_urgently(follower))
                 .map(Some),
         }
     }

@@ -420,6 +420,10 @@ impl Leader {
             let text = "most owners of the key are down or catching up: it works again once one has caught up";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
+        if leading.outruns_catch_up() && transaction.writes() {
+            let text = "the key's shard changes faster than one of its replicas catches up: try again, and write less";
+            return Err(Error::new(ErrorKind::Overloaded, text));
+        }
         if is_empty {
             leading.probe();
         }

@@ -330,6 +330,52 @@ fn a_catch_up_that_commits_wait_for_ends() {
 }
 
 #[test]
+fn a_catch_up_ends_although_writers_are_faster_than_its_link() {
+    const LARGE_KEYS: usize = 200;
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        let cluster = &world.cluster;
+        cluster.start_all().await.unwrap();
+        create(&cluster.node(0), "jobs", 3).await;
+        let [leader, _, slow] = owners(&cluster.node(0), "jobs", "{j}").try_into().unwrap();
+        let jobs = jobs(&world, leader);
+        let value = bytes::Bytes::from(vec![1; 100_000]);
+        jobs.put(key(0), "1").await.unwrap();
+        world.settle().await;
+        cluster.apply(&Fault::Kill { node: slow });
+        for number in 0..LARGE_KEYS {
+            jobs.put(key(number), value.clone()).await.unwrap();
+        }
+        let link = LinkQuality {
+            delay_per_mb: Duration::from_millis(100),
+            ..LinkQuality::default()
+        };
+        cluster
+            .network()
+            .set_link(&format!("m{leader}"), &format!("m{slow}"), link);
+        cluster.start(slow).await.unwrap();
+        let copied = || {
+            let engine = cluster.engine(slow).unwrap();
+            let page = engine.scan(&[STRONG], &[STRONG + 1], usize::MAX, usize::MAX);
+            let items = page.unwrap().items;
+            items.iter().filter(|(key, _)| key[15] == RECORDS).count()
+        };
+        // From here on, the keys that it already has are more than one message.
+        while copied() < LARGE_KEYS / 2 {
+            world.env.sleep(Duration::from_millis(10)).await;
+        }
+        let mut writes = 0;
+        while copied() < LARGE_KEYS {
+            assert!(writes < 3 * LARGE_KEYS, "it has {} keys", copied());
+            let number = writes % (LARGE_KEYS / 2);
+            jobs.put(key(number), value.clone()).await.unwrap();
+            world.env.sleep(Duration::from_millis(2)).await;
+            writes += 1;
+        }
+        converge(&world).await;
+    });
+}
+
+#[test]
 fn no_member_is_healthy_while_a_replica_catches_up() {
     with_shard(3, async |world, owners| {
         fall_behind(world, &owners).await;
