@@ -113,6 +113,12 @@ pub(crate) struct Context {
 }
 
 impl Eventual {
+    /// The number of damaged places on the disk for which both engines have marked their replicas as recovering.
+    #[must_use]
+    pub fn damages_marked(&self) -> u64 {
+        self.quarantine.marked()
+    }
+
     /// Opens this node's copies. All of them will be compared with their other owners, because this node may have
     /// missed writes during its downtime.
     ///

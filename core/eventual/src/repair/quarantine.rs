@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -36,6 +37,8 @@ pub struct Quarantine {
     context: Context,
     scheduler: Arc<HandoffScheduler>,
     strong_damage: StrongDamageHandler,
+    /// The damaged places whose replicas have been marked.
+    marked: AtomicU64,
 }
 
 /// Handles lost ranges of engine keys that do not belong to an eventual bucket's copies. Returns
@@ -62,7 +65,12 @@ impl Quarantine {
             context,
             scheduler,
             strong_damage,
+            marked: AtomicU64::new(0),
         }
+    }
+
+    pub(crate) fn marked(&self) -> u64 {
+        self.marked.load(Ordering::Acquire)
     }
 
     /// Runs until the environment stops.
@@ -79,6 +87,7 @@ impl Quarantine {
         {
             self.context.env.sleep(PAUSE).await;
         }
+        self.marked.fetch_add(lost.len() as u64, Ordering::Release);
         loop {
             let lost = engine.damaged().await;
             while let Err(error) = self.accept(&lost).await {
@@ -91,6 +100,7 @@ impl Quarantine {
                 );
                 self.context.env.sleep(PAUSE).await;
             }
+            self.marked.fetch_add(lost.len() as u64, Ordering::Release);
             self.tell(&lost);
         }
     }

@@ -2,6 +2,7 @@
 //! metrics all use this list. Members share their problems by gossip, so each node can show those of all.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -148,6 +149,8 @@ pub(crate) struct ProblemMonitor {
     published: Mutex<Problems>,
     /// The most bytes that running copies had left, and when.
     copying: Mutex<Option<(u64, Instant)>>,
+    /// The damaged places on the disk whose repair has ended.
+    damages_repaired: AtomicU64,
 }
 
 impl ProblemMonitor {
@@ -163,6 +166,7 @@ impl ProblemMonitor {
             foreign: Mutex::default(),
             published: Mutex::default(),
             copying: Mutex::default(),
+            damages_repaired: AtomicU64::new(0),
         }
     }
 
@@ -225,9 +229,9 @@ impl ProblemMonitor {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
                 Check the disk, restore them with \"ringkeep restore --merge\", then run \"ringkeep repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
-        } else if stats.damages > 0 {
+        } else if !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
-                log names the keys. Check the disk, then restart this node";
+                log names the keys. Check the disk";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         }
         let foreign = self.foreign.lock().clone();
@@ -241,6 +245,23 @@ impl ProblemMonitor {
             found.insert(ProblemKind::TwoClusters, text);
         }
         found
+    }
+
+    /// Whether other members have restored all that this many damaged places have cost.
+    fn has_repaired(&self, damages: u64) -> bool {
+        if damages <= self.damages_repaired.load(Ordering::Relaxed) {
+            return true;
+        }
+        let Some(serving) = self.serving.get() else {
+            return false;
+        };
+        // In this order, because a replica only counts as recovering once it is marked.
+        let is_repaired =
+            serving.eventual.damages_marked() >= damages && serving.recovering().is_empty();
+        if is_repaired {
+            self.damages_repaired.fetch_max(damages, Ordering::Relaxed);
+        }
+        is_repaired
     }
 
     fn unreachable_member(&self, topology: &Topology) -> Option<String> {

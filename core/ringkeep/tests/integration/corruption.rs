@@ -191,16 +191,43 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
             metric(&node, "engine_damages"),
             "{at}"
         );
-        let is_damaged = metric(&node, "engine_damages") > 0.0;
-        assert_eq!(
-            metric(&node, "problem_disk_damaged") > 0.0,
-            is_damaged,
-            "{at}"
-        );
+        until("the repair ends the problem", || {
+            metric(&node, "problem_disk_damaged") == 0.0
+        })
+        .await;
         damages += metric(&node, "engine_damages");
         round += 1;
     }
     assert!(damages > 0.0, "no block in use was damaged");
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_is_a_problem_until_other_members_have_repaired_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        path: Some(directory.path().to_owned()),
+        settings: settings(),
+        ..crate::eventual_cluster()
+    });
+    let cluster = cluster.await.unwrap();
+    let bucket = cluster.node(0).unwrap().default_bucket();
+    for number in 0..100 {
+        bucket.put(key(number), value(number)).w(3).await.unwrap();
+    }
+    cluster.settle(TIMEOUT).await.unwrap();
+    cluster.kill(2).await.unwrap();
+    let all = blocks(&directory.path().join("node-2"));
+    let (log, _) = all.first().unwrap();
+    flip(log, 1);
+    cluster.partition(&[vec![2]]).unwrap();
+    cluster.restart(2).await.unwrap();
+    let node = cluster.node(2).unwrap();
+    assert!(!damage_events(&node).await.is_empty());
+    assert!(metric(&node, "problem_disk_damaged") > 0.0);
+    cluster.heal();
+    crate::until_healthy(&node).await;
+    assert!(metric(&node, "engine_damages") > 0.0);
     cluster.close().await.unwrap();
 }
 
