@@ -100,6 +100,13 @@ impl Topology {
         copiers
     }
 
+    /// Whether a node has yet to receive a partition that moves, or waits for its move.
+    #[must_use]
+    pub fn awaits_copies_by(&self, node: NodeNumber) -> bool {
+        let mut partitions = self.moves.keys().copied().chain(self.waiting());
+        partitions.any(|partition| self.copiers(partition).contains(&node))
+    }
+
     /// Whether any partition is moving or will move, or any member is departing or relocating.
     #[must_use]
     pub fn is_moving(&self) -> bool {

@@ -13,6 +13,8 @@ use ringkeep_ring::Location;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Polls between fetches of the topology. Nodes receive each change, but clients have to ask.
 const POLLS_PER_FETCH: u64 = 10;
+/// How long `moved` waits for the status that explains its timeout.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Store {
     /// Changes the capacity or location of a member. A move to another data centre works like a leave and a
@@ -64,7 +66,7 @@ impl Store {
     /// Waits until no partition is moving, as far as this store knows.
     ///
     /// # Errors
-    /// `Timeout` with the number of partitions left.
+    /// `Timeout` with the number of partitions left, and the notes of the status.
     #[must_use]
     pub fn moved(&self, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();
@@ -76,8 +78,15 @@ impl Store {
                     return Ok(());
                 }
                 if deadline.passed() {
+                    let status = store.driver().status(store.env().deadline(STATUS_TIMEOUT));
+                    let notes = status.await.map(|status| status.notes).unwrap_or_default();
+                    let advice = if notes.is_empty() {
+                        "wait longer. `ringkeep status` shows the progress".to_owned()
+                    } else {
+                        notes.join(". ")
+                    };
                     let text = format!(
-                        "{} partitions are still moving: wait longer. `ringkeep status` shows the progress",
+                        "{} partitions are still moving: {advice}",
                         topology.moving()
                     );
                     return Err(Error::new(ErrorKind::Timeout, text).during("moved"));

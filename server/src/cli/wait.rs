@@ -113,7 +113,9 @@ async fn obstacle(
         .iter()
         .find(|member| member.state != "up" && member.state != "leaving");
     let reason = if let Some(member) = absent {
-        format!("{} (n{}) is {}", member.id, member.number, member.state)
+        let name = format!("{} (n{})", member.id, member.number);
+        let with_remedy = view.notes.iter().find(|note| note.starts_with(&name));
+        with_remedy.map_or_else(|| format!("{name} is {}", member.state), String::clone)
     } else if let Some(note) = view.notes.first() {
         note.clone()
     } else {

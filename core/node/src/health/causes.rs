@@ -49,27 +49,26 @@ pub(super) fn absence_notes(
         (false, true) => "\"ringkeep remove --force ID\" for each continues with what is left",
         (false, false) => "run \"ringkeep recover\", then \"ringkeep remove ID\" for each",
     };
+    let remedy = format!("start the missing members again. If they are lost for good, {command}");
+    let are_newcomers = absent
+        .iter()
+        .all(|member| topology.is_on_probation(number(member)));
     let consequence = match topology.partitions - partitions_available {
-        // Their partitions return to the owners by themselves.
-        _ if absent
-            .iter()
-            .all(|member| topology.is_on_probation(number(member))) =>
-        {
-            None
-        }
-        0 if has_voters => None,
+        0 if has_voters || are_newcomers => None,
         0 => Some(format!(
-            "only {voters} of {} voters answer, so nobody can join or leave",
+            "only {voters} of {} voters answer, so nobody can join or leave: {remedy}",
             topology.voters.len()
         )),
+        lacking if are_newcomers => Some(format!(
+            "{lacking} of {} partitions wait for new members that do not answer: wait until they have returned \
+            to their owners",
+            topology.partitions
+        )),
         lacking => Some(format!(
-            "{lacking} of {} partitions lack a quorum",
+            "{lacking} of {} partitions lack a quorum: {remedy}",
             topology.partitions
         )),
     };
-    let consequence = consequence.map(|text| {
-        format!("{text}: start the missing members again. If they are lost for good, {command}")
-    });
     let proven = topology.proven_members();
     let live = proven
         .iter()
@@ -106,4 +105,31 @@ pub(super) fn absence_notes(
         .into_iter()
         .chain(absent.iter().take(MEMBERS_NAMED).map(note))
         .collect()
+}
+
+/// Explains missing quorums if all members answer and accept writes.
+pub(super) fn quorum_note(topology: &Topology, partitions_available: u32) -> String {
+    format!(
+        "{} of {} partitions lack a quorum, although all members answer: run \"ringkeep wait\" while replicas are \
+        repaired. If a bucket's r or w needs more members than there are, add members or lower it",
+        topology.partitions - partitions_available,
+        topology.partitions
+    )
+}
+
+/// Says that partitions have to move, and names a dead member that they wait for.
+pub(super) fn moves_note(topology: &Topology, members: &[MemberInfo]) -> String {
+    let is_awaited = |member: &&MemberInfo| {
+        member.state == "down" && topology.awaits_copies_by(NodeNumber(member.number))
+    };
+    let moving = topology.moving();
+    match members.iter().find(is_awaited) {
+        Some(MemberInfo { id, number, .. }) => format!(
+            "{moving} partitions still have to move, and wait for {id} (n{number}), which should receive some: \
+            start it again, or run \"ringkeep remove {id}\""
+        ),
+        None => format!(
+            "{moving} partitions still have to move to their new owners: \"ringkeep wait\" returns when they have"
+        ),
+    }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::causes::absence_notes;
+use super::causes::{absence_notes, moves_note, quorum_note};
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
 use crate::ephemeral::{Arrival, notice};
@@ -120,8 +120,9 @@ impl Health {
                 .get(&node)
                 .is_none_or(|partitions| !partitions.contains(&partition))
         };
+        let refusing = self.refusing();
         let partitions_available =
-            partitions_available(&topology, me, &reachable, &is_sure, &self.refusing());
+            partitions_available(&topology, me, &reachable, &is_sure, &refusing);
         let available = partitions_available == topology.partitions;
         let all_up = members
             .iter()
@@ -134,17 +135,18 @@ impl Health {
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
-        notes.splice(
-            ..0,
-            absence_notes(
-                &topology,
-                &members,
-                partitions_available,
-                &self.context.settings,
-            ),
+        let absences = absence_notes(
+            &topology,
+            &members,
+            partitions_available,
+            &self.context.settings,
         );
+        if !available && absences.is_empty() && refusing.is_empty() {
+            notes.push(quorum_note(&topology, partitions_available));
+        }
+        notes.splice(..0, absences);
         if moving > 0 && topology.departing.is_empty() && topology.relocating.is_empty() {
-            notes.push(format!("{moving} partitions still have to move to their new owners: \"ringkeep wait\" returns when they have"));
+            notes.push(moves_note(&topology, &members));
         }
         for (number, departure) in &topology.departing {
             let id = topology
@@ -356,7 +358,7 @@ impl Health {
         let reached = voters.iter().filter(|voter| is_up(**voter)).count();
         let text = if !status.available {
             format!(
-                "{} of {} partitions have a quorum",
+                "{} of {} partitions have a quorum: \"ringkeep status\" names the cause and the remedy",
                 status.partitions_available, status.partitions
             )
         } else if reached < majority(voters.len()) {

@@ -229,6 +229,29 @@ fn every_member_reports_a_replica_without_a_vote() {
 }
 
 #[test]
+fn an_unavailable_status_names_a_remedy_even_if_no_member_is_missing() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        world.cluster.start(1).await.unwrap();
+        let alone = world.cluster.node(1);
+        let status = alone.status().await.unwrap();
+        assert!(status.notes[0].contains("Check its seeds"), "{status:?}");
+        world.cluster.start(0).await.unwrap();
+        world.env.sleep(Duration::from_secs(10)).await;
+        let demanding = ringkeep::BucketSettings {
+            w: ringkeep_ring::Level::Count(3),
+            ..ringkeep::BucketSettings::eventual("demanding", ringkeep::Replicas::Count(3))
+        };
+        alone.create_bucket(demanding).await.unwrap();
+        let status = alone.status().await.unwrap();
+        assert_eq!(status.health, "unavailable");
+        assert!(
+            status.notes[0].contains("add members or lower it"),
+            "{status:?}"
+        );
+    });
+}
+
+#[test]
 fn every_member_reports_one_that_can_open_no_connections() {
     play(2, Durability::Sync, async |world, key| {
         let World { cluster, env, .. } = world;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ringkeep::{BucketChanges, Consistency, Replicas};
+use ringkeep::{AdminOperation, BucketChanges, Consistency, Replicas};
 use ringkeep_base::BucketId;
 use ringkeep_base::settings::Durability;
 use ringkeep_ring::{Stage, Topology};
@@ -222,6 +222,27 @@ fn partitions_return_to_their_owners_if_a_joining_member_dies() {
             .expect("the node is a member")
             .number;
         assert!(topology.share(joiner) > 0.2, "{}", topology.share(joiner));
+    });
+}
+
+#[test]
+fn a_join_names_the_dead_member_that_it_waits_for_and_ends_after_its_removal() {
+    World::run(Plan::new(5, 5, Durability::Sync), async |world| {
+        joined(&world, KEYS).await;
+        let first = world.cluster.node(0);
+        let dead = world.cluster.node(MACHINE).id();
+        world.cluster.apply(&Fault::Kill { node: MACHINE });
+        world.cluster.start(MACHINE + 1).await.unwrap();
+        let error = first.moved(Duration::from_secs(45)).await.unwrap_err();
+        let remedy =
+            format!("should receive some: start it again, or run \"ringkeep remove {dead}\"");
+        assert!(error.message().contains(&remedy), "{error}");
+        let remove = AdminOperation::Remove {
+            node_id: dead,
+            force: false,
+        };
+        first.start_job(remove).await.unwrap();
+        first.moved(Duration::from_secs(60)).await.unwrap();
     });
 }
 
