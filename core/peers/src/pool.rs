@@ -221,6 +221,16 @@ impl Pool {
         )
     }
 
+    /// Closes the open connection to an address, if the peer's hello meets a condition.
+    pub fn close_if(&self, address: &str, condition: impl FnOnce(&Hello) -> bool) {
+        let open = self.slots.lock().get(address).and_then(Slot::connection);
+        if let Some(open) = open
+            && condition(open.hello())
+        {
+            open.close();
+        }
+    }
+
     /// Checks that the open connections to these addresses lead to one cluster.
     ///
     /// # Errors

@@ -29,7 +29,7 @@ use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 use ringkeep_wire::{Hello, Limits, LocalTransport, TcpTransport, Transport};
-use source::FetchedTopology;
+use source::{FetchedTopology, OwnCluster};
 pub use uri::ConnectOptions;
 
 const FIRST_EPOCH: Epoch = Epoch { era: 0, number: 1 };
@@ -190,7 +190,12 @@ impl Client {
         let introduce: Introduce = Arc::new(move || hello.clone());
         let connect_timeout = Duration::from_millis(settings.timeouts.connect_ms);
         let limits = Limits::of(&settings);
-        let check = Arc::new(move |theirs: &Hello| theirs.check_cluster_name(&cluster_name));
+        let cluster = Arc::new(OwnCluster::default());
+        let expected = Arc::clone(&cluster);
+        let check = Arc::new(move |theirs: &Hello| {
+            expected.check(theirs.cluster)?;
+            theirs.check_cluster_name(&cluster_name)
+        });
         let pool = Pool::new(
             env.clone(),
             transport,
@@ -208,6 +213,7 @@ impl Client {
             env.clone(),
             Arc::clone(&peers),
             options.addresses,
+            cluster,
         ));
         let try_timeout = Duration::from_millis(settings.timeouts.peer_ms);
         let router = Router::new(
@@ -312,7 +318,15 @@ impl Backend for ClientCore {
     ) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             self.open()?;
-            self.router.transact(&request, None).await
+            let with_cause = |error| self.source.with_cause(error);
+            let transacted = self.router.transact(&request, None).await;
+            let mut results = transacted.map_err(with_cause)?;
+            for result in &mut results.0 {
+                if let Err(error) = result {
+                    *error = with_cause(error.clone());
+                }
+            }
+            Ok(results)
         })
     }
 
@@ -322,29 +336,26 @@ impl Backend for ClientCore {
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             self.open()?;
-            Ok(self
-                .router
-                .coordinate(&request, None, None)
-                .await?
-                .expect(NO_MEMBER))
+            let answer = self.router.coordinate(&request, None, None).await;
+            let answer = answer.map_err(|error| self.source.with_cause(error))?;
+            Ok(answer.expect(NO_MEMBER))
         })
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             self.open()?;
-            Ok(self
-                .router
-                .coordinate(&request, None, None)
-                .await?
-                .expect(NO_MEMBER))
+            let answer = self.router.coordinate(&request, None, None).await;
+            let answer = answer.map_err(|error| self.source.with_cause(error))?;
+            Ok(answer.expect(NO_MEMBER))
         })
     }
 
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             self.open()?;
-            self.router.scan(&request).await
+            let page = self.router.scan(&request).await;
+            page.map_err(|error| self.source.with_cause(error))
         })
     }
 
@@ -355,7 +366,8 @@ impl Backend for ClientCore {
     ) -> BoxFuture<'static, Result<FeedPage>> {
         Box::pin(async move {
             self.open()?;
-            self.peers.feed(request, deadline).await
+            let page = self.peers.feed(request, deadline).await;
+            page.map_err(|error| self.source.with_cause(error))
         })
     }
 
@@ -464,7 +476,8 @@ impl Control for ClientCore {
     ) -> BoxFuture<'static, Result<JobWatch>> {
         Box::pin(async move {
             self.open()?;
-            let report = self.source.start_job(&operation, deadline).await?;
+            let report = self.source.start_job(&operation, deadline).await;
+            let report = report.map_err(|error| self.source.with_cause(error))?;
             Ok(follow(&self.env, &self.peers, report))
         })
     }

@@ -1,7 +1,8 @@
 //! Fetches the topology and addresses for a client from any member, and sends its admin requests.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::{Arc, Weak};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -10,7 +11,8 @@ use crate::{MemberInfo, MemberStatus, Readiness, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::histogram::Distribution;
-use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobReport, Peers,
@@ -36,6 +38,44 @@ const EVENTS_PAUSE: Duration = Duration::from_millis(100);
 /// How often a client asks for the topology.
 const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
 
+/// The cluster of a client's first topology. It sends no request to another one, where the numbers of its buckets and
+/// members mean something else.
+#[derive(Debug, Default)]
+pub(super) struct OwnCluster {
+    id: OnceLock<ClusterId>,
+    /// Whether a node of another cluster has answered since the last topology of this one.
+    has_met_another: AtomicBool,
+}
+
+impl OwnCluster {
+    /// Checks the cluster of a node. `None` if it has none yet.
+    pub(super) fn check(&self, theirs: Option<ClusterId>) -> Result<()> {
+        match (self.id.get(), theirs) {
+            (Some(ours), Some(theirs)) if *ours != theirs => {
+                self.has_met_another.store(true, Ordering::Relaxed);
+                Err(another_cluster(*ours))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Fails if another cluster has answered lately.
+    fn check_met_no_other(&self) -> Result<()> {
+        match self.id.get() {
+            Some(ours) if self.has_met_another.load(Ordering::Relaxed) => {
+                Err(another_cluster(*ours))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn another_cluster(ours: ClusterId) -> Error {
+    Error::invalid(format!(
+        "this client belongs to cluster {ours}, but its addresses now lead to another one: connect again"
+    ))
+}
+
 /// The newest topology that a member has sent.
 #[derive(Debug)]
 pub(super) struct FetchedTopology {
@@ -43,6 +83,9 @@ pub(super) struct FetchedTopology {
     peers: Arc<Peers>,
     seeds: Vec<String>,
     current: Watched<Option<Arc<Topology>>>,
+    cluster: Arc<OwnCluster>,
+    /// The error of the last fetch, if only another cluster has answered it.
+    refusal: Mutex<Option<Error>>,
 }
 
 /// Follows the reasons why no member answered.
@@ -69,12 +112,29 @@ impl Reason {
 }
 
 impl FetchedTopology {
-    pub(super) fn new(env: Env, peers: Arc<Peers>, seeds: Vec<String>) -> Self {
+    pub(super) fn new(
+        env: Env,
+        peers: Arc<Peers>,
+        seeds: Vec<String>,
+        cluster: Arc<OwnCluster>,
+    ) -> Self {
         Self {
             env,
             peers,
             seeds,
             current: Watched::new(None),
+            cluster,
+            refusal: Mutex::default(),
+        }
+    }
+
+    /// Replaces the error of a request that has reached no member, if the addresses lead to another cluster by now.
+    pub(super) fn with_cause(&self, error: Error) -> Error {
+        match self.refusal.lock().clone() {
+            Some(refusal) if error.retryable() => refusal
+                .maybe_applied_if(error.maybe_applied())
+                .with_request(error.request().map(str::to_owned)),
+            _ => error,
         }
     }
 
@@ -134,6 +194,9 @@ impl FetchedTopology {
             let began = self.env.now();
             let limit = || deadline.min(self.env.deadline(timeout));
             let answer = self.ask_each(self.addresses(), kind, limit).await;
+            if answer.as_ref().is_err_and(Error::retryable) {
+                self.cluster.check_met_no_other()?;
+            }
             let nobody_was_late = self.env.now().saturating_duration_since(began) < timeout;
             match answer {
                 Err(error) if error.retryable() && !nobody_was_late && !deadline.passed() => {
@@ -177,6 +240,7 @@ impl FetchedTopology {
                 }
             }
             members += 1;
+            self.close_unchecked(&address);
             let request = Request::Control(control::encode(kind.clone()));
             let reply = self.peers.pool().call(&address, &request, deadline()).await;
             match reply.and_then(Response::into_result) {
@@ -216,6 +280,15 @@ impl FetchedTopology {
         Err(error.maybe_applied_if(maybe_applied))
     }
 
+    /// Closes a connection that dates from before its node had a cluster. The next handshake checks that cluster.
+    fn close_unchecked(&self, address: &str) {
+        if self.peers.relay().is_none() && self.cluster.id.get().is_some() {
+            self.peers
+                .pool()
+                .close_if(address, |hello| hello.cluster.is_none());
+        }
+    }
+
     /// Whether the error only means that this member is closing.
     fn is_elsewhere(&self, error: &Error) -> bool {
         error.kind() == ErrorKind::Closed && self.peers.relay().is_none()
@@ -230,7 +303,12 @@ impl FetchedTopology {
                 .unwrap_or_default(),
             have: ours.map(|topology| topology.epoch.into()),
         });
-        match self.ask(&fetch, deadline).await? {
+        let answer = self.ask(&fetch, deadline).await;
+        *self.refusal.lock() = match &answer {
+            Ok(_) => None,
+            Err(_) => self.cluster.check_met_no_other().err(),
+        };
+        match answer? {
             Kind::TopologyReply(reply) => self.take(reply),
             _ => Err(control::unexpected_reply("a request for the topology")),
         }
@@ -239,15 +317,8 @@ impl FetchedTopology {
     fn take(&self, reply: TopologyReply) -> Result<()> {
         if let Some(topology) = reply.topology {
             let topology = Topology::try_from(topology)?;
-            if let Some(ours) = self.current()
-                && ours.cluster != topology.cluster
-            {
-                let text = format!(
-                    "the client belongs to cluster {}, the member to {}",
-                    ours.cluster, topology.cluster
-                );
-                return Err(Error::invalid(text));
-            }
+            self.cluster.id.get_or_init(|| topology.cluster);
+            self.cluster.check(Some(topology.cluster))?;
             self.current.change(|current| {
                 if current
                     .as_ref()
@@ -257,6 +328,7 @@ impl FetchedTopology {
                 }
             });
         }
+        self.cluster.has_met_another.store(false, Ordering::Relaxed);
         for Peer {
             number, address, ..
         } in reply.peers
@@ -380,17 +452,14 @@ impl FetchedTopology {
         }
     }
 
-    /// Rejects the status of another cluster, to which a seed may lead by now.
+    /// Rejects the status of a node that has joined another cluster since its handshake.
     fn check_cluster(&self, reply: &StatusReply) -> Result<()> {
         match self
             .current()
             .filter(|ours| !reply.cluster.is_empty() && *reply.cluster != ours.cluster.0)
         {
             None => Ok(()),
-            Some(ours) => Err(Error::invalid(format!(
-                "this client belongs to cluster {}, but its addresses now lead to another one: connect again",
-                ours.cluster
-            ))),
+            Some(ours) => Err(another_cluster(ours.cluster)),
         }
     }
 
