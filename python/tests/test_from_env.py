@@ -65,3 +65,15 @@ def test_a_misspelt_variable_is_an_error_of_from_env_only(monkeypatch: pytest.Mo
     with pytest.raises(errors.InvalidArgument, match="Did you mean RINGKEEP_SEEDS"):
         ringkeep.from_env()
     ringkeep.open().close()
+
+
+def test_an_attached_handle_lists_what_its_node_knows_now(tmp_path: Path) -> None:
+    seed = f"127.0.0.1:{free_port()}"
+    options: dict[str, Any] = {"attach": True, "listen": "127.0.0.1:0", "seeds": [seed], "config": {"timeout_ms": 60_000}}
+    with ringkeep.open(tmp_path, **options) as node, ringkeep.open(tmp_path, **options) as attached:
+        with ringkeep.open(listen=seed, create=True, partitions=8):
+            node.ready(TIMEOUT)
+            assert [bucket.name for bucket in attached.cluster.buckets()] == ["default"]
+            node.cluster.create_bucket("later")
+            assert [bucket.name for bucket in attached.cluster.buckets()] == ["default", "later"]
+            assert len(attached.cluster.ring()) == 8

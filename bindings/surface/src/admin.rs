@@ -27,8 +27,20 @@ pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -
             Kind::Read,
             async move { text(&store.status().await?) },
         ),
-        "ring" => Op::ready(no_arguments(json).and_then(|()| text(&store.ring()?))),
-        "buckets" => Op::ready(no_arguments(json).and_then(|()| text(&store.buckets()?))),
+        "ring" | "buckets" => {
+            if let Err(error) = no_arguments(json) {
+                return Op::ready(Err(error));
+            }
+            let is_ring = command == "ring";
+            Op::new(scope, Kind::Read, async move {
+                store.refresh().await?;
+                if is_ring {
+                    text(&store.ring()?)
+                } else {
+                    text(&store.buckets()?)
+                }
+            })
+        }
         "metrics" => Op::ready(no_arguments(json).and_then(|()| text(&store.metrics()))),
         "job" | "cancel_job" => match job_id(json) {
             Ok(id) => {

@@ -169,7 +169,17 @@ impl Store {
         self.run(AdminOperation::CreateBucket(settings))
     }
 
-    /// Returns all buckets and their settings.
+    /// Fetches the newest topology for `buckets`, `ring` and `moving`. A client, or a process that has attached to the
+    /// node of another, otherwise does so every three seconds.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if no member has ever sent one.
+    pub async fn refresh(&self) -> Result<()> {
+        let deadline = self.env().deadline(self.0.timeout());
+        self.0.driver.refresh(deadline).await
+    }
+
+    /// Returns all buckets and their settings, as this store knows them. See [`Store::refresh`].
     ///
     /// # Errors
     /// `QuorumUnavailable` before the store has joined a cluster.

@@ -436,6 +436,7 @@ impl AttachedCore {
                 biased;
                 () = self.client.env().stopping() => return,
                 () = self.client.lost() => {}
+                () = self.client.follow() => {}
             }
             self.found.replace(false);
             while !self.closed() {

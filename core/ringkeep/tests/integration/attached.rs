@@ -75,6 +75,20 @@ async fn a_second_process_is_a_client_of_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_idle_process_learns_of_new_buckets() {
+    let directory = tempfile::tempdir().unwrap();
+    let first = attach(directory.path()).await;
+    let second = attach(directory.path()).await;
+    let carts = BucketSettings::eventual("carts", Replicas::Count(1));
+    first.create_bucket(carts).await.unwrap();
+    let knows_both = || second.buckets().unwrap().len() == 2;
+    crate::until(first.env(), "the topology arrives", knows_both).await;
+    for store in [second, first] {
+        store.close(None).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn another_takes_over_and_requests_wait_for_it() {
     let directory = tempfile::tempdir().unwrap();
     let mut stores = Vec::new();

@@ -257,6 +257,11 @@ impl Client {
         self.source.relay()
     }
 
+    /// Keeps the topology of a client at a socket current. Never returns.
+    pub async fn follow(&self) {
+        FetchedTopology::follow(Arc::downgrade(&self.source), self.store.env().clone()).await;
+    }
+
     /// Waits until the connection to the node at the socket has ended.
     pub async fn lost(&self) {
         self.source.lost().await;
