@@ -149,6 +149,8 @@ pub struct ShardRules<'a> {
     pub colocated: bool,
     /// Whether the bucket allows scripts.
     pub scripts: bool,
+    /// Whether a restore has not finished, so that records may be missing.
+    pub is_restoring: bool,
     /// The most bytes of a key.
     pub key_bytes_max: usize,
     /// The most memory of a script's interpreter, and the most bytes that it may copy out of it.

@@ -591,6 +591,7 @@ impl Leader {
             env: &self.deps.env,
             colocated: run.bucket.colocated,
             scripts: run.bucket.scripts,
+            is_restoring: topology.restoring.is_some(),
             key_bytes_max: self.limits.key_bytes_max,
             script_bytes_max: self.limits.script_bytes_max,
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,

@@ -500,7 +500,16 @@ impl NodeCore {
             let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
             let TransactResults(results) = self.route(&lead).await?;
             for result in results {
-                result?;
+                let leader = result?.leader;
+                // A link that has failed once gets half of the time to recover.
+                let is_late = request.deadline.remaining() < request.deadline.age();
+                if is_late && !self.peers.reaches(leader) {
+                    let text = format!(
+                        "this node cannot reach n{leader}, which leads keys of the scan: scan through another \
+                        member, and check the network between the two"
+                    );
+                    return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+                }
             }
             if request.deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));

@@ -252,6 +252,26 @@ fn an_unavailable_status_names_a_remedy_even_if_no_member_is_missing() {
 }
 
 #[test]
+fn a_scan_names_the_leader_that_its_member_cannot_reach() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        world.cluster.start_all().await.unwrap();
+        let jobs = create(&world.cluster.node(0), "jobs", 3).await;
+        super::strong::put_all(&jobs).await;
+        world.cluster.network().cut_both("m0", "m1");
+        for _ in 0..3 {
+            let error = jobs
+                .count(ringkeep::ScanOptions::default())
+                .await
+                .unwrap_err();
+            assert!(
+                error.retryable() && error.message().contains("cannot reach n2"),
+                "{error}"
+            );
+        }
+    });
+}
+
+#[test]
 fn every_member_reports_one_that_can_open_no_connections() {
     play(2, Durability::Sync, async |world, key| {
         let World { cluster, env, .. } = world;
