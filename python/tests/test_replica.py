@@ -195,6 +195,36 @@ def test_a_forked_child_does_not_join_again_after_its_parent_has_left(platform: 
     platform.until(lambda: len(platform.members()) == 1)
 
 
+ATTACHING_CHILDREN = """
+import os
+
+def attach_again_and_again():
+    while True:
+        if os.fork() == 0:
+            try:
+                db.get("key")
+                print("attached", flush=True)
+            finally:
+                os._exit(0)
+        os.wait()
+
+for _ in range(3):
+    if os.fork() == 0:
+        attach_again_and_again()
+"""
+
+
+def test_children_that_attach_during_a_handover_do_not_cancel_it(platform: Platform) -> None:
+    process = platform.start("-Wignore", "-c", OPEN + ATTACHING_CHILDREN + SERVE + "serve()")
+    try:
+        platform.until_logged("serving")
+        platform.until_logged("attached", 3)
+        platform.assert_hands_over(process, 143)
+        assert platform.first.get("key") == b"value"
+    finally:
+        os.killpg(process.pid, signal.SIGKILL)
+
+
 def test_a_reload_of_gunicorn_keeps_the_member(platform: Platform) -> None:
     (platform.directory / "app.py").write_text("import time\ntime.sleep(4)\n" + OPEN + "print('opened')" + STREAMS)
     port = free_port()

@@ -96,3 +96,42 @@ impl Replica {
             .unwrap_or_else(ended)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ringkeep_base::Env;
+    use ringkeep_base::hlc::Hlc;
+    use ringkeep_base::ids::{NodeNumber, Time};
+    use ringkeep_base::settings::{Durability, Settings};
+    use ringkeep_storage::{MemoryDisk, MemoryEngine};
+    use tokio::sync::oneshot;
+
+    use super::super::store::Limits;
+    use super::*;
+
+    #[tokio::test]
+    async fn a_canceled_read_keeps_its_thread_until_it_has_ended() {
+        let engine = Arc::new(MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap());
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+        let hlc = Arc::new(Hlc::above(Time(0)));
+        let limits = Limits {
+            reading_threads: 1,
+            ..Limits::of(&Settings::default())
+        };
+        let replica = Replica::open(engine, env, hlc, NodeNumber(1), 1, limits).unwrap();
+        let (begin, begun) = oneshot::channel();
+        let (end, ended) = oneshot::channel::<()>();
+        let read = move || {
+            begin.send(()).unwrap();
+            ended.blocking_recv()
+        };
+        tokio::select! {
+            biased;
+            _ = replica.on_reading_thread(read) => panic!("the read has ended"),
+            _ = begun => {}
+        }
+        assert_eq!(replica.reading_threads.available_permits(), 0);
+        drop(end);
+        assert_eq!(replica.on_reading_thread(|| 1).await, Some(1));
+    }
+}

@@ -27,6 +27,20 @@ struct LatestReplica<'a> {
     backups: usize,
 }
 
+impl<'a> LatestReplica<'a> {
+    /// Adds the replica of a further backup.
+    fn add(&mut self, engine: &'a dyn Engine, shard: StoredShard) {
+        if !shard.is_partial {
+            self.backups += 1;
+        }
+        // A partial replica has no position, but more than an empty one.
+        if (shard.position, shard.is_partial) > (self.shard.position, self.shard.is_partial) {
+            self.engine = engine;
+            self.shard = shard;
+        }
+    }
+}
+
 /// Refuses backups that have some shard only from a node that was catching up.
 pub(super) fn check_strong(engines: &[&dyn Engine]) -> Result<()> {
     if latest(engines)?
@@ -132,15 +146,41 @@ fn latest<'a>(engines: &[&'a dyn Engine]) -> Result<BTreeMap<ShardId, LatestRepl
                 shard,
                 backups: 0,
             });
-            if !shard.is_partial {
-                known.backups += 1;
-            }
-            // A partial replica has no position, but more than an empty one.
-            if (shard.position, shard.is_partial) > (known.shard.position, known.shard.is_partial) {
-                known.engine = *engine;
-                known.shard = shard;
-            }
+            known.add(*engine, shard);
         }
     }
     Ok(latest)
+}
+
+#[cfg(test)]
+mod tests {
+    use ringkeep_base::settings::Durability;
+    use ringkeep_base::{Env, Settings};
+    use ringkeep_storage::{MemoryDisk, MemoryEngine};
+    use ringkeep_wire::{Limits, TcpTransport};
+
+    use super::*;
+    use crate::{Node, NodeParts};
+
+    #[tokio::test]
+    async fn a_partial_replica_counts_for_no_majority() {
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+        let engine = MemoryEngine::open(&MemoryDisk::new(), Durability::Sync).unwrap();
+        let engine: Arc<dyn Engine> = Arc::new(engine);
+        let parts = NodeParts {
+            settings: Settings::default(),
+            transport: Arc::new(TcpTransport::new(&env, Limits::default())),
+            env,
+            engine: Arc::clone(&engine),
+        };
+        let node = Node::open_with(parts).await.unwrap();
+        node.default_bucket().put("k", "v").await.unwrap();
+        let (_, mut known) = latest(&[&*engine]).unwrap().pop_first().unwrap();
+        let whole = known.shard;
+        let mut partial = whole;
+        partial.is_partial = true;
+        known.add(&*engine, whole);
+        known.add(&*engine, partial);
+        assert_eq!(known.backups, 2);
+    }
 }

@@ -115,3 +115,34 @@ impl Succession for AttachedCore {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use ringkeep_base::{Env, Settings};
+
+    use super::*;
+    use crate::Node;
+
+    #[tokio::test]
+    async fn only_a_closed_handle_reports_closed() {
+        let directory = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            path: Some(directory.path().to_owned()),
+            ..Settings::default()
+        };
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+        let core = AttachedCore::new(settings, env.clone(), Arc::new(Node::open)).unwrap();
+        let closed = Error::new(ErrorKind::Closed, "the node has closed");
+
+        let too_late = core.await_successor(None, closed.clone(), env.deadline(Duration::ZERO));
+        assert!(too_late.await.unwrap_err().retryable());
+
+        let uncertain = closed.clone().maybe_applied_if(true);
+        let uncertain = core.final_error(uncertain.with_request(Some("name".to_owned())));
+        assert!(uncertain.retryable() && uncertain.maybe_applied());
+        assert_eq!(uncertain.request(), Some("name"));
+
+        core.abandon();
+        assert_eq!(core.final_error(closed).kind(), ErrorKind::Closed);
+    }
+}

@@ -359,3 +359,29 @@ async fn a_client_can_scan_after_another_has_changed_the_bucket() {
     assert_eq!(shown(&client).await, KEYS);
     cluster.close().await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_retry_in_a_bucket_that_is_gone_may_still_have_been_applied() {
+    let options = ringkeep_testing::ClusterOptions {
+        size: 1,
+        ..crate::strong_cluster()
+    };
+    let cluster = Cluster::start(options).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let shard = ringkeep_ring::shard::ShardId {
+        partition: ringkeep_base::PartitionId(0),
+        bucket: ringkeep_base::BucketId(99),
+    };
+    let calls = [ringkeep_commands::Call::delete("k")];
+    let deadline = client.env().deadline(crate::TIMEOUT);
+    let mut request =
+        ringkeep_peers::TransactRequest::new(shard, calls, deadline, client.env().trace());
+    request.retry = Some("name".into());
+    let error = client.driver().transact(request).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NoSuchBucket);
+    assert!(
+        error.maybe_applied() && error.request() == Some("name"),
+        "{error:?}"
+    );
+    cluster.close().await.unwrap();
+}
