@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from typing import Any
 
 import pytest
 import ringkeep
-from conftest import TIMEOUT, Run
+from conftest import TIMEOUT, Run, free_port
 from ringkeep import aio, errors
 
 SECRET = "0123456789abcdef0123456789abcdef"

@@ -20,7 +20,14 @@ const EVENTS_WAIT_MS_MAX: f64 = 10_000.0;
 /// The maximum length of a command's arguments.
 const JSON_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -> Op<String> {
+/// Runs a command. A store that `is_remote` has no node of its own, whose topology would always be current.
+pub(crate) fn run(
+    scope: &Arc<Scope>,
+    store: Store,
+    is_remote: bool,
+    command: &str,
+    json: &str,
+) -> Op<String> {
     match command {
         "status" => Op::new(
             scope,
@@ -33,7 +40,9 @@ pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -
             }
             let is_ring = command == "ring";
             Op::new(scope, Kind::Read, async move {
-                store.refresh().await?;
+                if is_remote {
+                    store.refresh().await?;
+                }
                 if is_ring {
                     text(&store.ring()?)
                 } else {

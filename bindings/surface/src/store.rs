@@ -451,8 +451,12 @@ impl StoreHandle {
 
     /// Runs an admin command: JSON in, JSON out.
     pub fn admin(&self, command: &str, json: &str) -> Op<String> {
+        let is_remote = match &self.0.opened {
+            Some(Opened::Attached(attached, _)) => attached.node().is_none(),
+            _ => self.is_client(),
+        };
         match self.checked() {
-            Ok(store) => admin::run(&self.0.scope, store.clone(), command, json),
+            Ok(store) => admin::run(&self.0.scope, store.clone(), is_remote, command, json),
             Err(error) => Op::ready(Err(error)),
         }
     }

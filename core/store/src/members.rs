@@ -72,8 +72,6 @@ impl Store {
         let store = self.clone();
         Box::pin(async move {
             let deadline = store.env().deadline(timeout);
-            // If no member answers now, the polls try again.
-            let _fetched = store.0.driver.refresh(deadline).await;
             for look in 1_u64.. {
                 let topology = store.topology().ok_or_else(no_cluster)?;
                 if !topology.is_moving() {

@@ -1,8 +1,14 @@
 //! Ephemeral members with real directories and sockets. Deployments under faults are in the simulation.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
-use ringkeep::{Attached, Client, Env, Node, Settings};
+use ringkeep::{Attached, Client, Env, ErrorKind, Kind, Node, Settings};
+use ringkeep_node::NodeParts;
+use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_store::remote::ConnectOptions;
+use ringkeep_wire::{Limits, MemoryNetwork};
 
 use crate::{TIMEOUT, patient, until};
 
@@ -200,16 +206,61 @@ async fn a_client_does_not_take_another_cluster_at_its_address_for_its_own() {
             Ok(node) => break node,
             Err(error) => assert!(!deadline.passed(), "{error}"),
         }
-        client
-            .env()
-            .sleep(std::time::Duration::from_millis(10))
-            .await;
+        client.env().sleep(Duration::from_millis(10)).await;
     };
     let refused = client.ready(Some(TIMEOUT)).await.unwrap_err();
     assert!(
         refused.message().contains("now lead to another one"),
         "{refused}"
     );
+}
+
+/// Creates a cluster of one node, to which the name `app` then leads.
+async fn new_cluster(network: &MemoryNetwork, host: &str, kind: Kind) -> Node {
+    let address = format!("{host}:7400");
+    network.set_name("app:7400", [address.clone()].into());
+    let settings = Settings {
+        listen: Some(address),
+        create: true,
+        insecure: true,
+        partitions: 8,
+        kind,
+        ..Settings::default()
+    };
+    let engine = MemoryEngine::open(&MemoryDisk::new(), settings.durability).unwrap();
+    let parts = NodeParts {
+        settings,
+        env: env(),
+        engine: Arc::new(engine),
+        transport: network.transport(host),
+    };
+    Node::open_with(parts).await.unwrap()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_client_sends_no_request_to_a_new_cluster_and_says_why() {
+    for kind in [Kind::Strong, Kind::Eventual] {
+        for next_host in ["10.0.0.1", "10.0.0.2"] {
+            let network = MemoryNetwork::new(&env(), 1, Limits::default());
+            let old = new_cluster(&network, "10.0.0.1", kind).await;
+            let options = ConnectOptions::parse("ringkeep://app:7400").unwrap();
+            let transport = network.transport("10.0.0.9");
+            let client = Client::connect_with(options, Settings::default(), env(), transport);
+            let client = client.await.unwrap();
+            old.close(None).await.unwrap();
+            client.env().sleep(Duration::from_secs(1)).await;
+            let new = new_cluster(&network, next_host, kind).await;
+            new.default_bucket().put("own", "v").await.unwrap();
+            client.env().sleep(Duration::from_secs(10)).await;
+            let refused = client.default_bucket().put("k", "v").await.unwrap_err();
+            assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
+            assert!(
+                refused.message().contains("now lead to another one"),
+                "{refused}"
+            );
+            assert_eq!(new.default_bucket().get("k").await.unwrap(), None);
+        }
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -570,50 +570,6 @@ fn an_idle_client_with_fixed_addresses_follows_the_replacement_of_all_members() 
     );
 }
 
-#[test]
-fn a_client_sends_no_request_to_a_new_cluster_and_says_why() {
-    for keeps_addresses in [true, false] {
-        Deployment::run(
-            1,
-            |_| {},
-            async |app| {
-                app.grow_by(3).await;
-                let options =
-                    ringkeep_store::remote::ConnectOptions::parse(&format!("ringkeep://{NAME}"));
-                let client = ringkeep::Client::connect_with(
-                    options.unwrap(),
-                    ringkeep::Settings::default(),
-                    app.env.clone(),
-                    app.network.transport("client"),
-                );
-                let client = client.await.unwrap();
-                for old in 0..3 {
-                    app.kill(old);
-                    app.list(old, false);
-                    app.wipe(old);
-                }
-                for old in 0..3 {
-                    let new = if keeps_addresses { old } else { app.create() };
-                    app.start(new).await;
-                }
-                app.env.sleep(SECOND * 15).await;
-                for bucket in [client.default_bucket(), client.bucket(EVENTUAL)] {
-                    let refused = bucket.put("k", "v").await.unwrap_err();
-                    assert_eq!(
-                        refused.kind(),
-                        ringkeep::ErrorKind::InvalidArgument,
-                        "{refused}"
-                    );
-                    assert!(
-                        refused.message().contains("now lead to another one"),
-                        "{refused}"
-                    );
-                }
-            },
-        );
-    }
-}
-
 /// Its connections date from before it had a number, so no handshake tells it.
 #[test]
 fn a_newcomer_that_was_removed_during_a_pause_joins_again() {
