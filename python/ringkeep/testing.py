@@ -16,6 +16,7 @@ class Cluster:
     """A cluster of `size` nodes in this process. As a context manager it closes them at the end.
 
     Without a path, data is kept in memory, and a killed node loses what a crash would lose.
+    The default timeout of requests is a minute, so that a busy machine does not fail them.
     """
 
     def __init__(self, size: int = 3, *, n: int = 3, path: PathLike | None = None) -> None:

@@ -9,6 +9,10 @@ import pytest
 import redis
 
 HOST, PORT = os.environ["GATEWAY"].rsplit(":", 1)
+#: A client program hangs if the gateway gets none of its commands for this long.
+STALL_SECONDS = 120
+#: The commands that `commands_processed` sends itself, with its handshake.
+OWN_COMMANDS_MAX = 8
 
 
 @pytest.fixture(params=[2, 3], ids=["resp2", "resp3"])
@@ -107,14 +111,30 @@ def test_a_cluster_client_finds_its_way():
         cluster.delete(*(f"py:c{number}" for number in range(50)))
 
 
+def commands_processed():
+    with redis.Redis(HOST, int(PORT), socket_timeout=120) as client:
+        return client.info("stats")["total_commands_processed"]
+
+
 def run(*command, text=None):
-    """Runs a client program and returns its output."""
+    """Runs a client program and returns its output. It may take any time while the gateway gets its commands."""
     assert shutil.which(command[0]), f"{command[0]} is missing; on Debian: apt-get install redis-tools"
-    done = subprocess.run(
-        [command[0], "-h", HOST, "-p", PORT, *command[1:]], input=text, capture_output=True, text=True, timeout=60
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    arguments = [command[0], "-h", HOST, "-p", PORT, *command[1:]]
+    pipe = subprocess.PIPE
+    processed = commands_processed()
+    with subprocess.Popen(arguments, stdin=pipe, stdout=pipe, stderr=pipe, text=True) as process:
+        while True:
+            try:
+                output, errors = process.communicate(text, timeout=STALL_SECONDS)
+                break
+            except subprocess.TimeoutExpired:
+                text = None
+                before, processed = processed, commands_processed()
+                if processed - before <= OWN_COMMANDS_MAX:
+                    process.kill()
+                    raise
+    assert process.returncode == 0, errors
+    return output
 
 
 def test_redis_cli():

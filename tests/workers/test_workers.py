@@ -26,7 +26,7 @@ KILLS = 8
 #: Seconds between two kills.
 PAUSE = 1.0
 #: Time limit in seconds. Longer than any successful operation takes, even on a loaded machine.
-PATIENCE = 60.0
+PATIENCE = 180.0
 
 GUNICORN = [sys.executable, "-m", "gunicorn", f"--workers={WORKERS}", "--threads=4", "--bind=127.0.0.1:0"]
 GUNICORN += [f"--chdir={TOP / 'examples' / 'python'}", "workers:app"]

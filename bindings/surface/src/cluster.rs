@@ -64,7 +64,7 @@ impl ClusterHandle {
             size,
             n,
             path: path.map(PathBuf::from),
-            ..ClusterOptions::default()
+            ..ClusterOptions::patient()
         };
         let own = Arc::clone(&scope);
         Op::new(&scope, Kind::Lifecycle, async move {

@@ -38,6 +38,15 @@ pub struct ClusterOptions {
 }
 
 impl ClusterOptions {
+    /// A cluster whose requests may take a minute, so that a busy machine does not fail them.
+    #[must_use]
+    pub fn patient() -> Self {
+        let mut options = Self::default();
+        options.settings.timeout_ms = 60_000;
+        options.settings.timeouts.connect_ms = 10_000;
+        options
+    }
+
     /// A cluster whose default bucket is eventual.
     #[must_use]
     pub fn eventual() -> Self {

@@ -506,7 +506,7 @@ async fn cancel_a_backup() {
     // Nothing polls the backup or any other task, so its files come from another thread.
     let deadline = Env::system(tokio::runtime::Handle::current())
         .unwrap()
-        .deadline(Duration::from_secs(60));
+        .deadline(crate::TIMEOUT);
     while files() == 0 {
         assert!(
             !deadline.passed(),

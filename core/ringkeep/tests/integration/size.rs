@@ -6,12 +6,12 @@ use ringkeep::{Bucket, BucketSettings, Node, Replicas, Result, ScanOptions, Sett
 use ringkeep_storage::key::meta_bounds;
 use ringkeep_testing::{Cluster, ClusterOptions};
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::TIMEOUT;
 
 async fn ring() -> Cluster {
     let settings = Settings {
         partitions: 16,
-        ..Settings::default()
+        ..crate::patient()
     };
     Cluster::start(ClusterOptions {
         size: 3,

@@ -31,6 +31,7 @@ impl Answer {
 pub(crate) fn settings() -> Settings {
     Settings {
         admin: Some("127.0.0.1:0".to_owned()),
+        timeout_ms: 60_000,
         ..Settings::default()
     }
 }

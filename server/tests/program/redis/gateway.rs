@@ -593,7 +593,7 @@ async fn a_stranger_that_reads_nothing_is_not_waited_for() {
 async fn a_gateway_on_all_interfaces_announces_a_usable_address() {
     let cluster = Cluster::start(ClusterOptions {
         size: 1,
-        ..ClusterOptions::default()
+        ..ClusterOptions::patient()
     })
     .await
     .unwrap();

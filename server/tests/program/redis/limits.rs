@@ -251,7 +251,7 @@ async fn commands_of_a_client_that_has_gone_run_only_if_they_write() {
     .await;
     talk.lines(1).await;
     drop(talk);
-    let deadline = node.env().deadline(Duration::from_secs(60));
+    let deadline = node.env().deadline(TIMEOUT);
     let mut polls = 1;
     while db.get("last").await.unwrap().is_none() {
         assert!(!deadline.passed(), "the write was not carried out");

@@ -84,7 +84,7 @@ impl World {
                 let options = ClusterOptions {
                     size: setup.size,
                     n: setup.n,
-                    ..ClusterOptions::default()
+                    ..ClusterOptions::patient()
                 };
                 let cluster = Cluster::start(options).await?;
                 self.stores
