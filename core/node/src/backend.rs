@@ -243,7 +243,8 @@ impl Control for NodeCore {
     ) -> BoxFuture<'static, Result<JobWatch>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            self.gate.joined().await?;
+            let joined = deadline.limit(self.gate.joined()).await;
+            joined.map_err(|_| Error::new(ErrorKind::Timeout, self.health.unready()))??;
             self.administration
                 .start(THIS_PROCESS, operation, deadline)
                 .await

@@ -31,7 +31,6 @@ impl Answer {
 pub(crate) fn settings() -> Settings {
     Settings {
         admin: Some("127.0.0.1:0".to_owned()),
-        timeout_ms: 60_000,
         ..Settings::default()
     }
 }

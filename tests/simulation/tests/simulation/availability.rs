@@ -235,6 +235,9 @@ fn an_unavailable_status_names_a_remedy_even_if_no_member_is_missing() {
         let alone = world.cluster.node(1);
         let status = alone.status().await.unwrap();
         assert!(status.notes[0].contains("Check its seeds"), "{status:?}");
+        let refused = alone.repair(None).await.unwrap_err();
+        assert!(refused.message().contains("Check its seeds"), "{refused}");
+        assert!(!refused.maybe_applied());
         world.cluster.start(0).await.unwrap();
         world.env.sleep(Duration::from_secs(10)).await;
         let demanding = ringkeep::BucketSettings {
