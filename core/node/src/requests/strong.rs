@@ -499,22 +499,34 @@ impl NodeCore {
                 .collect();
             let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
             let TransactResults(results) = self.route(&lead).await?;
+            let mut unreached = None;
             for result in results {
                 let leader = result?.leader;
-                // A link that has failed once gets half of the time to recover.
-                let is_late = request.deadline.remaining() < request.deadline.age();
-                if is_late && !self.peers.reaches(leader) {
-                    let text = format!(
-                        "this node cannot reach n{leader}, which leads keys of the scan: scan through another \
-                        member, and check the network between the two"
-                    );
-                    return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+                if !self.peers.reaches(leader) {
+                    unreached = Some(leader);
                 }
+            }
+            if let Some(leader) = unreached {
+                self.await_link(leader, request.deadline).await?;
             }
             if request.deadline.passed() {
                 return Err(Error::new(ErrorKind::Timeout, "the deadline passed"));
             }
         }
+    }
+
+    /// Pauses a scan whose leader only other members reach. The link gets half of the scan's time to recover.
+    async fn await_link(&self, leader: NodeNumber, deadline: Deadline) -> Result<()> {
+        const PAUSE: Duration = Duration::from_millis(100);
+        if deadline.remaining() < deadline.age() {
+            let text = format!(
+                "this node cannot reach n{leader}, which leads keys of the scan: scan through another member, and \
+                check the network between the two"
+            );
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        self.env.sleep(PAUSE.min(deadline.remaining() / 2)).await;
+        Ok(())
     }
 
     /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.

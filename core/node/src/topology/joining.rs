@@ -105,12 +105,15 @@ impl Joining {
     pub(crate) fn obstacle(&self) -> String {
         let missing = self.missing.lock();
         let reasons = reasons(&self.turned_away.lock());
-        let cause = if missing.is_empty() {
-            format!("no seed has accepted it{reasons}. Check its seeds, and that they are running")
+        let missing = if missing.is_empty() {
+            String::new()
         } else {
-            format!("{missing}; no seed has accepted it{reasons}")
+            format!("{missing}; ")
         };
-        format!("this node does not belong to a cluster yet: {cause}")
+        format!(
+            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}. Check its seeds, \
+            and that they are running"
+        )
     }
 
     /// Tries to join or found a cluster, until this node is a member or closes.
