@@ -20,15 +20,36 @@ const EVENTS_WAIT_MS_MAX: f64 = 10_000.0;
 /// The maximum length of a command's arguments.
 const JSON_BYTES_MAX: usize = 1 << 20;
 
-pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -> Op<String> {
+/// Runs a command. A store that `is_remote` has no node of its own, whose topology would always be current.
+pub(crate) fn run(
+    scope: &Arc<Scope>,
+    store: Store,
+    is_remote: bool,
+    command: &str,
+    json: &str,
+) -> Op<String> {
     match command {
         "status" => Op::new(
             scope,
             Kind::Read,
             async move { text(&store.status().await?) },
         ),
-        "ring" => Op::ready(no_arguments(json).and_then(|()| text(&store.ring()?))),
-        "buckets" => Op::ready(no_arguments(json).and_then(|()| text(&store.buckets()?))),
+        "ring" | "buckets" => {
+            if let Err(error) = no_arguments(json) {
+                return Op::ready(Err(error));
+            }
+            let is_ring = command == "ring";
+            Op::new(scope, Kind::Read, async move {
+                if is_remote {
+                    store.refresh().await?;
+                }
+                if is_ring {
+                    text(&store.ring()?)
+                } else {
+                    text(&store.buckets()?)
+                }
+            })
+        }
         "metrics" => Op::ready(no_arguments(json).and_then(|()| text(&store.metrics()))),
         "job" | "cancel_job" => match job_id(json) {
             Ok(id) => {

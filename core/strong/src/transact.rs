@@ -421,6 +421,10 @@ impl Leader {
             let text = "most owners of the key are down or catching up: it works again once one has caught up";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
+        if leading.outruns_catch_up() && transaction.writes() {
+            let text = "the key's shard changes faster than one of its replicas catches up: try again, and write less";
+            return Err(Error::new(ErrorKind::Overloaded, text));
+        }
         if is_empty {
             leading.probe();
         }
@@ -609,6 +613,7 @@ impl Leader {
             env: &self.deps.env,
             colocated: run.bucket.colocated,
             scripts: run.bucket.scripts,
+            is_restoring: topology.restoring.is_some(),
             key_bytes_max: self.limits.key_bytes_max,
             script_bytes_max: self.limits.script_bytes_max,
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,

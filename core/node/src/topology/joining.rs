@@ -111,7 +111,8 @@ impl Joining {
             format!("{missing}; ")
         };
         format!(
-            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}"
+            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}. Check its seeds, \
+            and that they are running"
         )
     }
 

@@ -229,6 +229,52 @@ fn every_member_reports_a_replica_without_a_vote() {
 }
 
 #[test]
+fn an_unavailable_status_names_a_remedy_even_if_no_member_is_missing() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        world.cluster.start(1).await.unwrap();
+        let alone = world.cluster.node(1);
+        let status = alone.status().await.unwrap();
+        assert!(status.notes[0].contains("Check its seeds"), "{status:?}");
+        let refused = alone.repair(None).await.unwrap_err();
+        assert!(refused.message().contains("Check its seeds"), "{refused}");
+        assert!(!refused.maybe_applied());
+        world.cluster.start(0).await.unwrap();
+        world.env.sleep(Duration::from_secs(10)).await;
+        let demanding = ringkeep::BucketSettings {
+            w: ringkeep_ring::Level::Count(3),
+            ..ringkeep::BucketSettings::eventual("demanding", ringkeep::Replicas::Count(3))
+        };
+        alone.create_bucket(demanding).await.unwrap();
+        let status = alone.status().await.unwrap();
+        assert_eq!(status.health, "unavailable");
+        assert!(
+            status.notes[0].contains("add members or lower it"),
+            "{status:?}"
+        );
+    });
+}
+
+#[test]
+fn a_scan_names_the_leader_that_its_member_cannot_reach() {
+    World::run(Plan::new(1, 3, Durability::Sync), async |world| {
+        world.cluster.start_all().await.unwrap();
+        let jobs = create(&world.cluster.node(0), "jobs", 3).await;
+        super::strong::put_all(&jobs).await;
+        world.cluster.network().cut_both("m0", "m1");
+        for _ in 0..3 {
+            let error = jobs
+                .count(ringkeep::ScanOptions::default())
+                .await
+                .unwrap_err();
+            assert!(
+                error.retryable() && error.message().contains("cannot reach n2"),
+                "{error}"
+            );
+        }
+    });
+}
+
+#[test]
 fn every_member_reports_one_that_can_open_no_connections() {
     play(2, Durability::Sync, async |world, key| {
         let World { cluster, env, .. } = world;
