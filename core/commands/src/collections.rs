@@ -7,15 +7,13 @@
 use bytes::{BufMut, Bytes};
 
 use super::packed::{Inner, suffix};
-use super::reply::Reply;
+use super::reply::{Reply, ValueError};
 use super::view::{Expiry, View};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::inner;
 
 /// The start of each head. No string may begin with it.
 const MARK: &[u8] = b"\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8";
-/// The error for a command on a key of another type.
-pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 /// The error of Ringkeep's own API for a key that holds a collection.
 pub const NOT_A_STRING: &str = "the key holds a hash, list, set or stream of a Redis client: use it through the Redis \
     port, or take another key";
@@ -59,7 +57,7 @@ pub fn type_name(value: &[u8]) -> &'static str {
 /// The reply to a command on a key of another type.
 #[must_use]
 pub fn wrong_type() -> Reply {
-    Reply::Error(WRONG_TYPE.to_owned())
+    Reply::ValueError(ValueError::WrongType)
 }
 
 impl Type {

@@ -9,12 +9,8 @@ use super::view::FoundValue;
 use ringkeep_base::error::{Error, ErrorKind};
 use ringkeep_base::ids::Time;
 
-/// The error for a value or an argument that is no integer.
+/// The error for an argument that is no integer.
 pub const NOT_AN_INTEGER: &str = "value is not an integer or out of range";
-/// The error for a sum that does not fit into 64 bits.
-pub const OVERFLOW: &str = "increment or decrement would overflow";
-/// The error for a value that would become too large.
-pub const TOO_LONG: &str = "string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// The error for a transaction whose replies exceed the room in its answer.
 pub const REPLIES_TOO_LARGE: &str =
@@ -85,6 +81,8 @@ pub enum Reply {
     Simple(Cow<'static, str>),
     /// An error. The first word is its code.
     Error(String),
+    /// An error that Ringkeep's own API explains in other words than Redis.
+    ValueError(ValueError),
     /// An integer.
     Integer(i64),
     /// A floating-point number as text: a bulk string in RESP2.
@@ -105,6 +103,46 @@ pub enum Reply {
     Set(Vec<Reply>),
     /// A map; a flat array of names and values in RESP2.
     Map(Vec<(Reply, Reply)>),
+}
+
+/// Why a command does not fit the value of its key.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum ValueError {
+    /// The key has another type.
+    WrongType,
+    /// The value is no integer.
+    NotAnInteger,
+    /// The sum does not fit into 64 bits.
+    Overflow,
+    /// The value would become too large.
+    TooLong,
+}
+
+impl ValueError {
+    /// All errors. The index of each is its code in messages.
+    pub const ALL: [Self; 4] = [
+        Self::WrongType,
+        Self::NotAnInteger,
+        Self::Overflow,
+        Self::TooLong,
+    ];
+
+    /// The error in the words of Redis. The first word is its code.
+    #[must_use]
+    pub fn text(self) -> &'static str {
+        match self {
+            Self::WrongType => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            Self::NotAnInteger => "ERR value is not an integer or out of range",
+            Self::Overflow => "ERR increment or decrement would overflow",
+            Self::TooLong => "ERR string exceeds maximum allowed size (proto-max-bulk-len)",
+        }
+    }
+}
+
+impl From<ValueError> for Stop {
+    fn from(error: ValueError) -> Self {
+        Self::Error(Reply::ValueError(error))
+    }
 }
 
 impl Reply {
@@ -187,6 +225,7 @@ impl Reply {
             + match self {
                 Self::Bulk(value) | Self::Value(FoundValue { value, .. }) => value.len(),
                 Self::Simple(text) => text.len(),
+                Self::ValueError(error) => error.text().len(),
                 Self::Error(text) | Self::Text(text) | Self::Double(text) => text.len(),
                 Self::Array(replies) | Self::Set(replies) => {
                     replies.iter().map(Self::byte_len).sum()

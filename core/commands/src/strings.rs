@@ -6,7 +6,7 @@ use super::call::{Call, number};
 use super::collections::{NOT_A_STRING, is_collection, wrong_type};
 use super::decimal::Decimal;
 use super::expiry::parse_ttl;
-use super::reply::{Done, NOT_AN_INTEGER, OVERFLOW, Reply, Stop, TOO_LONG};
+use super::reply::{Done, NOT_AN_INTEGER, Reply, Stop, ValueError};
 use super::table::Command;
 use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::Error;
@@ -213,7 +213,7 @@ pub(crate) fn append(view: &mut dyn View, call: &Call) -> Done {
     let parts = [bytes_of(before.as_ref()), call.argument(1)];
     let length = parts.iter().map(|part| part.len()).sum::<usize>();
     if length > view.value_bytes_max() {
-        return Err(Reply::error(TOO_LONG).into());
+        return Err(ValueError::TooLong.into());
     }
     put_string(
         view,
@@ -235,7 +235,7 @@ pub(crate) fn setrange(view: &mut dyn View, call: &Call) -> Done {
     }
     let end = offset.saturating_add(part.len());
     if end > view.value_bytes_max() {
-        return Err(Reply::error(TOO_LONG).into());
+        return Err(ValueError::TooLong.into());
     }
     let mut bytes = value.to_vec();
     bytes.resize(end.max(value.len()), 0);
@@ -261,12 +261,11 @@ pub(crate) fn incr(view: &mut dyn View, call: &Call) -> Done {
             .ok_or_else(|| Reply::error("decrement would overflow"))?;
     }
     let before = get_string(view, call.key())?;
-    let number = before
-        .as_ref()
-        .map_or(Ok(0), |found| integer(&found.value))?;
-    let sum = number
-        .checked_add(by)
-        .ok_or_else(|| Reply::error(OVERFLOW))?;
+    let counter = match &before {
+        Some(found) => number(&found.value).ok_or(ValueError::NotAnInteger)?,
+        None => 0,
+    };
+    let sum = counter.checked_add(by).ok_or(ValueError::Overflow)?;
     put_string(
         view,
         call.key(),

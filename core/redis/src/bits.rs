@@ -8,7 +8,7 @@ use super::arguments::{Args, index, refusal, syntax_error};
 use super::collection::delete;
 use super::context::Context;
 use ringkeep_commands::{
-    Done, Expiry, FoundValue, Reply, Stop, TOO_LONG, get_string, number, put_string,
+    Done, Expiry, FoundValue, Reply, Stop, ValueError, get_string, number, put_string,
 };
 
 const BAD_OFFSET: &str = "bit offset is not an integer or out of range";
@@ -48,7 +48,7 @@ fn grown(
     let length = index(bits.div_ceil(8));
     let mut bytes = before.map(|found| found.value.to_vec()).unwrap_or_default();
     if length > cx.view.value_bytes_max() {
-        return Err(refusal(TOO_LONG));
+        return Err(ValueError::TooLong.into());
     }
     bytes.resize(length.max(bytes.len()), 0);
     Ok((

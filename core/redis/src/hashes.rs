@@ -11,7 +11,7 @@ use super::members;
 use super::page::{Reader, put_number};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Type;
-use ringkeep_commands::{Decimal, Done, OVERFLOW, Reply, Stop, number};
+use ringkeep_commands::{Decimal, Done, Reply, Stop, ValueError, number};
 
 /// The number of the insertion in a stored value.
 pub(crate) fn insertion_of(stored: &Bytes) -> u64 {
@@ -111,7 +111,7 @@ pub(crate) fn hincrby(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut hash = open(cx, args)?;
     let before = get(cx, &mut hash, args.at(1))?.map_or(Some(0), |value| number(&value));
     let before = before.ok_or_else(|| refusal("hash value is not an integer"))?;
-    let sum = before.checked_add(by).ok_or_else(|| refusal(OVERFLOW))?;
+    let sum = before.checked_add(by).ok_or(ValueError::Overflow)?;
     set(cx, &mut hash, args.at(1), sum.to_string().as_bytes())?;
     hash.save(cx)?;
     Ok(Reply::Integer(sum))

@@ -19,10 +19,8 @@ use super::slow::timed;
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_commands::collections::{NOT_A_STRING, WRONG_TYPE, is_collection};
-use ringkeep_commands::{
-    Call, Calls, Command, FoundValue, NOT_AN_INTEGER, OVERFLOW, Outcome, Replies, Reply, TOO_LONG,
-};
+use ringkeep_commands::collections::{NOT_A_STRING, is_collection};
+use ringkeep_commands::{Call, Calls, Command, FoundValue, Outcome, Replies, Reply, ValueError};
 use ringkeep_peers::{Caller, TransactRequest};
 use ringkeep_ring::{Consistency, Kind, majority};
 use ringkeep_wire::strong::Transacted;
@@ -116,7 +114,7 @@ impl Executed {
 /// The value in the reply to a read.
 pub(super) fn found(reply: Reply) -> Result<Option<FoundValue>> {
     match reply {
-        Reply::Error(text) if text == WRONG_TYPE => Err(Error::invalid(NOT_A_STRING)),
+        Reply::ValueError(ValueError::WrongType) => Err(Error::invalid(NOT_A_STRING)),
         reply => Ok(reply.into_found()),
     }
 }
@@ -435,29 +433,29 @@ impl Bucket {
         };
         match self.command(call(), options).await? {
             Reply::Integer(number) => Ok(number),
-            Reply::Error(text) => Err(self.explain_refusal(call().key(), &text)),
+            Reply::ValueError(error) => Err(self.explain_refusal(call().key(), error)),
+            Reply::Error(text) => Err(Error::invalid(text.trim_start_matches("ERR "))),
             _ => Err(no_reply()),
         }
     }
 
-    /// Converts the error reply of a command, which has the words of Redis.
-    fn explain_refusal(&self, key: &[u8], text: &str) -> Error {
+    /// Explains why a command does not fit the value of its key.
+    fn explain_refusal(&self, key: &[u8], error: ValueError) -> Error {
         let key = String::from_utf8_lossy(key.get(..64).unwrap_or(key));
-        Error::invalid(match text.strip_prefix("ERR ").unwrap_or(text) {
-            NOT_AN_INTEGER => {
+        Error::invalid(match error {
+            ValueError::NotAnInteger => {
                 format!(
                     "the value of {key:?} is not a 64-bit integer: use another key for the counter"
                 )
             }
-            OVERFLOW => format!("the sum at {key:?} exceeds 64 bits"),
-            TOO_LONG => {
+            ValueError::Overflow => format!("the sum at {key:?} exceeds 64 bits"),
+            ValueError::TooLong => {
                 let most = self.store.driver.settings().limits.value_bytes;
                 format!(
                     "the value of {key:?} would have more than {most} bytes: continue under another key"
                 )
             }
-            WRONG_TYPE => NOT_A_STRING.to_owned(),
-            other => other.to_owned(),
+            ValueError::WrongType => NOT_A_STRING.to_owned(),
         })
     }
 }

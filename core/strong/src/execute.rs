@@ -442,7 +442,7 @@ impl View for ShardView<'_> {
 mod tests {
     use super::*;
     use ringkeep_commands::Expiry::{AfterMs, AtMs, Bucket, Keep, Never};
-    use ringkeep_commands::{Expected, NOT_AN_INTEGER, OVERFLOW, TOO_LONG};
+    use ringkeep_commands::{Expected, ValueError};
 
     const POLICY: ExpiryPolicy = ExpiryPolicy {
         now_ms: 1_000,
@@ -684,15 +684,22 @@ mod tests {
             let (replies, changes) = done(&calls(&format!("SET b {value}; INCR b; INCR a")));
             assert_eq!(
                 replies,
-                [Reply::Ok, Reply::error(NOT_AN_INTEGER), Reply::Integer(2)]
+                [
+                    Reply::Ok,
+                    Reply::ValueError(ValueError::NotAnInteger),
+                    Reply::Integer(2)
+                ]
             );
             assert_eq!(changes, ["a=2".to_owned(), format!("b={value}")]);
         }
         for (line, error) in [
-            ("INCRBY a 9223372036854775807", OVERFLOW),
-            ("APPEND a 12345678", TOO_LONG),
+            ("INCRBY a 9223372036854775807", ValueError::Overflow),
+            ("APPEND a 12345678", ValueError::TooLong),
         ] {
-            assert_eq!(done(&calls(line)), (vec![Reply::error(error)], Vec::new()));
+            assert_eq!(
+                done(&calls(line)),
+                (vec![Reply::ValueError(error)], Vec::new())
+            );
         }
         let error = run(RULES, &calls("INCR a; SET b 123456789")).unwrap_err();
         assert!(error.message().contains("more than 8"), "{error}");

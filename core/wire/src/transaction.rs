@@ -17,7 +17,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time, TraceId};
 use ringkeep_commands::{
     ARGUMENTS_MAX, Arguments, CALLS_MAX, Call, Calls, Command, FoundValue, Outcome, Reply, Rights,
-    rights,
+    ValueError, rights,
 };
 use ringkeep_ring::shard::Term;
 
@@ -558,6 +558,10 @@ fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
         }
         Reply::Simple(simple) => text(6, simple),
         Reply::Error(error) => text(7, error),
+        Reply::ValueError(error) => {
+            out.put_u8(13);
+            out.put_u8(*error as u8);
+        }
         Reply::Text(verbatim) => text(8, verbatim),
         Reply::Double(number) => text(12, number),
         Reply::Array(replies) | Reply::Set(replies) => {
@@ -596,6 +600,11 @@ fn read_reply(reader: &mut Reader, room: &mut usize, depth: usize) -> Result<Rep
         7 => Reply::Error(text(reader)?),
         8 => Reply::Text(text(reader)?),
         12 => Reply::Double(text(reader)?),
+        13 => {
+            let code = reader.u8()?;
+            let unknown = || Error::corrupt(format!("a reply has the unknown error {code}"));
+            Reply::ValueError(*ValueError::ALL.get(usize::from(code)).ok_or_else(unknown)?)
+        }
         tag @ 9..=11 if depth > 0 => {
             let count = read_count(reader, room)?;
             let mut next = || read_reply(reader, room, depth - 1);
@@ -640,4 +649,21 @@ fn read_value(reader: &mut Reader) -> Result<FoundValue> {
         expires: Some(reader.u64()?).filter(|at| *at != 0),
         value: reader.long_bytes(usize::MAX)?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_error_about_a_value_keeps_its_meaning() {
+        let read = |bytes: Vec<u8>| read_reply(&mut Reader::new(bytes.into()), &mut 0, 0);
+        for error in ValueError::ALL {
+            let reply = Reply::ValueError(error);
+            let mut bytes = Vec::new();
+            put_reply(&mut bytes, &reply);
+            assert_eq!(read(bytes).unwrap(), reply);
+        }
+        assert!(read(vec![13, 4]).is_err());
+    }
 }

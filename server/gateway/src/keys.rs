@@ -5,7 +5,7 @@ use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
 use ringkeep_base::account;
 use ringkeep_base::env::BoxFuture;
-use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command};
+use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
 
 use super::command::{Running, argument};
@@ -209,8 +209,9 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             changed |= has_effect(&reply);
             match reply {
                 Ok(Reply::Integer(keys)) => count += keys,
-                // The key has another type.
-                Ok(Reply::Error(_)) if call.command == Command::MGet => values.push(Reply::Null),
+                Ok(Reply::ValueError(ValueError::WrongType)) if call.command == Command::MGet => {
+                    values.push(Reply::Null)
+                }
                 Ok(value) if call.command == Command::MGet => {
                     bytes += value.bytes().map_or(0, Bytes::len);
                     values.push(value);

@@ -22,6 +22,7 @@ pub fn write(reply: &Reply, out: &mut BytesMut, version: Version) {
         Reply::Simple(text) => line(out, b'+', text.as_bytes()),
         // A line break would end the error early.
         Reply::Error(text) => line(out, b'-', text.replace(['\r', '\n'], " ").as_bytes()),
+        Reply::ValueError(error) => line(out, b'-', error.text().as_bytes()),
         Reply::Integer(number) => head(out, b':', *number),
         Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => bulk(out, bytes),
         Reply::Text(text) if resp3 => {

@@ -82,6 +82,7 @@ pub(super) fn to_lua(lua: &Lua, reply: Reply, resp3: bool) -> mlua::Result<Value
         Reply::Ok => tagged("ok", lua.pack("OK")?),
         Reply::Simple(text) => tagged("ok", lua.pack(&*text)?),
         Reply::Error(text) => tagged("err", lua.pack(text)?),
+        Reply::ValueError(error) => tagged("err", lua.pack(error.text())?),
         Reply::Integer(number) => Ok(Value::Number(number as f64)),
         Reply::Double(text) => tagged("double", number(text.parse().unwrap_or(f64::NAN))),
         Reply::Bulk(bytes) | Reply::Value(FoundValue { value: bytes, .. }) => {
