@@ -142,8 +142,15 @@ impl Call {
             Command::Push | Command::Put | Command::Fill | Command::Restore | Command::Merge => {
                 self.arguments.get(1..2).unwrap_or_default()
             }
-            command if command.spec().group.is_empty() => &[],
-            _ => self.options(1),
+            Command::Set
+            | Command::SetNx
+            | Command::SetEx
+            | Command::PSetEx
+            | Command::SetRange
+            | Command::GetSet
+            | Command::MSet
+            | Command::Append => self.options(1),
+            _ => &[],
         }
     }
 

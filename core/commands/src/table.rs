@@ -1,4 +1,5 @@
-//! The table of all commands.
+//! The commands that every leader runs, with their codes in messages. The table of the crate `redis` says which of them
+//! the clients of Redis may use.
 
 use bytes::Bytes;
 
@@ -19,10 +20,6 @@ pub struct Spec {
     /// The rights that a client needs.
     pub rights: Rights,
     pub(crate) run: fn(&mut dyn View, &Call) -> Done,
-    /// The group in Redis. Empty if the Redis port does not offer the command.
-    pub group: &'static str,
-    /// The flags in Redis, separated by spaces.
-    pub flags: &'static str,
     /// A description for people.
     pub summary: &'static str,
 }
@@ -117,7 +114,7 @@ impl Keys {
 
 macro_rules! table {
     ($($(#[doc = $doc:literal])+
-       $command:ident($name:literal, $arity:literal, $keys:ident, $rights:ident, $run:path, $group:literal, $flags:literal),)+
+       $command:ident($name:literal, $arity:literal, $keys:ident, $rights:ident, $run:path),)+
     ) => {
         /// A command.
         #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
@@ -132,7 +129,7 @@ macro_rules! table {
             /// Returns the properties.
             #[must_use]
             #[inline]
-            pub fn spec(self) -> &'static Spec {
+            pub const fn spec(self) -> &'static Spec {
                 match self {
                     $(Self::$command => &const { Spec {
                         name: $name,
@@ -140,8 +137,6 @@ macro_rules! table {
                         keys: Keys::$keys,
                         rights: Rights::$rights,
                         run: $run,
-                        group: $group,
-                        flags: $flags,
                         summary: concat!($($doc),+).trim_ascii(),
                     } },)+
                 }
@@ -150,141 +145,141 @@ macro_rules! table {
     };
 }
 
-// Name, arity, keys, rights, function, and group and flags in Redis. New rows go to the end.
+// Name, arity, keys, rights and function. New rows go to the end.
 table! {
     /// Refuses the transaction unless a key is in a state. See `Call::check`.
-    Check("check", 3, First, Read, keys::check, "", ""),
+    Check("check", 3, First, Read, keys::check),
     /// Gives a value the expiry of the call. Returns 1 if there is a value, otherwise 0.
-    Refresh("refresh", 2, First, Write, expiry::refresh, "", ""),
+    Refresh("refresh", 2, First, Write, expiry::refresh),
     /// Stores the remaining time of a lock, from which the next leader counts.
-    Checkpoint("checkpoint", 2, First, Write, keys::checkpoint, "", ""),
+    Checkpoint("checkpoint", 2, First, Write, keys::checkpoint),
     /// Cancels an earlier attempt of the same request, unless it was executed. The only command of its transaction.
     /// The outcome has a version if the attempt was canceled. From then on, the id stands for the new commands of a
     /// client that has seen this version.
-    Cancel("cancel", 1, None, Write, keys::left_to_leader, "", ""),
+    Cancel("cancel", 1, None, Write, keys::left_to_leader),
     /// Reads the next page of a snapshot of the shard. The only command of its transaction. The argument is the
     /// cursor, or 0 for a new snapshot. The reply is a value with an encoded `Listed`, whose version is the next
     /// cursor. Refused if this leader does not have the snapshot.
-    Snapshot("snapshot", 2, None, Admin, keys::snapshot, "", ""),
+    Snapshot("snapshot", 2, None, Admin, keys::snapshot),
     /// Returns the value of a key.
-    Get("get", 2, First, Read, strings::get, "string", "readonly fast"),
+    Get("get", 2, First, Read, strings::get),
     /// Sets the value of a key.
-    Set("set", -3, First, Write, strings::set, "string", "write denyoom"),
+    Set("set", -3, First, Write, strings::set),
     /// Deletes keys.
-    Del("del", -2, All, Write, keys::del, "generic", "write"),
+    Del("del", -2, All, Write, keys::del),
     /// Appends to a value and returns its new length.
-    Append("append", 3, First, Write, strings::append, "string", "write denyoom fast"),
+    Append("append", 3, First, Write, strings::append),
     /// Subtracts one from an integer.
-    Decr("decr", 2, First, Write, strings::incr, "string", "write denyoom fast"),
+    Decr("decr", 2, First, Write, strings::incr),
     /// Subtracts a number from an integer.
-    DecrBy("decrby", 3, First, Write, strings::incr, "string", "write denyoom fast"),
+    DecrBy("decrby", 3, First, Write, strings::incr),
     /// Counts how many of the keys exist.
-    Exists("exists", -2, All, Read, keys::exists, "generic", "readonly fast"),
+    Exists("exists", -2, All, Read, keys::exists),
     /// Sets the time to live of a key in seconds.
-    Expire("expire", -3, First, Write, expiry::expire, "generic", "write fast"),
+    Expire("expire", -3, First, Write, expiry::expire),
     /// Sets the expiry time of a key in Unix seconds.
-    ExpireAt("expireat", -3, First, Write, expiry::expire, "generic", "write fast"),
+    ExpireAt("expireat", -3, First, Write, expiry::expire),
     /// Returns the expiry time of a key in Unix seconds.
-    ExpireTime("expiretime", 2, First, Read, expiry::expiretime, "generic", "readonly fast"),
+    ExpireTime("expiretime", 2, First, Read, expiry::expiretime),
     /// Returns the value of a key and deletes the key.
-    GetDel("getdel", 2, First, Write, strings::getdel, "string", "write fast"),
+    GetDel("getdel", 2, First, Write, strings::getdel),
     /// Returns the value of a key and changes its expiry.
-    GetEx("getex", -2, First, Write, expiry::getex, "string", "write fast"),
+    GetEx("getex", -2, First, Write, expiry::getex),
     /// Returns a part of a value.
-    GetRange("getrange", 4, First, Read, strings::getrange, "string", "readonly"),
+    GetRange("getrange", 4, First, Read, strings::getrange),
     /// Sets the value of a key and returns the old one.
-    GetSet("getset", 3, First, Write, strings::getset, "string", "write denyoom fast"),
+    GetSet("getset", 3, First, Write, strings::getset),
     /// Adds one to an integer.
-    Incr("incr", 2, First, Write, strings::incr, "string", "write denyoom fast"),
+    Incr("incr", 2, First, Write, strings::incr),
     /// Adds a number to an integer.
-    IncrBy("incrby", 3, First, Write, strings::incr, "string", "write denyoom fast"),
+    IncrBy("incrby", 3, First, Write, strings::incr),
     /// Adds a decimal number to a value.
-    IncrByFloat("incrbyfloat", 3, First, Write, strings::incrbyfloat, "string", "write denyoom fast"),
+    IncrByFloat("incrbyfloat", 3, First, Write, strings::incrbyfloat),
     /// Returns the values of several keys.
-    MGet("mget", -2, All, Read, strings::mget, "string", "readonly fast"),
+    MGet("mget", -2, All, Read, strings::mget),
     /// Sets the values of several keys.
-    MSet("mset", -3, Pairs, Write, strings::mset, "string", "write denyoom"),
+    MSet("mset", -3, Pairs, Write, strings::mset),
     /// Removes the expiry of a key.
-    Persist("persist", 2, First, Write, expiry::persist, "generic", "write fast"),
+    Persist("persist", 2, First, Write, expiry::persist),
     /// Sets the time to live of a key in milliseconds.
-    PExpire("pexpire", -3, First, Write, expiry::expire, "generic", "write fast"),
+    PExpire("pexpire", -3, First, Write, expiry::expire),
     /// Sets the expiry time of a key in Unix milliseconds.
-    PExpireAt("pexpireat", -3, First, Write, expiry::expire, "generic", "write fast"),
+    PExpireAt("pexpireat", -3, First, Write, expiry::expire),
     /// Returns the expiry time of a key in Unix milliseconds.
-    PExpireTime("pexpiretime", 2, First, Read, expiry::pexpiretime, "generic", "readonly fast"),
+    PExpireTime("pexpiretime", 2, First, Read, expiry::pexpiretime),
     /// Sets a value with a time to live in milliseconds.
-    PSetEx("psetex", 4, First, Write, strings::setex, "string", "write denyoom"),
+    PSetEx("psetex", 4, First, Write, strings::setex),
     /// Returns the time to live of a key in milliseconds.
-    PTtl("pttl", 2, First, Read, expiry::pttl, "generic", "readonly fast"),
+    PTtl("pttl", 2, First, Read, expiry::pttl),
     /// Sets a value with a time to live in seconds.
-    SetEx("setex", 4, First, Write, strings::setex, "string", "write denyoom"),
+    SetEx("setex", 4, First, Write, strings::setex),
     /// Sets the value of a key that does not exist.
-    SetNx("setnx", 3, First, Write, strings::setnx, "string", "write denyoom fast"),
+    SetNx("setnx", 3, First, Write, strings::setnx),
     /// Overwrites a part of a value.
-    SetRange("setrange", 4, First, Write, strings::setrange, "string", "write denyoom"),
+    SetRange("setrange", 4, First, Write, strings::setrange),
     /// Returns the length of a value.
-    StrLen("strlen", 2, First, Read, strings::strlen, "string", "readonly fast"),
+    StrLen("strlen", 2, First, Read, strings::strlen),
     /// Returns a part of a value.
-    Substr("substr", 4, First, Read, strings::getrange, "string", "readonly"),
+    Substr("substr", 4, First, Read, strings::getrange),
     /// Counts how many of the keys exist.
-    Touch("touch", -2, All, Read, keys::exists, "generic", "readonly fast"),
+    Touch("touch", -2, All, Read, keys::exists),
     /// Returns the time to live of a key in seconds.
-    Ttl("ttl", 2, First, Read, expiry::ttl, "generic", "readonly fast"),
+    Ttl("ttl", 2, First, Read, expiry::ttl),
     /// Returns the type of a value.
-    Type("type", 2, First, Read, keys::type_of, "generic", "readonly fast"),
+    Type("type", 2, First, Read, keys::type_of),
     /// Deletes keys.
-    Unlink("unlink", -2, All, Write, keys::del, "generic", "write fast"),
+    Unlink("unlink", -2, All, Write, keys::del),
     /// Writes a value from a backup, which may be an inner record.
-    Restore("restore", 3, First, Write, keys::restore, "", ""),
+    Restore("restore", 3, First, Write, keys::restore),
     /// Fetches the signals for the waiters of a store. As the only command of its request, it waits for some.
-    Poll("poll", 2, None, Read, lines::poll, "", ""),
+    Poll("poll", 2, None, Read, lines::poll),
     /// Removes a waiter from its line.
-    Leave("leave", 2, None, Write, lines::leave, "", ""),
+    Leave("leave", 2, None, Write, lines::leave),
     /// Lets other writers of a key wait for an update that has lost too often.
-    Reserve("reserve", 3, First, Write, lines::reserve, "", ""),
+    Reserve("reserve", 3, First, Write, lines::reserve),
     /// Takes a permit of a lock, or a place in its line.
-    Acquire("acquire", 5, First, Write, locks::acquire, "", ""),
+    Acquire("acquire", 5, First, Write, locks::acquire),
     /// Gives a permit the expiry of the call.
-    Renew("renew", 4, First, Write, locks::renew, "", ""),
+    Renew("renew", 4, First, Write, locks::renew),
     /// Frees a permit.
-    Release("release", 4, First, Write, locks::release, "", ""),
+    Release("release", 4, First, Write, locks::release),
     /// Counts a call against a rate limit.
-    RateLimit("ratelimit", 3, First, Write, rate::rate_limit, "", ""),
+    RateLimit("ratelimit", 3, First, Write, rate::rate_limit),
     /// Adds a job to a queue.
-    Push("push", 4, First, Write, queues::push, "", ""),
+    Push("push", 4, First, Write, queues::push),
     /// Takes the oldest ready job of a queue, or a place in its line.
-    Claim("claim", 4, First, Write, queues::claim, "", ""),
+    Claim("claim", 4, First, Write, queues::claim),
     /// Gives the lease of a claim the expiry of the call.
-    Extend("extend", 3, First, Write, queues::extend, "", ""),
+    Extend("extend", 3, First, Write, queues::extend),
     /// Ends a claim.
-    Finish("finish", 4, First, Write, queues::finish, "", ""),
+    Finish("finish", 4, First, Write, queues::finish),
     /// Counts the jobs of a queue.
-    QueueStats("queuestats", 2, First, Read, queues::stats, "", ""),
+    QueueStats("queuestats", 2, First, Read, queues::stats),
     /// Lists the dead jobs of a queue.
-    DeadJobs("deadjobs", 3, First, Read, queues::dead_jobs, "", ""),
+    DeadJobs("deadjobs", 3, First, Read, queues::dead_jobs),
     /// Delivers a dead job again, or deletes it.
-    Revive("revive", 3, First, Write, queues::revive, "", ""),
+    Revive("revive", 3, First, Write, queues::revive),
     /// Like `Get` for a value of any type, but no read lease applies: it waits for the batches that the leader has
     /// begun.
-    GetLatest("getlatest", 2, First, Read, keys::get_any, "", ""),
+    GetLatest("getlatest", 2, First, Read, keys::get_any),
     /// Like `Set` without options, but a collection makes the transaction fail.
-    Put("put", 3, First, Write, strings::replace, "", ""),
+    Put("put", 3, First, Write, strings::replace),
     /// Like `Del` for one key, but a collection makes the transaction fail.
-    Delete("delete", 2, First, Write, strings::replace, "", ""),
+    Delete("delete", 2, First, Write, strings::replace),
     /// A command of the leader's `Extension` that only reads. The key selects the shard.
-    ExtensionRead("extensionread", -4, First, Read, keys::extension, "", ""),
+    ExtensionRead("extensionread", -4, First, Read, keys::extension),
     /// Any command of the leader's `Extension`.
-    ExtensionWrite("extensionwrite", -4, First, Write, keys::extension, "", ""),
+    ExtensionWrite("extensionwrite", -4, First, Write, keys::extension),
     /// Frees pages of an anchor that no key has, at most as many as the packed number says.
-    Collect("collect", 3, First, Write, keys::extension, "", ""),
+    Collect("collect", 3, First, Write, keys::extension),
     /// Like `Restore`, but a key that exists keeps its value, and a job is added to its queue.
-    Merge("merge", 3, First, Write, keys::merge, "", ""),
+    Merge("merge", 3, First, Write, keys::merge),
     /// Deletes some jobs of a queue, and the queue with the last of them.
-    DeleteQueue("deletequeue", 2, First, Write, queues::delete, "", ""),
+    DeleteQueue("deletequeue", 2, First, Write, queues::delete),
     /// Stores a computed value, unless its key was written or deleted meanwhile.
-    Fill("fill", 4, First, Write, locks::fill, "", ""),
+    Fill("fill", 4, First, Write, locks::fill),
     /// Deletes a value that still has a version.
-    Evict("evict", 3, First, Write, keys::evict, "", ""),
+    Evict("evict", 3, First, Write, keys::evict),
     /// Counts some of the values that a shard had before its bucket got `max_bytes`.
-    Measure("measure", 1, None, Write, keys::left_to_leader, "", ""),
+    Measure("measure", 1, None, Write, keys::left_to_leader),
 }

@@ -9,7 +9,7 @@ use super::arguments::Args;
 use super::collection::Collection;
 use super::float::format_float;
 use super::script::Compiled;
-use super::table::Command;
+use super::table::{Command, Run};
 use ringkeep_base::inner;
 use ringkeep_commands::collections::Type;
 use ringkeep_commands::{Demand, Done, Keys, Reply, ShardRules, Stop, Ticket, View, check_key};
@@ -79,13 +79,20 @@ pub(crate) fn topic(kind: Type, key: &[u8]) -> Vec<u8> {
 impl Context<'_> {
     /// Checks the keys of a command, and runs it.
     pub(crate) fn run(&mut self, command: &Command, args: Args<'_>) -> Done {
+        let function = match command.run {
+            Run::Extension(function) => function,
+            Run::Basic(basic) => {
+                self.check_keys(command.keys, args)?;
+                return basic.call(args.0.iter().cloned()).run(self.view);
+            }
+        };
         self.view.work(args.len() * ARGUMENT_WORK)?;
         // A script may be given keys that it does not use.
         if !command.is_script() {
             self.check_keys(command.keys, args)?;
         }
         self.name = command.name;
-        (command.run)(self, args)
+        function(self, args)
     }
 
     /// Checks that the keys among some arguments are valid, and belong to the shard.

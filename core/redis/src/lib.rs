@@ -1,5 +1,6 @@
 //! The commands of Redis that Ringkeep's own API lacks: hashes, lists, sets, sorted sets, streams, bits and scripts.
-//! Each is a function from its arguments and a view of one shard to a reply, and a row in `table`.
+//! Each is a function from its arguments and a view of one shard to a reply, and a row in `table`. That also lists
+//! the commands on strings, whose functions are in the crate `commands`.
 //!
 //! The Redis port wraps a command in a call ([`Command::call`]). The leader of the shard passes that to [`Redis`],
 //! so the replication code knows none of them. All collections are built on one `tree`.
@@ -67,7 +68,7 @@ pub struct Blocked {
 }
 
 impl Command {
-    /// Wraps this command for the leader of the shard of `key`. Without an attempt, it never blocks.
+    /// The call of this command for the leader of the shard of `key`. Without an attempt, it never blocks.
     #[must_use]
     pub fn call(
         &self,
@@ -76,6 +77,9 @@ impl Command {
         resp3: bool,
         attempt: Option<&Attempt>,
     ) -> Call {
+        if let Some(basic) = self.basic() {
+            return basic.call(arguments.iter().cloned());
+        }
         let flags = if resp3 { FLAG_RESP3 } else { 0 };
         let mode = match attempt {
             None => Bytes::from_static(if resp3 { &[FLAG_RESP3] } else { &[0] }),
@@ -95,16 +99,6 @@ impl Command {
         let head = [key, mode, Bytes::from_static(self.name.as_bytes())];
         carrier.call(head.into_iter().chain(arguments.iter().cloned()))
     }
-}
-
-/// The name and the arguments of the command in a call. `None` if the call wraps none.
-#[must_use]
-pub fn unwrap_call(call: &Call) -> Option<&[Bytes]> {
-    matches!(
-        call.command,
-        Carrier::ExtensionRead | Carrier::ExtensionWrite
-    )
-    .then(|| call.options(2))
 }
 
 impl Blocked {
@@ -164,6 +158,8 @@ impl Extension for Redis {
         let arguments = call.options(3);
         let may_write = call.command.spec().rights == Rights::Write;
         let command = find(call.argument(2))
+            // The sender and the leader check a basic command by its own code, which a carrier would hide.
+            .filter(|command| command.basic().is_none())
             .filter(|command| {
                 takes(command.arity, arguments.len() + 1) && (may_write || !command.writes())
             })

@@ -3,7 +3,6 @@
 use std::fmt::Write;
 
 use super::command::{self, COMMANDS, Command, Keys};
-use super::docs;
 use super::glob;
 use super::help::{self, other_subcommand};
 use super::reply::Reply;
@@ -144,12 +143,9 @@ fn keys_of(request: &[bytes::Bytes]) -> Reply {
 }
 
 fn documented(command: &Command) -> (Reply, Reply) {
-    let (summary, group) = docs::of(command)
-        .map(|docs| (docs.summary, docs.group))
-        .unwrap_or_default();
     let docs = Reply::map([
-        ("summary", Reply::bulk(summary)),
-        ("group", Reply::bulk(group)),
+        ("summary", Reply::bulk(command.summary)),
+        ("group", Reply::bulk(command.group)),
     ]);
     (Reply::bulk(command.name), docs)
 }
@@ -167,12 +163,12 @@ fn described(command: &Command) -> Reply {
         Keys::All => (1, -1, 1),
         Keys::Pairs => (1, -1, 2),
     };
-    let flags = docs::of(command).map_or("", |docs| docs.flags);
+    let flags = command.flags.split_whitespace();
     let none = || Reply::Array(Vec::new());
     Reply::Array(vec![
         Reply::bulk(command.name),
         Reply::Integer(command.arity),
-        Reply::Set(flags.split_whitespace().map(Reply::simple).collect()),
+        Reply::Set(flags.map(Reply::simple).collect()),
         Reply::Integer(first),
         Reply::Integer(last),
         Reply::Integer(step),

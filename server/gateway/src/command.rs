@@ -1,5 +1,5 @@
-//! The table of all commands: name, number of arguments, keys and implementation. `COMMAND` and all argument
-//! checks use it.
+//! The commands of the port: those on keys from the table of the crate `redis`, and the gateway's own ones. `COMMAND`
+//! and all argument checks use them.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use ringkeep::Result;
 use ringkeep_base::env::BoxFuture;
 pub use ringkeep_commands::Keys;
-use ringkeep_commands::{Call, Rights, Spec, takes};
+use ringkeep_commands::{Call, takes};
 use smallvec::SmallVec;
 
 use super::keyspace::Keyspace;
@@ -20,7 +20,7 @@ use super::session::Session;
 use super::{answers, channels, cluster, keys, scan, scripts, siblings, transaction};
 
 /// A command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Command {
     /// Name in lower case.
     pub name: &'static str,
@@ -28,10 +28,16 @@ pub struct Command {
     pub arity: i64,
     /// Which arguments are keys.
     pub keys: Keys,
-    /// Whether the command modifies keys.
+    /// Whether the command needs the rights of a writer.
     pub writes: bool,
     /// The implementation.
     pub run: Run,
+    /// The group in Redis.
+    pub group: &'static str,
+    /// The flags in Redis, separated by spaces.
+    pub flags: &'static str,
+    /// A description for people.
+    pub summary: &'static str,
 }
 
 /// Implementation of a command.
@@ -41,12 +47,12 @@ pub enum Run {
     Now(fn(&mut Session, &Request) -> Reply),
     /// Asynchronous; uses the store.
     Store(fn(&Keyspace, &Request) -> Running),
-    /// A command on keys, which can be part of a transaction or a batch.
-    Keys(ringkeep_commands::Command),
-    /// Asynchronous; uses the store and the session. Other commands of the connection wait for it.
+    /// The leader of the keys runs it. It can be part of a transaction or a batch.
+    Keys(&'static ringkeep_redis::Command),
+    /// Like `Keys`, but outside a transaction it may wait for a key.
+    Blocking(&'static ringkeep_redis::Command),
+    /// Asynchronous; uses the store and the session.
     Alone(Alone),
-    /// A command of the crate `redis`. Like `Keys`, but only for strong buckets.
-    Extension(&'static ringkeep_redis::Command),
     /// Runs a script. Like `Alone`, but it can be part of a transaction.
     Script,
     /// Like `Alone`, but it returns a list of confirmations, which are sent one by one.
@@ -90,160 +96,100 @@ impl Future for Running {
     }
 }
 
-/// A command on the session.
-const fn now(name: &'static str, arity: i64, run: fn(&mut Session, &Request) -> Reply) -> Command {
+/// All commands, sorted by name.
+pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
+    let mut commands = OWN.to_vec();
+    commands.extend(ringkeep_redis::COMMANDS.iter().map(on_keys));
+    commands.sort_by_key(|command| command.name);
+    commands
+});
+
+/// Decides how a command on keys runs outside a transaction.
+fn on_keys(command: &'static ringkeep_redis::Command) -> Command {
+    let run = match command.name {
+        // These may need several shards or databases.
+        "copy" => Run::Alone(keys::copy),
+        "dbsize" => Run::Store(keys::dbsize),
+        "keys" => Run::Store(scan::keys),
+        "scan" => Run::Store(scan::scan),
+        _ if command.is_script() => Run::Script,
+        _ if command.blocks() => Run::Blocking(command),
+        _ => Run::Keys(command),
+    };
     Command {
-        name,
-        arity,
-        keys: Keys::None,
-        writes: false,
-        run: Run::Now(run),
+        name: command.name,
+        arity: command.arity,
+        keys: command.keys,
+        writes: command.writes(),
+        run,
+        group: command.group,
+        flags: command.flags,
+        summary: command.summary,
     }
 }
 
-/// A command that cannot be part of a transaction.
-const fn apart(
+const fn own(
     name: &'static str,
     arity: i64,
     keys: Keys,
-    writes: bool,
-    run: fn(&Keyspace, &Request) -> Running,
+    run: Run,
+    group: &'static str,
+    flags: &'static str,
+    summary: &'static str,
 ) -> Command {
     Command {
         name,
         arity,
         keys,
-        writes,
-        run: Run::Store(run),
-    }
-}
-
-/// A command on transactions.
-const fn alone(name: &'static str, arity: i64, keys: Keys, run: Alone) -> Command {
-    Command {
-        name,
-        arity,
-        keys,
         writes: false,
-        run: Run::Alone(run),
+        run,
+        group,
+        flags,
+        summary,
     }
 }
 
-/// A command that runs a script.
-const fn script(name: &'static str) -> Command {
-    Command {
-        name,
-        arity: -3,
-        keys: Keys::LaterCounted,
-        writes: true,
-        run: Run::Script,
-    }
-}
+const SESSION: &str = "noscript loading stale fast no_auth allow_busy";
+const TRANSACTION: &str = "noscript loading stale fast allow_busy";
+const SUBSCRIPTION: &str = "pubsub noscript loading stale";
 
-/// A command that changes subscriptions.
-const fn subscription(name: &'static str, arity: i64, run: Alone) -> Command {
-    Command {
-        name,
-        arity,
-        keys: Keys::None,
-        writes: false,
-        run: Run::Subscription(run),
-    }
-}
-
-/// All commands, sorted by name.
-pub static COMMANDS: LazyLock<Vec<Command>> = LazyLock::new(|| {
-    let offered = ringkeep_commands::Command::ALL
-        .iter()
-        .filter(|command| !command.spec().group.is_empty());
-    let on_keys = offered.map(|command| {
-        let Spec {
-            name,
-            arity,
-            keys,
-            rights,
-            ..
-        } = *command.spec();
-        Command {
-            name,
-            arity,
-            keys,
-            writes: rights == Rights::Write,
-            run: Run::Keys(*command),
-        }
-    });
-    let extensions = ringkeep_redis::COMMANDS.iter().map(|command| {
-        let ringkeep_redis::Command {
-            name, arity, keys, ..
-        } = *command;
-        Command {
-            name,
-            arity,
-            keys,
-            writes: command.writes(),
-            run: Run::Extension(command),
-        }
-    });
-    let mut commands: Vec<_> = OWN.into_iter().chain(on_keys).chain(extensions).collect();
-    commands.sort_by_key(|command| command.name);
-    // The gateway's own version comes first.
-    commands.dedup_by_key(|command| command.name);
-    commands
-});
-
-/// The commands that the gateway runs itself.
-const OWN: [Command; 39] = [
-    now("auth", -2, Session::auth),
-    now("client", -2, Session::client),
-    now("cluster", -2, cluster::run),
-    now("command", -1, answers::command),
-    now("config", -2, answers::config),
-    apart("dbsize", 1, Keys::Everything, false, keys::dbsize),
-    now("discard", 1, transaction::discard),
-    now("echo", 2, Session::echo),
-    script("eval"),
-    script("eval_ro"),
-    script("evalsha"),
-    script("evalsha_ro"),
-    alone("exec", 1, Keys::None, transaction::exec),
-    Command {
-        writes: true,
-        ..alone("flushall", -1, Keys::Everything, keys::flush)
-    },
-    Command {
-        writes: true,
-        ..alone("flushdb", -1, Keys::Everything, keys::flush)
-    },
-    now("hello", -1, Session::hello),
-    now("info", -1, answers::info),
-    apart("keys", 2, Keys::Everything, false, scan::keys),
-    alone("multi", 1, Keys::None, transaction::multi),
-    now("ping", -1, Session::ping),
-    subscription("psubscribe", -2, channels::subscribe),
-    Command {
-        writes: true,
-        ..alone("publish", 3, Keys::None, channels::publish)
-    },
-    alone("pubsub", -2, Keys::None, channels::pubsub),
-    subscription("punsubscribe", -1, channels::unsubscribe),
-    now("quit", -1, Session::quit),
-    now("readonly", 1, Session::nothing),
-    now("readwrite", 1, Session::nothing),
-    now("reset", 1, Session::reset),
-    apart("ringkeep.read", 2, Keys::First, false, siblings::read),
-    apart("ringkeep.resolve", 4, Keys::First, true, siblings::resolve),
-    apart("scan", -2, Keys::Everything, false, scan::scan),
-    Command {
-        writes: true,
-        ..alone("script", -2, Keys::None, scripts::script)
-    },
-    now("select", 2, Session::select),
-    subscription("subscribe", -2, channels::subscribe),
-    now("time", 1, Session::time),
-    subscription("unsubscribe", -1, channels::unsubscribe),
-    now("unwatch", 1, transaction::unwatch),
-    now("wait", 3, Session::wait),
-    alone("watch", -2, Keys::All, transaction::watch),
+/// The commands that no leader knows.
+#[rustfmt::skip]
+static OWN: &[Command] = &[
+    own("auth", -2, Keys::None, Run::Now(Session::auth), "connection", SESSION, "Authenticates the connection."),
+    own("client", -2, Keys::None, Run::Now(Session::client), "connection", "", "Returns and changes properties of the connection."),
+    own("cluster", -2, Keys::None, Run::Now(cluster::run), "cluster", "", "Describes the nodes and their hash slots."),
+    own("command", -1, Keys::None, Run::Now(answers::command), "server", "loading stale", "Describes the commands."),
+    own("config", -2, Keys::None, Run::Now(answers::config), "server", "", "Returns settings by their Redis names."),
+    own("discard", 1, Keys::None, Run::Now(transaction::discard), "transactions", TRANSACTION, "Ends a transaction without running its commands."),
+    own("echo", 2, Keys::None, Run::Now(Session::echo), "connection", "loading stale fast", "Returns its argument."),
+    own("evalsha", -3, Keys::LaterCounted, Run::Script, "scripting", "noscript stale skip_monitor no_mandatory_keys movablekeys", "Runs a known script.").for_writers(),
+    own("evalsha_ro", -3, Keys::LaterCounted, Run::Script, "scripting", "readonly noscript stale skip_monitor no_mandatory_keys movablekeys", "Runs a known script that only reads.").for_writers(),
+    own("exec", 1, Keys::None, Run::Alone(transaction::exec), "transactions", "noscript loading stale skip_slowlog", "Runs the commands of a transaction."),
+    own("flushall", -1, Keys::Everything, Run::Alone(keys::flush), "server", "write", "Deletes all keys, one by one.").for_writers(),
+    own("flushdb", -1, Keys::Everything, Run::Alone(keys::flush), "server", "write", "Deletes all keys, one by one.").for_writers(),
+    own("hello", -1, Keys::None, Run::Now(Session::hello), "connection", SESSION, "Selects the protocol version, and can authenticate."),
+    own("info", -1, Keys::None, Run::Now(answers::info), "server", "loading stale", "Describes this node."),
+    own("multi", 1, Keys::None, Run::Alone(transaction::multi), "transactions", TRANSACTION, "Begins a transaction."),
+    own("ping", -1, Keys::None, Run::Now(Session::ping), "connection", "fast", "Returns PONG, or its argument."),
+    own("psubscribe", -2, Keys::None, Run::Subscription(channels::subscribe), "pubsub", SUBSCRIPTION, "Subscribes to patterns."),
+    own("publish", 3, Keys::None, Run::Alone(channels::publish), "pubsub", "pubsub loading stale fast", "Sends a message to the subscribers of a channel.").for_writers(),
+    own("pubsub", -2, Keys::None, Run::Alone(channels::pubsub), "pubsub", "", "Describes the subscriptions."),
+    own("punsubscribe", -1, Keys::None, Run::Subscription(channels::unsubscribe), "pubsub", SUBSCRIPTION, "Ends subscriptions to patterns."),
+    own("quit", -1, Keys::None, Run::Now(Session::quit), "connection", SESSION, "Closes the connection."),
+    own("readonly", 1, Keys::None, Run::Now(Session::nothing), "cluster", "loading stale fast", "Does nothing: every node answers reads."),
+    own("readwrite", 1, Keys::None, Run::Now(Session::nothing), "cluster", "loading stale fast", "Does nothing: every node accepts writes."),
+    own("reset", 1, Keys::None, Run::Now(Session::reset), "connection", SESSION, "Resets the connection to its initial state."),
+    own("ringkeep.read", 2, Keys::First, Run::Store(siblings::read), "module", "readonly", "Returns all siblings of a key and their context."),
+    own("ringkeep.resolve", 4, Keys::First, Run::Store(siblings::resolve), "module", "write", "Replaces siblings by one value.").for_writers(),
+    own("script", -2, Keys::None, Run::Alone(scripts::script), "scripting", "", "Loads scripts, and forgets them.").for_writers(),
+    own("select", 2, Keys::None, Run::Now(Session::select), "connection", "loading stale fast", "Selects a database."),
+    own("subscribe", -2, Keys::None, Run::Subscription(channels::subscribe), "pubsub", SUBSCRIPTION, "Subscribes to channels."),
+    own("time", 1, Keys::None, Run::Now(Session::time), "server", "loading stale fast", "Returns the time of this node."),
+    own("unsubscribe", -1, Keys::None, Run::Subscription(channels::unsubscribe), "pubsub", SUBSCRIPTION, "Ends subscriptions to channels."),
+    own("unwatch", 1, Keys::None, Run::Now(transaction::unwatch), "transactions", TRANSACTION, "Stops watching all keys."),
+    own("wait", 3, Keys::None, Run::Now(Session::wait), "generic", "noscript", "Counts the other replicas that have all confirmed writes."),
+    own("watch", -2, Keys::All, Run::Alone(transaction::watch), "transactions", TRANSACTION, "Makes the next transaction fail if a key changes."),
 ];
 
 /// Finds a command by name, ignoring case.
@@ -259,6 +205,11 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 }
 
 impl Command {
+    const fn for_writers(mut self) -> Self {
+        self.writes = true;
+        self
+    }
+
     /// Whether the command accepts this number of arguments, including the name.
     #[must_use]
     pub fn takes(&self, arguments: usize) -> bool {
@@ -268,11 +219,11 @@ impl Command {
     /// Whether the command does more than reply: it writes keys, or later commands depend on it.
     #[must_use]
     pub fn has_effect(&self) -> bool {
-        const SESSION: [&str; 10] = [
+        const ON_SESSION: [&str; 10] = [
             "auth", "discard", "exec", "hello", "multi", "quit", "reset", "select", "unwatch",
             "watch",
         ];
-        self.writes || SESSION.contains(&self.name)
+        self.writes || ON_SESSION.contains(&self.name)
     }
 
     /// Whether the command uses the channels, which belong to database 0.
@@ -292,9 +243,14 @@ impl Command {
     }
 }
 
-/// Converts the request for a command on keys.
-pub(super) fn call_of(command: ringkeep_commands::Command, request: Request) -> Call {
-    command.call(request.into_iter().skip(1))
+/// Converts the request for a command on keys. Its first key selects the shard.
+pub(super) fn call_of(command: &ringkeep_redis::Command, request: Request, resp3: bool) -> Call {
+    if let Some(basic) = command.basic() {
+        // Moving the arguments is cheaper than sharing them.
+        return basic.call(request.into_iter().skip(1));
+    }
+    let arguments = request.get(1..).unwrap_or_default();
+    command.call(argument(&request, 1), arguments, resp3, None)
 }
 
 /// Returns an argument. The command table guarantees that it exists.
@@ -330,12 +286,23 @@ mod tests {
 
     #[test]
     fn the_table_is_in_order_and_names_are_found_in_any_case() {
-        assert!(COMMANDS.is_sorted_by_key(|command| command.name));
+        assert!(COMMANDS.is_sorted_by(|one, next| one.name < next.name));
         for command in COMMANDS.iter() {
             let found = find(command.name.to_uppercase().as_bytes()).unwrap();
             assert!(std::ptr::eq(found, command), "{}", command.name);
         }
         assert!(find(b"").is_none() && find(b"GETX").is_none());
         assert!(find(b"ringkeep.resolvexxxxxxxxxxxxxxxx").is_none());
+    }
+
+    #[test]
+    fn every_command_is_described() {
+        for command in COMMANDS.iter() {
+            assert!(!command.summary.is_empty(), "{}", command.name);
+            let needs_writer = command.flags.starts_with("write")
+                || command.group == "scripting"
+                || command.name == "publish";
+            assert_eq!(needs_writer, command.writes, "{}", command.name);
+        }
     }
 }

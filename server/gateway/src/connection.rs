@@ -1,628 +1,368 @@
-//! Runs the commands of one client. Pipelined commands on a strong bucket travel together, as a batch. Any other
-//! command is started in order and polled once on this task, so that local commands complete without a context
-//! switch. A pending command runs concurrently with later ones, unless they share a key and one of them writes.
-//! Replies are sent in the order of the commands and batched into few writes.
+//! Runs the commands of one client, one batch after the other. A batch is what the client has sent so far, up to the
+//! first command that must run alone. Replies are sent in the order of the commands, and share few writes. Commands
+//! run on the task of the connection, so that local ones need no context switch.
 
+use std::borrow::Cow;
 use std::collections::VecDeque;
-use std::future::poll_fn;
-use std::io;
-use std::pin::Pin;
+use std::future::{Ready, pending, ready};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::StreamExt;
+use futures_util::future::Either;
 use futures_util::stream::FuturesOrdered;
-use ringkeep::{Env, Kind};
-use ringkeep_base::account::{Charge, ITEM_BYTES, REQUEST_BYTES, REQUEST_WORK, Scope};
-use ringkeep_base::env::{Deadline, poll_once};
+use ringkeep::{Env, Result};
+use ringkeep_base::account::{Charge, Scope};
+use ringkeep_base::env::{BoxFuture, Deadline, poll_once};
 use ringkeep_commands::Call;
-use ringkeep_store::Delivery;
+use ringkeep_store::{Delivery, Replied};
 use ringkeep_wire::{ConnectionPermit, VALUE_BYTES_MAX};
-use smallvec::SmallVec;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio_util::sync::CancellationToken;
 
-use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Output, Stream, exchange};
+use super::batch::{Batch, IN_FLIGHT_MAX};
+use super::buffers::{INPUT_BYTES, Input, OUTPUT_BYTES, Stream};
 use super::channels::Subscriptions;
-use super::command::{self, Alone, Command, Keys, Run, Running, call_of};
+use super::command::{self, Command, Run};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::{Malformed, Parser, Request, RequestLimits};
 use super::session::Session;
+use super::socket::Socket;
 use super::transaction::Transaction;
 use super::{blocking, keys, scripts};
 
-/// Maximum number of concurrent commands. Enough to use a round trip to another node, few enough to compare
-/// their keys.
-const IN_FLIGHT_MAX: usize = 64;
 /// Number of commands after which other clients get a turn. Smaller than the budget of a Tokio task, after which
 /// operations of the store would do the same one by one.
-const COMMANDS_PER_TURN: u64 = 100;
-/// Maximum number of commands in a batch.
-const BATCH_CALLS_MAX: usize = 256;
-/// A batch ends once it exceeds this size.
-const BATCH_BYTES: usize = 256 << 10;
-/// Maximum number of keys to compare. A command with more counts as touching all keys.
-const KEYS_COMPARED_MAX: usize = 16;
+const COMMANDS_PER_TURN: u32 = 100;
 /// Minimum read rate of a client in bytes per second while its account is more than half full.
 const TAKEN_PER_SECOND_MIN: u64 = 1 << 20;
 /// Interval for checking whether the account has room again.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// How long to wait until the client closes the connection after the last reply. Also how long a read
-/// continues after the client has closed its sending side, which looks the same as a client that has gone.
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Interval for checking the token of a client that waits for a key.
 const TOKEN_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a client may stop reading while the last replies are sent.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The keys that a running command uses.
-struct Touched {
-    /// `None`: possibly all keys.
-    keys: Option<SmallVec<[Bytes; 2]>>,
-    writes: bool,
-    /// For the request.
-    _charge: Charge,
-}
-
-impl Touched {
-    /// In a colocated bucket, all commands keep their order, as in Redis.
-    fn by(command: &Command, request: &Request, colocated: bool, charge: Charge) -> Self {
-        let few = !colocated && command.names_its_keys() && request.len() <= KEYS_COMPARED_MAX;
-        let keys = few.then(|| command.keys_of(request).cloned().collect());
-        Self {
-            keys,
-            writes: command.writes,
-            _charge: charge,
-        }
-    }
-
-    /// Whether the commands must run one after the other.
-    fn meets(&self, other: &Self) -> bool {
-        if !self.writes && !other.writes {
-            return false;
-        }
-        match (&self.keys, &other.keys) {
-            (Some(mine), Some(theirs)) => mine.iter().any(|key| theirs.contains(key)),
-            _ => true,
-        }
-    }
-}
-
-/// Input that is parsed, but not answered yet.
-enum Queued {
-    /// The command has run in a batch.
-    Reply(Reply),
-    Request(Request),
-    Malformed(Malformed),
-}
-
-/// Why a connection stops to serve commands.
-enum Stop {
-    /// The client has authenticated, or ended its authentication.
-    OtherAccount,
+/// How a connection ends.
+enum End {
     /// The last replies remain to be sent.
-    Part,
+    AfterReplies,
     /// The connection closes at once.
-    Close,
+    Now,
+}
+
+/// The cause of a wait.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Need {
+    /// All complete requests are answered.
+    Input,
+    /// The next commands need room in the output, or in the account.
+    Room,
+}
+
+/// The time limits of a connection that waits.
+struct Deadlines {
+    /// A client that needs a token must have sent it by then.
+    login: Deadline,
+    /// The next check of the client's read rate.
+    read_rate: Deadline,
+    /// The account must have room by then. `None` while it has some.
+    room: Option<Deadline>,
+}
+
+impl Deadlines {
+    fn start(env: &Env, session: &Session) -> Self {
+        Self {
+            login: env.deadline(session.shared.handshake),
+            read_rate: env.deadline(session.shared.room_wait_max),
+            room: None,
+        }
+    }
+}
+
+/// The calls of a batch that have started, but are not answered yet. The oldest comes first.
+#[derive(Default)]
+struct InFlight<'a> {
+    calls: VecDeque<&'a Call>,
+    results: FuturesOrdered<Started<'a>>,
+}
+
+/// A call that still runs, or one that has ended before an earlier call.
+type Started<'a> = Either<BoxFuture<'a, Result<Reply>>, Ready<Result<Reply>>>;
+
+impl<'a> InFlight<'a> {
+    fn push(&mut self, call: &'a Call, started: Started<'a>) {
+        self.calls.push_back(call);
+        self.results.push_back(started);
+    }
+
+    fn is_empty(&self) -> bool {
+        self.calls.is_empty()
+    }
 }
 
 pub(super) struct Connection {
-    stream: Stream,
+    env: Env,
+    socket: Socket,
     permit: ConnectionPermit,
     session: Session,
     keyspace: Keyspace,
     parser: Parser,
-    input: Input,
-    output: Output,
-    /// Approximate size of recent large replies. It limits the number of concurrent commands, so that their
-    /// replies fit into memory.
-    largest: usize,
-    /// Whether the client may send more input.
-    says_more: bool,
-    /// Whether the connection has failed.
-    gone: bool,
-    under_way: FuturesOrdered<Running>,
-    touched: VecDeque<Touched>,
-    /// The rest of a batch, which comes before further input.
-    queue: VecDeque<Queued>,
-    queue_charge: Option<Charge>,
+    deadlines: Deadlines,
+    /// Approximate size of recent large replies. It limits the calls in flight, so that their replies fit into memory.
+    recent_reply_bytes: usize,
+    /// Number of commands since the task has last waited.
+    commands_in_turn: u32,
 }
 
 impl Connection {
     pub(super) fn new(
+        env: Env,
         stream: Stream,
         session: Session,
         keyspace: Keyspace,
         permit: ConnectionPermit,
     ) -> Self {
         Self {
-            input: Input::new(session.account()),
-            output: Output::new(session.account()),
-            largest: VALUE_BYTES_MAX,
-            says_more: true,
-            gone: false,
-            stream,
+            socket: Socket::new(stream, &env, session.account()),
+            deadlines: Deadlines::start(&env, &session),
+            env,
             permit,
             session,
             keyspace,
             parser: Parser::default(),
-            under_way: FuturesOrdered::new(),
-            touched: VecDeque::new(),
-            queue: VecDeque::new(),
-            queue_charge: None,
+            recent_reply_bytes: VALUE_BYTES_MAX,
+            commands_in_turn: 0,
         }
     }
 
     /// Serves the client until it disconnects, or until the gateway closes and all received commands are
     /// answered.
-    pub(super) async fn run(mut self, env: &Env, closing: CancellationToken) {
+    pub(super) async fn run(mut self) {
         loop {
             let account = Arc::clone(self.session.account());
-            self.input.charge_to(&account);
-            self.output.charge_to(&account);
+            self.socket.charge_to(&account);
             self.keyspace.account = Arc::clone(&account);
-            match Scope::new(account).run(self.serve(env, &closing)).await {
-                Stop::OtherAccount => {}
-                Stop::Part => return self.part(env, &closing).await,
-                Stop::Close => return,
+            match Scope::new(account).run(self.serve()).await {
+                Ok(()) => {}
+                Err(End::AfterReplies) => return self.close().await,
+                Err(End::Now) => return,
             }
         }
     }
 
-    /// Runs commands for as long as they are charged to the same account.
-    async fn serve(&mut self, env: &Env, closing: &CancellationToken) -> Stop {
-        let known = self.session.is_known();
-        let wait_max = self.session.shared.room_wait_max;
-        if known && !self.permit.known() {
+    /// Runs batches until the client gets another account: it has authenticated, or ended its authentication.
+    async fn serve(&mut self) -> Result<(), End> {
+        if self.session.is_known() && !self.permit.known() {
             // Another connection got the slot a moment ago.
-            return Stop::Close;
+            return Err(End::Now);
         }
-        let patience = env.deadline(self.session.shared.handshake);
-        let mut reads_by = env.deadline(wait_max);
-        let mut room_by: Option<Deadline> = None;
+        self.deadlines = Deadlines::start(&self.env, &self.session);
         loop {
-            let waits = self.begin_all().await;
-            if self.has_other_account() && !self.session.ends {
-                return Stop::OtherAccount;
+            let has_other_account = !Arc::ptr_eq(self.session.account(), &self.keyspace.account);
+            if has_other_account && !self.session.ends {
+                return Ok(());
             }
-            if self.session.ends || !self.says_more && !waits {
-                // A client that has closed its sending side can still receive replies.
-                self.settle().await;
-                return Stop::Part;
+            self.wait_for_turn().await?;
+            if self.keyspace.account.is_overdrawn() && !self.socket.input.bytes.is_empty() {
+                self.wait(Need::Room).await?;
+                continue;
             }
-            let reads = self.make_space(waits);
-            // With full output, the connection waits for the client. Otherwise it waits for the account.
-            let lacks_room = !self.output.is_full() && (waits || !reads);
-            if !lacks_room {
-                room_by = None;
-            } else if room_by.is_none() {
-                room_by = Some(env.deadline(wait_max));
+            let batch = self.read_batch();
+            if batch.is_empty() {
+                self.wait(Need::Input).await?;
+                continue;
             }
-            if room_by.is_some_and(Deadline::passed) {
-                self.settle().await;
-                self.say(&Reply::from(self.keyspace.account.refusal()));
-                return Stop::Part;
-            }
-            let unsent_max = if self.output.is_full() {
-                OUTPUT_BYTES / 2
-            } else {
-                0
-            };
-            tokio::select! {
-                biased;
-                _late = patience.limit(std::future::pending::<()>()), if !known => {
-                    self.say(&Reply::error("the client sent no token in time"));
-                    return Stop::Part;
-                }
-                // Another connection needs the slot.
-                () = self.permit.evicted(), if !known => return Stop::Close,
-                Some(reply) = self.under_way.next() => self.answer(&reply),
-                moved = exchange(&mut self.stream, &mut self.input, &mut self.output, unsent_max, reads) => self.note(&moved),
-                delivery = self.session.subscriptions.next(), if !self.output.is_full() => self.deliver(delivery),
-                _late = reads_by.limit(std::future::pending::<()>()), if self.output.is_full() => {
-                    if self.reads_too_slowly(wait_max) {
-                        // The client would not read an error message either. Started writes are completed.
-                        self.fail();
-                        self.settle().await;
-                        return Stop::Close;
-                    }
-                    reads_by = env.deadline(wait_max);
-                }
-                () = env.sleep(POLL_INTERVAL), if lacks_room => {}
-                () = closing.cancelled(), if !waits && self.under_way.is_empty() && self.output.is_empty() => return Stop::Close,
-            }
-            if !self.output.is_full() && reads_by.passed() {
-                reads_by = env.deadline(wait_max);
-            }
+            let _room = self.reserve(&batch);
+            self.run_batch(batch).await?;
         }
     }
 
-    /// Writes a message, and further ones that have arrived. If some were lost, it closes the connection, as Redis does.
-    fn deliver(&mut self, first: ringkeep::Result<Delivery>) {
-        let refusal = command::find(b"subscribe").and_then(|command| self.session.refusal(command));
-        let mut next = match first {
-            Ok(first) => Some(first),
-            Err(error) => return self.end_with(&Reply::from(error)),
-        };
-        if let Some(refusal) = refusal {
-            return self.end_with(&refusal);
+    fn read_batch(&mut self) -> Batch {
+        self.parser.limit(self.request_limits());
+        let batch = Batch::read(
+            &mut self.parser,
+            &mut self.socket.input.bytes,
+            &mut self.session,
+            &self.keyspace,
+        );
+        if !batch.is_empty() && self.socket.input.bytes.is_empty() {
+            // This frees a large buffer. And only a connection that reads notices that its client has gone.
+            self.make_space(Need::Input);
         }
-        while let Some(delivery) = next.take() {
-            if let Some(parts) = self.session.subscriptions.parts(delivery)
-                && !self.gone
-            {
-                self.output.push_message(&parts, self.session.version);
-            }
-            if !self.output.is_full() && !self.keyspace.account.is_turn_over() {
-                next = self.session.subscriptions.buffered();
-            }
-        }
+        batch
     }
 
-    fn end_with(&mut self, reply: &Reply) {
-        self.session.ends = true;
-        self.say(reply);
-    }
-
-    fn has_other_account(&self) -> bool {
-        !Arc::ptr_eq(self.session.account(), &self.keyspace.account)
-    }
-
-    /// Whether this connection keeps memory from the other connections of its account.
-    fn reads_too_slowly(&mut self, within: Duration) -> bool {
-        let taken = std::mem::take(&mut self.output.taken);
-        let account = &self.keyspace.account;
-        let least = TAKEN_PER_SECOND_MIN.saturating_mul(within.as_secs().max(1));
-        (taken as u64) < least && account.held() > account.bytes_max() / 2
-    }
-
-    /// Handles the result of an exchange.
-    fn note(&mut self, moved: &io::Result<Option<usize>>) {
-        match moved {
-            Ok(Some(0)) => self.says_more = false,
-            Ok(read) => self.keyspace.account.work(read.unwrap_or(0)),
-            Err(_) => self.fail(),
-        }
-    }
-
-    /// Notes that the client has gone. Complete commands still run, except those that have no effect besides
-    /// their reply.
-    fn fail(&mut self) {
-        self.gone = true;
-        self.says_more = false;
-        self.output = Output::new(&self.keyspace.account);
-        self.session.ends |= !self.keyspace.account.principal().writes;
-        if self.touched.iter().all(|touched| !touched.writes) {
-            self.under_way = FuturesOrdered::new();
-            self.touched = VecDeque::new();
-        }
-    }
-
-    /// Sends the last replies. Gives up on clients that stop reading, and on unauthenticated ones after the
-    /// handshake timeout.
-    async fn part(mut self, env: &Env, closing: &CancellationToken) {
-        let known = self.session.is_known();
-        // Further input is discarded.
-        self.input = Input::new(&self.keyspace.account);
-        self.parser = Parser::default();
-        self.session.transaction = Transaction::default();
-        self.session.subscriptions = Subscriptions::default();
-        loop {
-            let waiting = self.output.len();
-            let patience = env.deadline(if known {
-                FLUSH_TIMEOUT
-            } else {
-                self.session.shared.handshake
-            });
-            if patience.limit(self.last_words()).await.is_ok() {
-                break;
-            }
-            if !known || self.output.len() == waiting {
-                return;
-            }
-        }
-        // Read the remaining input before closing. Otherwise the kernel resets the connection and the client
-        // loses its last replies.
-        let unread = async {
-            while self.says_more {
-                self.input.bytes.clear();
-                self.says_more = self
-                    .stream
-                    .read_buf(&mut self.input.bytes)
-                    .await
-                    .is_ok_and(|read| read > 0);
-            }
-        };
-        let _closed = closing
-            .run_until_cancelled(env.deadline(LINGER_TIMEOUT).limit(unread))
-            .await;
-    }
-
-    /// Sends the remaining replies. Discards input meanwhile, because the client may read only after it has
-    /// sent everything.
-    async fn last_words(&mut self) {
-        while !self.output.is_empty() {
-            self.input.bytes.clear();
-            let Self {
-                stream,
-                input,
-                output,
-                ..
-            } = self;
-            let moved = exchange(stream, input, output, 0, self.says_more).await;
-            self.note(&moved);
-        }
-        self.says_more &= self.stream.shutdown().await.is_ok();
-    }
-
-    /// Starts all complete commands. Returns whether some must wait until the client has read replies, or until
-    /// its account has room.
-    async fn begin_all(&mut self) -> bool {
-        let mut commands = 0_u64;
-        let account = Arc::clone(&self.keyspace.account);
-        let known = self.session.is_known();
-        self.parser.limit(if known {
-            RequestLimits::of(&account)
+    fn request_limits(&self) -> RequestLimits {
+        if self.session.is_known() {
+            RequestLimits::of(&self.keyspace.account)
         } else {
             RequestLimits::STRANGER
-        });
-        let waits = loop {
-            if self.output.is_full() || account.is_turn_over() {
-                // Sending also shows whether the client has gone.
-                let Self { stream, output, .. } = self;
-                let send = poll_fn(|context| output.poll_send(stream, context, 0));
-                if let Some(Err(_)) = poll_once(std::pin::pin!(send)).await {
-                    self.fail();
-                }
-                // A running command may be ahead in the queue for the turn, so keep polling these.
-                let mut turn = std::pin::pin!(account.turn());
-                loop {
-                    tokio::select! {
-                        biased;
-                        () = &mut turn => break,
-                        Some(reply) = self.under_way.next() => self.answer(&reply),
-                    }
-                }
-            }
-            if self.session.ends || self.has_other_account() {
-                break false;
-            }
-            let is_overdrawn =
-                self.queue.is_empty() && account.is_overdrawn() && !self.input.bytes.is_empty();
-            if self.output.is_full() || is_overdrawn {
-                break true;
-            }
-            match self.queue.pop_front() {
-                Some(Queued::Request(request)) => self.begin(request).await,
-                Some(Queued::Reply(reply)) => {
-                    self.settle().await;
-                    self.say(&reply);
-                }
-                Some(Queued::Malformed(malformed)) => {
-                    self.settle().await;
-                    self.say(&Reply::error(malformed.to_string()));
-                    self.session.ends = true;
-                }
-                None if self.fill_queue().await => continue,
-                None => break false,
-            }
-            commands += 1;
-            if commands.is_multiple_of(COMMANDS_PER_TURN) {
-                // Local commands never yield, and a client may have sent millions of them.
-                tokio::task::yield_now().await;
-            }
-        };
-        self.session
-            .shared
-            .commands
-            .fetch_add(commands, Ordering::Relaxed);
-        waits
+        }
     }
 
-    /// Parses the next requests. Runs those that can travel together, and queues their replies. Returns whether
-    /// there was a complete request.
-    async fn fill_queue(&mut self) -> bool {
-        let mut calls = Vec::new();
-        let mut bytes = 0;
-        let mut is_strong = None;
-        self.queue_charge = None;
-        // An idle connection keeps little memory.
-        let capacity = if self.input.bytes.is_empty() {
-            16
-        } else {
-            BATCH_CALLS_MAX + 1
-        };
-        self.queue.shrink_to(capacity);
-        let last = loop {
-            let parsed = self.parser.argument_count();
-            let request = match self.parser.next(&mut self.input.bytes) {
-                Ok(Some(request)) => request,
-                Ok(None) => {
-                    // Parsing takes time, even if the request never ends.
-                    self.keyspace
-                        .account
-                        .work((self.parser.argument_count() - parsed) * ITEM_BYTES);
-                    break None;
-                }
-                Err(malformed) => break Some(Queued::Malformed(malformed)),
-            };
-            bytes += charged_bytes(&request);
-            let has_company = !calls.is_empty() || !self.input.bytes.is_empty();
-            let batchable = if has_company {
-                self.batchable(&request, &mut is_strong)
-            } else {
-                None
-            };
-            match batchable {
-                Some(Run::Keys(command)) => calls.push(call_of(command, request)),
-                Some(Run::Extension(command)) => {
-                    let key = command::argument(&request, 1);
-                    let arguments = request.get(1..).unwrap_or_default();
-                    calls.push(command.call(key, arguments, self.session.has_resp3(), None));
-                }
-                _ => break Some(Queued::Request(request)),
-            }
-            if calls.len() == BATCH_CALLS_MAX || bytes > BATCH_BYTES {
-                break None;
-            }
-        };
-        if !calls.is_empty() {
-            // The requests take the place of the input from which they were copied.
-            let charge = self.queue_charge.insert(self.keyspace.account.input());
-            charge.force(REQUEST_BYTES + bytes + calls.len() * REQUEST_BYTES / 8);
-            charge.account().work(calls.len() * REQUEST_WORK + bytes);
-            self.run_batch(calls).await;
-        }
-        if let Some(last) = last {
-            self.queue.push_back(last);
-        }
-        !self.queue.is_empty() || !self.input.bytes.is_empty() && self.queue_charge.is_some()
+    /// Charges a batch to the client's account, until its last reply is in the output.
+    fn reserve(&self, batch: &Batch) -> Charge {
+        let account = &self.keyspace.account;
+        account.work(batch.work());
+        // The requests take the place of the input from which they were copied.
+        let mut charge = account.input();
+        charge.force(batch.memory());
+        charge
     }
 
-    /// The command of a request, if it can be part of a batch. `is_strong` remembers the kind of the bucket.
-    fn batchable(&mut self, request: &Request, is_strong: &mut Option<bool>) -> Option<Run> {
-        let command = command::find(request.first()?)?;
-        if !command.takes(request.len()) || !matches!(command.run, Run::Keys(_) | Run::Extension(_))
-        {
-            return None;
+    async fn run_batch(&mut self, mut batch: Batch) -> Result<(), End> {
+        let commands = &self.session.shared.commands;
+        commands.fetch_add(batch.len() as u64, Ordering::Relaxed);
+        let last = batch.last.take();
+        if !batch.calls.is_empty() {
+            self.run_calls(batch).await?;
+            self.wait_for_turn().await?;
         }
-        let has_one_key =
-            command.keys == Keys::First || command.keys == Keys::All && request.len() == 2;
-        let is_plain = has_one_key
-            && command.names_its_keys()
-            && !self.gone
-            && !self.session.transaction.has_begun();
-        if !is_plain {
-            return None;
+        if let Some(request) = last {
+            self.run_alone(request).await;
+            self.count_command().await;
         }
-        let is_strong = *is_strong.get_or_insert_with(|| {
-            let rules = self.keyspace.known_rules();
-            rules.is_some_and(|rules| rules.kind == Kind::Strong)
-        });
-        (is_strong && self.session.allows(command)).then_some(command.run)
+        Ok(())
     }
 
-    /// Runs commands together. Queues their replies, and the commands that must run by themselves.
-    async fn run_batch(&mut self, calls: Vec<Call>) {
-        self.settle().await;
+    /// Hands the calls of a batch to the store, and answers them. Those that it has not run start here, one by one.
+    async fn run_calls(&mut self, batch: Batch) -> Result<(), End> {
         let keyspace = self.keyspace.clone();
-        let writes = calls.iter().any(Call::writes);
-        let results = {
-            let mut running = std::pin::pin!(keyspace.run_together(&calls));
-            loop {
-                if self.gone && !writes {
-                    return;
-                }
-                // The batch may need the memory that sending frees.
-                let reads = self.says_more && self.input.has_space();
-                tokio::select! {
-                    biased;
-                    results = &mut running => break results,
-                    moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
-                    () = keyspace.env().sleep(LINGER_TIMEOUT), if !writes && !self.says_more => self.fail(),
-                }
+        let results = self.run_together(&batch).await;
+        let mut in_flight = InFlight::default();
+        let calls = batch.calls.iter().zip(&batch.commands);
+        for ((call, command), result) in calls.zip(results) {
+            while !in_flight.is_empty() && !self.may_overlap(call, &batch, &in_flight) {
+                self.answer_oldest(&mut in_flight).await;
             }
-        };
-        self.queue.reserve(calls.len());
-        for (call, result) in calls.into_iter().zip(results) {
-            let queued = match result {
-                Some(Ok((reply, _))) => Queued::Reply(reply),
-                Some(Err(error)) => Queued::Reply(Reply::from(error)),
-                None => Queued::Request(request_of(call)),
-            };
-            self.queue.push_back(queued);
+            if in_flight.is_empty() {
+                self.wait_for_turn().await?;
+            }
+            if let Some(result) = result {
+                self.answer_all(&mut in_flight).await;
+                self.say(&result.map_or_else(Reply::from, |(reply, _version)| reply));
+            } else if let Some(refusal) = self.session.refusal(command) {
+                // The client's token has changed since the batch was read.
+                self.answer_all(&mut in_flight).await;
+                self.say(&refusal);
+            } else if call.writes() || !self.socket.is_gone {
+                self.start(&keyspace, call, &mut in_flight).await;
+            }
+            self.count_command().await;
+        }
+        self.answer_all(&mut in_flight).await;
+        Ok(())
+    }
+
+    /// Returns the result of each call, or `None` if it has not run.
+    async fn run_together(&mut self, batch: &Batch) -> Vec<Option<Result<Replied>>> {
+        if batch.shares_transactions() && !self.socket.is_gone {
+            let writes = batch.calls.iter().any(Call::writes);
+            let running = self.keyspace.run_together(&batch.calls);
+            if let Some(results) = self.socket.transfer_during(running, writes).await {
+                return results;
+            }
+        }
+        vec![None; batch.calls.len()]
+    }
+
+    /// Whether a call may start before those in flight have ended.
+    fn may_overlap(&self, call: &Call, batch: &Batch, in_flight: &InFlight<'_>) -> bool {
+        let replies_that_fit = self.keyspace.reply_bytes_max() / self.recent_reply_bytes;
+        let has_room = in_flight.calls.len() < replies_that_fit.min(IN_FLIGHT_MAX);
+        let mut earlier_calls = in_flight.calls.iter();
+        let must_wait = earlier_calls.any(|earlier| batch.must_wait(call, earlier));
+        has_room && !must_wait && !self.must_pause() && !self.must_end()
+    }
+
+    /// Starts a call. Most local ones end at once.
+    async fn start<'a>(
+        &mut self,
+        keyspace: &'a Keyspace,
+        call: &'a Call,
+        in_flight: &mut InFlight<'a>,
+    ) {
+        let mut running: BoxFuture<'a, _> = Box::pin(keys::run_call(keyspace, Cow::Borrowed(call)));
+        match poll_once(Pin::new(&mut running)).await {
+            Some(result) if in_flight.is_empty() => self.answer(result),
+            Some(result) => in_flight.push(call, Either::Right(ready(result))),
+            None => in_flight.push(call, Either::Left(running)),
         }
     }
 
-    async fn begin(&mut self, request: Request) {
-        // The request takes the place of the input from which it was copied.
-        let bytes = charged_bytes(&request);
-        let mut charge = self.keyspace.account.input();
-        charge.force(REQUEST_BYTES + bytes);
-        charge.account().work(REQUEST_WORK + bytes);
+    async fn answer_oldest(&mut self, in_flight: &mut InFlight<'_>) {
+        let writes = in_flight.calls.iter().any(|call| call.writes());
+        let oldest = in_flight.results.next();
+        match self.socket.transfer_during(oldest, writes).await.flatten() {
+            Some(result) => {
+                in_flight.calls.pop_front();
+                self.answer(result);
+            }
+            // The client has gone, and no call writes.
+            None => *in_flight = InFlight::default(),
+        }
+    }
+
+    async fn answer_all(&mut self, in_flight: &mut InFlight<'_>) {
+        while !in_flight.is_empty() {
+            self.answer_oldest(in_flight).await;
+        }
+    }
+
+    /// Runs a request after all earlier ones, and before all later ones.
+    async fn run_alone(&mut self, request: Result<Request, Malformed>) {
+        let request = match request {
+            Ok(request) => request,
+            Err(malformed) => return self.end_with(&Reply::error(malformed.to_string())),
+        };
         let command = match self.session.find(&request) {
             Ok(command) => command,
-            Err(refusal) => {
-                self.settle().await;
-                return self.say(&refusal);
-            }
+            Err(refusal) => return self.say(&refusal),
         };
         if let Some(queued) = self.session.transaction.queue(command, &request) {
-            self.settle().await;
             return self.say(&queued);
         }
-        if self.gone && !command.has_effect() {
+        if self.socket.is_gone && !command.has_effect() {
             return;
         }
-        match command.run {
-            // These may change the session, which affects all later replies.
-            Run::Now(run) => {
-                self.settle().await;
-                let before = self.session.database;
-                let reply = run(&mut self.session, &request);
-                if self.session.database != before {
-                    self.keyspace = self.keyspace.database(self.session.database);
-                }
-                return self.say(&reply);
+        if let Some(reply) = self.execute(command, request).await {
+            match command.run {
+                Run::Subscription(_) => self.confirm(reply),
+                _ => self.say(&reply),
             }
-            Run::Alone(run) | Run::Subscription(run) => {
-                return self.run_alone(command, run, &request).await;
-            }
-            Run::Script => return self.run_alone(command, scripts::eval, &request).await,
-            Run::Extension(_) if command.name == "copy" => {
-                return self.run_alone(command, keys::copy, &request).await;
-            }
-            Run::Extension(extension) if extension.blocks() => {
-                return Box::pin(self.block(command, extension, &request)).await;
-            }
-            Run::Store(_) | Run::Keys(_) | Run::Extension(_) => {}
         }
-        if request.len() > 2 && command.keys == Keys::All && !command.writes {
-            // The reply may be large, so do not buffer it beside others.
-            self.settle().await;
-        }
-        let colocated = self
-            .keyspace
-            .known_rules()
-            .is_none_or(|rules| rules.colocated);
-        let touched = Touched::by(command, &request, colocated, charge);
-        self.wait_for_room(&touched).await;
-        if self.gone && !command.writes {
-            return;
-        }
-        let mut running = match command.run {
-            Run::Keys(command) => keys::start(&self.keyspace, call_of(command, request)),
-            Run::Store(run) => run(&self.keyspace, &request),
-            Run::Extension(command) => {
-                keys::start_extension(&self.keyspace, command, request, self.session.has_resp3())
-            }
-            _ => return,
-        };
-        match poll_once(Pin::new(&mut running)).await {
-            Some(reply) if self.under_way.is_empty() => return self.say(&reply),
-            Some(reply) => self.under_way.push_back(Running::ended(reply)),
-            None => self.under_way.push_back(running),
-        }
-        self.touched.push_back(touched);
     }
 
-    /// Runs a command that uses the session, after all earlier ones.
-    async fn run_alone(&mut self, command: &Command, run: Alone, request: &Request) {
-        self.settle().await;
-        match run(&mut self.session, &self.keyspace, request).await {
-            Reply::Array(confirmations)
-                if matches!(command.run, Run::Subscription(_)) && !self.gone =>
-            {
-                for confirmation in confirmations {
-                    if let Reply::Array(parts) = confirmation {
-                        self.output.push_message(&parts, self.session.version);
-                    }
+    /// Returns the reply to a command, or `None` if it was given up.
+    async fn execute(&mut self, command: &Command, request: Request) -> Option<Reply> {
+        let session = &mut self.session;
+        let keyspace = &self.keyspace;
+        match command.run {
+            Run::Now(run) => {
+                let database_before = session.database;
+                let reply = run(session, &request);
+                if session.database != database_before {
+                    self.keyspace = keyspace.database(session.database);
                 }
+                Some(reply)
             }
-            reply => self.say(&reply),
+            Run::Keys(on_keys) => {
+                let resp3 = session.has_resp3();
+                let running = Box::pin(keys::run_request(keyspace, on_keys, request, resp3));
+                let result = self.socket.transfer_during(running, command.writes).await?;
+                Some(result.unwrap_or_else(Reply::from))
+            }
+            Run::Store(run) => {
+                let running = run(keyspace, &request);
+                self.socket.transfer_during(running, command.writes).await
+            }
+            Run::Alone(run) | Run::Subscription(run) => {
+                Some(run(session, keyspace, &request).await)
+            }
+            Run::Script => Some(scripts::eval(session, keyspace, &request).await),
+            Run::Blocking(on_keys) => Box::pin(self.block(command, on_keys, &request)).await,
         }
     }
 
@@ -631,116 +371,239 @@ impl Connection {
     async fn block(
         &mut self,
         command: &Command,
-        extension: &ringkeep_redis::Command,
+        on_keys: &ringkeep_redis::Command,
         request: &Request,
-    ) {
-        self.settle().await;
-        if self.gone {
-            return;
+    ) -> Option<Reply> {
+        if self.socket.is_gone {
+            return None;
         }
         let keyspace = self.keyspace.clone();
-        let closing = self.session.shared.closing.clone();
-        let ends = closing.child_token();
+        let cancel = self.session.shared.closing.child_token();
         let resp3 = self.session.has_resp3();
-        let mut running =
-            std::pin::pin!(blocking::run(&keyspace, extension, request, resp3, &ends));
-        let ended = loop {
-            if !self.says_more || !self.session.allows(command) {
-                ends.cancel();
+        let mut running = pin!(blocking::run(&keyspace, on_keys, request, resp3, &cancel));
+        let result = loop {
+            if !self.socket.expects_input || !self.session.allows(command) {
+                cancel.cancel();
             }
-            let reads = self.make_space(true);
+            let reads = self.make_space(Need::Room);
+            let delivers = !self.socket.output.is_full() && !self.session.ends;
             tokio::select! {
                 biased;
-                moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
-                ended = &mut running => break ended,
-                delivery = self.session.subscriptions.next(), if !self.output.is_full() && !self.session.ends => self.deliver(delivery),
-                () = keyspace.env().sleep(TOKEN_INTERVAL) => {}
+                () = self.socket.transfer(0, reads) => {}
+                result = &mut running => break result,
+                delivery = self.session.subscriptions.next(), if delivers => self.deliver(delivery),
+                () = self.env.sleep(TOKEN_INTERVAL) => {}
             }
         };
-        match ended.unwrap_or_else(|error| Some(error.into())) {
-            Some(reply) => self.say(&reply),
-            None => self.session.ends = true,
+        let reply = result.unwrap_or_else(|error| Some(error.into()));
+        if reply.is_none() {
+            self.session.ends = true;
         }
+        reply
     }
 
-    /// Waits until a command can run concurrently with the ones that are already running.
-    async fn wait_for_room(&mut self, touched: &Touched) {
-        while !self.under_way.is_empty() {
-            let in_flight_max =
-                (self.keyspace.reply_bytes_max() / self.largest).clamp(1, IN_FLIGHT_MAX);
-            let has_room = self.under_way.len() < in_flight_max;
-            if has_room && !self.touched.iter().any(|other| touched.meets(other)) {
-                return;
-            }
-            self.next_reply().await;
-        }
-    }
-
-    /// Waits for the replies of all running commands.
-    async fn settle(&mut self) {
-        while !self.under_way.is_empty() {
-            self.next_reply().await;
-        }
-    }
-
-    /// Waits for the next reply or the socket. A running command may need the memory that sending frees.
-    async fn next_reply(&mut self) {
-        let reads = self.says_more && self.input.has_space();
-        let is_read = self.touched.front().is_some_and(|first| !first.writes);
-        tokio::select! {
-            biased;
-            Some(reply) = self.under_way.next() => self.answer(&reply),
-            moved = exchange(&mut self.stream, &mut self.input, &mut self.output, 0, reads) => self.note(&moved),
-            () = self.keyspace.env().sleep(LINGER_TIMEOUT), if is_read && !self.says_more => self.fail(),
-        }
-    }
-
-    /// Writes the reply of the oldest running command.
-    fn answer(&mut self, reply: &Reply) {
-        self.touched.pop_front();
-        self.largest = reply.byte_len().max(self.largest / 2).max(1);
-        self.say(reply);
+    /// Writes the reply of a call that has run by itself.
+    fn answer(&mut self, result: Result<Reply>) {
+        let reply = result.unwrap_or_else(Reply::from);
+        self.recent_reply_bytes = reply.byte_len().max(self.recent_reply_bytes / 2);
+        self.say(&reply);
     }
 
     fn say(&mut self, reply: &Reply) {
-        if self.gone {
-            self.fail();
-        } else {
-            self.output.push(reply, self.session.version);
+        if !self.socket.is_gone {
+            self.socket.output.push(reply, self.session.version);
         }
+    }
+
+    fn end_with(&mut self, reply: &Reply) {
+        self.session.ends = true;
+        self.say(reply);
+    }
+
+    fn push_message(&mut self, parts: &[Reply]) {
+        if !self.socket.is_gone {
+            self.socket.output.push_message(parts, self.session.version);
+        }
+    }
+
+    /// Writes the reply to a change of subscriptions: an error, or a message for each channel.
+    fn confirm(&mut self, reply: Reply) {
+        let Reply::Array(confirmations) = reply else {
+            return self.say(&reply);
+        };
+        for confirmation in confirmations {
+            if let Reply::Array(parts) = confirmation {
+                self.push_message(&parts);
+            }
+        }
+    }
+
+    /// Writes a message, and further ones that have arrived. If some were lost, it closes the connection, as Redis does.
+    fn deliver(&mut self, first: Result<Delivery>) {
+        let mut next = match first {
+            Ok(first) => Some(first),
+            Err(error) => return self.end_with(&Reply::from(error)),
+        };
+        if let Some(subscribe) = command::find(b"subscribe")
+            && let Some(refusal) = self.session.refusal(subscribe)
+        {
+            return self.end_with(&refusal);
+        }
+        while let Some(delivery) = next.take() {
+            if let Some(parts) = self.session.subscriptions.parts(delivery) {
+                self.push_message(&parts);
+            }
+            if !self.must_pause() {
+                next = self.session.subscriptions.buffered();
+            }
+        }
+    }
+
+    /// Lets other tasks run now and then. Local commands never yield, and a client may have sent millions of them.
+    async fn count_command(&mut self) {
+        self.commands_in_turn += 1;
+        if self.commands_in_turn == COMMANDS_PER_TURN {
+            self.commands_in_turn = 0;
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Whether the client must first read some replies, or let other clients work.
+    fn must_pause(&self) -> bool {
+        self.socket.output.is_full() || self.keyspace.account.is_turn_over()
+    }
+
+    /// Whether no further command may run. After a client has gone, only its writes still matter.
+    fn must_end(&self) -> bool {
+        self.session.ends || self.socket.is_gone && !self.keyspace.account.principal().writes
+    }
+
+    /// Waits until the next command may start.
+    async fn wait_for_turn(&mut self) -> Result<(), End> {
+        loop {
+            if self.must_pause() {
+                self.socket.send_now().await;
+                self.keyspace.account.turn().await;
+            }
+            if self.must_end() {
+                return Err(End::AfterReplies);
+            }
+            if !self.socket.output.is_full() {
+                return Ok(());
+            }
+            self.wait(Need::Room).await?;
+        }
+    }
+
+    /// Waits for the next event while no command runs. The caller checks again whether it has what it needs.
+    async fn wait(&mut self, need: Need) -> Result<(), End> {
+        if need == Need::Input && !self.socket.expects_input {
+            // A client that has closed its sending side can still receive replies.
+            return Err(End::AfterReplies);
+        }
+        self.commands_in_turn = 0;
+        let reads = self.make_space(need);
+        // With full output, the connection waits for the client. Otherwise it may wait for the account.
+        let is_full = self.socket.output.is_full();
+        let waits_for_account = !is_full && (need == Need::Room || !reads);
+        self.limit_wait_for_account(waits_for_account)?;
+
+        let is_stranger = !self.session.is_known();
+        let is_idle = need == Need::Input && self.socket.output.is_empty();
+        let unsent_max = if is_full { OUTPUT_BYTES / 2 } else { 0 };
+        let Deadlines {
+            login, read_rate, ..
+        } = self.deadlines;
+        tokio::select! {
+            biased;
+            _late = login.limit(pending::<()>()), if is_stranger => {
+                self.end_with(&Reply::error("the client sent no token in time"));
+            }
+            // Another connection needs the slot.
+            () = self.permit.evicted(), if is_stranger => return Err(End::Now),
+            () = self.socket.transfer(unsent_max, reads) => {}
+            delivery = self.session.subscriptions.next(), if !is_full => self.deliver(delivery),
+            _late = read_rate.limit(pending::<()>()), if is_full => self.check_read_rate()?,
+            () = self.env.sleep(POLL_INTERVAL), if waits_for_account => {}
+            () = self.session.shared.closing.cancelled(), if is_idle => return Err(End::Now),
+        }
+        if !self.socket.output.is_full() && self.deadlines.read_rate.passed() {
+            self.deadlines.read_rate = self.env.deadline(self.session.shared.room_wait_max);
+        }
+        Ok(())
     }
 
     /// Makes space for more input. Returns whether to read now: not if commands are waiting and enough input is
     /// buffered, or if the account has no room.
-    fn make_space(&mut self, waits: bool) -> bool {
-        let known = self.session.is_known();
-        let most = if known {
-            RequestLimits::of(&self.keyspace.account).bytes
+    fn make_space(&mut self, need: Need) -> bool {
+        let buffered_max = if self.session.is_known() {
+            self.request_limits().bytes
         } else {
             INPUT_BYTES
         };
-        if !self.says_more || waits && self.input.bytes.len() >= most {
+        let input = &mut self.socket.input;
+        let has_enough = need == Need::Room && input.bytes.len() >= buffered_max;
+        if has_enough || !self.socket.expects_input {
             return false;
         }
-        self.input.make_space(
-            self.parser.missing(&self.input.bytes),
-            self.parser.byte_len(),
-        )
+        let missing = self.parser.missing(&input.bytes);
+        input.make_space(missing, self.parser.byte_len())
     }
-}
 
-fn charged_bytes(request: &Request) -> usize {
-    request
-        .iter()
-        .map(|argument| ITEM_BYTES + argument.len())
-        .sum()
-}
-
-/// Turns a call back into a request, so that it can run outside its batch.
-fn request_of(call: Call) -> Request {
-    if let Some(request) = ringkeep_redis::unwrap_call(&call) {
-        return request.into();
+    /// Ends the connection if its account has had no room for too long.
+    fn limit_wait_for_account(&mut self, waits: bool) -> Result<(), End> {
+        if !waits {
+            self.deadlines.room = None;
+            return Ok(());
+        }
+        let start = || self.env.deadline(self.session.shared.room_wait_max);
+        if self.deadlines.room.get_or_insert_with(start).passed() {
+            self.say(&Reply::from(self.keyspace.account.refusal()));
+            return Err(End::AfterReplies);
+        }
+        Ok(())
     }
-    let name = Bytes::from_static(call.command.spec().name.as_bytes());
-    [name].into_iter().chain(call.arguments).collect()
+
+    /// Ends the connection if its unread replies keep memory from the other connections of its account.
+    fn check_read_rate(&mut self) -> Result<(), End> {
+        let interval = self.session.shared.room_wait_max;
+        let taken = std::mem::take(&mut self.socket.output.taken) as u64;
+        let taken_min = TAKEN_PER_SECOND_MIN.saturating_mul(interval.as_secs().max(1));
+        let account = &self.keyspace.account;
+        if taken < taken_min && account.held() > account.bytes_max() / 2 {
+            // The client would not read an error message either.
+            return Err(End::Now);
+        }
+        self.deadlines.read_rate = self.env.deadline(interval);
+        Ok(())
+    }
+
+    /// Sends the last replies. Gives up on clients that stop reading, and on unauthenticated ones after the
+    /// handshake timeout.
+    async fn close(mut self) {
+        // Free the memory that only further commands would need.
+        self.socket.input = Input::new(&self.keyspace.account);
+        self.parser = Parser::default();
+        self.session.transaction = Transaction::default();
+        self.session.subscriptions = Subscriptions::default();
+
+        let is_known = self.session.is_known();
+        let timeout = if is_known {
+            FLUSH_TIMEOUT
+        } else {
+            self.session.shared.handshake
+        };
+        loop {
+            let unsent_before = self.socket.output.len();
+            let deadline = self.env.deadline(timeout);
+            if deadline.limit(self.socket.shut_down()).await.is_ok() {
+                break;
+            }
+            if !is_known || self.socket.output.len() == unsent_before {
+                return;
+            }
+        }
+        let closing = &self.session.shared.closing;
+        closing.run_until_cancelled(self.socket.linger()).await;
+    }
 }

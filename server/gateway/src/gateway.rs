@@ -446,7 +446,6 @@ impl Gateway {
                             env.clone(),
                             client,
                             keyspace.clone(),
-                            closing.clone(),
                         ));
                     }
                     Err(_) => env.spawn(refuse(stream)),
@@ -486,13 +485,7 @@ struct Client {
     permit: ConnectionPermit,
 }
 
-async fn serve(
-    shared: Arc<Shared>,
-    env: Env,
-    client: Client,
-    keyspace: Keyspace,
-    closing: CancellationToken,
-) {
+async fn serve(shared: Arc<Shared>, env: Env, client: Client, keyspace: Keyspace) {
     let Client {
         stream,
         peer,
@@ -543,8 +536,8 @@ async fn serve(
         }
     };
     shared.clients.fetch_add(1, Ordering::Relaxed);
-    Connection::new(stream, session, keyspace, permit)
-        .run(&env, closing)
+    Connection::new(env, stream, session, keyspace, permit)
+        .run()
         .await;
     shared.clients.fetch_sub(1, Ordering::Relaxed);
 }

@@ -1,5 +1,7 @@
 //! Runs commands on keys, and those on all keys of the bucket.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
@@ -8,45 +10,60 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
 
-use super::command::{Running, argument};
+use super::command::{Running, argument, call_of};
 use super::eventual;
 use super::keyspace::{Keyspace, Rules};
 use super::reply::Reply;
 use super::request::Request;
 use super::session::Session;
 
-/// The most keys of a command that are sent together.
+/// The most keys of a command that are handed to the bucket at once. It bounds the memory of their calls.
 const CHUNK_KEYS: usize = 1_024;
 /// Number of concurrent writes of an `MSET` that do not travel together.
 const WRITE_CONCURRENCY: usize = 64;
 /// The same for reads. Each value can have 8 MiB.
 const READ_CONCURRENCY: usize = 8;
 
-/// Starts a command outside a transaction.
-pub(super) fn start(bucket: &Keyspace, call: Call) -> Running {
-    let bucket = bucket.clone();
-    Running::work(async move {
-        let has_several =
-            call.keys().nth(1).is_some() && call.arguments.len() <= COLOCATED_KEYS_MAX;
-        if has_several && bucket.rules().await?.colocated {
-            match run(&bucket, call.clone()).await {
-                // It is too large for one transaction.
-                Err(error)
-                    if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
-                ended => return ended,
-            }
+/// Runs a command on keys outside a transaction and a batch.
+pub(super) async fn run_request(
+    bucket: &Keyspace,
+    command: &ringkeep_redis::Command,
+    request: Request,
+    resp3: bool,
+) -> Result<Reply> {
+    if command.basic().is_some() {
+        return run_call(bucket, Cow::Owned(call_of(command, request, resp3))).await;
+    }
+    let arguments = request.get(1..).unwrap_or_default();
+    let rules = bucket.strong_rules(command.name).await?;
+    let call = match shard_key(rules.colocated, command.keys.among(arguments)) {
+        Ok(key) => command.call(key, arguments, resp3, None),
+        Err(refusal) => return Ok(refusal),
+    };
+    run(bucket, Cow::Owned(call)).await
+}
+
+/// Runs a call by itself. Its keys may lie on different nodes.
+pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
+    let has_several_keys = call.keys().nth(1).is_some();
+    if has_several_keys
+        && call.arguments.len() <= COLOCATED_KEYS_MAX
+        && bucket.rules().await?.colocated
+    {
+        match run(bucket, Cow::Borrowed(&*call)).await {
+            // It is too large for one transaction.
+            Err(error) if error.kind() == ErrorKind::InvalidArgument && !error.maybe_applied() => {}
+            ended => return ended,
         }
-        match call.command {
-            Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
-            Command::MGet => {
-                Box::pin(bucket.read_together(|| run_for_each_key(&bucket, &call))).await
-            }
-            command if command == Command::MSet || call.keys().nth(1).is_some() => {
-                Box::pin(run_for_each_key(&bucket, &call)).await
-            }
-            _ => run(&bucket, call).await,
+    }
+    match call.command {
+        Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
+        Command::MGet => Box::pin(bucket.read_together(|| run_for_each_key(bucket, &call))).await,
+        command if command == Command::MSet || has_several_keys => {
+            Box::pin(run_for_each_key(bucket, &call)).await
         }
-    })
+        _ => run(bucket, call).await,
+    }
 }
 
 /// A key that selects the shard of these keys. In a colocated bucket, any does.
@@ -67,26 +84,6 @@ pub(super) fn shard_key<'a>(
     }
 }
 
-/// Starts a command of the crate `redis` outside a transaction.
-pub(super) fn start_extension(
-    bucket: &Keyspace,
-    command: &'static ringkeep_redis::Command,
-    request: Request,
-    resp3: bool,
-) -> Running {
-    let bucket = bucket.clone();
-    Running::work(async move {
-        let arguments = request.get(1..).unwrap_or_default();
-        match shard_key(
-            bucket.strong_rules(command.name).await?.colocated,
-            command.keys.among(arguments),
-        ) {
-            Ok(key) => run(&bucket, command.call(key, arguments, resp3, None)).await,
-            Err(refusal) => Ok(refusal),
-        }
-    })
-}
-
 /// `COPY` with options. To another database it takes two steps, because each is a bucket.
 pub(super) fn copy<'a>(
     session: &'a mut Session,
@@ -97,7 +94,9 @@ pub(super) fn copy<'a>(
         .first()
         .and_then(|name| ringkeep_redis::find(name))
     {
-        Some(command) => start_extension(bucket, command, request, false).await,
+        Some(command) => run_request(bucket, command, request, false)
+            .await
+            .unwrap_or_else(Reply::from),
         None => Reply::Null,
     };
     let copy = async move {
@@ -144,12 +143,12 @@ pub(super) fn copy<'a>(
 }
 
 /// Runs a command on one shard.
-async fn run(bucket: &Keyspace, call: Call) -> Result<Reply> {
+async fn run(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
     match bucket.rules().await? {
         Rules {
             kind: Kind::Strong, ..
         } => Ok(bucket
-            .run([call].into())
+            .run([call.into_owned()].into())
             .await?
             .pop()
             .unwrap_or(Reply::Null)),
@@ -198,7 +197,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
         let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
             match done {
                 Some(done) => done,
-                None => run(bucket, call).await,
+                None => run(bucket, Cow::Owned(call)).await,
             }
         };
         let mut replies = stream::iter(calls.into_iter().zip(done))

@@ -2,15 +2,17 @@
 //! bindings. `docs/REDIS.md` lists the differences from Redis.
 //!
 //! `request` and `reply` implement the protocol without I/O. `command` is the table of commands, and the
-//! modules beside it implement them. `connection` runs the commands of one client; `gateway` accepts clients.
+//! modules beside it implement them. `gateway` accepts clients. `connection` runs the commands of one, a `batch` at a
+//! time, and `socket` moves its bytes.
 //!
-//! Commands on keys come from the crates `commands` and `redis`. `keys` sends them to the leaders of a strong bucket,
-//! and `eventual` runs those on strings here for an eventual one.
+//! Commands on keys come from the table of the crate `redis`. `keys` sends them to the leaders of a strong bucket, and
+//! `eventual` runs those on strings here for an eventual one.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod access;
 mod answers;
+mod batch;
 mod blocking;
 mod buffers;
 mod channels;
@@ -18,7 +20,6 @@ mod cluster;
 pub mod command;
 mod connection;
 mod cursors;
-mod docs;
 mod eventual;
 mod gateway;
 mod help;
@@ -30,6 +31,7 @@ mod scan;
 mod scripts;
 pub mod session;
 mod siblings;
+mod socket;
 mod transaction;
 
 pub use gateway::{Gateway, GatewaySettings, Ports, open, warn_of_closed_ports};

@@ -10,7 +10,7 @@ use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_commands::{Call, Calls, Expected, KEYS_MAX, Replies};
 
-use super::command::{Command, Run, call_of};
+use super::command::{Command, Run};
 use super::keys::shard_key;
 use super::keyspace::Keyspace;
 use super::reply::Reply;
@@ -54,12 +54,12 @@ struct Queued {
 impl Queued {
     /// The call for the leader of the shard of a key. `None` for commands on the session and the channels.
     fn call(&self, session: &Session, key: &Bytes) -> Option<Result<Call, Reply>> {
-        let extension = match self.command.run {
-            Run::Keys(command) => return Some(Ok(call_of(command, self.request.clone()))),
+        let command = match self.command.run {
+            Run::Keys(command) => command,
             Run::Script => return Some(scripts::call(session, &self.request, key.clone())),
             _ => ringkeep_redis::find(self.command.name.as_bytes())?,
         };
-        Some(Ok(extension.call(
+        Some(Ok(command.call(
             key.clone(),
             self.request.get(1..)?,
             session.has_resp3(),
@@ -108,9 +108,9 @@ impl Queue {
             Run::Store(_) => {
                 self.colocated && ringkeep_redis::find(command.name.as_bytes()).is_some()
             }
-            Run::Alone(_) => matches!(command.name, "publish" | "pubsub" | "script"),
+            Run::Alone(_) => matches!(command.name, "copy" | "publish" | "pubsub" | "script"),
             Run::Subscription(_) => false,
-            Run::Now(_) | Run::Keys(_) | Run::Extension(_) | Run::Script => true,
+            Run::Now(_) | Run::Keys(_) | Run::Blocking(_) | Run::Script => true,
         };
         if !is_allowed {
             let name = command.name.to_uppercase();

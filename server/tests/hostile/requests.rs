@@ -64,11 +64,19 @@ impl Group {
     fn of(command: &ringkeep_gateway::command::Command) -> Self {
         let is_named =
             command.uses_channels() || matches!(command.name, "keys" | "script" | "wait");
-        if is_named || matches!(command.run, Run::Extension(_) | Run::Script) {
+        if is_named || is_extension(command) || matches!(command.run, Run::Script) {
             Self::Collections
         } else {
             Self::Strings
         }
+    }
+}
+
+/// Whether leaders run a command with a function of the crate `redis`.
+fn is_extension(command: &ringkeep_gateway::command::Command) -> bool {
+    match command.run {
+        Run::Keys(command) | Run::Blocking(command) => command.basic().is_none(),
+        _ => command.name == "copy",
     }
 }
 
@@ -207,8 +215,7 @@ impl Generator {
             arguments.push(self.pick(subcommands).into());
         }
         let (count, mut bytes) = (usize::try_from(entry.arity.abs()).unwrap() + more, 0);
-        let has_collection =
-            matches!(entry.run, Run::Extension(command) if command.group != "bitmap");
+        let has_collection = is_extension(entry) && entry.group != "bitmap";
         let collection = COLLECTIONS
             .iter()
             .find(|(letter, ..)| has_collection && entry.name.starts_with(*letter));
@@ -601,7 +608,7 @@ impl Generator {
         ] {
             let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
             attacks.push((Port::Redis, repeated(command(&words), 50)));
-            if let Run::Extension(extension) =
+            if let Run::Keys(extension) | Run::Blocking(extension) =
                 ringkeep_gateway::command::find(&words[0]).unwrap().run
             {
                 let call = extension.call(words[1].clone(), &words[1..], false, None);

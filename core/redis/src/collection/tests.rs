@@ -10,7 +10,7 @@ use crate::{Redis, find};
 use ringkeep_base::Env;
 use ringkeep_base::ids::Time;
 use ringkeep_commands::collections::anchor_due_ms;
-use ringkeep_commands::{Command, Extension, FoundValue, Lines, ShardRules, pack};
+use ringkeep_commands::{Call, Command, Done, Extension, FoundValue, Lines, ShardRules, pack};
 
 /// A shard that counts its lookups and the bytes that it writes.
 #[derive(Default)]
@@ -76,13 +76,15 @@ impl View for Shard {
 impl Shard {
     fn run(&mut self, line: &str) -> Reply {
         let words: Vec<Bytes> = line.split(' ').map(|word| word.to_owned().into()).collect();
-        let Some(command) = find(&words[0]) else {
-            let basic = Command::ALL
-                .iter()
-                .find(|command| command.spec().name == words[0])
-                .unwrap();
+        let command = find(&words[0]).unwrap();
+        if let Some(basic) = command.basic() {
             return basic.call(words[1..].to_vec()).run(self).unwrap();
-        };
+        }
+        self.run_call(&command.call(words[1].clone(), &words[1..], false, None))
+            .unwrap()
+    }
+
+    fn run_call(&mut self, call: &Call) -> Done {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .build()
             .unwrap();
@@ -95,13 +97,7 @@ impl Shard {
             script_bytes_max: 64 << 20,
             has_key: &|_| true,
         };
-        Redis::default()
-            .run(
-                self,
-                &command.call(words[1].clone(), &words[1..], false, None),
-                rules,
-            )
-            .unwrap()
+        Redis::default().run(self, call, rules)
     }
 
     /// Does the work of the sweep until no anchor is due.
@@ -363,4 +359,13 @@ proptest! {
             let _any = Redis::default().run(&mut shard, &call, rules);
         }
     }
+}
+
+#[test]
+fn a_carrier_cannot_hide_a_basic_command() {
+    let arguments = ["k", "\0", "set", "k", "v"].map(Bytes::from);
+    let mut shard = Shard::default();
+    let done = shard.run_call(&Command::ExtensionWrite.call(arguments));
+    assert!(done.is_err());
+    assert!(shard.records.is_empty());
 }

@@ -25,7 +25,7 @@ use budget::{Budget, MEMORY_BYTES_MAX};
 use ringkeep_base::error::Error;
 use ringkeep_base::hex;
 use ringkeep_base::sync::Mutex;
-use ringkeep_commands::{Command as Basic, Done, Reply, Rights, Stop, takes};
+use ringkeep_commands::{Done, Reply, Stop, takes};
 
 /// The most bytes of a script.
 pub const SCRIPT_BYTES_MAX: usize = 1 << 20;
@@ -160,18 +160,12 @@ impl Run<'_, '_> {
             }
             Ok(())
         };
-        let is_named =
-            |basic: &&Basic| basic.spec().name.as_bytes() == name && !basic.spec().group.is_empty();
         if let Some(command) = find(&name) {
             check(command.arity, command.writes())?;
             if command.flags.contains("noscript") {
                 return Err(refusal("This Redis command is not allowed from script"));
             }
             return self.cx.run(command, args);
-        } else if let Some(basic) = Basic::ALL.iter().find(is_named) {
-            check(basic.spec().arity, basic.spec().rights == Rights::Write)?;
-            self.cx.check_keys(basic.spec().keys, args)?;
-            return basic.call(args.0.iter().cloned()).run(self.cx.view);
         }
         let now_ms = self.cx.view.now_ms();
         match (&name[..], args.0) {

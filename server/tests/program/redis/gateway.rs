@@ -116,6 +116,34 @@ async fn pipelined_commands_of_one_key_run_and_reply_in_order() {
 }
 
 #[tokio::test]
+async fn pipelined_commands_that_share_no_transaction_keep_the_order_of_their_keys() {
+    let cluster = super::three().await;
+    let node = cluster.node(1).unwrap();
+    let carts = BucketSettings::eventual("carts", Replicas::Count(3));
+    node.create_bucket(carts).await.unwrap();
+    let mut asked = String::new();
+    let mut expected = String::new();
+    for number in 100..200 {
+        let [one, two, three] = [0, 1, 2].map(|offset| format!("k{}", (number + offset) % 7));
+        asked.push_str(&format!("MSET {one} old {two} old\r\n"));
+        asked.push_str(&format!("MSET {two} {number} {three} {number}\r\n"));
+        asked.push_str(&format!(
+            "GET {two}\r\nDEL {one} {three}\r\nGET {three}\r\n"
+        ));
+        expected.push_str(&format!("+OK\r\n+OK\r\n$3\r\n{number}\r\n:2\r\n$-1\r\n"));
+    }
+    for bucket in ["default", "carts"] {
+        let settings = GatewaySettings {
+            bucket: Some(bucket.to_owned()),
+            ..sharded()
+        };
+        let gateway = Gateway::open(&node, settings).await.unwrap();
+        Talk::to(&gateway).await.ask(&asked, &expected).await;
+    }
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test]
 async fn siblings_are_shown_and_resolved_with_their_context() {
     let node = alone().await;
     let bucket_settings = BucketSettings {
