@@ -9,9 +9,9 @@ use std::time::Duration;
 use ringkeep::{AdminOperation, Attached};
 use ringkeep_base::Result;
 use ringkeep_base::sync::Mutex;
+use ringkeep_host::Generations;
 use ringkeep_store::Store;
 
-use crate::generations::Generations;
 use crate::scope::Scope;
 use crate::store::Opened;
 

@@ -17,12 +17,9 @@ mod delivery;
 pub mod errors;
 pub mod exit;
 mod feed;
-pub mod fork;
-mod generations;
 mod in_flight;
 mod job;
 mod jobs;
-pub mod log;
 mod mirror;
 mod op;
 #[rustfmt::skip]
@@ -56,6 +53,7 @@ pub use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 pub use ringkeep_base::secrets::redact;
 pub use ringkeep_base::settings::{Durability, Settings, TlsSettings};
 pub use ringkeep_base::sync;
+pub use ringkeep_host::{fork, log};
 pub use ringkeep_ring::Consistency;
 pub use ringkeep_store::{
     Condition, Context, Entry, MemberInfo, ReadOptions, Receipt, ScanItem, ScanOptions, Status,

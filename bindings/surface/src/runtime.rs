@@ -1,9 +1,9 @@
 //! The Tokio runtime of the process: started on first use and never stopped. A forked child starts its own.
 
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_host::Generations;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use crate::generations::Generations;
 use crate::log;
 
 /// Default limit for worker threads. More threads do not help an embedded store; the setting `threads` can

@@ -1,6 +1,7 @@
 //! Applies the style rules to this repository.
 
 mod documents;
+mod layers;
 mod repository;
 
 use std::path::Path;

@@ -7,8 +7,9 @@ use ringkeep_base::error::Result;
 
 use crate::fork::pid;
 
+/// The values of this process and of those that it was forked from.
 #[derive(Debug)]
-pub(crate) struct Generations<T: 'static>(OnceLock<Box<Generation<T>>>);
+pub struct Generations<T: 'static>(OnceLock<Box<Generation<T>>>);
 
 #[derive(Debug)]
 struct Generation<T: 'static> {
@@ -19,13 +20,21 @@ struct Generation<T: 'static> {
     next: Generations<T>,
 }
 
+impl<T> Default for Generations<T> {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
 impl<T> Generations<T> {
-    pub(crate) const fn new() -> Self {
+    /// No process has a value yet.
+    #[must_use]
+    pub const fn new() -> Self {
         Self(OnceLock::new())
     }
 
     /// Returns the value of this process, if it exists.
-    pub(crate) fn get(&self) -> Option<&T> {
+    pub fn get(&self) -> Option<&T> {
         let pid = pid();
         let mut slot = self;
         while let Some(generation) = slot.0.get() {
@@ -39,7 +48,10 @@ impl<T> Generations<T> {
 
     /// Returns the value of this process and creates it if needed. If threads race, one value wins and `late`
     /// gets the others.
-    pub(crate) fn get_or_make(&self, make: impl Fn() -> Result<T>, late: impl Fn(T)) -> Result<&T> {
+    ///
+    /// # Errors
+    /// That of `make`.
+    pub fn get_or_make(&self, make: impl Fn() -> Result<T>, late: impl Fn(T)) -> Result<&T> {
         let pid = pid();
         let mut slot = self;
         loop {

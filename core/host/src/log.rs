@@ -175,7 +175,7 @@ pub fn capture_this_thread() {
 }
 
 /// Runs a part of an operation on a host thread and captures its log if there is a listener.
-pub(crate) fn captured<R>(run: impl FnOnce() -> R) -> R {
+pub fn captured<R>(run: impl FnOnce() -> R) -> R {
     if LISTENING.load(Ordering::Relaxed) != fork::pid() {
         return run();
     }

@@ -26,7 +26,8 @@ pub fn in_child(own: fn(RawFd) -> OwnedFd) {
 
 /// Returns the id of the current process.
 #[inline]
-pub(crate) fn pid() -> u32 {
+#[must_use]
+pub fn pid() -> u32 {
     match PID.load(Ordering::Acquire) {
         UNKNOWN => {
             let pid = std::process::id();
