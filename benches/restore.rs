@@ -79,7 +79,7 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
     let new = cluster(kind, &directory.path().join("new")).await;
     tokio::time::sleep(Duration::from_millis(2 * CLOCK_SKEW_MS)).await;
     let began = Instant::now();
-    // On a task, like the job that `ringkeep restore` starts.
+    // Spawned, like the task that `ringkeep restore` starts.
     let node = new.node(0).unwrap();
     let restoring = tokio::spawn(async move { node.restore(&backups, &|_, _| {}).await });
     let restored = restoring.await.unwrap().unwrap();

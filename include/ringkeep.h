@@ -52,7 +52,7 @@ typedef struct rk_feed rk_feed;
 typedef struct rk_iter rk_iter;
 
 /* A long operation. It continues without its handle. */
-typedef struct rk_job rk_job;
+typedef struct rk_task rk_task;
 
 /* A lock that is renewed in the background until it is released, freed or lost. */
 typedef struct rk_lock_handle rk_lock_handle;
@@ -693,7 +693,7 @@ void rk_op_cancel(rk_op *op);
 /* Frees the handle of an operation. The operation continues. */
 void rk_op_free(rk_op *op);
 
-/* Runs an admin command. For long operations, use rk_job_start. json: the arguments, or NULL. *out gets an
+/* Runs an admin command. For long operations, use rk_task_start. json: the arguments, or NULL. *out gets an
    entry with the answer as one JSON value; out may be NULL. Commands:
    - status, ring, buckets, metrics: take no arguments.
    - create_bucket {"name": "carts", ...}: takes the settings of a bucket, which docs/API.md lists. Times are
@@ -710,7 +710,7 @@ void rk_op_free(rk_op *op);
      for the first. Without after, it returns only the number of the last event. The answer is {"events",
      "last", "missed", "source", "time_ms"}. To continue, pass last as after, source as source and time_ms as
      since_ms. Another member can then continue the stream.
-   - job {"job": id}, cancel_job {"job": id}: return the state of a job: {"job", "kind", "progress",
+   - task {"task": id}, cancel_task {"task": id}: return the state of a task: {"task", "kind", "progress",
      "detail", "state": "running" | "done" | "failed", "error"}. All commands that change something do. */
 rk_status rk_admin(rk_store *s, const char *command, const char *json, rk_entry **out, rk_error *err);
 
@@ -722,24 +722,24 @@ rk_status rk_admin(rk_store *s, const char *command, const char *json, rk_entry 
    - backup {"path": "..."}: copies this node's data to a new directory on its machine.
    - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
    - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster. */
-rk_status rk_job_start(rk_store *s, const char *command, const char *json, rk_job **out, rk_error *err);
+rk_status rk_task_start(rk_store *s, const char *command, const char *json, rk_task **out, rk_error *err);
 
-/* The job's id; "" if job is NULL. Borrowed until the job is freed. Any store of the cluster can query the
-   job with rk_admin's command job, {"job": id}. */
-const char *rk_job_id(const rk_job *job);
+/* The task's id; "" if task is NULL. Borrowed until the task is freed. Any store of the cluster can query the
+   task with rk_admin's command task, {"task": id}. */
+const char *rk_task_id(const rk_task *task);
 
-/* Progress from 0 to 1. It is 1 only when the job is done. 0 if job is NULL, and in a forked child. */
-double rk_job_progress(const rk_job *job);
+/* Progress from 0 to 1. It is 1 only when the task is done. 0 if task is NULL, and in a forked child. */
+double rk_task_progress(const rk_task *task);
 
-/* Waits until the job has ended and returns its result; RK_CANCELED if it was canceled. timeout_ms -1: no
-   limit. RK_TIMEOUT: the job is still running. */
-rk_status rk_job_wait(rk_job *job, int64_t timeout_ms, rk_error *err);
+/* Waits until the task has ended and returns its result; RK_CANCELED if it was canceled. timeout_ms -1: no
+   limit. RK_TIMEOUT: the task is still running. */
+rk_status rk_task_wait(rk_task *task, int64_t timeout_ms, rk_error *err);
 
-/* Requests cancellation. Completed work is not undone. No effect if the job has ended. */
-rk_status rk_job_cancel(rk_job *job, rk_error *err);
+/* Requests cancellation. Completed work is not undone. No effect if the task has ended. */
+rk_status rk_task_cancel(rk_task *task, rk_error *err);
 
-/* Frees the handle of a job. The job continues. */
-void rk_job_free(rk_job *job);
+/* Frees the handle of a task. The task continues. */
+void rk_task_free(rk_task *task);
 
 /* Starts a cluster of size nodes (1 to 32). The default bucket has n replicas. path: the directory for the
    data. NULL: in memory, with disks that lose unsynced data in a crash. Returns when all nodes serve

@@ -524,28 +524,28 @@ class Bucket {
 };
 
 // A long operation. It continues without its handle.
-class Job {
+class Task {
  public:
-  // Its id, for the command job of Store::admin.
-  std::string id() const { return rk_job_id(job_.get()); }
-  // From 0 to 1. It is 1 only when the job is done.
-  double progress() const noexcept { return rk_job_progress(job_.get()); }
-  // Waits until the job has ended. Throws its error if it failed.
+  // Its id, for the command task of Store::admin.
+  std::string id() const { return rk_task_id(task_.get()); }
+  // From 0 to 1. It is 1 only when the task is done.
+  double progress() const noexcept { return rk_task_progress(task_.get()); }
+  // Waits until the task has ended. Throws its error if it failed.
   void wait() const {
-    detail::check([&](rk_error *error) { return rk_job_wait(job_.get(), -1, error); });
+    detail::check([&](rk_error *error) { return rk_task_wait(task_.get(), -1, error); });
   }
-  // Throws Timeout if the job is still running then. It continues.
+  // Throws Timeout if the task is still running then. It continues.
   void wait(std::chrono::milliseconds timeout) const {
-    detail::check([&](rk_error *error) { return rk_job_wait(job_.get(), timeout.count(), error); });
+    detail::check([&](rk_error *error) { return rk_task_wait(task_.get(), timeout.count(), error); });
   }
   void cancel() const {
-    detail::check([&](rk_error *error) { return rk_job_cancel(job_.get(), error); });
+    detail::check([&](rk_error *error) { return rk_task_cancel(task_.get(), error); });
   }
 
  private:
   friend class Store;
-  explicit Job(rk_job *job) : job_(job) {}
-  detail::Owned<rk_job, rk_job_free> job_;
+  explicit Task(rk_task *task) : task_(task) {}
+  detail::Owned<rk_task, rk_task_free> task_;
 };
 
 // A node or a client, which is also its default bucket. The destructor closes it.
@@ -582,12 +582,12 @@ class Store : public Bucket {
         [&](rk_error *error) { return rk_admin(store_.get(), command.c_str(), json.c_str(), &raw, error); });
     return std::string(Entry(raw)[0]);
   }
-  // Starts a long operation, such as repair, backup_file or restore_file. Arguments in JSON, as for rk_job_start.
-  Job start_job(const std::string &command, const std::string &json = "") const {
-    rk_job *raw = nullptr;
+  // Starts a long operation, such as repair, backup_file or restore_file. Arguments in JSON, as for rk_task_start.
+  Task start_task(const std::string &command, const std::string &json = "") const {
+    rk_task *raw = nullptr;
     detail::check(
-        [&](rk_error *error) { return rk_job_start(store_.get(), command.c_str(), json.c_str(), &raw, error); });
-    return Job(raw);
+        [&](rk_error *error) { return rk_task_start(store_.get(), command.c_str(), json.c_str(), &raw, error); });
+    return Task(raw);
   }
   // Empty for a client. address() is also empty for a node without a port.
   std::string id() const { return text(rk_node_id(store_.get())); }

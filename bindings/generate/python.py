@@ -93,7 +93,7 @@ def async_admin(source: str) -> str:
     """Makes the asyncio twin of the class `ClusterAdmin`."""
     twin = re.search(r"^class ClusterAdmin:\n(?:(?: .*)?\n)+", source, re.M)[0].rstrip()
     for pattern, replacement in [
-        (r"\b(ClusterAdmin|Job|Events)\b", r"Aio\1"),
+        (r"\b(ClusterAdmin|Task|Events)\b", r"Aio\1"),
         (r"_ringkeep\.Store", "AioStore"),
         (r"\bIterator\b", "AsyncIterator"),
         (r"self\._store\._", r"await \g<0>"),

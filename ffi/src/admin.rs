@@ -11,7 +11,7 @@ use crate::input;
 use crate::store::{rk_store, wait};
 use crate::types::{rk_error, rk_status};
 
-/// Runs an admin command. For long operations, use rk_job_start. json: the arguments, or NULL. *out gets an
+/// Runs an admin command. For long operations, use rk_task_start. json: the arguments, or NULL. *out gets an
 /// entry with the answer as one JSON value; out may be NULL. Commands:
 /// - status, ring, buckets, metrics: take no arguments.
 /// - create_bucket {"name": "carts", ...}: takes the settings of a bucket, which docs/API.md lists. Times are
@@ -28,7 +28,7 @@ use crate::types::{rk_error, rk_status};
 ///   for the first. Without after, it returns only the number of the last event. The answer is {"events",
 ///   "last", "missed", "source", "time_ms"}. To continue, pass last as after, source as source and time_ms as
 ///   since_ms. Another member can then continue the stream.
-/// - job {"job": id}, cancel_job {"job": id}: return the state of a job: {"job", "kind", "progress",
+/// - task {"task": id}, cancel_task {"task": id}: return the state of a task: {"task", "kind", "progress",
 ///   "detail", "state": "running" | "done" | "failed", "error"}. All commands that change something do.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_admin(

@@ -25,7 +25,7 @@ const SOURCES: [&str; 21] = [
     "memory",
     "asynchronous",
     "admin",
-    "job",
+    "task",
     "cluster",
     "log",
     "program",

@@ -24,12 +24,12 @@ pub mod guard;
 #[cfg(test)]
 mod header_tests;
 pub mod input;
-pub mod job;
 pub mod lock;
 pub mod log;
 pub mod many;
 pub mod memory;
 pub mod mirror;
+pub mod task;
 #[rustfmt::skip]
 pub mod operations;
 pub mod program;

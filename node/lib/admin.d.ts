@@ -1,4 +1,4 @@
-// Types of cluster administration: status, buckets, members, jobs and events.
+// Types of cluster administration: status, buckets, members, tasks and events.
 
 import type { Abortable, Consistency, Resolver } from '../index.js'
 
@@ -29,18 +29,18 @@ export interface Status {
 }
 
 /** A long-running operation. It continues even if this object is deleted. */
-export interface Job {
-  /** Id of the job: the member that runs it and a number. */
+export interface Task {
+  /** Id of the task: the member that runs it and a number. */
   readonly id: string
-  /** Progress from 0 to 1. It is 1 only when the job is done. */
+  /** Progress from 0 to 1. It is 1 only when the task is done. */
   readonly progress: number
   /** Description of the current step, for people. */
   readonly detail: string
   /**
-   * Waits until the job has ended. Rejects with the job's error if it failed. Aborting only stops the wait.
+   * Waits until the task has ended. Rejects with the task's error if it failed. Aborting only stops the wait.
    */
   done(o?: Abortable & { timeout?: number | undefined }): Promise<void>
-  /** Cancels the job. Completed work is not undone. */
+  /** Cancels the task. Completed work is not undone. */
   cancel(): Promise<void>
 }
 
@@ -140,16 +140,16 @@ export interface ClusterAdmin {
   buckets(o?: Abortable): Promise<BucketInfo[]>
   /**
    * Removes this node from the cluster. It hands over its data, then stops serving; you can close it
-   * afterwards. Clients cannot call this. Cancelling the job only stops the wait: the node leaves anyway.
+   * afterwards. Clients cannot call this. Cancelling the task only stops the wait: the node leaves anyway.
    */
-  leave(o?: Abortable): Promise<Job>
+  leave(o?: Abortable): Promise<Task>
   /**
-   * Removes a dead member permanently. The job ends when other members have taken over its partitions. Its id
+   * Removes a dead member permanently. The task ends when other members have taken over its partitions. Its id
    * can never join again. `force` also removes a member that is up, or that holds the last reachable copy of
-   * a partition. Data that only it held is lost. Cancelling the job only stops the wait: the member stays
+   * a partition. Data that only it held is lost. Cancelling the task only stops the wait: the member stays
    * removed.
    */
-  remove(nodeId: string, o?: { force?: boolean | undefined } & Abortable): Promise<Job>
+  remove(nodeId: string, o?: { force?: boolean | undefined } & Abortable): Promise<Task>
   /**
    * Changes the capacity or location of a member. Omitted options stay as they are. Partitions then move in
    * the background; see `status`. If the member changes its data centre, it hands over its data and receives
@@ -164,36 +164,36 @@ export interface ClusterAdmin {
   recover(o?: Abortable): Promise<void>
   /**
    * Repairs an eventual bucket, or all of them: compares the copies of all owners and resolves differences.
-   * The job waits for members that are down. Strong buckets need no repair.
+   * The task waits for members that are down. Strong buckets need no repair.
    */
-  repair(bucket?: string, o?: Abortable): Promise<Job>
+  repair(bucket?: string, o?: Abortable): Promise<Task>
   /**
    * Backs up the data of this node to a new or empty directory on its machine, while it keeps serving. To
-   * back up a cluster, call this on every node. Clients cannot call it. After a cancelled job the directory
+   * back up a cluster, call this on every node. Clients cannot call it. After a cancelled task the directory
    * is no valid backup.
    */
-  backup(path: string | URL, o?: Abortable): Promise<Job>
+  backup(path: string | URL, o?: Abortable): Promise<Task>
   /**
-   * Backs up the whole cluster to one file, while writes go on. Transactions are whole in it. The job runs in
-   * this process, and ends if the store closes. The file appears when the job is done.
+   * Backs up the whole cluster to one file, while writes go on. Transactions are whole in it. The task runs in
+   * this process, and ends if the store closes. The file appears when the task is done.
    */
-  backupFile(path: string | URL, o?: Abortable): Promise<Job>
+  backupFile(path: string | URL, o?: Abortable): Promise<Task>
   /**
-   * Loads a file of `backupFile` into this cluster, which must have no keys. The job runs in this process. It
+   * Loads a file of `backupFile` into this cluster, which must have no keys. The task runs in this process. It
    * refuses a truncated or damaged file before it changes anything. With `merge`, the cluster may be in use: its keys
    * keep their values, and its queues get the jobs of the file.
    */
-  restoreFile(path: string | URL, o?: Abortable & { merge?: boolean }): Promise<Job>
+  restoreFile(path: string | URL, o?: Abortable & { merge?: boolean }): Promise<Task>
   /**
    * Changes the given bucket settings; `ttl: null` removes the TTL. All members apply them within a second. A
    * new `n` moves partitions in the background; see `status`.
    */
   alterBucket(name: string, o: BucketSettings & Abortable): Promise<void>
   /**
-   * Drops a bucket with all its data. When this resolves, the bucket is gone for all requests. The job ends
+   * Drops a bucket with all its data. When this resolves, the bucket is gone for all requests. The task ends
    * when every member has deleted its data, including those that are down now.
    */
-  dropBucket(name: string, o?: Abortable): Promise<Job>
+  dropBucket(name: string, o?: Abortable): Promise<Task>
   /** Returns new events in the cluster as one member sees them. Ends when the store is closed. */
   events(o?: Abortable): AsyncIterableIterator<ClusterEvent>
 }

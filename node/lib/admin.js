@@ -7,7 +7,7 @@ const { bucketSettings, checkNames, checkObject, pathText } = require('./options
 const { typeName } = require('./codec.js')
 const { Events } = require('./inquiry.js')
 const { invalid } = require('./errors.js')
-const { Job } = require('./job.js')
+const { Task } = require('./task.js')
 
 class ClusterAdmin {
   #native
@@ -89,8 +89,8 @@ class ClusterAdmin {
 
   #start(command, fields, o = {}) {
     checkNames(o, ['signal'])
-    const job = (_, id) => new Job(loop.takeJob(id))
-    return run((id) => this.#native.startJob(id, command, JSON.stringify(fields)), signalOf(o), undefined, job)
+    const task = (_, id) => new Task(loop.takeTask(id))
+    return run((id) => this.#native.startTask(id, command, JSON.stringify(fields)), signalOf(o), undefined, task)
   }
 
   #ask(command, o = {}, json = '{}') {

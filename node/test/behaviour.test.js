@@ -27,7 +27,7 @@ class Case {
     this.versions = new Map()
     this.locks = new Map()
     this.streams = new Map()
-    this.jobs = new Map()
+    this.tasks = new Map()
     this.handles = new Map()
   }
 
@@ -70,8 +70,8 @@ class Case {
     return this.stores.get(name) ?? assert.fail(`no store ${name}`)
   }
 
-  job(name) {
-    return this.jobs.get(name) ?? assert.fail(`no job ${name}`)
+  task(name) {
+    return this.tasks.get(name) ?? assert.fail(`no task ${name}`)
   }
 
   lock(name) {
@@ -155,7 +155,7 @@ const MERGES = {
   }
 }
 
-const JOBS = {
+const TASKS = {
   repair: (store, { bucket }) => store.cluster.repair(bucket),
   drop_bucket: (store, { name }) => store.cluster.dropBucket(name),
   leave: (store) => store.cluster.leave(),
@@ -305,17 +305,17 @@ const OPERATIONS = {
     await this.store(store).cluster.alterBucket(name, camelCased(settings))
   },
   async start_job({ store, as, command, arguments: given = {} }) {
-    const start = JOBS[command] ?? assert.fail(`unknown long operation ${command}`)
-    this.jobs.set(as, await start(this.store(store), this.fill(given)))
+    const start = TASKS[command] ?? assert.fail(`unknown long operation ${command}`)
+    this.tasks.set(as, await start(this.store(store), this.fill(given)))
   },
   async wait_job({ job, timeout_ms }) {
-    await this.job(job).done({ timeout: timeout_ms })
+    await this.task(job).done({ timeout: timeout_ms })
   },
   async cancel_job({ job }) {
-    await this.job(job).cancel()
+    await this.task(job).cancel()
   },
   async job({ job }) {
-    return this.job(job)
+    return this.task(job)
   },
   async buckets({ store }) {
     return this.store(store).cluster.buckets()

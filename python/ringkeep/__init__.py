@@ -19,7 +19,6 @@ from ._ringkeep import (
     Context,
     Entry,
     Feed,
-    Job,
     Lock,
     Mirror,
     Node,
@@ -27,6 +26,7 @@ from ._ringkeep import (
     Receipt,
     Scan,
     Store,
+    Task,
     Transaction,
 )
 from ._types import (
@@ -87,7 +87,6 @@ __all__ = [
     "Explanation",
     "Feed",
     "HeldRecord",
-    "Job",
     "Key",
     "Lock",
     "Member",
@@ -105,6 +104,7 @@ __all__ = [
     "Scan",
     "Status",
     "Store",
+    "Task",
     "TlsConfig",
     "Transaction",
     "Value",

@@ -15,8 +15,8 @@ from .errors import InvalidArgument
 
 if TYPE_CHECKING:
     from . import _ringkeep
-    from ._ringkeep import Job
-    from .aio import Job as AioJob
+    from ._ringkeep import Task
+    from .aio import Task as AioTask
     from .aio import Store as AioStore
 
 
@@ -268,52 +268,52 @@ class ClusterAdmin:
         ring: list[list[str]] = json.loads(self._store._admin("ring", "{}"))
         return ring
 
-    def leave(self) -> Job:
+    def leave(self) -> Task:
         """Removes this node from the cluster. It hands over its data, then stops serving.
 
-        You can close it afterwards. Clients cannot call this. Cancelling the job only stops the wait: the
+        You can close it afterwards. Clients cannot call this. Cancelling the task only stops the wait: the
         node leaves anyway.
         """
-        return self._store._start_job("leave", "{}")
+        return self._store._start_task("leave", "{}")
 
-    def remove(self, node_id: str, *, force: bool = False) -> Job:
-        """Removes a dead member permanently. The job ends when other members have taken over its partitions.
+    def remove(self, node_id: str, *, force: bool = False) -> Task:
+        """Removes a dead member permanently. The task ends when other members have taken over its partitions.
 
         Its id can never join again. `force` also removes a member that is up, or that holds the last
-        reachable copy of a partition. Data that only it held is lost. Cancelling the job only stops the wait:
+        reachable copy of a partition. Data that only it held is lost. Cancelling the task only stops the wait:
         the member stays removed.
         """
-        return self._store._start_job("remove", to_json({"node_id": node_id, "force": force}))
+        return self._store._start_task("remove", to_json({"node_id": node_id, "force": force}))
 
-    def repair(self, bucket: str | None = None) -> Job:
+    def repair(self, bucket: str | None = None) -> Task:
         """Repairs an eventual bucket, or all: compares the copies of all owners and resolves differences.
 
-        The job waits for members that are down. Strong buckets need no repair.
+        The task waits for members that are down. Strong buckets need no repair.
         """
-        return self._store._start_job("repair", _repair(bucket))
+        return self._store._start_task("repair", _repair(bucket))
 
-    def backup(self, path: PathLike) -> Job:
+    def backup(self, path: PathLike) -> Task:
         """Backs up the data of this node to a new or empty directory on its machine, while it keeps serving.
 
-        To back up a cluster, call this on every node. Clients cannot call it. After a cancelled job the
+        To back up a cluster, call this on every node. Clients cannot call it. After a cancelled task the
         directory is no valid backup.
         """
-        return self._store._start_job("backup", to_json({"path": path_text(path)}))
+        return self._store._start_task("backup", to_json({"path": path_text(path)}))
 
-    def backup_file(self, path: PathLike) -> Job:
+    def backup_file(self, path: PathLike) -> Task:
         """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
 
-        The job runs in this process, and ends if the store closes. The file appears when the job is done.
+        The task runs in this process, and ends if the store closes. The file appears when the task is done.
         """
-        return self._store._start_job("backup_file", to_json({"path": path_text(path)}))
+        return self._store._start_task("backup_file", to_json({"path": path_text(path)}))
 
-    def restore_file(self, path: PathLike, *, merge: bool = False) -> Job:
+    def restore_file(self, path: PathLike, *, merge: bool = False) -> Task:
         """Loads a file of `backup_file` into this cluster, which must have no keys.
 
         With `merge`, the cluster may be in use: its keys keep their values, and its queues get the jobs of the file.
-        The job runs in this process. It refuses a truncated or damaged file before it changes anything.
+        The task runs in this process. It refuses a truncated or damaged file before it changes anything.
         """
-        return self._store._start_job("restore_file", to_json({"path": path_text(path), "merge": merge}))
+        return self._store._start_task("restore_file", to_json({"path": path_text(path), "merge": merge}))
 
     def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.
@@ -347,12 +347,12 @@ class ClusterAdmin:
         """
         self._store._admin("alter_bucket", _bucket(name, changes))
 
-    def drop_bucket(self, name: str) -> Job:
+    def drop_bucket(self, name: str) -> Task:
         """Drops a bucket with all its data. When this returns, the bucket is gone for all requests.
 
-        The job ends when every member has deleted its data, including those that are down now.
+        The task ends when every member has deleted its data, including those that are down now.
         """
-        return self._store._start_job("drop_bucket", to_json({"name": name}))
+        return self._store._start_task("drop_bucket", to_json({"name": name}))
 
     def buckets(self) -> Sequence[BucketInfo]:
         """Returns all buckets in order of their creation. The default bucket is first."""
@@ -385,52 +385,52 @@ class AioClusterAdmin:
         ring: list[list[str]] = json.loads(await self._store._admin("ring", "{}"))
         return ring
 
-    async def leave(self) -> AioJob:
+    async def leave(self) -> AioTask:
         """Removes this node from the cluster. It hands over its data, then stops serving.
 
-        You can close it afterwards. Clients cannot call this. Cancelling the job only stops the wait: the
+        You can close it afterwards. Clients cannot call this. Cancelling the task only stops the wait: the
         node leaves anyway.
         """
-        return await self._store._start_job("leave", "{}")
+        return await self._store._start_task("leave", "{}")
 
-    async def remove(self, node_id: str, *, force: bool = False) -> AioJob:
-        """Removes a dead member permanently. The job ends when other members have taken over its partitions.
+    async def remove(self, node_id: str, *, force: bool = False) -> AioTask:
+        """Removes a dead member permanently. The task ends when other members have taken over its partitions.
 
         Its id can never join again. `force` also removes a member that is up, or that holds the last
-        reachable copy of a partition. Data that only it held is lost. Cancelling the job only stops the wait:
+        reachable copy of a partition. Data that only it held is lost. Cancelling the task only stops the wait:
         the member stays removed.
         """
-        return await self._store._start_job("remove", to_json({"node_id": node_id, "force": force}))
+        return await self._store._start_task("remove", to_json({"node_id": node_id, "force": force}))
 
-    async def repair(self, bucket: str | None = None) -> AioJob:
+    async def repair(self, bucket: str | None = None) -> AioTask:
         """Repairs an eventual bucket, or all: compares the copies of all owners and resolves differences.
 
-        The job waits for members that are down. Strong buckets need no repair.
+        The task waits for members that are down. Strong buckets need no repair.
         """
-        return await self._store._start_job("repair", _repair(bucket))
+        return await self._store._start_task("repair", _repair(bucket))
 
-    async def backup(self, path: PathLike) -> AioJob:
+    async def backup(self, path: PathLike) -> AioTask:
         """Backs up the data of this node to a new or empty directory on its machine, while it keeps serving.
 
-        To back up a cluster, call this on every node. Clients cannot call it. After a cancelled job the
+        To back up a cluster, call this on every node. Clients cannot call it. After a cancelled task the
         directory is no valid backup.
         """
-        return await self._store._start_job("backup", to_json({"path": path_text(path)}))
+        return await self._store._start_task("backup", to_json({"path": path_text(path)}))
 
-    async def backup_file(self, path: PathLike) -> AioJob:
+    async def backup_file(self, path: PathLike) -> AioTask:
         """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
 
-        The job runs in this process, and ends if the store closes. The file appears when the job is done.
+        The task runs in this process, and ends if the store closes. The file appears when the task is done.
         """
-        return await self._store._start_job("backup_file", to_json({"path": path_text(path)}))
+        return await self._store._start_task("backup_file", to_json({"path": path_text(path)}))
 
-    async def restore_file(self, path: PathLike, *, merge: bool = False) -> AioJob:
+    async def restore_file(self, path: PathLike, *, merge: bool = False) -> AioTask:
         """Loads a file of `backup_file` into this cluster, which must have no keys.
 
         With `merge`, the cluster may be in use: its keys keep their values, and its queues get the jobs of the file.
-        The job runs in this process. It refuses a truncated or damaged file before it changes anything.
+        The task runs in this process. It refuses a truncated or damaged file before it changes anything.
         """
-        return await self._store._start_job("restore_file", to_json({"path": path_text(path), "merge": merge}))
+        return await self._store._start_task("restore_file", to_json({"path": path_text(path), "merge": merge}))
 
     async def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.
@@ -464,12 +464,12 @@ class AioClusterAdmin:
         """
         await self._store._admin("alter_bucket", _bucket(name, changes))
 
-    async def drop_bucket(self, name: str) -> AioJob:
+    async def drop_bucket(self, name: str) -> AioTask:
         """Drops a bucket with all its data. When this returns, the bucket is gone for all requests.
 
-        The job ends when every member has deleted its data, including those that are down now.
+        The task ends when every member has deleted its data, including those that are down now.
         """
-        return await self._store._start_job("drop_bucket", to_json({"name": name}))
+        return await self._store._start_task("drop_bucket", to_json({"name": name}))
 
     async def buckets(self) -> Sequence[BucketInfo]:
         """Returns all buckets in order of their creation. The default bucket is first."""

@@ -45,8 +45,8 @@ from ._watch import Feed, Mirror, OpeningFeed
 from .errors import Error
 
 __all__ = [
-    "Bucket", "Claim", "Client", "ClusterAdmin", "Feed", "Job", "Lock", "Mirror", "Node", "Opening", "OpeningFeed",
-    "Queue", "Scan", "Store", "Transaction", "connect", "from_env", "open",
+    "Bucket", "Claim", "Client", "ClusterAdmin", "Feed", "Lock", "Mirror", "Node", "Opening", "OpeningFeed",
+    "Queue", "Scan", "Store", "Task", "Transaction", "connect", "from_env", "open",
 ]
 
 T = TypeVar("T")
@@ -463,22 +463,22 @@ class Scan(Generic[T]):
         await self.close()
 
 
-class Job:
+class Task:
     """A long-running operation. It continues even if this object is deleted."""
 
     __slots__ = ("_native",)
 
-    def __init__(self, native: _ringkeep.Job, /) -> None:
+    def __init__(self, native: _ringkeep.Task, /) -> None:
         self._native = native
 
     @property
     def id(self) -> str:
-        """Id of the job: the member that runs it and a number."""
+        """Id of the task: the member that runs it and a number."""
         return self._native.id
 
     @property
     def progress(self) -> float:
-        """Progress from 0 to 1. It is 1 only when the job is done."""
+        """Progress from 0 to 1. It is 1 only when the task is done."""
         return self._native.progress
 
     @property
@@ -487,11 +487,11 @@ class Job:
         return self._native.detail
 
     async def wait(self, timeout: float | None = None) -> None:
-        """Waits until the job has ended, at most `timeout` seconds. Raises the job's error if it failed."""
+        """Waits until the task has ended, at most `timeout` seconds. Raises the task's error if it failed."""
         return await settled(self._native.wait(timeout))
 
     async def cancel(self) -> None:
-        """Cancels the job. Completed work is not undone."""
+        """Cancels the task. Completed work is not undone."""
         return await settled(self._native.cancel())
 
 
@@ -559,8 +559,8 @@ class Store(Bucket[bytes]):
     async def _admin(self, command: str, arguments: str, /) -> str:
         return await settled(self._store._admin(command, arguments))
 
-    async def _start_job(self, command: str, arguments: str, /) -> Job:
-        return Job(await settled(self._store._start_job(command, arguments)))
+    async def _start_task(self, command: str, arguments: str, /) -> Task:
+        return Task(await settled(self._store._start_task(command, arguments)))
 
     async def __aenter__(self) -> Self:
         return self

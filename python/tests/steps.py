@@ -38,7 +38,7 @@ class World(Expectations, WaitingSteps):
         self.locks: dict[str, Any] = {}
         self.handles = {}
         self.streams: dict[str, Any] = {}
-        self.jobs: dict[str, Any] = {}
+        self.tasks: dict[str, Any] = {}
         self.cluster: Cluster | None = None
 
     # Setup
@@ -264,17 +264,17 @@ class World(Expectations, WaitingSteps):
 
     def op_start_job(self, step: dict[str, Any]) -> None:
         start = getattr(self.store(step).cluster, step["command"])
-        self.jobs[step["as"]] = self.flavour.done(start(**self.text(step.get("arguments", {}))))
+        self.tasks[step["as"]] = self.flavour.done(start(**self.text(step.get("arguments", {}))))
 
     def op_wait_job(self, step: dict[str, Any]) -> None:
         timeout_ms = step.get("timeout_ms")
-        self.flavour.done(self.jobs[step["job"]].wait(None if timeout_ms is None else timeout_ms / 1000))
+        self.flavour.done(self.tasks[step["job"]].wait(None if timeout_ms is None else timeout_ms / 1000))
 
     def op_cancel_job(self, step: dict[str, Any]) -> None:
-        self.flavour.done(self.jobs[step["job"]].cancel())
+        self.flavour.done(self.tasks[step["job"]].cancel())
 
     def op_job(self, step: dict[str, Any]) -> Any:
-        return self.jobs[step["job"]]
+        return self.tasks[step["job"]]
 
     def op_buckets(self, step: dict[str, Any]) -> Any:
         return {bucket.name: bucket for bucket in self.flavour.done(self.store(step).cluster.buckets())}

@@ -27,7 +27,7 @@ PAIRS = [
     (ringkeep.Node, aio.Node),
     (ringkeep.Client, aio.Client),
     (ringkeep.Scan, aio.Scan),
-    (ringkeep.Job, aio.Job),
+    (ringkeep.Task, aio.Task),
     (ringkeep.Transaction, aio.Transaction),
     (ringkeep.Lock, aio.Lock),
     (ringkeep.ClusterAdmin, aio.ClusterAdmin),
@@ -79,7 +79,7 @@ def annotated(source: str, kinds: set[str]) -> dict[str, list[str]]:
 
 def test_aio_takes_the_same_types() -> None:
     package = Path(ringkeep.__file__).parent
-    kinds = {"Bucket", "Store", "Scan", "Job"}
+    kinds = {"Bucket", "Store", "Scan", "Task"}
     sync = annotated((package / "_ringkeep.pyi").read_text(), kinds)
     mirror = annotated((package / "aio.py").read_text(), kinds)
     # The sync stub has an extra overload of `get` for the default. `fn`, `compute` and the items of `put_many` may be

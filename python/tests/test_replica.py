@@ -364,12 +364,12 @@ def test_a_merge_keeps_the_writes_that_an_eventual_bucket_gets_meanwhile(tmp_pat
         old.put_many(dict.fromkeys(keys, "old"))
         old.cluster.backup_file(tmp_path / "backup").wait()
     with ringkeep.open(kind="eventual", timeout_ms=60_000) as new:
-        job = new.cluster.restore_file(tmp_path / "backup", merge=True)
+        task = new.cluster.restore_file(tmp_path / "backup", merge=True)
         # Each write aims at the key that the merge reaches next.
         for before, key in zip(keys[::2], keys[1::2]):
             deadline = time.monotonic() + TIMEOUT
             while before not in new:
                 assert time.monotonic() < deadline
             new.put(key, "new")
-        job.wait()
+        task.wait()
         assert set(new.get_many(keys[1::2]).values()) == {b"new"}

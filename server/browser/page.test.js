@@ -119,16 +119,16 @@ test('the page shows figures for each member, and the progress of a repair', asy
   assert.match(await own('Owns'), /^\d+(\.\d+)? %$/)
   await page.getByRole('button', { name: 'Repair…' }).click()
   await page.getByRole('button', { name: 'Repair', exact: true }).click()
-  await reads('#jobs li[data-state="done"]', 'repair')
+  await reads('#tasks li[data-state="done"]', 'repair')
 })
 
 test('a repair that another member started is shown', async () => {
   const status = await page.evaluate(async () => (await fetch('/api/v1/status')).json())
   const part = { id: 'n1/0', kind: 'compare', progress: 0.5, detail: '1 of 2 copies', state: 'running', error: null }
   const other = await open()
-  await other.route(/status$/, (route) => route.fulfill({ json: { ...status, jobs: [part] } }))
+  await other.route(/status$/, (route) => route.fulfill({ json: { ...status, tasks: [part] } }))
   await other.goto(PAGE)
-  await other.locator('#jobs', { hasText: /part of a repair 1 of 2 copies/i }).waitFor()
+  await other.locator('#tasks', { hasText: /part of a repair 1 of 2 copies/i }).waitFor()
   await other.close()
 })
 

@@ -76,15 +76,15 @@ void nulls_are_refused(void) {
   rk_free(none);
 }
 
-void nulls_in_jobs_and_clears_are_refused(void) {
-  rk_job *job = (rk_job *)1;
+void nulls_in_tasks_and_clears_are_refused(void) {
+  rk_task *task = (rk_task *)1;
   uint64_t number = 7;
-  REFUSED(rk_job_start(NULL, "repair", NULL, &job, &err));
-  HOLDS(job == NULL);
-  REFUSED(rk_job_wait(NULL, 1, &err));
-  REFUSED(rk_job_cancel(NULL, &err));
-  HOLDS(rk_job_progress(NULL) == 0.0 && rk_job_id(NULL)[0] == 0);
-  rk_job_free(NULL);
+  REFUSED(rk_task_start(NULL, "repair", NULL, &task, &err));
+  HOLDS(task == NULL);
+  REFUSED(rk_task_wait(NULL, 1, &err));
+  REFUSED(rk_task_cancel(NULL, &err));
+  HOLDS(rk_task_progress(NULL) == 0.0 && rk_task_id(NULL)[0] == 0);
+  rk_task_free(NULL);
   REFUSED(rk_clear(NULL, NULL, NULL, &number, &err));
   HOLDS(number == 0);
 }
@@ -227,7 +227,7 @@ void wrong_arguments_are_refused(void) {
   rk_store *s = memory();
   rk_bucket *b = default_bucket(s);
   rk_entry *e = NULL, *entries[3];
-  rk_job *job = NULL;
+  rk_task *task = NULL;
   rk_iter *it = NULL;
   rk_bytes key = rk_str("k"), hollow = rk_buf(NULL, 5), vast = rk_buf("x", SIZE_MAX);
   REFUSED(rk_from_env(NULL, NULL, &err));
@@ -262,14 +262,14 @@ void wrong_arguments_are_refused(void) {
   REFUSED(rk_admin(s, "events", "{\"timeout_ms\": 1e9}", &e, &err));
   REFUSED(rk_admin(s, "events", "{\"dance\": 1}", &e, &err));
   REFUSED(rk_admin(s, "alter_bucket", "{\"name\": \"default\", \"dance\": 1}", &e, &err));
-  REFUSED(rk_admin(s, "job", "{\"job\": \"dance\"}", &e, &err));
-  REFUSED(rk_admin(s, "cancel_job", "{\"job\": \"n1/00000000000000ff\"}", &e, &err));
-  REFUSED(rk_job_start(s, "repair", NULL, NULL, &err));
-  REFUSED(rk_job_start(s, NULL, NULL, &job, &err));
-  REFUSED(rk_job_start(s, "dance", NULL, &job, &err));
-  REFUSED(rk_job_start(s, "repair", "{\"dance\": 1}", &job, &err));
-  REFUSED(rk_job_start(s, "drop_bucket", "{}", &job, &err));
-  HOLDS(job == NULL);
+  REFUSED(rk_admin(s, "task", "{\"task\": \"dance\"}", &e, &err));
+  REFUSED(rk_admin(s, "cancel_task", "{\"task\": \"n1/00000000000000ff\"}", &e, &err));
+  REFUSED(rk_task_start(s, "repair", NULL, NULL, &err));
+  REFUSED(rk_task_start(s, NULL, NULL, &task, &err));
+  REFUSED(rk_task_start(s, "dance", NULL, &task, &err));
+  REFUSED(rk_task_start(s, "repair", "{\"dance\": 1}", &task, &err));
+  REFUSED(rk_task_start(s, "drop_bucket", "{}", &task, &err));
+  HOLDS(task == NULL);
   REFUSED(rk_admin(s, "leave", NULL, &e, &err));
   HOLDS(strstr(err.message, "last node") != NULL);
   REFUSED(rk_bucket_open(s, "", (rk_bucket **)&it, &err));

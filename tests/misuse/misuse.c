@@ -53,7 +53,7 @@ static void every_call_on_a_closed_store_returns_closed(void) {
   rk_bucket *b = eventual_bucket(s), *late = (rk_bucket *)1;
   rk_queue *q = NULL, *q2 = NULL;
   rk_iter *it = NULL, *it2 = NULL;
-  rk_job *job = NULL, *job2 = (rk_job *)1;
+  rk_task *task = NULL, *task2 = (rk_task *)1;
   rk_entry *e = NULL;
   rk_receipt *r = NULL;
   uint64_t number;
@@ -64,8 +64,8 @@ static void every_call_on_a_closed_store_returns_closed(void) {
   GIVES(RK_OK, rk_get(b, key, NULL, &e, &err));
   GIVES(RK_OK, rk_scan(b, NULL, NULL, &it, &err));
   GIVES(RK_OK, rk_queue_open(s, &q, &err));
-  GIVES(RK_OK, rk_job_start(s, "repair", NULL, &job, &err));
-  GIVES(RK_OK, rk_job_wait(job, WAIT_MS, &err));
+  GIVES(RK_OK, rk_task_start(s, "repair", NULL, &task, &err));
+  GIVES(RK_OK, rk_task_wait(task, WAIT_MS, &err));
   GIVES(RK_OK, rk_close(s, 1000, &err));
   GIVES(RK_OK, rk_close(s, 1000, &err));
   /* Entries and receipts stay valid; everything else is closed. */
@@ -82,10 +82,10 @@ static void every_call_on_a_closed_store_returns_closed(void) {
   GIVES(RK_CLOSED, rk_put_many(b, &key, &key, 1, NULL, NULL, &err));
   GIVES(RK_CLOSED, rk_count(b, NULL, NULL, &number, &err));
   GIVES(RK_CLOSED, rk_clear(b, NULL, NULL, &number, &err));
-  GIVES(RK_CLOSED, rk_job_start(s, "repair", NULL, &job2, &err));
-  GIVES(RK_CLOSED, rk_job_wait(job, 1, &err));
-  GIVES(RK_CLOSED, rk_job_cancel(job, &err));
-  HOLDS(job2 == NULL && rk_job_progress(job) == 1.0 && rk_job_id(job)[0] == 'n');
+  GIVES(RK_CLOSED, rk_task_start(s, "repair", NULL, &task2, &err));
+  GIVES(RK_CLOSED, rk_task_wait(task, 1, &err));
+  GIVES(RK_CLOSED, rk_task_cancel(task, &err));
+  HOLDS(task2 == NULL && rk_task_progress(task) == 1.0 && rk_task_id(task)[0] == 'n');
   GIVES(RK_CLOSED, rk_scan(b, NULL, NULL, &it2, &err));
   GIVES(RK_CLOSED, rk_iter_next(it, NULL, NULL, &err));
   GIVES(RK_CLOSED, rk_bucket_open(s, NULL, &late, &err));
@@ -99,7 +99,7 @@ static void every_call_on_a_closed_store_returns_closed(void) {
   GIVES(RK_CLOSED, rk_incr_async(b, key, 1, NULL, NULL, count, &t, NULL));
   HOLDS(late == NULL && rk_queue_drain(q, 10) == 0 && calls_of(&t) == 0);
   rk_store_free(s);
-  rk_job_free(job);
+  rk_task_free(task);
   rk_iter_free(it);
   rk_queue_free(q);
   rk_bucket_free(b);
@@ -466,8 +466,8 @@ int main(void) {
     /* First, so that its children inherit no threads' state. */
     { "exit_closes_the_ephemeral_nodes_of_its_own_process", exit_closes_the_ephemeral_nodes_of_its_own_process },
     { "nulls_are_refused", nulls_are_refused },
-    { "nulls_in_jobs_and_clears_are_refused",
-      nulls_in_jobs_and_clears_are_refused },
+    { "nulls_in_tasks_and_clears_are_refused",
+      nulls_in_tasks_and_clears_are_refused },
     { "log_messages_arrive_until_logging_ends", log_messages_arrive_until_logging_ends },
     { "a_blocked_log_callback_does_not_delay_the_store", a_blocked_log_callback_does_not_delay_the_store },
     { "a_test_cluster_refuses_invalid_arguments", a_test_cluster_refuses_invalid_arguments },

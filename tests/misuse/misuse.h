@@ -42,7 +42,7 @@ void count(void *user, rk_status s, const rk_entry *entry, const rk_receipt *rec
 rk_status merge_by(void *user, const rk_entry *siblings, rk_bytes *value);
 
 void nulls_are_refused(void);
-void nulls_in_jobs_and_clears_are_refused(void);
+void nulls_in_tasks_and_clears_are_refused(void);
 void log_messages_arrive_until_logging_ends(void);
 void a_blocked_log_callback_does_not_delay_the_store(void);
 void a_test_cluster_refuses_invalid_arguments(void);

@@ -227,12 +227,12 @@ int main() {
   cluster.heal();
   cluster.settle();
   good = good && cluster.node(1).get("k") == "v";
-  ringkeep::Job repair = client.start_job("repair");
+  ringkeep::Task repair = client.start_task("repair");
   repair.wait(std::chrono::seconds(120));
   good = good && repair.progress() == 1.0 && !repair.id().empty() && client.clear() == 2 && client.count() == 0;
   bool canceled = true;
   try {
-    client.start_job("drop_bucket", "{\"name\": \"default\"}").cancel();
+    client.start_task("drop_bucket", "{\"name\": \"default\"}").cancel();
     canceled = false;
   } catch (const ringkeep::InvalidArgument &) {
   }

@@ -21,11 +21,11 @@ use crate::claim::Claim;
 use crate::cluster::Cluster;
 use crate::feed::Feed;
 use crate::guard::guard;
-use crate::job::Job;
 use crate::mirror::Mirror;
 use crate::reply;
 use crate::store::Store;
 use crate::strong::{Lock, Transaction};
+use crate::task::Task;
 
 /// How long an ending thread waits for each node to close. Acknowledged data is safe even if this expires.
 /// Ephemeral nodes have their configured time.
@@ -298,10 +298,10 @@ impl EventLoop {
         Some(Store::new(Rc::clone(&self.0), store))
     }
 
-    /// Returns the job that an operation has started.
+    /// Returns the task that an operation has started.
     #[napi]
-    pub fn take_job(&self, id: u32) -> Option<Job> {
-        Some(Job::new(Rc::clone(&self.0), self.0.take(id)?))
+    pub fn take_task(&self, id: u32) -> Option<Task> {
+        Some(Task::new(Rc::clone(&self.0), self.0.take(id)?))
     }
 
     /// Returns the transaction that `bucketBegin` has begun.

@@ -22,9 +22,9 @@ mod cluster;
 mod event_loop;
 mod feed;
 mod guard;
-mod job;
 mod log;
 mod mirror;
+mod task;
 #[rustfmt::skip]
 mod operations;
 mod program;

@@ -84,7 +84,7 @@ fn encode(reply: Reply, out: &mut Vec<u8>) -> Option<Reply> {
         | Reply::Feed(_)
         | Reply::Mirror(_)
         | Reply::Transaction(_)
-        | Reply::Job(_)
+        | Reply::Task(_)
         | Reply::Store(_)
         | Reply::Cluster(_) => {
             out.push(NOTHING);

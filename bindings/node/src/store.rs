@@ -113,11 +113,11 @@ impl Store {
         self.thread.start_elsewhere(id, operation)
     }
 
-    /// Starts a job. Fetch it with `takeJob`.
+    /// Starts a task. Fetch it with `takeTask`.
     #[napi]
-    pub fn start_job(&self, id: u32, command: String, json: String) -> i64 {
+    pub fn start_task(&self, id: u32, command: String, json: String) -> i64 {
         self.thread
-            .start_elsewhere(id, || Ok(self.store.start_job(&command, &json)))
+            .start_elsewhere(id, || Ok(self.store.start_task(&command, &json)))
     }
 
     /// Metrics by name, as JSON.

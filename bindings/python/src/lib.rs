@@ -19,11 +19,11 @@ mod exit;
 mod feed;
 mod fork;
 mod gevent;
-mod job;
 mod log;
 mod loops;
 mod many;
 mod mirror;
+mod task;
 #[rustfmt::skip]
 mod operations;
 mod options;
@@ -62,8 +62,6 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::gevent::Completions;
     #[pymodule_export]
-    use crate::job::Job;
-    #[pymodule_export]
     use crate::log::{LogListener, log_end, log_listen};
     #[pymodule_export]
     use crate::loops::Pending;
@@ -81,6 +79,8 @@ mod _ringkeep {
     use crate::store::{Client, Node, Store, connect_client, open_from_env, open_node};
     #[pymodule_export]
     use crate::strong::{Lock, Transaction};
+    #[pymodule_export]
+    use crate::task::Task;
     #[pymodule_export]
     use crate::testing::TestCluster;
 

@@ -15,7 +15,7 @@ use crate::bucket::Bucket;
 use crate::call::{Caller, block, or_raise, plain};
 use crate::errors::invalid;
 use crate::exit::Registered;
-use crate::job::Job;
+use crate::task::Task;
 use crate::view::View;
 
 /// A node or a client. It is also its default bucket.
@@ -181,13 +181,13 @@ impl Store {
     }
 
     #[pyo3(signature = (command, arguments, /))]
-    fn _start_job(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
+    fn _start_task(&self, py: Python<'_>, command: &str, arguments: &str) -> PyResult<Py<PyAny>> {
         let caller = self.caller.clone();
         self.caller.run(
             py,
-            own(py, &self.handle)?.start_job(command, arguments),
+            own(py, &self.handle)?.start_task(command, arguments),
             |py: Python<'_>, handle| {
-                Job {
+                Task {
                     handle: or_raise(py, handle)?,
                     caller,
                 }

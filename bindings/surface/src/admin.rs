@@ -5,12 +5,12 @@ use std::sync::Arc;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hex;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
-use ringkeep_store::{AdminOperation, EventsRequest, JobId, Store};
+use ringkeep_store::{AdminOperation, EventsRequest, Store, TaskId};
 use serde::{Deserialize, Serialize};
 
-use crate::job::{Known, report_text};
 use crate::op::{Kind, Op};
 use crate::scope::Scope;
+use crate::task::{Known, report_text};
 
 /// Default number of events per page.
 const EVENTS_DEFAULT: u32 = 64;
@@ -30,18 +30,18 @@ pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -
         "ring" => Op::ready(no_arguments(json).and_then(|()| text(&store.ring()?))),
         "buckets" => Op::ready(no_arguments(json).and_then(|()| text(&store.buckets()?))),
         "metrics" => Op::ready(no_arguments(json).and_then(|()| text(&store.metrics()))),
-        "job" | "cancel_job" => match job_id(json) {
+        "task" | "cancel_task" => match task_id(json) {
             Ok(id) => {
-                let cancels = command == "cancel_job";
+                let cancels = command == "cancel_task";
                 Op::new(
                     scope,
                     if cancels { Kind::Write } else { Kind::Read },
                     async move {
-                        let job = store.job(id).await?;
+                        let task = store.task(id).await?;
                         if cancels {
-                            job.cancel().await?;
+                            task.cancel().await?;
                         }
-                        Ok(report_text(job.report()))
+                        Ok(report_text(task.report()))
                     },
                 )
             }
@@ -62,7 +62,7 @@ pub(crate) fn run(scope: &Arc<Scope>, store: Store, command: &str, json: &str) -
         },
         operation => match parse_operation(operation, json) {
             Ok(operation) => Op::new(scope, Kind::Write, async move {
-                Ok(report_text(store.start_job(operation).await?.report()))
+                Ok(report_text(store.start_task(operation).await?.report()))
             }),
             Err(error) => Op::ready(Err(error)),
         },
@@ -75,8 +75,8 @@ pub(crate) fn text(answer: &impl Serialize) -> Result<String> {
     })
 }
 
-fn job_id(json: &str) -> Result<JobId> {
-    parse_json::<Known>(json)?.job.parse()
+fn task_id(json: &str) -> Result<TaskId> {
+    parse_json::<Known>(json)?.task.parse()
 }
 
 /// Parses an admin operation and its arguments.

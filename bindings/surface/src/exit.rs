@@ -49,11 +49,11 @@ impl Remembered {
     /// Lets the node leave, whichever process runs it. It then forwards the application's requests.
     async fn leave(&self) -> Result<()> {
         let node_id = self.attached.as_ref().and_then(Attached::node_id);
-        let job = self
+        let task = self
             .store
-            .start_job(AdminOperation::Leave { node_id })
+            .start_task(AdminOperation::Leave { node_id })
             .await?;
-        job.wait(Some(self.close_timeout())).await
+        task.wait(Some(self.close_timeout())).await
     }
 
     /// Hands over while the application is still draining. It may wait for a stream until the platform kills it.

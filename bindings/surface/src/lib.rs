@@ -20,11 +20,11 @@ mod feed;
 pub mod fork;
 mod generations;
 mod in_flight;
-mod job;
 mod jobs;
 pub mod log;
 mod mirror;
 mod op;
+mod task;
 #[rustfmt::skip]
 mod operations;
 pub mod options;
@@ -43,7 +43,6 @@ mod tests;
 pub use bucket::BucketHandle;
 pub use cluster::ClusterHandle;
 pub use feed::{FeedHandle, Notice};
-pub use job::JobHandle;
 pub use jobs::ClaimHandle;
 pub use mirror::MirrorHandle;
 pub use op::{Op, Started, Ticket};
@@ -64,3 +63,4 @@ pub use ringkeep_store::{
 pub use scan::ScanHandle;
 pub use store::StoreHandle;
 pub use strong::{LockHandle, LockOptions, TransactionHandle};
+pub use task::TaskHandle;

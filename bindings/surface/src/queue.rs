@@ -15,7 +15,7 @@ use crate::in_flight::InFlight;
 use crate::signal::SignalFd;
 
 /// A completion: the user's callback with its result.
-pub(crate) type Job = Box<dyn FnOnce() + Send>;
+pub(crate) type Completion = Box<dyn FnOnce() + Send>;
 
 /// How the queue notifies its owner of new completions.
 pub enum Wake {
@@ -51,7 +51,7 @@ pub struct Queue {
 
 #[derive(Default)]
 struct State {
-    ready: VecDeque<Job>,
+    ready: VecDeque<Completion>,
     drains: Vec<ThreadId>,
     closed: bool,
 }
@@ -106,8 +106,10 @@ impl Queue {
         };
         // Each completion runs without the lock, because it may drain, start operations or close the queue.
         while ran < max {
-            let Some(job) = self.pop() else { return ran };
-            job();
+            let Some(completion) = self.pop() else {
+                return ran;
+            };
+            completion();
             ran += 1;
         }
         if let Notifier::Callback(callback) = &self.notifier
@@ -185,15 +187,15 @@ impl Queue {
     }
 
     /// Adds a completion and wakes the owner if the queue was empty. A closed queue drops the completion.
-    pub(crate) fn push(&self, job: Job) {
+    pub(crate) fn push(&self, completion: Completion) {
         let mut state = self.state.lock();
         if state.closed {
             drop(state);
-            drop(job);
+            drop(completion);
             return;
         }
         let first = state.ready.is_empty();
-        state.ready.push_back(job);
+        state.ready.push_back(completion);
         if !first {
             return;
         }
@@ -207,13 +209,13 @@ impl Queue {
         }
     }
 
-    fn pop(&self) -> Option<Job> {
+    fn pop(&self) -> Option<Completion> {
         let mut state = self.state.lock();
-        let job = state.ready.pop_front()?;
+        let completion = state.ready.pop_front()?;
         if state.ready.is_empty() {
             self.clear_signal();
         }
-        Some(job)
+        Some(completion)
     }
 
     fn clear_signal(&self) {

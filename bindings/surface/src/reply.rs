@@ -8,7 +8,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_store::{Entry, Receipt, ScanItem};
 
 use crate::{
-    ClaimHandle, ClusterHandle, FeedHandle, JobHandle, LockHandle, MirrorHandle, StoreHandle,
+    ClaimHandle, ClusterHandle, FeedHandle, LockHandle, MirrorHandle, StoreHandle, TaskHandle,
     TransactionHandle,
 };
 
@@ -81,8 +81,8 @@ replies! {
     Mirror(MirrorHandle),
     /// A transaction that has begun.
     Transaction(TransactionHandle),
-    /// A job that was started.
-    Job(JobHandle),
+    /// A task that was started.
+    Task(TaskHandle),
     /// A store that was opened.
     Store(StoreHandle),
     /// A test cluster that was started.

@@ -20,11 +20,11 @@ use crate::bucket::BucketHandle;
 use crate::cluster::Running;
 use crate::exit;
 use crate::generations::Generations;
-use crate::job::JobHandle;
 use crate::op::{Kind, Op, leak_if_forked};
 use crate::options::ConnectOptions;
 use crate::queue::{Queue, Wake};
 use crate::scope::Scope;
+use crate::task::TaskHandle;
 
 /// A node in this process, or a client. Cheap to clone; dropping the last clone closes the store.
 #[derive(Clone, Debug)]
@@ -457,9 +457,9 @@ impl StoreHandle {
         }
     }
 
-    /// Starts the job of an admin command, with JSON arguments.
-    pub fn start_job(&self, command: &str, json: &str) -> Op<JobHandle> {
-        JobHandle::start(&self.0, command, json)
+    /// Starts the task of an admin command, with JSON arguments.
+    pub fn start_task(&self, command: &str, json: &str) -> Op<TaskHandle> {
+        TaskHandle::start(&self.0, command, json)
     }
 
     /// Metrics: counters and gauges by name.

@@ -15,7 +15,7 @@ pub enum AccessLevel {
     Reader,
     /// Writes values.
     Writer,
-    /// Changes buckets and members, and starts jobs such as repairs.
+    /// Changes buckets and members, and starts tasks such as repairs.
     Admin,
     /// Is a member or joins as one. Other members trust its records and its messages about members.
     #[serde(skip)]

@@ -17,9 +17,9 @@ use ringkeep_causality::Payload;
 use ringkeep_commands::FoundValue;
 use ringkeep_commands::{Outcome, Reply};
 use ringkeep_peers::{
-    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
-    JobWatch, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults,
-    WriteRequest, Written, cancel_job, find_job,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, ReadRequest,
+    ScanRequest, Scanned, TaskId, TaskWatch, TopologySource, TransactRequest, TransactResults,
+    WriteRequest, Written, cancel_task, find_task,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Control, Readiness, Status};
@@ -236,11 +236,11 @@ impl Control for NodeCore {
         })
     }
 
-    fn start_job(
+    fn start_task(
         self: Arc<Self>,
         operation: AdminOperation,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>> {
+    ) -> BoxFuture<'static, Result<TaskWatch>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             self.gate.joined().await?;
@@ -250,23 +250,23 @@ impl Control for NodeCore {
         })
     }
 
-    fn watch_job(
+    fn watch_task(
         self: Arc<Self>,
-        id: JobId,
+        id: TaskId,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>> {
+    ) -> BoxFuture<'static, Result<TaskWatch>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
             if self.topology.number() == Some(id.node) {
                 return self.administration.watch(id.number);
             }
-            find_job(&self.env, &self.peers, id, deadline).await
+            find_task(&self.env, &self.peers, id, deadline).await
         })
     }
 
-    fn cancel_job(
+    fn cancel_task(
         self: Arc<Self>,
-        id: JobId,
+        id: TaskId,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
@@ -277,7 +277,7 @@ impl Control for NodeCore {
                     .cancel(&THIS_PROCESS, id.number)
                     .map(drop);
             }
-            cancel_job(&self.peers, id, deadline).await
+            cancel_task(&self.peers, id, deadline).await
         })
     }
 

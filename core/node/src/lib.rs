@@ -5,7 +5,7 @@
 //! - `requests` handles requests of the application, of clients and of other members.
 //! - `topology` agrees with other members on the topology, and follows it.
 //! - `ephemeral` lets ephemeral members leave, be removed and join again.
-//! - `administration` runs admin operations as jobs.
+//! - `administration` runs admin operations as tasks.
 //! - `health` watches the clock, latencies and problems, and reports them.
 
 mod administration;

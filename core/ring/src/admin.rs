@@ -8,7 +8,7 @@ use ringkeep_base::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// An admin operation. Each one is a job. The first four have ended when their job is returned.
+/// An admin operation. Each one is a task. The first four have ended when their task is returned.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AdminOperation {
@@ -66,12 +66,12 @@ pub enum AdminOperation {
         /// Target directory, which must be empty or missing.
         path: PathBuf,
     },
-    /// Reads the whole cluster into one file. The job runs in the process that starts it.
+    /// Reads the whole cluster into one file. The task runs in the process that starts it.
     BackupFile {
         /// The file, or `-` for standard output.
         path: PathBuf,
     },
-    /// Loads such a file into an empty cluster. The job runs in the process that starts it.
+    /// Loads such a file into an empty cluster. The task runs in the process that starts it.
     RestoreFile {
         /// The file, or `-` for standard input.
         path: PathBuf,

@@ -18,9 +18,9 @@ pub use ringkeep_ring::{
 pub use ringkeep_store::remote::Client;
 pub use ringkeep_store::{
     AdminOperation, Bucket, Cached, Change, Claim, ClusterEvent, ClusterEvents, Condition, Context,
-    DeadJob, Entry, EventsRequest, Explanation, Job, JobId, Jobs, Lock, MemberInfo, Message,
-    Mirror, MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt, Scan, ScanItem,
-    ScanOptions, Status, Store, Subscription, Transaction, Ttl, Value, Version, Watch,
+    DeadJob, Entry, EventsRequest, Explanation, Jobs, Lock, MemberInfo, Message, Mirror,
+    MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt, Scan, ScanItem, ScanOptions,
+    Status, Store, Subscription, Task, TaskId, Transaction, Ttl, Value, Version, Watch,
     WatchOptions, WriteOptions,
 };
 

@@ -12,8 +12,8 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
-    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
-    JobWatch, ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, ReadRequest,
+    ScanRequest, Scanned, TaskId, TaskWatch, TransactRequest, TransactResults, WriteRequest,
     Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
@@ -67,20 +67,23 @@ pub trait Control: Send + Sync {
     /// Waits as `Store::ready` does. An ephemeral node needs more than `ready` for that.
     fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>>;
     /// Starts an admin operation and follows its reports.
-    fn start_job(
+    fn start_task(
         self: Arc<Self>,
         operation: AdminOperation,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>>;
-    /// Follows a job that was started earlier.
-    fn watch_job(
+    ) -> BoxFuture<'static, Result<TaskWatch>>;
+    /// Follows a task that was started earlier.
+    fn watch_task(
         self: Arc<Self>,
-        id: JobId,
+        id: TaskId,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>>;
-    /// Cancels a job.
-    fn cancel_job(self: Arc<Self>, id: JobId, deadline: Deadline)
-    -> BoxFuture<'static, Result<()>>;
+    ) -> BoxFuture<'static, Result<TaskWatch>>;
+    /// Cancels a task.
+    fn cancel_task(
+        self: Arc<Self>,
+        id: TaskId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<()>>;
     /// Fetches the newest topology from peers. Resolves quickly if none answers.
     fn refresh(self: Arc<Self>, deadline: Deadline) -> BoxFuture<'static, Result<()>>;
     /// Returns the state of the cluster.

@@ -14,8 +14,8 @@ use ringkeep_base::ids::{NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
-    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
-    JobWatch, ReadRequest, ScanRequest, Scanned, TransactRequest, TransactResults, WriteRequest,
+    AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, ReadRequest,
+    ScanRequest, Scanned, TaskId, TaskWatch, TransactRequest, TransactResults, WriteRequest,
     Written,
 };
 use ringkeep_ring::{BucketSettings, Topology};
@@ -212,31 +212,35 @@ impl Driver {
         )
     }
 
-    /// See [`Control::start_job`].
+    /// See [`Control::start_task`].
     #[must_use]
-    pub fn start_job(
+    pub fn start_task(
         &self,
         operation: AdminOperation,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>> {
+    ) -> BoxFuture<'static, Result<TaskWatch>> {
         self.control(Effect::Writes, deadline, move |control| {
-            control.start_job(operation.clone(), deadline)
+            control.start_task(operation.clone(), deadline)
         })
     }
 
-    /// See [`Control::watch_job`].
+    /// See [`Control::watch_task`].
     #[must_use]
-    pub fn watch_job(&self, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<JobWatch>> {
+    pub fn watch_task(
+        &self,
+        id: TaskId,
+        deadline: Deadline,
+    ) -> BoxFuture<'static, Result<TaskWatch>> {
         self.control(Effect::Idempotent, deadline, move |control| {
-            control.watch_job(id, deadline)
+            control.watch_task(id, deadline)
         })
     }
 
-    /// See [`Control::cancel_job`].
+    /// See [`Control::cancel_task`].
     #[must_use]
-    pub fn cancel_job(&self, id: JobId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
+    pub fn cancel_task(&self, id: TaskId, deadline: Deadline) -> BoxFuture<'static, Result<()>> {
         self.control(Effect::Idempotent, deadline, move |control| {
-            control.cancel_job(id, deadline)
+            control.cancel_task(id, deadline)
         })
     }
 

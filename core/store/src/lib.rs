@@ -15,7 +15,6 @@ mod entry;
 mod export;
 mod handle;
 mod inquiry;
-mod job;
 mod many;
 mod members;
 mod operations;
@@ -26,6 +25,7 @@ mod replacement;
 mod scan;
 mod slow;
 mod strong;
+mod task;
 mod transaction;
 mod version;
 
@@ -42,7 +42,6 @@ pub use entry::{Entry, Receipt, Value};
 pub use export::Imported;
 pub use handle::{Defaults, Store};
 pub use inquiry::ClusterEvents;
-pub use job::Job;
 pub use operations::{Delete, Get, GetMany, Merge, Put, PutMany, Read, ReadMany};
 pub(crate) use options::check_timeout;
 pub use options::{ReadOptions, ScanOptions, TimeLimit, Ttl, WriteOptions, after_retry};
@@ -56,10 +55,11 @@ pub use recipes::rate_limit::{CheckRate, RateLimit};
 pub use recipes::waiters::Places;
 pub use replacement::Replacement;
 pub use ringkeep_peers::{
-    AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, JobId,
-    JobReport, ReadAnswer, ReplicaInfo,
+    AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, ReadAnswer,
+    ReplicaInfo, TaskId, TaskReport,
 };
 pub use scan::{Scan, ScanItem};
 pub use strong::{Append, Incr, Touch, Update};
+pub use task::Task;
 pub use transaction::Transaction;
 pub use version::{Condition, Version};

@@ -1,10 +1,10 @@
 //! Admin operations in requests to members: their name, and their arguments as JSON.
 
-use super::control::proto::StartJob;
+use super::control::proto::StartTask;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_ring::AdminOperation;
 
-impl TryFrom<&AdminOperation> for StartJob {
+impl TryFrom<&AdminOperation> for StartTask {
     type Error = Error;
 
     fn try_from(operation: &AdminOperation) -> Result<Self> {
@@ -18,10 +18,10 @@ impl TryFrom<&AdminOperation> for StartJob {
     }
 }
 
-impl TryFrom<&StartJob> for AdminOperation {
+impl TryFrom<&StartTask> for AdminOperation {
     type Error = Error;
 
-    fn try_from(message: &StartJob) -> Result<Self> {
+    fn try_from(message: &StartTask) -> Result<Self> {
         let operation: Self = serde_json::from_str(&message.operation)
             .map_err(|error| Error::invalid(error.to_string()))?;
         operation.check_remote()?;
@@ -72,7 +72,7 @@ mod tests {
                 force: true,
             },
         ] {
-            let message = StartJob::try_from(&operation).unwrap();
+            let message = StartTask::try_from(&operation).unwrap();
             assert!(
                 message
                     .operation
@@ -91,7 +91,7 @@ mod tests {
             r#"{"backup_file":{"path":"/there"}}"#,
             r#"{"restore_file":{"path":"/there"}}"#,
         ] {
-            let message = StartJob {
+            let message = StartTask {
                 operation: operation.to_owned(),
                 epoch: None,
             };
@@ -99,7 +99,7 @@ mod tests {
             assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
             let operation: AdminOperation = serde_json::from_str(operation).unwrap();
             assert!(
-                StartJob::try_from(&operation)
+                StartTask::try_from(&operation)
                     .unwrap_err()
                     .message()
                     .contains(operation.kind())

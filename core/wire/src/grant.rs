@@ -248,10 +248,10 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
                 | Kind::Status(_)
                 | Kind::Explain(_)
                 | Kind::FetchEvents(_)
-                | Kind::JobStatus(_),
+                | Kind::TaskStatus(_),
             ),
         ) => (AccessLevel::Reader, "read"),
-        (_, Some(Kind::StartJob(_) | Kind::CancelJob(_))) => {
+        (_, Some(Kind::StartTask(_) | Kind::CancelTask(_))) => {
             (AccessLevel::Admin, "change the cluster")
         }
         _ => (AccessLevel::Member, "send messages between members"),
@@ -267,13 +267,13 @@ fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
         (Request::Feed(feed), _) => Touched::Bucket(feed.bucket),
         (Request::Scan(ScanPageRequest { bucket, .. }), _) => Touched::Bucket(*bucket),
         (_, Some(Kind::Explain(explain))) => Touched::Bucket(BucketId(explain.bucket)),
-        (_, Some(Kind::StartJob(start))) => {
+        (_, Some(Kind::StartTask(start))) => {
             let operation = AdminOperation::try_from(start)?;
             operation
                 .bucket()
                 .map_or(Touched::Everything, |name| Touched::Named(name.to_owned()))
         }
-        (_, Some(Kind::CancelJob(_))) => Touched::Everything,
+        (_, Some(Kind::CancelTask(_))) => Touched::Everything,
         _ => Touched::Nothing,
     })
 }
@@ -291,7 +291,7 @@ mod tests {
     }
 
     fn start(operation: &AdminOperation) -> Request {
-        control(Kind::StartJob(operation.try_into().unwrap()))
+        control(Kind::StartTask(operation.try_into().unwrap()))
     }
 
     fn leave() -> Request {

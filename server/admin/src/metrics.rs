@@ -319,7 +319,7 @@ pub(super) fn text(node: &Node, status: &Status, refusals: &Refusals) -> String 
     );
     operations(&mut page, &node.operations());
     cluster(&mut page, status, &node.peer_loads());
-    jobs(&mut page, node);
+    tasks(&mut page, node);
     let mut counted = node.metrics();
     for (name, kind, help) in METRICS {
         let Some(value) = counted.remove(name) else {
@@ -421,24 +421,24 @@ fn cluster(page: &mut Page, status: &Status, peers: &[PeerLoad]) {
     });
 }
 
-fn jobs(page: &mut Page, node: &Node) {
+fn tasks(page: &mut Page, node: &Node) {
     let running: Vec<_> = node
-        .jobs()
+        .tasks()
         .into_iter()
-        .filter(|job| job.outcome.is_none())
+        .filter(|task| task.outcome.is_none())
         .collect();
     let name = page.open(
-        "jobs_running",
+        "tasks_running",
         "gauge",
         "Long operations that are running on this node",
     );
     page.sample(&name, "", running.len());
     let help = "Progress of the slowest long operation from 0 to 1, or 1 if none is running";
-    let name = page.open("jobs_progress_ratio", "gauge", help);
+    let name = page.open("tasks_progress_ratio", "gauge", help);
     page.sample(
         &name,
         "",
-        running.iter().map(|job| job.progress).fold(1.0, f64::min),
+        running.iter().map(|task| task.progress).fold(1.0, f64::min),
     );
 }
 

@@ -337,7 +337,7 @@ fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// Handles requests that change something. Long operations continue in the background, and the status shows
 /// their progress.
 async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Refused> {
-    let job = match endpoint {
+    let task = match endpoint {
         Endpoint::Repair => {
             node.repair(parse_json::<OfBucket>(body)?.bucket.as_deref())
                 .await?
@@ -348,12 +348,12 @@ async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Ref
         }
         _ => {
             let node_id = Some(parse_json::<OfMember>(body)?.id);
-            node.start_job(AdminOperation::Leave { node_id }).await?
+            node.start_task(AdminOperation::Leave { node_id }).await?
         }
     };
     Ok(answer::json(
         StatusCode::ACCEPTED,
-        &json!({ "job": job.id().to_string() }),
+        &json!({ "task": task.id().to_string() }),
     ))
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use ringkeep::{Error, ErrorKind, Node, ReadOptions, Result, ScanOptions};
 use ringkeep_base::hex;
 use ringkeep_ring::{Consistency, Kind};
-use ringkeep_store::{JobReport, MemberInfo};
+use ringkeep_store::{MemberInfo, TaskReport};
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ struct Member {
 
 /// A long operation.
 #[derive(Debug, Serialize)]
-struct Job {
+struct Task {
     id: String,
     kind: String,
     progress: f64,
@@ -37,14 +37,14 @@ struct Job {
     error: Option<String>,
 }
 
-impl From<JobReport> for Job {
-    fn from(report: JobReport) -> Self {
+impl From<TaskReport> for Task {
+    fn from(report: TaskReport) -> Self {
         let (state, error) = match report.outcome {
             None => ("running", None),
             Some(Ok(())) => ("done", None),
             Some(Err(error)) => ("failed", Some(error.to_string())),
         };
-        let JobReport {
+        let TaskReport {
             id,
             kind,
             progress,
@@ -86,7 +86,7 @@ pub(super) async fn overview(node: &Node) -> Result<Value> {
         "time_ms": node.env().unix_ms(),
         "version": env!("CARGO_PKG_VERSION"),
         "members": members,
-        "jobs": node.jobs().into_iter().map(Job::from).collect::<Vec<_>>(),
+        "tasks": node.tasks().into_iter().map(Task::from).collect::<Vec<_>>(),
     });
     let mut overview = json!(status);
     if let (Value::Object(overview), Value::Object(more)) = (&mut overview, more) {

@@ -10,7 +10,7 @@ use tokio::runtime::Builder;
 use super::arguments::{Backup, Restore};
 use super::outcome::{Failure, Outcome};
 use super::output::Output;
-use super::{INTERRUPTED, connect, jobs, local};
+use super::{INTERRUPTED, connect, local, tasks};
 
 pub(super) fn backup(Backup { file, path, client }: &Backup) -> Outcome {
     if let Some(path) = path {
@@ -19,14 +19,14 @@ pub(super) fn backup(Backup { file, path, client }: &Backup) -> Outcome {
     let is_stream = file == Path::new("-") || !Replacement::suits(file);
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let out = Output::new(client.json);
-        let job = connect(client).await?.backup_file(file).await?;
+        let task = connect(client).await?.backup_file(file).await?;
         tokio::select! {
             biased;
             // Ending the runtime removes the temporary file.
             _ = tokio::signal::ctrl_c(), if !is_stream => return Err(Failure::Reported(INTERRUPTED)),
-            ended = jobs::wait(&job, out, None) => ended?,
+            ended = tasks::wait(&task, out, None) => ended?,
         }
-        if is_stream { Ok(()) } else { jobs::done(out, "backup", &job.report().detail) }
+        if is_stream { Ok(()) } else { tasks::done(out, "backup", &task.report().detail) }
     })
 }
 
@@ -56,8 +56,8 @@ pub(super) fn restore(
                 path: file.clone(),
                 merge: *merge,
             };
-            let job = connect(client).await?.start_job(restore).await?;
-            jobs::wait(&job, out, None).await?;
-            jobs::done(out, "restore", &job.report().detail)
+            let task = connect(client).await?.start_task(restore).await?;
+            tasks::wait(&task, out, None).await?;
+            tasks::done(out, "restore", &task.report().detail)
         })
 }

@@ -12,7 +12,7 @@ use super::arguments::ClientOptions;
 use super::keys::{EVENTUAL, Whole, keys_so_far};
 use super::outcome::Outcome;
 use super::output::{Output, Progress, complain};
-use super::{duration, jobs};
+use super::{duration, tasks};
 
 #[derive(Args, Debug)]
 pub(super) struct Buckets {
@@ -146,7 +146,7 @@ pub(super) async fn run(client: Client, out: Output, buckets: Buckets) -> Outcom
         }
         BucketCommand::Clear { name } => clear(&client, out, &name).await,
         BucketCommand::Drop { name } => {
-            jobs::follow(
+            tasks::follow(
                 client.drop_bucket(&name).await?,
                 out,
                 buckets.client.timeout,

@@ -11,7 +11,6 @@ mod completion;
 mod demo;
 mod duration;
 mod errors;
-mod jobs;
 mod keys;
 mod local;
 mod lock;
@@ -24,6 +23,7 @@ mod secrets;
 mod serve;
 mod settings;
 mod shell;
+mod tasks;
 mod terminal;
 mod top;
 mod wait;
@@ -79,7 +79,7 @@ fn carry_out(command: Command) -> Outcome {
                     return wait::run(None, Output::new(options.json), options).await;
                 }
                 let client = match &command {
-                    RingCommand::Leave(Leave { path: Some(path), .. }) => jobs::node_in(path)?,
+                    RingCommand::Leave(Leave { path: Some(path), .. }) => tasks::node_in(path)?,
                     _ => connect(options).await?,
                 };
                 let out = Output::new(options.json);
@@ -146,21 +146,21 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         RingCommand::Buckets(buckets) => buckets::run(client, out, buckets).await,
         RingCommand::Repair(repair) => {
             let patience = repair.client.timeout;
-            jobs::follow(
+            tasks::follow(
                 client.repair(repair.bucket.as_deref()).await?,
                 out,
                 patience,
             )
             .await
         }
-        RingCommand::Alter(alter) => jobs::alter(&client, out, &alter).await,
-        RingCommand::Leave(leave) => jobs::leave(client, out, leave).await,
+        RingCommand::Alter(alter) => tasks::alter(&client, out, &alter).await,
+        RingCommand::Leave(leave) => tasks::leave(client, out, leave).await,
         RingCommand::Remove(remove) => {
             let id = &remove.member.id;
             let patience = remove.member.client.timeout;
-            jobs::follow(client.remove(id, remove.force).await?, out, patience).await
+            tasks::follow(client.remove(id, remove.force).await?, out, patience).await
         }
-        RingCommand::Recover(_) => jobs::recover(&client, out).await,
+        RingCommand::Recover(_) => tasks::recover(&client, out).await,
         RingCommand::Export(export) => keys::export(client, out, &export).await,
         RingCommand::Import(import) => keys::import(client, out, &import).await,
         RingCommand::Bench(bench) => bench::run(client, out, bench).await,

@@ -339,7 +339,7 @@ async fn a_backup_that_fails_or_is_canceled_keeps_the_previous_file() {
     drop(second);
 
     let client = connect(&first).await;
-    let job = client.backup_file(&file).await.unwrap();
+    let task = client.backup_file(&file).await.unwrap();
     let backup = first
         .command(&["backup", file.to_str().unwrap(), "--json"])
         .stderr(Stdio::piped())
@@ -357,9 +357,9 @@ async fn a_backup_that_fails_or_is_canceled_keeps_the_previous_file() {
     }
     signal(backup.id(), "-INT");
     assert_eq!(Ran::from(backup.wait_with_output().unwrap()).code, 130);
-    job.cancel().await.unwrap();
+    task.cancel().await.unwrap();
     assert_eq!(
-        job.wait(None).await.unwrap_err().kind(),
+        task.wait(None).await.unwrap_err().kind(),
         ErrorKind::Canceled
     );
 

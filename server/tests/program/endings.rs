@@ -203,7 +203,7 @@ fn an_export_that_is_read_in_part_is_no_failure() {
 }
 
 #[test]
-fn a_command_stops_waiting_for_its_job_at_the_timeout() {
+fn a_command_stops_waiting_for_its_task_at_the_timeout() {
     let node = Serving::start(&["--create"]);
     let other = Serving::start(&["--seeds", &node.address]);
     node.until_healthy(2);
@@ -212,11 +212,14 @@ fn a_command_stops_waiting_for_its_job_at_the_timeout() {
         node.run(&["buckets", "create", bucket]).ok();
     }
     signal(other.process(), "-STOP");
-    // On a busy machine, the time can be over before the job begins.
+    // On a busy machine, the time can be over before the task begins.
     let mut drops = buckets
         .into_iter()
         .map(|bucket| node.run(&["buckets", "drop", bucket, "--timeout", "3s"]));
     let left = drops.find(|left| left.err.contains("continues in the background"));
     signal(other.process(), "-CONT");
-    assert_eq!(left.expect("a command says that its job continues").code, 3);
+    assert_eq!(
+        left.expect("a command says that its task continues").code,
+        3
+    );
 }

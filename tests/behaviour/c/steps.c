@@ -222,13 +222,13 @@ static int admin(world *w, json_t *step, const char *op, rk_store *store, given 
   return 1;
 }
 
-static int about_jobs(world *w, json_t *step, const char *op, given *g) {
+static int about_tasks(world *w, json_t *step, const char *op, given *g) {
   const char *name = string(step, strcmp(op, "start_job") == 0 ? "as" : "job"), *store = string(step, "store");
-  named_job *place = NULL;
-  for (size_t i = 0; i < JOBS_MAX && place == NULL && name != NULL; i++) {
-    if (w->jobs[i].name[0] == 0 || strcmp(w->jobs[i].name, name) == 0) place = &w->jobs[i];
+  named_task *place = NULL;
+  for (size_t i = 0; i < TASKS_MAX && place == NULL && name != NULL; i++) {
+    if (w->tasks[i].name[0] == 0 || strcmp(w->tasks[i].name, name) == 0) place = &w->tasks[i];
   }
-  if (place == NULL) return fail(w, "too many jobs, or one without a name");
+  if (place == NULL) return fail(w, "too many tasks, or one without a name");
   if (strcmp(op, "start_job") == 0) {
     named_store *at = store_named(w, store ? store : "main", 0);
     json_t *arguments = json_object(), *value;
@@ -239,18 +239,18 @@ static int about_jobs(world *w, json_t *step, const char *op, given *g) {
     char *text = json_dumps(arguments, 0);
     json_decref(arguments);
     if (at == NULL) { free(text); return 0; }
-    rk_job_free(place->job);
-    g->status = rk_job_start(at->store, string(step, "command"), text, &place->job, &g->error);
+    rk_task_free(place->task);
+    g->status = rk_task_start(at->store, string(step, "command"), text, &place->task, &g->error);
     free(text);
     snprintf(place->name, sizeof place->name, "%s", name);
     return 1;
   }
-  if (place->job == NULL) return fail(w, "no job %s", name);
+  if (place->task == NULL) return fail(w, "no task %s", name);
   if (strcmp(op, "wait_job") == 0) {
     json_t *limit = json_object_get(step, "timeout_ms");
-    g->status = rk_job_wait(place->job, limit ? (int64_t)json_integer_value(limit) : -1, &g->error);
-  } else if (strcmp(op, "cancel_job") == 0) g->status = rk_job_cancel(place->job, &g->error);
-  else g->progress = rk_job_progress(place->job);
+    g->status = rk_task_wait(place->task, limit ? (int64_t)json_integer_value(limit) : -1, &g->error);
+  } else if (strcmp(op, "cancel_job") == 0) g->status = rk_task_cancel(place->task, &g->error);
+  else g->progress = rk_task_progress(place->task);
   return 1;
 }
 
@@ -404,7 +404,7 @@ int perform(world *w, json_t *step, given *g) {
   if (strcmp(op, "event") == 0) return event(w, step, g);
   if (strcmp(op, "job") == 0 || strcmp(op, "start_job") == 0 || strcmp(op, "wait_job") == 0 ||
       strcmp(op, "cancel_job") == 0) {
-    return about_jobs(w, step, op, g);
+    return about_tasks(w, step, op, g);
   }
   named_store *place = store_named(w, name ? name : "main", 0);
   if (place == NULL) return 0;

@@ -68,7 +68,7 @@ void world_end(world *w) {
   free(w->kept);
   json_decref(w->variables);
   json_decref(w->streams);
-  for (size_t i = 0; i < JOBS_MAX; i++) rk_job_free(w->jobs[i].job);
+  for (size_t i = 0; i < TASKS_MAX; i++) rk_task_free(w->tasks[i].task);
 }
 
 static int hex(world *w, const char *text, rk_bytes *out) {

@@ -1,4 +1,4 @@
-/* The state of a running case of the behaviour suite (directory, stores, variables, contexts, jobs and locks), and the result
+/* The state of a running case of the behaviour suite (directory, stores, variables, contexts, tasks and locks), and the result
    of a step. tests/behaviour/README.md specifies the steps. */
 #ifndef WORLD_H
 #define WORLD_H
@@ -8,7 +8,7 @@
 
 #define STORES_MAX 16
 #define SAVED_MAX 32
-#define JOBS_MAX 8
+#define TASKS_MAX 8
 #define LOCKS_MAX 8
 #define HANDLES_MAX 8
 #define TEXT_MAX 4096
@@ -17,7 +17,7 @@
 
 typedef struct { char name[64]; rk_store *store; } named_store;
 typedef struct { char name[64]; rk_bytes bytes; uint64_t version; } saved_context;
-typedef struct { char name[64]; rk_job *job; } named_job;
+typedef struct { char name[64]; rk_task *task; } named_task;
 typedef struct { char name[64]; rk_lock_handle *lock; } named_lock;
 typedef struct { char name[64]; rk_claim_handle *claim; rk_feed *feed; rk_mirror_handle *mirror; } named_handle;
 
@@ -25,7 +25,7 @@ typedef struct {
   char dir[TEXT_MAX];
   named_store stores[STORES_MAX];
   saved_context contexts[SAVED_MAX];
-  named_job jobs[JOBS_MAX];
+  named_task tasks[TASKS_MAX];
   named_lock locks[LOCKS_MAX];
   named_handle handles[HANDLES_MAX];
   rk_cluster *cluster;

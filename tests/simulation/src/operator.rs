@@ -21,7 +21,7 @@ impl Cluster {
         let cluster = self.clone();
         self.env().spawn(async move {
             let leave = |node: &ringkeep::Node| -> BoxFuture<'static, ringkeep::Result<()>> {
-                let left = node.start_job(AdminOperation::Leave {
+                let left = node.start_task(AdminOperation::Leave {
                     node_id: Some(id.clone()),
                 });
                 Box::pin(async move { left.await.map(drop) })

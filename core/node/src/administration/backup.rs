@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::audit::THIS_PROCESS;
-use super::jobs::{Body, Progress, body};
+use super::tasks::{Body, Progress, body};
 use super::{Administration, restore};
 use crate::Node;
 use ringkeep_base::env::BoxFuture;
@@ -141,7 +141,7 @@ impl Drop for Caller {
 }
 
 impl Administration {
-    /// Prepares a backup job. Fails at once if the node has no files or the directory cannot be used.
+    /// Prepares a backup task. Fails at once if the node has no files or the directory cannot be used.
     ///
     /// # Errors
     /// The same as for `Node::backup`.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Administration;
-use super::jobs::{Body, Progress, body};
 use super::repairing::{no_bucket_named, share};
+use super::tasks::{Body, Progress, body};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
@@ -42,9 +42,9 @@ impl Administration {
         find()?.ok_or_else(|| no_bucket_named(name))
     }
 
-    /// Drops a bucket by agreement, before this returns. The returned job waits until every member has
-    /// deleted its data. A member that is down keeps the job open. It deletes its data when it is back,
-    /// with or without the job.
+    /// Drops a bucket by agreement, before this returns. The returned task waits until every member has
+    /// deleted its data. A member that is down keeps the task open. It deletes its data when it is back,
+    /// with or without the task.
     ///
     /// # Errors
     /// `NoSuchBucket`, `InvalidArgument` for the default bucket, and errors of `propose`.

@@ -1,12 +1,12 @@
-//! Jobs for members that depart: one leaves, or a dead one is removed. The moves are part of the topology and
-//! continue without the job, which only reports their progress.
+//! Tasks for members that depart: one leaves, or a dead one is removed. The moves are part of the topology and
+//! continue without the task, which only reports their progress.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::Administration;
-use super::jobs::{Body, Progress, body};
 use super::repairing::share;
+use super::tasks::{Body, Progress, body};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -23,7 +23,7 @@ const STOP_TIME: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Administration {
-    /// Has the voters agree that a member leaves, by default this node. The returned job waits until it has
+    /// Has the voters agree that a member leaves, by default this node. The returned task waits until it has
     /// handed over its data.
     ///
     /// # Errors
@@ -74,7 +74,7 @@ impl Administration {
         self.env.sleep(STOP_TIME).await;
     }
 
-    /// Has the voters agree to remove a dead member. The returned job waits until others hold its partitions.
+    /// Has the voters agree to remove a dead member. The returned task waits until others hold its partitions.
     ///
     /// # Errors
     /// `InvalidArgument` if the member is unknown, the last one, or this node itself. Without `force`, also
@@ -100,7 +100,7 @@ impl Administration {
         Ok(self.taken_over_body(&id, &after))
     }
 
-    /// A job that waits until other members hold the partitions of a departing one.
+    /// A task that waits until other members hold the partitions of a departing one.
     fn taken_over_body(self: &Arc<Self>, id: &str, after: &Topology) -> Body {
         // If nothing has to move, the member is gone already.
         let gone = after

@@ -1,4 +1,4 @@
-//! Administration: buckets, members, repairs and backups. Each operation is a job, and the audit log says who
+//! Administration: buckets, members, repairs and backups. Each operation is a task, and the audit log says who
 //! started it. `restore` loads backups through the node's own reads and writes.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
@@ -8,10 +8,10 @@ mod backup;
 mod backup_set;
 mod buckets;
 mod departing;
-mod jobs;
 mod repairing;
 mod restore;
 mod restore_strong;
+mod tasks;
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
@@ -22,18 +22,18 @@ use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 pub(super) use audit::{AuditLog, THIS_PROCESS};
 pub use backup::{BackedUp, OnProgress, Restored, verify_backup};
-use jobs::{Body, Jobs};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::watched::Watched;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
-    AdminOperation, JobId, JobReport, JobWatch, Peers, TopologySource, no_cluster,
+    AdminOperation, Peers, TaskId, TaskReport, TaskWatch, TopologySource, no_cluster,
 };
 use ringkeep_storage::Engine;
 use ringkeep_wire::Connection;
 use ringkeep_wire::control::{self, Kind, proto};
+use tasks::{Body, Tasks};
 
 /// Runs admin operations.
 pub(super) struct Administration {
@@ -51,7 +51,7 @@ pub(super) struct Administration {
     departures: Arc<Departures>,
     gate: Arc<ShutdownGate>,
     audit: Arc<AuditLog>,
-    jobs: Jobs,
+    tasks: Tasks,
 }
 
 impl Administration {
@@ -78,7 +78,7 @@ impl Administration {
             departures: Arc::clone(departures),
             gate: Arc::clone(gate),
             audit: Arc::clone(audit),
-            jobs: Jobs::default(),
+            tasks: Tasks::default(),
         })
     }
 
@@ -86,17 +86,17 @@ impl Administration {
         self.serving.get().ok_or_else(no_cluster)
     }
 
-    /// Starts an operation on this node for a caller. A short one has ended when this returns, and its job is
+    /// Starts an operation on this node for a caller. A short one has ended when this returns, and its task is
     /// not kept.
     ///
     /// # Errors
-    /// `Overloaded` if too many jobs are running, and errors that rule out the operation itself.
+    /// `Overloaded` if too many tasks are running, and errors that rule out the operation itself.
     pub(super) async fn start(
         self: &Arc<Self>,
         by: impl Display,
         operation: AdminOperation,
         deadline: Deadline,
-    ) -> Result<JobWatch> {
+    ) -> Result<TaskWatch> {
         let action = audit::operation(&operation);
         self.audit
             .run(by, action, self.begin(operation, deadline))
@@ -107,23 +107,23 @@ impl Administration {
         self: &Arc<Self>,
         operation: AdminOperation,
         deadline: Deadline,
-    ) -> Result<JobWatch> {
+    ) -> Result<TaskWatch> {
         let kind = operation.kind();
         // Before the members agree on anything.
-        self.jobs.check_limit(&self.env)?;
+        self.tasks.check_limit(&self.env)?;
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
                 self.agreement
                     .propose(&TopologyChange::CreateBucket(settings), deadline)
                     .await?;
-                return self.ended_job(kind);
+                return self.ended_task(kind);
             }
             AdminOperation::AlterBucket { name, changes } => {
                 self.bucket_by_name(&name, deadline).await?;
                 self.agreement
                     .propose(&TopologyChange::AlterBucket { name, changes }, deadline)
                     .await?;
-                return self.ended_job(kind);
+                return self.ended_task(kind);
             }
             AdminOperation::AlterMember {
                 node_id,
@@ -136,11 +136,11 @@ impl Administration {
                         deadline,
                     )
                     .await?;
-                return self.ended_job(kind);
+                return self.ended_task(kind);
             }
             AdminOperation::Recover {} => {
                 self.agreement.recover(deadline).await?;
-                return self.ended_job(kind);
+                return self.ended_task(kind);
             }
             AdminOperation::Repair { bucket } => self.repair_body(bucket, deadline).await?,
             AdminOperation::Compare { bucket } => {
@@ -156,26 +156,26 @@ impl Administration {
                 self.agreement
                     .propose(&self.restoring(checksum, taken_ms)?, deadline)
                     .await?;
-                return self.ended_job(kind);
+                return self.ended_task(kind);
             }
             AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => {
                 return Err(Error::invalid(format!(
-                    "{kind} is a job of the store, not of a member"
+                    "{kind} is a task of the store, not of a member"
                 )));
             }
         };
-        self.run_job(kind, work)
+        self.run_task(kind, work)
     }
 
     /// Reports a short operation as done.
-    fn ended_job(&self, kind: &str) -> Result<JobWatch> {
-        let id = JobId {
+    fn ended_task(&self, kind: &str) -> Result<TaskWatch> {
+        let id = TaskId {
             node: self.serving()?.number,
             number: self.env.random(),
         };
         let kind = kind.to_owned();
         let outcome = Some(Ok(()));
-        let report = JobReport {
+        let report = TaskReport {
             id,
             kind,
             progress: 1.0,
@@ -185,12 +185,12 @@ impl Administration {
         Ok(Arc::new(Watched::new(report)))
     }
 
-    /// Runs a job under a new id.
-    fn run_job(&self, kind: &str, work: Body) -> Result<JobWatch> {
+    /// Runs a task under a new id.
+    fn run_task(&self, kind: &str, work: Body) -> Result<TaskWatch> {
         let node = self.serving()?.number;
-        self.jobs.start(
+        self.tasks.start(
             &self.env,
-            JobId {
+            TaskId {
                 node,
                 number: self.env.random(),
             },
@@ -199,35 +199,35 @@ impl Administration {
         )
     }
 
-    /// Follows the reports of a job on this node.
+    /// Follows the reports of a task on this node.
     ///
     /// # Errors
-    /// `InvalidArgument` for an unknown job.
-    pub(super) fn watch(&self, number: u64) -> Result<JobWatch> {
-        self.jobs.watch(number)
+    /// `InvalidArgument` for an unknown task.
+    pub(super) fn watch(&self, number: u64) -> Result<TaskWatch> {
+        self.tasks.watch(number)
     }
 
-    /// Cancels a job on this node for a caller. Work that is done is not undone.
+    /// Cancels a task on this node for a caller. Work that is done is not undone.
     ///
     /// # Errors
-    /// `InvalidArgument` for an unknown job.
-    pub(super) fn cancel(&self, by: &impl Display, number: u64) -> Result<JobWatch> {
-        let canceled = self.jobs.cancel(number);
+    /// `InvalidArgument` for an unknown task.
+    pub(super) fn cancel(&self, by: &impl Display, number: u64) -> Result<TaskWatch> {
+        let canceled = self.tasks.cancel(number);
         self.audit
-            .log(by, Some(format!("cancel_job {number}")), &canceled);
+            .log(by, Some(format!("cancel_task {number}")), &canceled);
         canceled
     }
 
-    /// The jobs that run on this node, and those that ended recently.
-    pub(super) fn reports(&self) -> Vec<JobReport> {
-        self.jobs.reports()
+    /// The tasks that run on this node, and those that ended recently.
+    pub(super) fn reports(&self) -> Vec<TaskReport> {
+        self.tasks.reports()
     }
 
-    /// Answers a request to start, follow or cancel a job.
+    /// Answers a request to start, follow or cancel a task.
     pub(super) async fn answer(self: &Arc<Self>, kind: Kind, peer: &Connection) -> Result<Kind> {
         let mut topology = None;
         let watch = match kind {
-            Kind::StartJob(start) => {
+            Kind::StartTask(start) => {
                 let deadline = self.env.deadline(self.settings.timeout());
                 let known = control::epoch(start.epoch);
                 self.topology.catch_up(known).await;
@@ -242,12 +242,12 @@ impl Administration {
                 }
                 watch
             }
-            Kind::JobStatus(proto::JobStatus { id }) => self.jobs.watch(id)?,
-            Kind::CancelJob(proto::CancelJob { id }) => self.cancel(&peer.who(), id)?,
-            _ => return Err(Error::invalid("not a request about a job")),
+            Kind::TaskStatus(proto::TaskStatus { id }) => self.tasks.watch(id)?,
+            Kind::CancelTask(proto::CancelTask { id }) => self.cancel(&peer.who(), id)?,
+            _ => return Err(Error::invalid("not a request about a task")),
         };
         let topology = topology.map(|topology| topology.as_ref().into());
-        Ok(Kind::JobReply(proto::JobReply {
+        Ok(Kind::TaskReply(proto::TaskReply {
             topology,
             ..watch.get().into()
         }))

@@ -1,4 +1,4 @@
-//! Runs a repair as a job. Every member compares its own copies with the other owners', and this node follows
+//! Runs a repair as a task. Every member compares its own copies with the other owners', and this node follows
 //! their progress. A member that is down keeps the repair open until it is back.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -6,14 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Administration;
-use super::jobs::{Body, Progress, body};
+use super::tasks::{Body, Progress, body};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_eventual::repair::DAMAGE_UNREPAIRED;
 use ringkeep_membership::chain::TopologyChange;
-use ringkeep_peers::{AdminOperation, JobReport, TopologySource, ask_about_job};
+use ringkeep_peers::{AdminOperation, TaskReport, TopologySource, ask_about_task};
 use ringkeep_ring::{Kind as BucketKind, Topology};
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
@@ -25,7 +25,7 @@ const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
 /// One member's part of a repair.
 #[derive(Clone, Debug, Default)]
 struct MemberRepair {
-    /// The number of its job at the member, once that has started.
+    /// The number of its task at the member, once that has started.
     number: Option<u64>,
     progress: f64,
     done: bool,
@@ -49,7 +49,7 @@ impl Drop for MemberRepairs {
                 self.admin.env.spawn(async move {
                     // If this fails, the part merely keeps waiting.
                     let _canceled = admin
-                        .ask_part(node, Kind::CancelJob(proto::CancelJob { id }))
+                        .ask_part(node, Kind::CancelTask(proto::CancelTask { id }))
                         .await;
                 });
             }
@@ -138,11 +138,11 @@ impl Administration {
     ) -> Result<()> {
         let asked = match part.number {
             Some(id) => {
-                self.ask_part(node, Kind::JobStatus(proto::JobStatus { id }))
+                self.ask_part(node, Kind::TaskStatus(proto::TaskStatus { id }))
                     .await
             }
             None => {
-                self.ask_part(node, Kind::StartJob(operation.try_into()?))
+                self.ask_part(node, Kind::StartTask(operation.try_into()?))
                     .await
             }
         };
@@ -177,19 +177,19 @@ impl Administration {
         Ok(())
     }
 
-    /// Sends a job request to a member, or handles it here if the member is this node.
-    async fn ask_part(self: &Arc<Self>, node: NodeNumber, kind: Kind) -> Result<JobReport> {
+    /// Sends a task request to a member, or handles it here if the member is this node.
+    async fn ask_part(self: &Arc<Self>, node: NodeNumber, kind: Kind) -> Result<TaskReport> {
         let deadline = self
             .env
             .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         if self.topology.number() != Some(node) {
-            return ask_about_job(&self.peers, node, kind, deadline).await;
+            return ask_about_task(&self.peers, node, kind, deadline).await;
         }
         let watch = match kind {
-            Kind::StartJob(start) => match AdminOperation::try_from(&start)? {
+            Kind::StartTask(start) => match AdminOperation::try_from(&start)? {
                 AdminOperation::Compare { bucket } => {
                     let work = self.compare_body(bucket.as_deref(), deadline).await?;
-                    self.run_job("compare", work)?
+                    self.run_task("compare", work)?
                 }
                 other => {
                     return Err(Error::invalid(format!(
@@ -198,9 +198,9 @@ impl Administration {
                     )));
                 }
             },
-            Kind::JobStatus(proto::JobStatus { id }) => self.jobs.watch(id)?,
-            Kind::CancelJob(proto::CancelJob { id }) => self.jobs.cancel(id)?,
-            _ => return Err(Error::invalid("not a request about a job")),
+            Kind::TaskStatus(proto::TaskStatus { id }) => self.tasks.watch(id)?,
+            Kind::CancelTask(proto::CancelTask { id }) => self.tasks.cancel(id)?,
+            _ => return Err(Error::invalid("not a request about a task")),
         };
         Ok(watch.get())
     }

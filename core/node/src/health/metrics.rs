@@ -8,7 +8,7 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_membership::Members;
-use ringkeep_peers::{JobReport, TopologySource};
+use ringkeep_peers::{TaskReport, TopologySource};
 
 /// A member's load and clock, as known to this node.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -169,9 +169,9 @@ impl Node {
         topology.members.keys().copied().map(load_of).collect()
     }
 
-    /// The jobs that run on this node, and those that ended recently.
+    /// The tasks that run on this node, and those that ended recently.
     #[must_use]
-    pub fn jobs(&self) -> Vec<JobReport> {
+    pub fn tasks(&self) -> Vec<TaskReport> {
         self.core().administration.reports()
     }
 }

@@ -1,4 +1,4 @@
-//! Answers control messages: agreement, topology, joining, gossip, status, events and jobs.
+//! Answers control messages: agreement, topology, joining, gossip, status, events and tasks.
 
 use std::sync::Arc;
 
@@ -98,7 +98,7 @@ impl NodeCore {
                     }
                 })
             }
-            Kind::StartJob(_) | Kind::JobStatus(_) | Kind::CancelJob(_) => {
+            Kind::StartTask(_) | Kind::TaskStatus(_) | Kind::CancelTask(_) => {
                 self.administration.answer(kind, peer).await
             }
             Kind::SweepStatus(status) => self.administration.answer_sweep(status).await,

@@ -70,9 +70,9 @@ async fn a_dropped_bucket_is_gone_for_everyone_and_a_new_one_starts_empty() {
     let held: Vec<f64> = (0..3)
         .map(|index| bytes_of(&cluster.node(index).unwrap()))
         .collect();
-    let job = client.drop_bucket("carts").await.unwrap();
-    job.wait(Some(TIMEOUT)).await.unwrap();
-    assert!((job.progress() - 1.0).abs() < f64::EPSILON);
+    let task = client.drop_bucket("carts").await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
+    assert!((task.progress() - 1.0).abs() < f64::EPSILON);
     for (index, held) in held.into_iter().enumerate() {
         let node = cluster.node(index).unwrap();
         assert_eq!(
@@ -144,21 +144,21 @@ async fn a_member_that_was_away_removes_what_it_held_and_brings_nothing_back() {
             .await
             .unwrap();
     }
-    let job = node.drop_bucket("carts").await.unwrap();
-    let open = job
+    let task = node.drop_bucket("carts").await.unwrap();
+    let open = task
         .wait(Some(Duration::from_millis(300)))
         .await
         .unwrap_err();
     assert_eq!(open.kind(), ErrorKind::Timeout, "{open}");
     assert!(
-        job.progress() < 1.0,
+        task.progress() < 1.0,
         "the absent member still has the bucket"
     );
     node.create_bucket(carts()).await.unwrap();
     assert_eq!(shown(node.store()).await, 0);
     node.bucket("carts").put("new", "one").await.unwrap();
     cluster.restart(2).await.unwrap();
-    job.wait(Some(TIMEOUT)).await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {
         let node = cluster.node(index).unwrap();
@@ -175,9 +175,9 @@ async fn canceling_a_drop_ends_the_wait_and_not_the_drop() {
     let cluster = with_carts(3, None).await;
     let node = cluster.node(0).unwrap();
     cluster.kill(2).await.unwrap();
-    let job = node.drop_bucket("carts").await.unwrap();
-    job.cancel().await.unwrap();
-    assert_eq!(kind(job.wait(Some(TIMEOUT)).await), ErrorKind::Canceled);
+    let task = node.drop_bucket("carts").await.unwrap();
+    task.cancel().await.unwrap();
+    assert_eq!(kind(task.wait(Some(TIMEOUT)).await), ErrorKind::Canceled);
     assert_eq!(
         kind(node.bucket("carts").get("key:001").await),
         ErrorKind::NoSuchBucket
@@ -216,16 +216,16 @@ async fn fallbacks_free_the_space_of_a_dropped_bucket() {
             .w(3)
             .await;
     }
-    let job = first.drop_bucket("carts").await.unwrap();
-    // The dead member keeps the job open. The others delete its fallback copies anyway.
+    let task = first.drop_bucket("carts").await.unwrap();
+    // The dead member keeps the task open. The others delete its fallback copies anyway.
     while taken(&nodes) >= 1.0 {
         assert_eq!(
-            kind(job.wait(Some(Duration::from_millis(20))).await),
+            kind(task.wait(Some(Duration::from_millis(20))).await),
             ErrorKind::Timeout
         );
     }
     cluster.restart(4).await.unwrap();
-    job.wait(Some(TIMEOUT)).await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     cluster.close().await.unwrap();
 }
@@ -310,12 +310,12 @@ async fn on_disk_a_start_finishes_what_a_drop_began_and_the_space_comes_back() {
     let full: Vec<f64> = (0..2)
         .map(|index| disk_of(&cluster.node(index).unwrap()))
         .collect();
-    let job = node.drop_bucket("carts").await.unwrap();
-    // During the cleanup or just after it: in both cases the next start finishes the job.
+    let task = node.drop_bucket("carts").await.unwrap();
+    // During the cleanup or just after it: in both cases the next start finishes the task.
     cluster.kill(1).await.unwrap();
     cluster.restart(1).await.unwrap();
     cluster.restart(2).await.unwrap();
-    job.wait(Some(TIMEOUT)).await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
     node.create_bucket(carts()).await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     for index in 0..3 {

@@ -292,7 +292,7 @@ async fn a_node_that_leaves_hands_over_what_it_holds_and_is_refused_afterwards()
     let load = Load::start(cluster.node(1).unwrap().default_bucket());
     let leaver = cluster.node(3).unwrap();
     let leave = leaver
-        .start_job(AdminOperation::Leave { node_id: None })
+        .start_task(AdminOperation::Leave { node_id: None })
         .await
         .unwrap();
     leave.wait(Some(TIMEOUT)).await.unwrap();
@@ -314,7 +314,7 @@ async fn a_node_that_leaves_hands_over_what_it_holds_and_is_refused_afterwards()
     let again = cluster
         .node(0)
         .unwrap()
-        .start_job(leave_of(&leaver.id()))
+        .start_task(leave_of(&leaver.id()))
         .await
         .unwrap_err();
     assert_eq!(again.kind(), ErrorKind::InvalidArgument, "{again}");
@@ -389,9 +389,9 @@ async fn two_operators_at_once_do_no_harm() {
     let (one, other) = (cluster.node(1).unwrap(), cluster.node(2).unwrap());
     let (third, fourth) = (cluster.node(3).unwrap(), cluster.node(4).unwrap());
     let (first, second, again) = tokio::join!(
-        one.start_job(leave_of(&third.id())),
-        other.start_job(leave_of(&fourth.id())),
-        other.start_job(leave_of(&third.id()))
+        one.start_task(leave_of(&third.id())),
+        other.start_task(leave_of(&fourth.id())),
+        other.start_task(leave_of(&third.id()))
     );
     assert!(
         second.is_ok() && (first.is_ok() || again.is_ok()),
@@ -555,7 +555,7 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
     cluster.kill(2).await.unwrap();
     let lost = stays.topology().unwrap().members[&NodeNumber(3)].id.clone();
     is_told(&leaver, &lost, "down").await;
-    let refused = within(leaver.start_job(leave_of(&leaver.id())))
+    let refused = within(leaver.start_task(leave_of(&leaver.id())))
         .await
         .unwrap()
         .unwrap_err();
@@ -606,7 +606,7 @@ async fn a_node_that_dies_while_it_leaves_is_down_and_the_cluster_not_healthy() 
     let cluster = start(4).await;
     fill(&cluster.node(0).unwrap().default_bucket()).await;
     let (node, leaver) = (cluster.node(0).unwrap(), cluster.node(3).unwrap().id());
-    node.start_job(leave_of(&leaver)).await.unwrap();
+    node.start_task(leave_of(&leaver)).await.unwrap();
     cluster.kill(3).await.unwrap();
     is_told(&node, &leaver, "down").await;
     assert_eq!(node.status().await.unwrap().health, "degraded");

@@ -250,7 +250,7 @@ async fn the_certificate_of_a_removed_member_lets_no_client_in() {
     );
     client(&first, bound.clone()).await.unwrap();
     let leaving = second
-        .start_job(ringkeep::AdminOperation::Leave { node_id: None })
+        .start_task(ringkeep::AdminOperation::Leave { node_id: None })
         .await
         .unwrap();
     leaving.wait(Some(crate::TIMEOUT)).await.unwrap();

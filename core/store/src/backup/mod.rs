@@ -1,4 +1,4 @@
-//! Backups of a whole cluster in one file. Any store makes and restores them with ordinary requests, as a job in
+//! Backups of a whole cluster in one file. Any store makes and restores them with ordinary requests, as a task in
 //! its own process. `docs/decisions/0051-backup-file.md` has the design.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::Store;
-use super::job::{Job, Progress, closed};
 use super::options::ReadOptions;
+use super::task::{Progress, Task, closed};
 pub use restore::check_buckets;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
@@ -32,27 +32,27 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 impl Store {
     /// Backs up all buckets of the cluster to one file, or to standard output for `-`. Writes go on meanwhile.
     /// The file has every write that a majority had acknowledged before the call, and no half of a transaction. It
-    /// appears, or replaces an older one, only when the job succeeds. The job ends if this store closes.
+    /// appears, or replaces an older one, only when the task succeeds. The task ends if this store closes.
     #[must_use]
-    pub fn backup_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Job>> {
+    pub fn backup_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Task>> {
         self.start_here("backup_file", path.as_ref(), save::save)
     }
 
     /// Loads a file of [`backup_file`](Self::backup_file), or standard input for `-`, into this cluster. It must
-    /// have no keys. An interrupted restore can be repeated. The job ends if this store closes.
+    /// have no keys. An interrupted restore can be repeated. The task ends if this store closes.
     ///
-    /// The job checks the whole file before it changes anything. It fails with `Corruption` if the file is
+    /// The task checks the whole file before it changes anything. It fails with `Corruption` if the file is
     /// truncated or damaged, and with `InvalidArgument` if the cluster has data. To add the file to
     /// a cluster that is in use, start `AdminOperation::RestoreFile` with `merge`.
     #[must_use]
-    pub fn restore_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Job>> {
+    pub fn restore_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Task>> {
         self.start_here("restore_file", path.as_ref(), |store, path, progress| {
             restore::restore(store, path, progress, None)
         })
     }
 
     /// Like `restore_file`, for a cluster that is in use.
-    pub(crate) fn merge_file(&self, path: &Path) -> BoxFuture<'static, Result<Job>> {
+    pub(crate) fn merge_file(&self, path: &Path) -> BoxFuture<'static, Result<Task>> {
         self.start_here("restore_file", path, |store, path, progress| {
             restore::restore(store, path, progress, Some(merge::Merge::default()))
         })
@@ -63,7 +63,7 @@ impl Store {
         kind: &'static str,
         path: &Path,
         work: fn(Self, PathBuf, Progress) -> F,
-    ) -> BoxFuture<'static, Result<Job>> {
+    ) -> BoxFuture<'static, Result<Task>> {
         let store = self.clone();
         let path = path.to_owned();
         Box::pin(async move {
@@ -73,11 +73,11 @@ impl Store {
                 );
             }
             check_path("the backup file", &path).map_err(|error| error.during(kind))?;
-            // A closed store would never run the job.
+            // A closed store would never run the task.
             if store.env().stopped() {
                 return Err(closed().during(kind));
             }
-            Ok(Job::spawn(&store, kind, |progress| {
+            Ok(Task::spawn(&store, kind, |progress| {
                 work(store.clone(), path, progress)
             }))
         })

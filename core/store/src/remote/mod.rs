@@ -21,9 +21,9 @@ use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, JobId,
-    JobWatch, Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TopologySource,
-    TransactRequest, TransactResults, WriteRequest, Written, cancel_job, find_job, follow,
+    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, Peers, Pool,
+    ReadRequest, Router, ScanRequest, Scanned, TaskId, TaskWatch, TopologySource, TransactRequest,
+    TransactResults, WriteRequest, Written, cancel_task, find_task, follow,
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
@@ -457,37 +457,37 @@ impl Control for ClientCore {
         })
     }
 
-    fn start_job(
+    fn start_task(
         self: Arc<Self>,
         operation: AdminOperation,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>> {
+    ) -> BoxFuture<'static, Result<TaskWatch>> {
         Box::pin(async move {
             self.open()?;
-            let report = self.source.start_job(&operation, deadline).await?;
+            let report = self.source.start_task(&operation, deadline).await?;
             Ok(follow(&self.env, &self.peers, report))
         })
     }
 
-    fn watch_job(
+    fn watch_task(
         self: Arc<Self>,
-        id: JobId,
+        id: TaskId,
         deadline: Deadline,
-    ) -> BoxFuture<'static, Result<JobWatch>> {
+    ) -> BoxFuture<'static, Result<TaskWatch>> {
         Box::pin(async move {
             self.open()?;
-            find_job(&self.env, &self.peers, id, deadline).await
+            find_task(&self.env, &self.peers, id, deadline).await
         })
     }
 
-    fn cancel_job(
+    fn cancel_task(
         self: Arc<Self>,
-        id: JobId,
+        id: TaskId,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             self.open()?;
-            cancel_job(&self.peers, id, deadline).await
+            cancel_task(&self.peers, id, deadline).await
         })
     }
 

@@ -13,12 +13,12 @@ use ringkeep_base::histogram::Distribution;
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, JobReport, Peers,
-    TopologySource, job_report,
+    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Peers, TaskReport,
+    TopologySource, task_report,
 };
 use ringkeep_ring::Topology;
 use ringkeep_wire::control::proto::{
-    FetchTopology, JobReply, Peer, StartJob, StatusReply, TopologyReply,
+    FetchTopology, Peer, StartTask, StatusReply, TaskReply, TopologyReply,
 };
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Request, Response};
@@ -151,7 +151,7 @@ impl FetchedTopology {
         kind: &Kind,
         deadline: impl Fn() -> Deadline + Send + Sync,
     ) -> Result<Kind> {
-        let changes = matches!(kind, Kind::StartJob(_));
+        let changes = matches!(kind, Kind::StartTask(_));
         let mut reasons = String::new();
         let mut maybe_applied = false;
         let mut members = 0;
@@ -274,12 +274,12 @@ impl FetchedTopology {
     }
 
     /// Starts an admin operation at a member.
-    pub(super) async fn start_job(
+    pub(super) async fn start_task(
         &self,
         operation: &AdminOperation,
         deadline: Deadline,
-    ) -> Result<JobReport> {
-        let start = StartJob {
+    ) -> Result<TaskReport> {
+        let start = StartTask {
             epoch: self.epoch(),
             ..operation.try_into()?
         };
@@ -291,22 +291,22 @@ impl FetchedTopology {
             }
             AdminOperation::Leave { node_id: Some(id) }
             | AdminOperation::Remove { node_id: id, .. } => {
-                // Asked last, because the job would end with this member.
+                // Asked last, because the task would end with this member.
                 let departing = self.address_of_member(id);
                 addresses.sort_by_key(|address| departing.as_ref() == Some(address));
             }
             _ => {}
         }
         let mut reply = self
-            .ask_each(addresses, &Kind::StartJob(start), || deadline)
+            .ask_each(addresses, &Kind::StartTask(start), || deadline)
             .await?;
-        if let Kind::JobReply(JobReply { topology, .. }) = &mut reply {
+        if let Kind::TaskReply(TaskReply { topology, .. }) = &mut reply {
             self.take(TopologyReply {
                 topology: topology.take(),
                 ..TopologyReply::default()
             })?;
         }
-        job_report(reply)
+        task_report(reply)
     }
 
     pub(super) async fn explain(&self, request: &ExplainRequest) -> Result<Explanation> {

@@ -535,11 +535,11 @@ fn inquiries() -> Vec<(&'static str, Kind)> {
     ]
 }
 
-fn jobs() -> Vec<(&'static str, Kind)> {
+fn tasks() -> Vec<(&'static str, Kind)> {
     let id = 0x00ff_00ff_00ff_00ff;
     let epoch = Some(EPOCH);
     let operation = "{\"repair\":{\"bucket\":\"carts\"}}".to_owned();
-    let reply = proto::JobReply {
+    let reply = proto::TaskReply {
         node: 2,
         id,
         kind: "repair".to_owned(),
@@ -551,12 +551,12 @@ fn jobs() -> Vec<(&'static str, Kind)> {
     };
     vec![
         (
-            "start_job",
-            Kind::StartJob(proto::StartJob { operation, epoch }),
+            "start_task",
+            Kind::StartTask(proto::StartTask { operation, epoch }),
         ),
-        ("job_status", Kind::JobStatus(proto::JobStatus { id })),
-        ("cancel_job", Kind::CancelJob(proto::CancelJob { id })),
-        ("job_reply", Kind::JobReply(reply)),
+        ("task_status", Kind::TaskStatus(proto::TaskStatus { id })),
+        ("cancel_task", Kind::CancelTask(proto::CancelTask { id })),
+        ("task_reply", Kind::TaskReply(reply)),
         (
             "sweep_status",
             Kind::SweepStatus(proto::SweepStatus { epoch }),
@@ -576,7 +576,7 @@ pub(super) fn messages() -> Vec<(&'static str, Kind)> {
         gossip(),
         moves_and_status(),
         inquiries(),
-        jobs(),
+        tasks(),
     ];
     parts.into_iter().flatten().collect()
 }

@@ -115,7 +115,7 @@ proptest! {
     ) {
         let bytes = Bytes::from(damage.of(&control::encode(message.1)));
         if let Ok(message) = control::decode(&bytes) {
-            if let control::Kind::StartJob(start) = &message {
+            if let control::Kind::StartTask(start) = &message {
                 let _either = AdminOperation::try_from(start);
             }
             // Compare bytes, because a damaged float may be NaN, which does not equal itself.

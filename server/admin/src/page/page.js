@@ -1,4 +1,4 @@
-// Fetches the status every second and shows the members, jobs and events. Sends admin commands after a confirmation.
+// Fetches the status every second and shows the members, tasks and events. Sends admin commands after a confirmation.
 
 const SECOND = 1_000
 
@@ -79,18 +79,18 @@ function bar(title, progress, detail, state = 'running') {
   )
 }
 
-function work({ jobs, partitions_moving: moving }) {
+function work({ tasks, partitions_moving: moving }) {
   whole = moving === 0 ? 0 : Math.max(whole, moving)
   const moves = moving === 0 ? [] : [bar('Moving', 1 - moving / whole, `${several(moving, 'partition')} left`)]
   const ended = { done: 'done', failed: 'failed: ' }
   // Hides this node's part of a repair if the list has the whole repair. Another member may have started it.
-  const part = ({ state }) => jobs.some((job) => job.kind === 'repair' && (job.state === 'running' || state !== 'running'))
-  const shown = jobs.filter((job) => job.kind !== 'compare' || !part(job)).slice(-5)
+  const part = ({ state }) => tasks.some((task) => task.kind === 'repair' && (task.state === 'running' || state !== 'running'))
+  const shown = tasks.filter((task) => task.kind !== 'compare' || !part(task)).slice(-5)
   const title = (kind) => (kind === 'compare' ? 'part of a repair' : kind.replaceAll('_', ' '))
-  const job = ({ kind, progress, detail, state, error }) =>
+  const task = ({ kind, progress, detail, state, error }) =>
     bar(title(kind), progress, state === 'running' ? detail : `${ended[state]}${error ?? ''}`, state)
-  const all = [...moves, ...shown.map(job)]
-  find('jobs').replaceChildren(...(all.length > 0 ? all : [element('li', { class: 'aside' }, 'No partitions are moving, and no repair is running.')]))
+  const all = [...moves, ...shown.map(task)]
+  find('tasks').replaceChildren(...(all.length > 0 ? all : [element('li', { class: 'aside' }, 'No partitions are moving, and no repair is running.')]))
 }
 
 /** Updates the table of members. Unchanged rows are not replaced, so that a focused button keeps the focus. */

@@ -207,13 +207,13 @@ async fn members_are_repaired_sent_away_and_removed() {
         ring[0].node.env().sleep(Duration::from_millis(20)).await;
         answer = ring[0].post("/api/v1/remove", &body).await;
     }
-    let job = answer.json()["job"].clone();
+    let task = answer.json()["task"].clone();
     loop {
         let status = ring[0].get("/api/v1/status").await.json();
-        let jobs = status["jobs"].as_array().unwrap();
-        if jobs
+        let tasks = status["tasks"].as_array().unwrap();
+        if tasks
             .iter()
-            .any(|found| found["id"] == job && found["state"] == "done")
+            .any(|found| found["id"] == task && found["state"] == "done")
         {
             assert_eq!(status["members"].as_array().unwrap().len(), 1);
             return;

@@ -546,7 +546,7 @@ async fn a_merged_backup_adds_whole_collections_and_keeps_newer_ones() {
     let mut talk = Talk::to(&gateway).await;
     talk.ask("RPUSH kept new\r\n", ":1\r\n").await;
     let merge = ringkeep::AdminOperation::RestoreFile { path, merge: true };
-    new.start_job(merge)
+    new.start_task(merge)
         .await
         .unwrap()
         .wait(None)

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringkeep_base::error::{Detail, Error, ErrorKind};
 use ringkeep_server::program;
 use ringkeep_store::{
-    AdminOperation, Bucket, Condition, Context, Job, ReadOptions, ScanOptions, Ttl,
+    AdminOperation, Bucket, Condition, Context, ReadOptions, ScanOptions, Task, Ttl,
     Value as Sibling, WriteOptions,
 };
 use serde_json::{Value, json};
@@ -31,7 +31,7 @@ pub(crate) async fn perform(world: &mut World, step: &Step) -> Result<Outcome, S
                 .await
                 .map(|_| Gave::Nothing)
         }
-        "start_job" | "wait_job" | "cancel_job" | "job" => about_jobs(world, step).await?,
+        "start_job" | "wait_job" | "cancel_job" | "job" => about_tasks(world, step).await?,
         "forge" | "round_trip" => about_contexts(world, step)?,
         "kill" | "restart" | "settle" | "partition" | "heal" => {
             about_the_cluster(world, step).await?
@@ -193,17 +193,17 @@ async fn member(world: &mut World, step: &Step) -> Result<Outcome, String> {
 }
 
 /// Starts an admin operation with its arguments as the case has them.
-async fn start(world: &World, store: &str, kind: &str, arguments: &Value) -> Result<Job, Error> {
+async fn start(world: &World, store: &str, kind: &str, arguments: &Value) -> Result<Task, Error> {
     let arguments = serde_json::from_str(&world.expand(&arguments.to_string()));
     let arguments = arguments.map_err(|error| Error::invalid(error.to_string()))?;
     world
         .store(store)?
         .store()
-        .start_job(AdminOperation::parse(kind, arguments)?)
+        .start_task(AdminOperation::parse(kind, arguments)?)
         .await
 }
 
-async fn about_jobs(world: &mut World, step: &Step) -> Result<Outcome, String> {
+async fn about_tasks(world: &mut World, step: &Step) -> Result<Outcome, String> {
     if step.op == "start_job" {
         step.only(&["as", "command", "arguments"])?;
         let arguments = step
@@ -213,8 +213,8 @@ async fn about_jobs(world: &mut World, step: &Step) -> Result<Outcome, String> {
             .unwrap_or_else(|| json!({}));
         let started = start(world, &step.store, step.text("command")?, &arguments).await;
         return Ok(match started {
-            Ok(job) => {
-                world.jobs.insert(step.text("as")?.to_owned(), job);
+            Ok(task) => {
+                world.tasks.insert(step.text("as")?.to_owned(), task);
                 Ok(Gave::Nothing)
             }
             Err(error) => Err(error),
@@ -222,19 +222,19 @@ async fn about_jobs(world: &mut World, step: &Step) -> Result<Outcome, String> {
     }
     step.only(&["job", "timeout_ms"])?;
     let name = step.text("job")?;
-    let job = world
-        .jobs
+    let task = world
+        .tasks
         .get(name)
-        .ok_or_else(|| format!("no job {name:?}"))?;
+        .ok_or_else(|| format!("no task {name:?}"))?;
     let limit = step
         .arguments
         .get("timeout_ms")
         .and_then(Value::as_u64)
         .map(Duration::from_millis);
     Ok(match step.op.as_str() {
-        "wait_job" => job.wait(limit).await.map(|()| Gave::Nothing),
-        "cancel_job" => job.cancel().await.map(|()| Gave::Nothing),
-        _ => Ok(Gave::Progress(job.progress())),
+        "wait_job" => task.wait(limit).await.map(|()| Gave::Nothing),
+        "cancel_job" => task.cancel().await.map(|()| Gave::Nothing),
+        _ => Ok(Gave::Progress(task.progress())),
     })
 }
 

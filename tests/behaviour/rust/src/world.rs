@@ -8,7 +8,7 @@ use ringkeep::{Client, Node};
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Settings;
-use ringkeep_store::{Bucket, ClusterEvents, Context, Job, Lock, Store, Version};
+use ringkeep_store::{Bucket, ClusterEvents, Context, Lock, Store, Task, Version};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use serde_json::{Map, Value};
 
@@ -41,7 +41,7 @@ pub(crate) struct World {
     pub(crate) locks: BTreeMap<String, Lock>,
     pub(crate) handles: Handles,
     pub(crate) streams: BTreeMap<String, ClusterEvents>,
-    pub(crate) jobs: BTreeMap<String, Job>,
+    pub(crate) tasks: BTreeMap<String, Task>,
     pub(crate) cluster: Option<Cluster>,
     _directory: tempfile::TempDir,
 }
@@ -61,7 +61,7 @@ impl World {
             locks: BTreeMap::new(),
             handles: Handles::default(),
             streams: BTreeMap::new(),
-            jobs: BTreeMap::new(),
+            tasks: BTreeMap::new(),
             cluster: None,
             _directory: directory,
         };

@@ -133,21 +133,21 @@ fn a_dropped_bucket_stays_dropped_when_a_member_returns() {
         async |world| {
             founded(&world).await;
             world.cluster.apply(&Fault::Crash { node: 2, random: 0 });
-            let job = store(&world, 0)
+            let task = store(&world, 0)
                 .drop_bucket("carts")
                 .await
                 .expect("a majority of the voters agrees");
             world.env.sleep(SECOND).await;
             assert!(!has(&world, 0, "carts") && !has(&world, 1, "carts"));
-            let open = job
+            let open = task
                 .wait(Some(10 * SECOND))
                 .await
                 .expect_err("a member is away");
             assert_eq!(open.kind(), ErrorKind::Timeout, "{open}");
             assert!(
-                job.progress() > 0.5 && job.report().detail.contains("does not answer"),
+                task.progress() > 0.5 && task.report().detail.contains("does not answer"),
                 "{:?}",
-                job.report()
+                task.report()
             );
             let carts = BucketSettings::eventual("carts", Replicas::Count(3));
             store(&world, 1)
@@ -160,7 +160,7 @@ fn a_dropped_bucket_stays_dropped_when_a_member_returns() {
                 .await
                 .expect("two of three owners are up");
             world.cluster.apply(&Fault::Restart { node: 2 });
-            job.wait(Some(60 * SECOND))
+            task.wait(Some(60 * SECOND))
                 .await
                 .expect("all members are up");
             world.settle().await;

@@ -353,7 +353,7 @@ fn a_member_that_has_left_forwards_requests_and_creates_no_cluster() {
         async |app| {
             let leave = app
                 .node(2)
-                .start_job(AdminOperation::Leave { node_id: None })
+                .start_task(AdminOperation::Leave { node_id: None })
                 .await
                 .unwrap();
             leave.wait(None).await.unwrap();
@@ -434,7 +434,7 @@ fn a_dead_member_with_a_kept_disk_blocks_neither_joins_nor_leaves() {
             app.kill(0);
             let leave = app
                 .node(3)
-                .start_job(AdminOperation::Leave { node_id: None })
+                .start_task(AdminOperation::Leave { node_id: None })
                 .await
                 .unwrap();
             leave.wait(Some(SECOND * 60)).await.unwrap();
@@ -527,12 +527,12 @@ fn members_that_are_all_told_to_leave_at_once_stay() {
         async |app| {
             let leave = async |replica: u32| {
                 app.env.sleep(Duration::from_millis(300) * replica).await;
-                let job = app
+                let task = app
                     .node(replica)
-                    .start_job(AdminOperation::Leave { node_id: None })
+                    .start_task(AdminOperation::Leave { node_id: None })
                     .await
                     .unwrap();
-                job.wait(None).await.unwrap();
+                task.wait(None).await.unwrap();
             };
             futures_util::future::join_all([0, 1, 2].map(leave)).await;
             assert_eq!(app.node(0).topology().unwrap().staying_members().len(), 3);

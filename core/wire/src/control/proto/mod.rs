@@ -9,7 +9,7 @@
 mod agreement;
 mod health;
 mod inquiry;
-mod jobs;
+mod tasks;
 mod topology;
 
 pub use super::buckets::{Bucket, Earlier, Level, PerDataCentre, bucket, earlier, level};
@@ -24,7 +24,7 @@ pub use inquiry::{
     ClusterEvent, EventsReply, Explain, ExplainReply, FetchEvents, HeldRecord, Inspect,
     InspectReply, Persist, PersistReply, ReadAnswer, ReplicaReply,
 };
-pub use jobs::{CancelJob, Failure, JobReply, JobStatus, StartJob, SweepReply, SweepStatus};
+pub use tasks::{CancelTask, Failure, StartTask, SweepReply, SweepStatus, TaskReply, TaskStatus};
 pub use topology::{DataCentre, Departing, Epoch, Member, Move, Relocating, Topology};
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -90,13 +90,13 @@ pub mod control {
         #[prost(message, tag = "37")]
         EventsReply(super::EventsReply),
         #[prost(message, tag = "40")]
-        StartJob(super::StartJob),
+        StartTask(super::StartTask),
         #[prost(message, tag = "41")]
-        JobStatus(super::JobStatus),
+        TaskStatus(super::TaskStatus),
         #[prost(message, tag = "42")]
-        CancelJob(super::CancelJob),
+        CancelTask(super::CancelTask),
         #[prost(message, tag = "43")]
-        JobReply(super::JobReply),
+        TaskReply(super::TaskReply),
         #[prost(message, tag = "44")]
         SweepStatus(super::SweepStatus),
         #[prost(message, tag = "45")]

@@ -1,10 +1,10 @@
-//! Messages for jobs, which run admin operations.
+//! Messages for tasks, which run admin operations.
 
 use super::{Epoch, Topology};
 
-/// Starts a job at the receiving member.
+/// Starts a task at the receiving member.
 #[derive(Clone, PartialEq, Eq, Hash, prost::Message)]
-pub struct StartJob {
+pub struct StartTask {
     /// The sender's epoch.
     #[prost(message, optional, tag = "15")]
     pub epoch: Option<Epoch>,
@@ -14,21 +14,21 @@ pub struct StartJob {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
-pub struct JobStatus {
+pub struct TaskStatus {
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, prost::Message)]
-pub struct CancelJob {
+pub struct CancelTask {
     #[prost(uint64, tag = "1")]
     pub id: u64,
 }
 
-/// The response to `StartJob`, `JobStatus` and `CancelJob`.
+/// The response to `StartTask`, `TaskStatus` and `CancelTask`.
 #[derive(Clone, PartialEq, prost::Message)]
-pub struct JobReply {
-    /// The number of the member that runs the job.
+pub struct TaskReply {
+    /// The number of the member that runs the task.
     #[prost(uint32, tag = "1")]
     pub node: u32,
     #[prost(uint64, tag = "2")]
@@ -42,10 +42,10 @@ pub struct JobReply {
     pub detail: String,
     #[prost(bool, tag = "6")]
     pub done: bool,
-    /// Set if the job failed or was cancelled.
+    /// Set if the task failed or was cancelled.
     #[prost(message, optional, tag = "7")]
     pub error: Option<Failure>,
-    /// The topology after the start of a job, if it is newer than the sender's.
+    /// The topology after the start of a task, if it is newer than the sender's.
     #[prost(message, optional, tag = "9")]
     pub topology: Option<Topology>,
 }

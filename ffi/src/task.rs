@@ -1,8 +1,8 @@
-//! Long operations (jobs).
+//! Long operations (tasks).
 
 use std::ffi::{CString, c_char};
 
-use ringkeep_surface::{Error, JobHandle, errors};
+use ringkeep_surface::{Error, TaskHandle, errors};
 
 use crate::guard::{Out, free, guard, guard_or};
 use crate::input;
@@ -10,8 +10,8 @@ use crate::store::{limit, rk_store, wait};
 use crate::types::{rk_error, rk_status};
 
 /// A long operation. It continues without its handle.
-pub struct rk_job {
-    handle: JobHandle,
+pub struct rk_task {
+    handle: TaskHandle,
     id: CString,
 }
 
@@ -24,11 +24,11 @@ pub struct rk_job {
 /// - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
 /// - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_start(
+pub unsafe extern "C" fn rk_task_start(
     s: *mut rk_store,
     command: *const c_char,
     json: *const c_char,
-    out: *mut *mut rk_job,
+    out: *mut *mut rk_task,
     err: *mut rk_error,
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
@@ -43,68 +43,68 @@ pub unsafe extern "C" fn rk_job_start(
             .ok_or_else(|| Error::invalid("the command is NULL: pass one that ringkeep.h lists"))?;
         // SAFETY: as above.
         let json = unsafe { input::text(json, "the arguments")? };
-        let handle = wait(store.handle.start_job(command, json.unwrap_or_default()))?;
+        let handle = wait(store.handle.start_task(command, json.unwrap_or_default()))?;
         let id = CString::new(handle.id()?).unwrap_or_default();
-        out.give(rk_job { handle, id });
+        out.give(rk_task { handle, id });
         Ok(errors::OK)
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }
 }
 
-/// The job's id; "" if job is NULL. Borrowed until the job is freed. Any store of the cluster can query the
-/// job with rk_admin's command job, {"job": id}.
+/// The task's id; "" if task is NULL. Borrowed until the task is freed. Any store of the cluster can query the
+/// task with rk_admin's command task, {"task": id}.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_id(job: *const rk_job) -> *const c_char {
+pub unsafe extern "C" fn rk_task_id(task: *const rk_task) -> *const c_char {
     // SAFETY: guaranteed by this function's caller.
-    unsafe { job.as_ref() }.map_or(c"".as_ptr(), |job| job.id.as_ptr())
+    unsafe { task.as_ref() }.map_or(c"".as_ptr(), |task| task.id.as_ptr())
 }
 
-/// Progress from 0 to 1. It is 1 only when the job is done. 0 if job is NULL, and in a forked child.
+/// Progress from 0 to 1. It is 1 only when the task is done. 0 if task is NULL, and in a forked child.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_progress(job: *const rk_job) -> f64 {
+pub unsafe extern "C" fn rk_task_progress(task: *const rk_task) -> f64 {
     // SAFETY: guaranteed by this function's caller.
-    let job = unsafe { job.as_ref() };
+    let task = unsafe { task.as_ref() };
     guard_or(0.0, || {
-        job.and_then(|job| job.handle.progress().ok())
+        task.and_then(|task| task.handle.progress().ok())
             .unwrap_or_default()
     })
 }
 
-/// Waits until the job has ended and returns its result; RK_CANCELED if it was canceled. timeout_ms -1: no
-/// limit. RK_TIMEOUT: the job is still running.
+/// Waits until the task has ended and returns its result; RK_CANCELED if it was canceled. timeout_ms -1: no
+/// limit. RK_TIMEOUT: the task is still running.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_wait(
-    job: *mut rk_job,
+pub unsafe extern "C" fn rk_task_wait(
+    task: *mut rk_task,
     timeout_ms: i64,
     err: *mut rk_error,
 ) -> rk_status {
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
-        let job = unsafe { input::handle(job, "the job")? };
-        wait(job.handle.wait(limit(timeout_ms)?))?;
+        let task = unsafe { input::handle(task, "the task")? };
+        wait(task.handle.wait(limit(timeout_ms)?))?;
         Ok(errors::OK)
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }
 }
 
-/// Requests cancellation. Completed work is not undone. No effect if the job has ended.
+/// Requests cancellation. Completed work is not undone. No effect if the task has ended.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_cancel(job: *mut rk_job, err: *mut rk_error) -> rk_status {
+pub unsafe extern "C" fn rk_task_cancel(task: *mut rk_task, err: *mut rk_error) -> rk_status {
     let body = || {
         // SAFETY: the caller passes NULL or valid pointers.
-        let job = unsafe { input::handle(job, "the job")? };
-        wait(job.handle.cancel())?;
+        let task = unsafe { input::handle(task, "the task")? };
+        wait(task.handle.cancel())?;
         Ok(errors::OK)
     };
     // SAFETY: as above.
     unsafe { guard(err, body) }
 }
 
-/// Frees the handle of a job. The job continues.
+/// Frees the handle of a task. The task continues.
 #[unsafe(no_mangle)]
-pub unsafe extern "C" fn rk_job_free(job: *mut rk_job) {
+pub unsafe extern "C" fn rk_task_free(task: *mut rk_task) {
     // SAFETY: guaranteed by this function's caller.
-    unsafe { free(job) }
+    unsafe { free(task) }
 }

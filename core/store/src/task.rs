@@ -1,4 +1,4 @@
-//! Handles of long-running operations, to follow, await or cancel them from any store. A job continues if its
+//! Handles of long-running operations, to follow, await or cancel them from any store. A task continues if its
 //! handle is dropped.
 
 use std::sync::Arc;
@@ -10,24 +10,24 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::latch::Latch;
 use ringkeep_base::watched::Watched;
-use ringkeep_peers::{AdminOperation, JobId, JobReport, JobWatch};
+use ringkeep_peers::{AdminOperation, TaskId, TaskReport, TaskWatch};
 use ringkeep_ring::BucketChanges;
 
-/// A long-running operation. Clones refer to the same job.
+/// A long-running operation. Clones refer to the same task.
 #[derive(Clone, Debug)]
-pub struct Job {
+pub struct Task {
     store: Arc<StoreInner>,
-    watch: JobWatch,
-    /// Cancels a job that runs in this process. `None` if a member runs it.
+    watch: TaskWatch,
+    /// Cancels a task that runs in this process. `None` if a member runs it.
     stop: Option<Arc<Latch>>,
 }
 
-/// Publishes the progress of a job that runs in this process.
+/// Publishes the progress of a task that runs in this process.
 #[derive(Clone)]
-pub(crate) struct Progress(JobWatch);
+pub(crate) struct Progress(TaskWatch);
 
 impl Progress {
-    /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the job succeeds.
+    /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the task succeeds.
     pub(crate) fn set(&self, done: f64, detail: String) {
         self.0.change(|report| {
             report.progress = done.clamp(report.progress, 0.999);
@@ -35,14 +35,14 @@ impl Progress {
         });
     }
 
-    /// Whether the job has ended, so that its threads should stop.
+    /// Whether the task has ended, so that its threads should stop.
     pub(crate) fn has_ended(&self) -> bool {
         self.0.look(|report| report.outcome.is_some())
     }
 }
 
-/// Ends a job as `Closed` if its task is dropped.
-struct Running(JobWatch);
+/// Ends a task as `Closed` if its future is dropped.
+struct Running(TaskWatch);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -56,17 +56,17 @@ pub(crate) fn closed() -> Error {
     Error::new(ErrorKind::Closed, "the store was closed: open it again")
 }
 
-impl Job {
-    /// Runs a job in this process. No member knows it, and it ends when the store closes.
+impl Task {
+    /// Runs a task in this process. No member knows it, and it ends when the store closes.
     pub(crate) fn spawn<F>(store: &Store, kind: &str, work: impl FnOnce(Progress) -> F) -> Self
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        let id = JobId {
+        let id = TaskId {
             node: NodeNumber(0),
             number: store.env().random(),
         };
-        let report = JobReport {
+        let report = TaskReport {
             id,
             kind: kind.to_owned(),
             progress: 0.0,
@@ -81,7 +81,7 @@ impl Job {
         store.env().spawn(async move {
             let outcome = tokio::select! {
                 biased;
-                () = stopped.wait() => Err(Error::new(ErrorKind::Canceled, "the job was canceled")),
+                () = stopped.wait() => Err(Error::new(ErrorKind::Canceled, "the task was canceled")),
                 outcome = work => outcome,
             };
             running.0.change(|report| {
@@ -99,29 +99,29 @@ impl Job {
         }
     }
 
-    /// Returns the job's id, with which other stores can open a job that a member runs.
+    /// Returns the task's id, with which other stores can open a task that a member runs.
     #[must_use]
-    pub fn id(&self) -> JobId {
+    pub fn id(&self) -> TaskId {
         self.watch.look(|report| report.id)
     }
 
     /// Returns the latest report. Reports from other members may be up to a second old.
     #[must_use]
-    pub fn report(&self) -> JobReport {
+    pub fn report(&self) -> TaskReport {
         self.watch.get()
     }
 
-    /// Returns the progress from 0 to 1. It is 1 only when the job is done.
+    /// Returns the progress from 0 to 1. It is 1 only when the task is done.
     #[must_use]
     pub fn progress(&self) -> f64 {
         self.watch.look(|report| report.progress)
     }
 
-    /// Waits until the job has ended. The job continues after a timeout. `None` waits without a limit.
+    /// Waits until the task has ended. The task continues after a timeout. `None` waits without a limit.
     ///
     /// # Errors
-    /// The error of the job, `Canceled`, `Timeout` with the progress, or `Closed`. `QuorumUnavailable` if the
-    /// member that ran the job is gone; the job may have completed.
+    /// The error of the task, `Canceled`, `Timeout` with the progress, or `Closed`. `QuorumUnavailable` if the
+    /// member that ran the task is gone; the task may have completed.
     #[must_use]
     pub fn wait(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = Arc::clone(&self.store);
@@ -140,10 +140,10 @@ impl Job {
         })
     }
 
-    /// Cancels the job. Completed work is not undone. Has no effect if the job has ended.
+    /// Cancels the task. Completed work is not undone. Has no effect if the task has ended.
     ///
     /// # Errors
-    /// `Timeout`, `Closed`, or `QuorumUnavailable` if the member that runs the job does not answer.
+    /// `Timeout`, `Closed`, or `QuorumUnavailable` if the member that runs the task does not answer.
     #[must_use]
     pub fn cancel(&self) -> BoxFuture<'static, Result<()>> {
         let Self { store, watch, stop } = self.clone();
@@ -157,7 +157,7 @@ impl Job {
                 return Ok(());
             }
             let deadline = deadline_of(&store);
-            let canceled = store.driver.cancel_job(id, deadline);
+            let canceled = store.driver.cancel_task(id, deadline);
             deadline
                 .limit(canceled)
                 .await
@@ -167,7 +167,7 @@ impl Job {
     }
 }
 
-async fn ended(store: &StoreInner, watch: &JobWatch) -> Result<()> {
+async fn ended(store: &StoreInner, watch: &TaskWatch) -> Result<()> {
     tokio::select! {
         biased;
         outcome = watch.wait(|report| report.outcome.clone()) => outcome,
@@ -175,7 +175,7 @@ async fn ended(store: &StoreInner, watch: &JobWatch) -> Result<()> {
     }
 }
 
-fn over(report: &JobReport, timeout: Duration) -> Error {
+fn over(report: &TaskReport, timeout: Duration) -> Error {
     let percent = report.progress * 100.0;
     let text = format!(
         "it is still running, {percent:.0} % done after {timeout:?}: {}. Wait again, or cancel it",
@@ -185,7 +185,7 @@ fn over(report: &JobReport, timeout: Duration) -> Error {
 }
 
 /// Returns the name of the operation for error messages.
-fn name_of(watch: &JobWatch) -> &'static str {
+fn name_of(watch: &TaskWatch) -> &'static str {
     watch.look(|report| match report.kind.as_str() {
         "repair" => "repair",
         "drop_bucket" => "drop_bucket",
@@ -194,7 +194,7 @@ fn name_of(watch: &JobWatch) -> &'static str {
         "backup" => "backup",
         "backup_file" => "backup_file",
         "restore_file" => "restore_file",
-        _ => "job",
+        _ => "task",
     })
 }
 
@@ -209,7 +209,7 @@ impl Store {
     /// # Errors
     /// If the deadline has passed, the operation may have started (`maybe_applied`).
     #[must_use]
-    pub fn start_job(&self, operation: AdminOperation) -> BoxFuture<'static, Result<Job>> {
+    pub fn start_task(&self, operation: AdminOperation) -> BoxFuture<'static, Result<Task>> {
         match &operation {
             AdminOperation::BackupFile { path } => return self.backup_file(path),
             AdminOperation::RestoreFile { path, merge: false } => return self.restore_file(path),
@@ -220,11 +220,11 @@ impl Store {
         Box::pin(async move {
             let kind = operation.kind();
             let deadline = deadline_of(&store);
-            let started = store.driver.start_job(operation, deadline);
+            let started = store.driver.start_task(operation, deadline);
             let late = |late: Error| Err(late.maybe_applied_if(true));
             let watch = deadline.limit(started).await.unwrap_or_else(late);
             watch
-                .map(|watch| Job {
+                .map(|watch| Task {
                     store,
                     watch,
                     stop: None,
@@ -233,51 +233,51 @@ impl Store {
         })
     }
 
-    /// Opens a job by id, even if another store has started it.
+    /// Opens a task by id, even if another store has started it.
     #[must_use]
-    pub fn job(&self, id: JobId) -> BoxFuture<'static, Result<Job>> {
+    pub fn task(&self, id: TaskId) -> BoxFuture<'static, Result<Task>> {
         let store = Arc::clone(&self.0);
         Box::pin(async move {
             let deadline = deadline_of(&store);
-            let found = store.driver.watch_job(id, deadline);
+            let found = store.driver.watch_task(id, deadline);
             let watch = deadline.limit(found).await.and_then(|result| result);
             watch
-                .map(|watch| Job {
+                .map(|watch| Task {
                     store,
                     watch,
                     stop: None,
                 })
-                .map_err(|error| error.during("job"))
+                .map_err(|error| error.during("task"))
         })
     }
 
-    /// Compares all copies of an eventual bucket, or of all of them, and repairs the differences. The job
+    /// Compares all copies of an eventual bucket, or of all of them, and repairs the differences. The task
     /// waits for members that are down. Strong buckets need no repair: their leaders keep all replicas up to
     /// date.
     #[must_use]
-    pub fn repair(&self, bucket: Option<&str>) -> BoxFuture<'static, Result<Job>> {
-        self.start_job(AdminOperation::Repair {
+    pub fn repair(&self, bucket: Option<&str>) -> BoxFuture<'static, Result<Task>> {
+        self.start_task(AdminOperation::Repair {
             bucket: bucket.map(str::to_owned),
         })
     }
 
-    /// Drops a bucket with all its data. Requests fail as soon as this returns. The job ends when every
+    /// Drops a bucket with all its data. Requests fail as soon as this returns. The task ends when every
     /// member has deleted its data, including members that are down now.
     #[must_use]
-    pub fn drop_bucket(&self, name: &str) -> BoxFuture<'static, Result<Job>> {
-        self.start_job(AdminOperation::DropBucket {
+    pub fn drop_bucket(&self, name: &str) -> BoxFuture<'static, Result<Task>> {
+        self.start_task(AdminOperation::DropBucket {
             name: name.to_owned(),
         })
     }
 
-    /// Removes a dead member permanently. Its id and number cannot be used again. The job ends when other
+    /// Removes a dead member permanently. Its id and number cannot be used again. The task ends when other
     /// members have taken over its partitions; canceling it only stops the wait.
     ///
     /// Requires `force` if the member is up, or if the other reachable members may lack some of its data. That
     /// data is then lost.
     #[must_use]
-    pub fn remove(&self, node_id: &str, force: bool) -> BoxFuture<'static, Result<Job>> {
-        self.start_job(AdminOperation::Remove {
+    pub fn remove(&self, node_id: &str, force: bool) -> BoxFuture<'static, Result<Task>> {
+        self.start_task(AdminOperation::Remove {
             node_id: node_id.to_owned(),
             force,
         })
@@ -296,9 +296,9 @@ impl Store {
         })
     }
 
-    /// Runs an operation whose job needs no attention, because it has ended or the cluster continues it.
+    /// Runs an operation whose task needs no attention, because it has ended or the cluster continues it.
     pub(crate) fn run(&self, operation: AdminOperation) -> BoxFuture<'static, Result<()>> {
-        let started = self.start_job(operation);
+        let started = self.start_task(operation);
         Box::pin(async move { started.await.map(drop) })
     }
 }

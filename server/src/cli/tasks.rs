@@ -1,4 +1,4 @@
-//! Follows long operations (jobs). They run on a member and continue if nobody follows them.
+//! Follows long operations (tasks). They run on a member and continue if nobody follows them.
 
 use std::path::Path;
 use std::time::Duration;
@@ -6,7 +6,7 @@ use std::time::Duration;
 use ringkeep::{Client, Env, Error, ErrorKind, Settings};
 use ringkeep_base::Deadline;
 use ringkeep_ring::Location;
-use ringkeep_store::{AdminOperation, Job};
+use ringkeep_store::{AdminOperation, Task};
 use serde_json::json;
 
 use super::arguments::{Alter, Leave};
@@ -39,21 +39,21 @@ impl WaitLimit {
     }
 }
 
-/// Shows the progress of a job until it has ended or the time limit has passed.
-pub(super) async fn follow(job: Job, out: Output, patience: Option<Duration>) -> Outcome {
-    wait(&job, out, patience).await?;
-    let report = job.report();
+/// Shows the progress of a task until it has ended or the time limit has passed.
+pub(super) async fn follow(task: Task, out: Output, patience: Option<Duration>) -> Outcome {
+    wait(&task, out, patience).await?;
+    let report = task.report();
     done(out, &report.kind, &report.detail)
 }
 
 /// Like `follow`, but prints nothing to standard output.
-pub(super) async fn wait(job: &Job, out: Output, patience: Option<Duration>) -> Outcome {
+pub(super) async fn wait(task: &Task, out: Output, patience: Option<Duration>) -> Outcome {
     let mut progress = Progress::new(out);
     let env = Env::system(tokio::runtime::Handle::current())?;
     let patience = WaitLimit::new(&env, patience);
     loop {
-        let ended = job.wait(Some(POLL_INTERVAL)).await;
-        let report = job.report();
+        let ended = task.wait(Some(POLL_INTERVAL)).await;
+        let report = task.report();
         progress.show(Some(report.progress), &report.detail);
         if report.outcome.is_none()
             && ended
@@ -127,12 +127,12 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
             id
         }
     };
-    let job = client
-        .start_job(AdminOperation::Leave {
+    let task = client
+        .start_task(AdminOperation::Leave {
             node_id: Some(node_id),
         })
         .await?;
-    follow(job, out, leave.client.timeout).await
+    follow(task, out, leave.client.timeout).await
 }
 
 /// Rebuilds the voters, and removes the ephemeral members that are lost.

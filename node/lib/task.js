@@ -4,7 +4,7 @@
 const { run, signalOf } = require('./operations.js')
 const { checkNames, milliseconds } = require('./options.js')
 
-class Job {
+class Task {
   #native
 
   constructor(native) {
@@ -20,7 +20,7 @@ class Job {
     return this.#native.detail
   }
 
-  /** Aborting the signal only stops the wait. The job continues. */
+  /** Aborting the signal only stops the wait. The task continues. */
   async done(o = {}) {
     checkNames(o, ['signal', 'timeout'])
     const timeout = milliseconds('timeout', o.timeout)
@@ -32,4 +32,4 @@ class Job {
   }
 }
 
-module.exports = { Job }
+module.exports = { Task }

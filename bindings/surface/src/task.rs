@@ -1,10 +1,10 @@
-//! Handles to admin operations that run as jobs.
+//! Handles to admin operations that run as tasks.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use ringkeep_base::error::Result;
-use ringkeep_store::{Job, JobReport};
+use ringkeep_store::{Task, TaskReport};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -14,10 +14,10 @@ use crate::store::{Inner, Shared};
 
 /// An admin operation. It continues if the handle is dropped.
 #[derive(Clone, Debug)]
-pub struct JobHandle(Arc<Shared<Job>>);
+pub struct TaskHandle(Arc<Shared<Task>>);
 
-impl JobHandle {
-    /// Starts the job for a command.
+impl TaskHandle {
+    /// Starts the task for a command.
     pub(crate) fn start(inner: &Arc<Inner>, command: &str, json: &str) -> Op<Self> {
         let store = match inner.scope.check().and_then(|()| inner.store()) {
             Ok(store) => store.clone(),
@@ -27,62 +27,62 @@ impl JobHandle {
             Ok(operation) => operation,
             Err(error) => return Op::ready(Err(error)),
         };
-        let inner_of_job = Arc::clone(inner);
+        let inner_of_task = Arc::clone(inner);
         Op::new(&inner.scope, Kind::Write, async move {
-            let job = store.start_job(operation).await?;
-            Ok(Self(Shared::new(&inner_of_job, job)))
+            let task = store.start_task(operation).await?;
+            Ok(Self(Shared::new(&inner_of_task, task)))
         })
     }
 
-    fn job(&self) -> Result<&Job> {
+    fn task(&self) -> Result<&Task> {
         self.0.inner.scope.check_process()?;
         self.0.object()
     }
 
-    /// The job's id. Any member or client can look it up with `admin("job", …)`.
+    /// The task's id. Any member or client can look it up with `admin("task", …)`.
     ///
     /// # Errors
     /// `Forked`.
     pub fn id(&self) -> Result<String> {
-        Ok(self.job()?.id().to_string())
+        Ok(self.task()?.id().to_string())
     }
 
-    /// Progress from 0 to 1, as last reported to this process. It is 1 only when the job is done. Never
+    /// Progress from 0 to 1, as last reported to this process. It is 1 only when the task is done. Never
     /// blocks.
     ///
     /// # Errors
     /// `Forked`.
     pub fn progress(&self) -> Result<f64> {
-        Ok(self.job()?.progress())
+        Ok(self.task()?.progress())
     }
 
-    /// A human-readable description of the current step and of what the job waits for. Never blocks.
+    /// A human-readable description of the current step and of what the task waits for. Never blocks.
     ///
     /// # Errors
     /// `Forked`.
     pub fn detail(&self) -> Result<String> {
-        Ok(self.job()?.report().detail)
+        Ok(self.task()?.report().detail)
     }
 
-    /// Waits until the job has ended, up to `timeout`. A timeout does not cancel the job.
+    /// Waits until the task has ended, up to `timeout`. A timeout does not cancel the task.
     pub fn wait(&self, timeout: Option<Duration>) -> Op<()> {
-        match self.job() {
-            Ok(job) => Op::boxed(&self.0.inner.scope, Kind::Read, job.wait(timeout)),
+        match self.task() {
+            Ok(task) => Op::boxed(&self.0.inner.scope, Kind::Read, task.wait(timeout)),
             Err(error) => Op::ready(Err(error)),
         }
     }
 
     /// Requests cancellation. Completed work is not undone.
     pub fn cancel(&self) -> Op<()> {
-        match self.job() {
-            Ok(job) => Op::boxed(&self.0.inner.scope, Kind::Write, job.cancel()),
+        match self.task() {
+            Ok(task) => Op::boxed(&self.0.inner.scope, Kind::Write, task.cancel()),
             Err(error) => Op::ready(Err(error)),
         }
     }
 }
 
-/// Formats a job report as the JSON answer of a command.
-pub(crate) fn report_text(report: JobReport) -> String {
+/// Formats a task report as the JSON answer of a command.
+pub(crate) fn report_text(report: TaskReport) -> String {
     let (state, error) = match report.outcome {
         None => ("running", None),
         Some(Ok(())) => ("done", None),
@@ -90,7 +90,7 @@ pub(crate) fn report_text(report: JobReport) -> String {
     };
     let error = error.map(|error| json!({"code": error.kind().code(), "message": error.message()}));
     json!({
-        "job": report.id.to_string(),
+        "task": report.id.to_string(),
         "kind": report.kind,
         "progress": report.progress,
         "detail": report.detail,
@@ -100,9 +100,9 @@ pub(crate) fn report_text(report: JobReport) -> String {
     .to_string()
 }
 
-/// Arguments of `job` and `cancel_job`.
+/// Arguments of `task` and `cancel_task`.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Known {
-    pub(crate) job: String,
+    pub(crate) task: String,
 }

@@ -1,5 +1,5 @@
-//! Progress reports of jobs, and following a job at another member by polling it. The node itself runs the
-//! jobs.
+//! Progress reports of tasks, and following a task at another member by polling it. The node itself runs the
+//! tasks.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
@@ -23,31 +23,31 @@ const TEXT_BYTES_MAX: usize = 1_024;
 const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
 /// Timeout of one poll. Members answer from memory.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a member may be unreachable before its job counts as lost. Brief stalls are shorter.
+/// How long a member may be unreachable before its task counts as lost. Brief stalls are shorter.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Id of a job and the member that runs it. Its text form is `n2/00ff00ff00ff00ff`.
+/// Id of a task and the member that runs it. Its text form is `n2/00ff00ff00ff00ff`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub struct JobId {
-    /// The member that runs the job.
+pub struct TaskId {
+    /// The member that runs the task.
     pub node: NodeNumber,
-    /// Random number of the job at that member.
+    /// Random number of the task at that member.
     pub number: u64,
 }
 
-impl fmt::Display for JobId {
+impl fmt::Display for TaskId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "n{}/{:016x}", self.node, self.number)
     }
 }
 
-impl FromStr for JobId {
+impl FromStr for TaskId {
     type Err = Error;
 
     fn from_str(text: &str) -> Result<Self> {
         let fault = || {
             Error::invalid(format!(
-                "{text:?} is not the name of a job, such as n2/00ff00ff00ff00ff"
+                "{text:?} is not the name of a task, such as n2/00ff00ff00ff00ff"
             ))
         };
         let (node, number) = text
@@ -62,26 +62,26 @@ impl FromStr for JobId {
     }
 }
 
-/// Progress report of a job.
+/// Progress report of a task.
 #[derive(Clone, Debug)]
-pub struct JobReport {
-    /// Id of the job.
-    pub id: JobId,
+pub struct TaskReport {
+    /// Id of the task.
+    pub id: TaskId,
     /// Name of the operation, as `AdminOperation::kind`.
     pub kind: String,
-    /// Progress from 0 to 1. It is 1 only when the job is done.
+    /// Progress from 0 to 1. It is 1 only when the task is done.
     pub progress: f64,
     /// Current step and what it waits for, as text for people.
     pub detail: String,
-    /// Result of the job, or `None` while it runs. Canceled jobs end with `Canceled`.
+    /// Result of the task, or `None` while it runs. Canceled tasks end with `Canceled`.
     pub outcome: Option<Result<()>>,
 }
 
-/// Latest report of a job, with a way to wait for changes.
-pub type JobWatch = Arc<Watched<JobReport>>;
+/// Latest report of a task, with a way to wait for changes.
+pub type TaskWatch = Arc<Watched<TaskReport>>;
 
-impl From<JobReport> for proto::JobReply {
-    fn from(report: JobReport) -> Self {
+impl From<TaskReport> for proto::TaskReply {
+    fn from(report: TaskReport) -> Self {
         Self {
             node: report.id.node.0,
             id: report.id.number,
@@ -98,18 +98,18 @@ impl From<JobReport> for proto::JobReply {
     }
 }
 
-impl TryFrom<proto::JobReply> for JobReport {
+impl TryFrom<proto::TaskReply> for TaskReport {
     type Error = Error;
 
-    fn try_from(reply: proto::JobReply) -> Result<Self> {
+    fn try_from(reply: proto::TaskReply) -> Result<Self> {
         if !(0.0..=1.0).contains(&reply.progress) {
             return Err(Error::invalid(format!(
-                "a job's progress of {}",
+                "a task's progress of {}",
                 reply.progress
             )));
         }
         Ok(Self {
-            id: JobId {
+            id: TaskId {
                 node: NodeNumber(reply.node),
                 number: reply.id,
             },
@@ -151,59 +151,59 @@ pub async fn ask_member(
     }
 }
 
-/// Starts, cancels or queries a job at a member.
+/// Starts, cancels or queries a task at a member.
 ///
 /// # Errors
-/// The same as for `ask_member`, and `InvalidArgument` if the member does not know the job.
-pub async fn ask_about_job(
+/// The same as for `ask_member`, and `InvalidArgument` if the member does not know the task.
+pub async fn ask_about_task(
     peers: &Peers,
     node: NodeNumber,
     kind: Kind,
     deadline: Deadline,
-) -> Result<JobReport> {
-    job_report(ask_member(peers, node, kind, deadline).await?)
+) -> Result<TaskReport> {
+    task_report(ask_member(peers, node, kind, deadline).await?)
 }
 
-/// Extracts the job report from an answer.
+/// Extracts the task report from an answer.
 ///
 /// # Errors
 /// `InvalidArgument` if the answer is of another kind.
-pub fn job_report(kind: Kind) -> Result<JobReport> {
+pub fn task_report(kind: Kind) -> Result<TaskReport> {
     match kind {
-        Kind::JobReply(reply) => reply.try_into(),
-        _ => Err(control::unexpected_reply("a request about a job")),
+        Kind::TaskReply(reply) => reply.try_into(),
+        _ => Err(control::unexpected_reply("a request about a task")),
     }
 }
 
-/// Finds a job at another member and follows it.
+/// Finds a task at another member and follows it.
 ///
 /// # Errors
-/// The same as for `ask_about_job`.
-pub async fn find_job(
+/// The same as for `ask_about_task`.
+pub async fn find_task(
     env: &Env,
     peers: &Arc<Peers>,
-    id: JobId,
+    id: TaskId,
     deadline: Deadline,
-) -> Result<JobWatch> {
-    let status = Kind::JobStatus(proto::JobStatus { id: id.number });
-    let report = ask_about_job(peers, id.node, status, deadline).await;
+) -> Result<TaskWatch> {
+    let status = Kind::TaskStatus(proto::TaskStatus { id: id.number });
+    let report = ask_about_task(peers, id.node, status, deadline).await;
     let report = report.map_err(|error| error.maybe_applied_if(false))?;
-    Ok(follow(env, peers, JobReport { id, ..report }))
+    Ok(follow(env, peers, TaskReport { id, ..report }))
 }
 
-/// Cancels a job at its member.
+/// Cancels a task at its member.
 ///
 /// # Errors
-/// The same as for `ask_about_job`.
-pub async fn cancel_job(peers: &Peers, id: JobId, deadline: Deadline) -> Result<()> {
-    let cancel = Kind::CancelJob(proto::CancelJob { id: id.number });
-    ask_about_job(peers, id.node, cancel, deadline)
+/// The same as for `ask_about_task`.
+pub async fn cancel_task(peers: &Peers, id: TaskId, deadline: Deadline) -> Result<()> {
+    let cancel = Kind::CancelTask(proto::CancelTask { id: id.number });
+    ask_about_task(peers, id.node, cancel, deadline)
         .await
         .map(drop)
 }
 
-/// Polls a job at another member, starting from its first report, until it ends or the watch is dropped.
-pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
+/// Polls a task at another member, starting from its first report, until it ends or the watch is dropped.
+pub fn follow(env: &Env, peers: &Arc<Peers>, first: TaskReport) -> TaskWatch {
     let id = first.id;
     let watch = Arc::new(Watched::new(first));
     let watched = Arc::downgrade(&watch);
@@ -214,16 +214,16 @@ pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
         let mut silent: Option<Deadline> = None;
         while watched.upgrade().is_some_and(|watch| watch.look(|report| report.outcome.is_none())) {
             world.sleep(backoff.pause()).await;
-            let status = Kind::JobStatus(proto::JobStatus { id: id.number });
-            let asked = ask_about_job(&peers, id.node, status, world.deadline(POLL_TIMEOUT)).await;
+            let status = Kind::TaskStatus(proto::TaskStatus { id: id.number });
+            let asked = ask_about_task(&peers, id.node, status, world.deadline(POLL_TIMEOUT)).await;
             let Some(watch) = watched.upgrade() else { return };
             let lost = match asked {
                 Ok(report) => {
                     silent = None;
-                    watch.replace(JobReport { id, ..report });
+                    watch.replace(TaskReport { id, ..report });
                     continue;
                 }
-                // The member answers but does not know the job, because it was restarted.
+                // The member answers but does not know the task, because it was restarted.
                 Err(error) if error.kind() == ErrorKind::InvalidArgument => error,
                 Err(error) if silent.get_or_insert_with(|| world.deadline(UNREACHABLE_TIMEOUT)).passed() => {
                     error
@@ -247,12 +247,12 @@ pub fn follow(env: &Env, peers: &Arc<Peers>, first: JobReport) -> JobWatch {
 mod tests {
     use super::*;
 
-    fn report(outcome: Option<Result<()>>) -> JobReport {
-        let id = JobId {
+    fn report(outcome: Option<Result<()>>) -> TaskReport {
+        let id = TaskId {
             node: NodeNumber(3),
             number: 0xff,
         };
-        JobReport {
+        TaskReport {
             id,
             kind: "repair".to_owned(),
             progress: 0.5,
@@ -262,22 +262,22 @@ mod tests {
     }
 
     #[test]
-    fn a_job_has_a_name_that_can_be_read_back() {
-        let id = JobId {
+    fn a_task_has_a_name_that_can_be_read_back() {
+        let id = TaskId {
             node: NodeNumber(3),
             number: 0xff,
         };
         assert_eq!(id.to_string(), "n3/00000000000000ff");
-        assert_eq!(id.to_string().parse::<JobId>().unwrap(), id);
+        assert_eq!(id.to_string().parse::<TaskId>().unwrap(), id);
         for bad in ["", "n3", "3/ff", "n/ff", "n3/xyz", "n3/fffffffffffffffff"] {
-            assert!(bad.parse::<JobId>().is_err(), "{bad:?}");
+            assert!(bad.parse::<TaskId>().is_err(), "{bad:?}");
         }
     }
 
     #[test]
     fn a_report_travels_with_its_outcome_and_an_absurd_one_is_refused() {
         let travelled =
-            |outcome| JobReport::try_from(proto::JobReply::from(report(outcome))).unwrap();
+            |outcome| TaskReport::try_from(proto::TaskReply::from(report(outcome))).unwrap();
         assert!(travelled(None).outcome.is_none());
         assert!(matches!(travelled(Some(Ok(()))).outcome, Some(Ok(()))));
         let canceled = travelled(Some(Err(Error::new(ErrorKind::Canceled, "by hand"))));
@@ -285,16 +285,16 @@ mod tests {
         assert_eq!(error.kind(), ErrorKind::Canceled);
         assert_eq!((canceled.id, canceled.progress), (report(None).id, 0.5));
         for progress in [-0.1, 1.1, f64::NAN] {
-            let reply = proto::JobReply {
+            let reply = proto::TaskReply {
                 progress,
                 ..report(None).into()
             };
-            assert!(JobReport::try_from(reply).is_err(), "{progress}");
+            assert!(TaskReport::try_from(reply).is_err(), "{progress}");
         }
-        let long = JobReport {
+        let long = TaskReport {
             detail: "é".repeat(TEXT_BYTES_MAX),
             ..report(None)
         };
-        assert_eq!(proto::JobReply::from(long).detail.len(), TEXT_BYTES_MAX);
+        assert_eq!(proto::TaskReply::from(long).detail.len(), TEXT_BYTES_MAX);
     }
 }

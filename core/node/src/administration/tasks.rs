@@ -1,4 +1,4 @@
-//! The jobs of a node. Each is a task that ends with the node. The number of jobs is limited. Finished jobs are
+//! The admin tasks of a node, which end with it. The number of tasks is limited. Finished tasks are
 //! kept for a while, so that late callers still learn the outcome.
 
 use std::collections::BTreeMap;
@@ -12,19 +12,19 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
-use ringkeep_peers::{JobId, JobReport, JobWatch};
+use ringkeep_peers::{TaskId, TaskReport, TaskWatch};
 
-/// Maximum number of running jobs. More would only wait for each other.
+/// Maximum number of running tasks. More would only wait for each other.
 const RUNNING_MAX: usize = 64;
-/// Maximum number of finished jobs that are remembered.
+/// Maximum number of finished tasks that are remembered.
 const ENDED_MAX: usize = 256;
-/// How long finished jobs are remembered. Enough for a client to reconnect to this node.
+/// How long finished tasks are remembered. Enough for a client to reconnect to this node.
 const ENDED_KEPT: Duration = Duration::from_secs(600);
 
-/// The work of a job, after its preconditions were checked.
+/// The work of a task, after its preconditions were checked.
 pub(super) type Body = Box<dyn FnOnce(Progress) -> BoxFuture<'static, Result<()>> + Send>;
 
-/// Creates the body of a job from an async function.
+/// Creates the body of a task from an async function.
 pub(super) fn body<F>(work: impl FnOnce(Progress) -> F + Send + 'static) -> Body
 where
     F: Future<Output = Result<()>> + Send + 'static,
@@ -32,12 +32,12 @@ where
     Box::new(move |progress| Box::pin(work(progress)))
 }
 
-/// Publishes the progress of a job.
+/// Publishes the progress of a task.
 #[derive(Clone, Debug)]
-pub(super) struct Progress(JobWatch);
+pub(super) struct Progress(TaskWatch);
 
 impl Progress {
-    /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the job succeeds.
+    /// Sets the progress, from 0 to 1. It never decreases, and reaches 1 only when the task succeeds.
     pub(super) fn set(&self, done: f64, detail: impl Into<String>) {
         let detail = detail.into();
         self.0.change(|report| {
@@ -57,30 +57,30 @@ impl Progress {
 }
 
 #[derive(Debug)]
-struct JobEntry {
+struct TaskEntry {
     progress: Progress,
     stop: CancellationToken,
-    /// When to forget the job. Set after the job has ended.
+    /// When to forget the task. Set after the task has ended.
     kept: Option<Deadline>,
 }
 
-impl JobEntry {
+impl TaskEntry {
     fn has_ended(&self) -> bool {
         self.progress.0.look(|report| report.outcome.is_some())
     }
 }
 
-/// The jobs of a node.
+/// The tasks of a node.
 #[derive(Debug, Default)]
-pub(super) struct Jobs(Mutex<BTreeMap<u64, JobEntry>>);
+pub(super) struct Tasks(Mutex<BTreeMap<u64, TaskEntry>>);
 
-impl Jobs {
-    /// Starts a job.
+impl Tasks {
+    /// Starts a task.
     ///
     /// # Errors
-    /// `Overloaded` if too many jobs are running.
-    pub(super) fn start(&self, env: &Env, id: JobId, kind: &str, work: Body) -> Result<JobWatch> {
-        let report = JobReport {
+    /// `Overloaded` if too many tasks are running.
+    pub(super) fn start(&self, env: &Env, id: TaskId, kind: &str, work: Body) -> Result<TaskWatch> {
+        let report = TaskReport {
             id,
             kind: kind.to_owned(),
             progress: 0.0,
@@ -94,7 +94,7 @@ impl Jobs {
         check_limit(&mut table, env)?;
         table.insert(
             id.number,
-            JobEntry {
+            TaskEntry {
                 progress: progress.clone(),
                 stop: stop.clone(),
                 kept: None,
@@ -104,25 +104,25 @@ impl Jobs {
         env.spawn(async move {
             let work = work(progress.clone());
             let outcome = stop.run_until_cancelled(work).await;
-            let canceled = || Err(Error::new(ErrorKind::Canceled, "the job was canceled"));
+            let canceled = || Err(Error::new(ErrorKind::Canceled, "the task was canceled"));
             progress.end(outcome.unwrap_or_else(canceled));
         });
         Ok(watch)
     }
 
-    /// Checks whether another job may start.
+    /// Checks whether another task may start.
     ///
     /// # Errors
-    /// `Overloaded` if too many jobs are running.
+    /// `Overloaded` if too many tasks are running.
     pub(super) fn check_limit(&self, env: &Env) -> Result<()> {
         check_limit(&mut self.0.lock(), env)
     }
 
-    /// Follows the reports of a job.
+    /// Follows the reports of a task.
     ///
     /// # Errors
-    /// `InvalidArgument` for an unknown job.
-    pub(super) fn watch(&self, number: u64) -> Result<JobWatch> {
+    /// `InvalidArgument` for an unknown task.
+    pub(super) fn watch(&self, number: u64) -> Result<TaskWatch> {
         let table = self.0.lock();
         table
             .get(&number)
@@ -130,8 +130,8 @@ impl Jobs {
             .ok_or_else(|| unknown(number))
     }
 
-    /// The latest report of every remembered job.
-    pub(super) fn reports(&self) -> Vec<JobReport> {
+    /// The latest report of every remembered task.
+    pub(super) fn reports(&self) -> Vec<TaskReport> {
         self.0
             .lock()
             .values()
@@ -139,11 +139,11 @@ impl Jobs {
             .collect()
     }
 
-    /// Cancels a running job. Work that is done is not undone.
+    /// Cancels a running task. Work that is done is not undone.
     ///
     /// # Errors
-    /// `InvalidArgument` for an unknown job.
-    pub(super) fn cancel(&self, number: u64) -> Result<JobWatch> {
+    /// `InvalidArgument` for an unknown task.
+    pub(super) fn cancel(&self, number: u64) -> Result<TaskWatch> {
         let table = self.0.lock();
         let entry = table.get(&number).ok_or_else(|| unknown(number))?;
         entry.stop.cancel();
@@ -153,13 +153,13 @@ impl Jobs {
 
 fn unknown(number: u64) -> Error {
     Error::invalid(format!(
-        "this node knows no job {number:016x}: it ended long ago, or before a restart. Start it again if \
+        "this node knows no task {number:016x}: it ended long ago, or before a restart. Start it again if \
         necessary"
     ))
 }
 
-/// Forgets finished jobs that are too old, then the oldest ones above the limit.
-fn forget(table: &mut BTreeMap<u64, JobEntry>, env: &Env) {
+/// Forgets finished tasks that are too old, then the oldest ones above the limit.
+fn forget(table: &mut BTreeMap<u64, TaskEntry>, env: &Env) {
     for entry in table.values_mut().filter(|entry| entry.has_ended()) {
         entry.kept.get_or_insert_with(|| env.deadline(ENDED_KEPT));
     }
@@ -174,7 +174,7 @@ fn forget(table: &mut BTreeMap<u64, JobEntry>, env: &Env) {
     }
 }
 
-fn check_limit(table: &mut BTreeMap<u64, JobEntry>, env: &Env) -> Result<()> {
+fn check_limit(table: &mut BTreeMap<u64, TaskEntry>, env: &Env) -> Result<()> {
     forget(table, env);
     let running = table.values().filter(|entry| !entry.has_ended()).count();
     if running >= RUNNING_MAX {
@@ -206,23 +206,23 @@ mod tests {
         )
     }
 
-    fn id(number: u64) -> JobId {
-        JobId {
+    fn id(number: u64) -> TaskId {
+        TaskId {
             node: NodeNumber(1),
             number,
         }
     }
 
-    async fn ended(watch: JobWatch) -> JobReport {
+    async fn ended(watch: TaskWatch) -> TaskReport {
         watch
             .wait(|report| report.outcome.is_some().then(|| report.clone()))
             .await
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_job_says_how_far_it_is_and_how_it_ended() {
+    async fn a_task_says_how_far_it_is_and_how_it_ended() {
         let env = env();
-        let jobs = Jobs::default();
+        let tasks = Tasks::default();
         let (go, gone) = oneshot::channel::<()>();
         let work = body(async |progress: Progress| {
             progress.set(0.5, "half");
@@ -230,20 +230,20 @@ mod tests {
             progress.set(2.0, "not whole");
             gone.await.map_err(|_| Error::invalid("nobody"))
         });
-        let watch = jobs.start(&env, id(7), "test", work).unwrap();
+        let watch = tasks.start(&env, id(7), "test", work).unwrap();
         let report = watch
             .wait(|report| (report.detail == "not whole").then(|| report.clone()))
             .await;
         assert!(report.progress < 1.0 && report.outcome.is_none());
         go.send(()).unwrap();
-        let report = ended(jobs.watch(7).unwrap()).await;
+        let report = ended(tasks.watch(7).unwrap()).await;
         assert!(matches!(report.outcome, Some(Ok(()))));
         assert_eq!(
             (report.progress, report.detail.as_str()),
             (1.0, "not whole")
         );
         let fails = body(async |_| Err(Error::invalid("no")));
-        let report = ended(jobs.start(&env, id(8), "test", fails).unwrap()).await;
+        let report = ended(tasks.start(&env, id(8), "test", fails).unwrap()).await;
         assert_eq!(
             report.outcome.unwrap().unwrap_err().kind(),
             ErrorKind::InvalidArgument
@@ -252,64 +252,67 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn canceling_ends_a_running_job_and_does_not_change_a_finished_one() {
+    async fn canceling_ends_a_running_task_and_does_not_change_a_finished_one() {
         let env = env();
-        let jobs = Jobs::default();
+        let tasks = Tasks::default();
         let for_ever = body(async |_| std::future::pending().await);
-        let watch = jobs.start(&env, id(1), "test", for_ever).unwrap();
-        jobs.cancel(1).unwrap();
+        let watch = tasks.start(&env, id(1), "test", for_ever).unwrap();
+        tasks.cancel(1).unwrap();
         assert_eq!(
             ended(watch).await.outcome.unwrap().unwrap_err().kind(),
             ErrorKind::Canceled
         );
-        let done = jobs
+        let done = tasks
             .start(&env, id(2), "test", body(async |_| Ok(())))
             .unwrap();
         ended(done).await;
         assert!(matches!(
-            ended(jobs.cancel(2).unwrap()).await.outcome,
+            ended(tasks.cancel(2).unwrap()).await.outcome,
             Some(Ok(()))
         ));
         assert_eq!(
-            jobs.cancel(3).unwrap_err().kind(),
+            tasks.cancel(3).unwrap_err().kind(),
             ErrorKind::InvalidArgument
         );
         assert_eq!(
-            jobs.watch(3).unwrap_err().kind(),
+            tasks.watch(3).unwrap_err().kind(),
             ErrorKind::InvalidArgument
         );
     }
 
     #[tokio::test(start_paused = true)]
-    async fn jobs_are_bounded_and_forgotten_in_time() {
+    async fn tasks_are_bounded_and_forgotten_in_time() {
         let env = env();
-        let jobs = Jobs::default();
+        let tasks = Tasks::default();
         for number in 0..ENDED_MAX as u64 + 10 {
             ended(
-                jobs.start(&env, id(number), "test", body(async |_| Ok(())))
+                tasks
+                    .start(&env, id(number), "test", body(async |_| Ok(())))
                     .unwrap(),
             )
             .await;
         }
         for number in 0..RUNNING_MAX as u64 {
             let for_ever = body(async |_| std::future::pending().await);
-            jobs.start(&env, id(1_000 + number), "test", for_ever)
+            tasks
+                .start(&env, id(1_000 + number), "test", for_ever)
                 .unwrap();
         }
-        let full = jobs
+        let full = tasks
             .start(&env, id(9_999), "test", body(async |_| Ok(())))
             .unwrap_err();
         assert_eq!(full.kind(), ErrorKind::Overloaded);
-        assert!(jobs.0.lock().len() <= ENDED_MAX + RUNNING_MAX);
+        assert!(tasks.0.lock().len() <= ENDED_MAX + RUNNING_MAX);
         env.sleep(ENDED_KEPT + Duration::from_secs(1)).await;
-        jobs.cancel(1_000).unwrap();
-        ended(jobs.watch(1_000).unwrap()).await;
-        jobs.start(&env, id(9_999), "test", body(async |_| Ok(())))
+        tasks.cancel(1_000).unwrap();
+        ended(tasks.watch(1_000).unwrap()).await;
+        tasks
+            .start(&env, id(9_999), "test", body(async |_| Ok(())))
             .unwrap();
         assert!(
-            jobs.watch(5).is_err(),
-            "a job that ended ten minutes ago is forgotten"
+            tasks.watch(5).is_err(),
+            "a task that ended ten minutes ago is forgotten"
         );
-        assert!(jobs.watch(1_001).is_ok(), "a running job is kept");
+        assert!(tasks.watch(1_001).is_ok(), "a running task is kept");
     }
 }

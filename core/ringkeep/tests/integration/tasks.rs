@@ -1,4 +1,4 @@
-//! Jobs in a cluster of real nodes: started at one node and followed from another, cancelled, and lost with
+//! Tasks in a cluster of real nodes: started at one node and followed from another, cancelled, and lost with
 //! the node that runs them.
 
 use std::time::Duration;
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use ringkeep::{ErrorKind, Node, Settings};
 use ringkeep_node::verify_backup;
 use ringkeep_ring::{BucketSettings, Replicas};
-use ringkeep_store::{AdminOperation, Job};
+use ringkeep_store::{AdminOperation, Task};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 /// Number of keys that `four` writes.
@@ -28,17 +28,17 @@ async fn three() -> Cluster {
     cluster
 }
 
-async fn detail_with(job: &Job, text: &str) {
-    // A member that is down keeps the job open, so the expected report comes before the end.
+async fn detail_with(task: &Task, text: &str) {
+    // A member that is down keeps the task open, so the expected report comes before the end.
     for _ in 0..10_000 {
-        if job.report().detail.contains(text) {
+        if task.report().detail.contains(text) {
             return;
         }
-        assert!(job.report().outcome.is_none(), "{:?}", job.report());
-        let ended = job.wait(Some(Duration::from_millis(20))).await;
+        assert!(task.report().outcome.is_none(), "{:?}", task.report());
+        let ended = task.wait(Some(Duration::from_millis(20))).await;
         assert_eq!(ended.unwrap_err().kind(), ErrorKind::Timeout);
     }
-    panic!("{:?} does not contain {text:?}", job.report());
+    panic!("{:?} does not contain {text:?}", task.report());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -58,13 +58,13 @@ async fn a_repair_compares_at_every_member_and_ends_whole() {
         cluster.node(1).unwrap().store().clone(),
         cluster.client().await.unwrap().store().clone(),
     ] {
-        let job = store.repair(None).await.unwrap();
-        assert_eq!(job.report().kind, "repair");
-        job.wait(Some(TIMEOUT)).await.unwrap();
-        assert!((job.progress() - 1.0).abs() < f64::EPSILON);
-        // A finished job keeps its outcome.
-        job.cancel().await.unwrap();
-        let again = store.job(job.id()).await.unwrap();
+        let task = store.repair(None).await.unwrap();
+        assert_eq!(task.report().kind, "repair");
+        task.wait(Some(TIMEOUT)).await.unwrap();
+        assert!((task.progress() - 1.0).abs() < f64::EPSILON);
+        // A finished task keeps its outcome.
+        task.cancel().await.unwrap();
+        let again = store.task(task.id()).await.unwrap();
         again.wait(Some(TIMEOUT)).await.unwrap();
     }
     for (index, before) in before.into_iter().enumerate() {
@@ -74,20 +74,20 @@ async fn a_repair_compares_at_every_member_and_ends_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_short_operation_has_ended_when_its_job_is_returned() {
+async fn a_short_operation_has_ended_when_its_task_is_returned() {
     let cluster = three().await;
     let node = cluster.node(1).unwrap();
     let client = cluster.client().await.unwrap();
     for (store, name) in [(node.store(), "one"), (client.store(), "two")] {
         let bucket_settings = BucketSettings::named(name, Replicas::Count(3));
-        let job = store
-            .start_job(AdminOperation::CreateBucket(bucket_settings))
+        let task = store
+            .start_task(AdminOperation::CreateBucket(bucket_settings))
             .await
             .unwrap();
         assert!(
-            matches!(job.report().outcome, Some(Ok(()))),
+            matches!(task.report().outcome, Some(Ok(()))),
             "{:?}",
-            job.report()
+            task.report()
         );
         assert!(
             store.topology().unwrap().bucket_named(name).is_some(),
@@ -104,15 +104,15 @@ async fn a_client_has_a_member_leave_and_follows_it_to_the_end() {
     let operation = AdminOperation::Leave {
         node_id: Some(leaver.id()),
     };
-    let job = cluster
+    let task = cluster
         .client()
         .await
         .unwrap()
-        .start_job(operation)
+        .start_task(operation)
         .await
         .unwrap();
-    assert_eq!(job.report().kind, "leave");
-    job.wait(Some(TIMEOUT)).await.unwrap();
+    assert_eq!(task.report().kind, "leave");
+    task.wait(Some(TIMEOUT)).await.unwrap();
     cluster.kill(3).await.unwrap();
     cluster.close().await.unwrap();
 }
@@ -129,11 +129,11 @@ async fn a_repair_waits_for_a_member_that_is_away_and_says_so() {
         .put("while away", "x")
         .await
         .unwrap();
-    let job = client.repair(Some("default")).await.unwrap();
-    detail_with(&job, "does not answer").await;
-    assert!(job.progress() < 1.0);
+    let task = client.repair(Some("default")).await.unwrap();
+    detail_with(&task, "does not answer").await;
+    assert!(task.progress() < 1.0);
     cluster.restart(2).await.unwrap();
-    job.wait(Some(TIMEOUT)).await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
     let back = cluster.node(2).unwrap();
     let value = back.default_bucket().get("while away").r(1).await.unwrap();
     assert_eq!(
@@ -145,17 +145,17 @@ async fn a_repair_waits_for_a_member_that_is_away_and_says_so() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_that_is_canceled_ends_for_everyone_who_watches_it() {
+async fn a_task_that_is_canceled_ends_for_everyone_who_watches_it() {
     let cluster = three().await;
     let client = cluster.client().await.unwrap();
     let node = cluster.node(0).unwrap();
     cluster.kill(2).await.unwrap();
     for starter in [client.store(), node.store()] {
-        let job = starter.repair(None).await.unwrap();
-        let watched = client.job(job.id()).await.unwrap();
+        let task = starter.repair(None).await.unwrap();
+        let watched = client.task(task.id()).await.unwrap();
         watched.cancel().await.unwrap();
-        for job in [job, watched] {
-            let ended = job.wait(Some(TIMEOUT)).await.unwrap_err();
+        for task in [task, watched] {
+            let ended = task.wait(Some(TIMEOUT)).await.unwrap_err();
             assert_eq!(ended.kind(), ErrorKind::Canceled, "{ended}");
         }
     }
@@ -163,7 +163,7 @@ async fn a_job_that_is_canceled_ends_for_everyone_who_watches_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_impossible_job_is_refused_at_once() {
+async fn an_impossible_task_is_refused_at_once() {
     let cluster = three().await;
     let client = cluster.client().await.unwrap();
     for store in [
@@ -177,41 +177,41 @@ async fn an_impossible_job_is_refused_at_once() {
         let own = store.drop_bucket("default").await.unwrap_err();
         assert_eq!(own.kind(), ErrorKind::InvalidArgument, "{own}");
         let nobody = store
-            .job("n1/00000000000000ff".parse().unwrap())
+            .task("n1/00000000000000ff".parse().unwrap())
             .await
             .unwrap_err();
         assert_eq!(nobody.kind(), ErrorKind::InvalidArgument, "{nobody}");
-        let nowhere = store.job("n99/00000000000000ff".parse().unwrap()).await;
+        let nowhere = store.task("n99/00000000000000ff".parse().unwrap()).await;
         assert!(nowhere.is_err());
     }
     cluster.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_job_is_lost_with_its_member_and_the_wait_names_it() {
+async fn a_task_is_lost_with_its_member_and_the_wait_names_it() {
     let cluster = three().await;
     cluster.kill(2).await.unwrap();
     let runner = cluster.node(1).unwrap();
     let started = runner
-        .start_job(AdminOperation::Repair { bucket: None })
+        .start_task(AdminOperation::Repair { bucket: None })
         .await
         .unwrap();
     let client = cluster.client().await.unwrap();
-    let job = client.job(started.id()).await.unwrap();
-    let name = format!("n{}", job.id().node);
+    let task = client.task(started.id()).await.unwrap();
+    let name = format!("n{}", task.id().node);
     cluster.kill(1).await.unwrap();
     let own = started.wait(Some(TIMEOUT)).await.unwrap_err();
     assert_eq!(own.kind(), ErrorKind::Closed, "{own}");
-    let lost = job.wait(Some(TIMEOUT)).await.unwrap_err();
+    let lost = task.wait(Some(TIMEOUT)).await.unwrap_err();
     assert_eq!(
         (lost.kind(), lost.maybe_applied()),
         (ErrorKind::QuorumUnavailable, true),
         "{lost}"
     );
     assert!(lost.message().contains(&name), "{lost}");
-    // After a restart, the node has forgotten the jobs of its previous run.
+    // After a restart, the node has forgotten the tasks of its previous run.
     cluster.restart(1).await.unwrap();
-    let forgotten = client.job(job.id()).await.unwrap_err();
+    let forgotten = client.task(task.id()).await.unwrap_err();
     assert!(
         matches!(forgotten.kind(), ErrorKind::InvalidArgument | ErrorKind::Io),
         "{forgotten}"
@@ -220,19 +220,19 @@ async fn a_job_is_lost_with_its_member_and_the_wait_names_it() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_wait_ends_with_its_store_and_the_job_goes_on_without_its_handle() {
+async fn a_wait_ends_with_its_store_and_the_task_goes_on_without_its_handle() {
     let cluster = three().await;
     cluster.kill(2).await.unwrap();
     let client = cluster.client().await.unwrap();
-    let job = client.repair(None).await.unwrap();
-    let id = job.id();
-    let wait = job.wait(None);
+    let task = client.repair(None).await.unwrap();
+    let id = task.id();
+    let wait = task.wait(None);
     client.close(None).await.unwrap();
     assert_eq!(wait.await.unwrap_err().kind(), ErrorKind::Closed);
     cluster.restart(2).await.unwrap();
     let other = cluster.client().await.unwrap();
     other
-        .job(id)
+        .task(id)
         .await
         .unwrap()
         .wait(Some(TIMEOUT))
@@ -288,26 +288,26 @@ async fn a_leave_ends_once_all_data_is_handed_over() {
     let cluster = four(None).await;
     let client = cluster.client().await.unwrap();
     let refused = client
-        .start_job(AdminOperation::Leave { node_id: None })
+        .start_task(AdminOperation::Leave { node_id: None })
         .await
         .unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     let leaver = cluster.node(3).unwrap();
-    let job = leaver
-        .start_job(AdminOperation::Leave { node_id: None })
+    let task = leaver
+        .start_task(AdminOperation::Leave { node_id: None })
         .await
         .unwrap();
-    assert_eq!(job.report().kind, "leave");
+    assert_eq!(task.report().kind, "leave");
     let again = leaver
-        .start_job(AdminOperation::Leave { node_id: None })
+        .start_task(AdminOperation::Leave { node_id: None })
         .await
         .unwrap_err();
     assert!(
         matches!(again.kind(), ErrorKind::InvalidArgument | ErrorKind::Closed),
         "{again}"
     );
-    job.wait(Some(TIMEOUT)).await.unwrap();
-    assert!((job.progress() - 1.0).abs() < f64::EPSILON);
+    task.wait(Some(TIMEOUT)).await.unwrap();
+    assert!((task.progress() - 1.0).abs() < f64::EPSILON);
     assert_eq!(
         leaver
             .default_bucket()
@@ -336,12 +336,12 @@ async fn a_remove_ends_once_others_have_taken_over_the_partitions() {
     }
     let itself = node.remove(&node.id(), false).await.unwrap_err();
     assert_eq!(itself.kind(), ErrorKind::InvalidArgument, "{itself}");
-    let job = client.remove(&lost, false).await.unwrap();
-    assert_eq!(job.report().kind, "remove");
+    let task = client.remove(&lost, false).await.unwrap();
+    assert_eq!(task.report().kind, "remove");
     let again = node.remove(&lost, false).await.unwrap_err();
     assert_eq!(again.kind(), ErrorKind::InvalidArgument, "{again}");
-    job.wait(Some(TIMEOUT)).await.unwrap();
-    assert!((job.progress() - 1.0).abs() < f64::EPSILON);
+    task.wait(Some(TIMEOUT)).await.unwrap();
+    assert!((task.progress() - 1.0).abs() < f64::EPSILON);
     node.moved(TIMEOUT).await.unwrap();
     served_without(&node, &lost).await;
     cluster.close().await.unwrap();
@@ -359,19 +359,19 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
         topology.voters.contains(&member.number)
     };
     // Three of the four nodes are voters. The fourth takes over no data while it is
-    // down, so the job stays open.
+    // down, so the task stays open.
     let away = (1..4).find(|index| !votes(index)).unwrap();
     let victim = if away == 1 { 2 } else { 1 };
     let lost = cluster.node(victim).unwrap().id();
     cluster.kill(victim).await.unwrap();
     cluster.kill(away).await.unwrap();
-    let job = node.remove(&lost, false).await.unwrap();
-    job.cancel().await.unwrap();
+    let task = node.remove(&lost, false).await.unwrap();
+    task.cancel().await.unwrap();
     assert_eq!(
-        job.wait(Some(TIMEOUT)).await.unwrap_err().kind(),
+        task.wait(Some(TIMEOUT)).await.unwrap_err().kind(),
         ErrorKind::Canceled
     );
-    assert!(job.progress() < 1.0);
+    assert!(task.progress() < 1.0);
     cluster.restart(away).await.unwrap();
     node.moved(TIMEOUT).await.unwrap();
     served_without(&node, &lost).await;
@@ -379,21 +379,21 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_a_node_s_own_and_is_whole_when_its_job_has_ended() {
+async fn a_backup_is_a_node_s_own_and_is_whole_when_its_task_has_ended() {
     let directory = tempfile::tempdir().unwrap();
     let cluster = four(Some(&directory.path().join("nodes"))).await;
     let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
     let path = directory.path().join("backup");
     let backup = || AdminOperation::Backup { path: path.clone() };
-    let refused = client.start_job(backup()).await.unwrap_err();
+    let refused = client.start_task(backup()).await.unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
     assert!(!path.exists());
-    let job = node.start_job(backup()).await.unwrap();
-    job.wait(Some(TIMEOUT)).await.unwrap();
-    assert!((job.progress() - 1.0).abs() < f64::EPSILON);
+    let task = node.start_task(backup()).await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
+    assert!((task.progress() - 1.0).abs() < f64::EPSILON);
     let manifest = verify_backup(&path, &|_, _| {}).await.unwrap();
     assert_eq!(manifest.id, node.id());
-    let full = node.start_job(backup()).await.unwrap_err();
+    let full = node.start_task(backup()).await.unwrap_err();
     assert_eq!(full.kind(), ErrorKind::InvalidArgument, "{full}");
     assert!(full.message().contains("not empty"), "{full}");
     cluster.close().await.unwrap();
