@@ -5,11 +5,13 @@
 
 mod checks;
 mod lease;
+mod quarantine;
 mod rejections;
 mod sessions;
 
 pub use checks::{RequestChecks, bucket_for, check_kind};
 pub use lease::Lease;
+pub use quarantine::{DAMAGE_UNREPAIRED, Doubted, Quarantine};
 pub use rejections::Rejections;
 pub use sessions::Sessions;
 
@@ -18,10 +20,16 @@ use std::sync::Arc;
 
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::PartitionId;
+use ringkeep_base::ids::{Epoch, PartitionId};
 use ringkeep_base::watched::Watched;
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
+use ringkeep_storage::key::Bounds;
+
+/// Maximum number of items in a page.
+pub const PAGE_ITEMS_MAX: u32 = 16_384;
+/// Maximum size of a page in bytes. A page and one more record fit into a frame.
+pub const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 /// A node's current topology, for tasks that wait for the next one.
 pub type Topologies = Arc<Watched<Option<Arc<Topology>>>>;
@@ -37,6 +45,16 @@ pub trait BucketEngine: Send + Sync {
         current: &'a Topology,
         next: &'a Topology,
     ) -> BoxFuture<'a, Result<()>>;
+
+    /// Marks the replicas that may have lost data in these ranges of the disk. They count in no quorum until they
+    /// are repaired.
+    fn doubt<'a>(&'a self, ranges: &'a [Bounds]) -> BoxFuture<'a, Result<Doubted>>;
+
+    /// Lets the repair of the doubted replicas begin, once the disk goes on without the lost data.
+    fn begin_repair(&self, doubted: &Doubted);
+
+    /// The newest epoch up to which the data of all dropped buckets is deleted here.
+    fn swept(&self) -> Epoch;
 
     /// Adds this node's progress with the moves of partitions to a report.
     fn report(&self, report: &mut Report);

@@ -19,7 +19,7 @@ use bytes::Bytes;
 use coordinator::Coordinator;
 use repair::{
     AntiEntropy, Collector, CrossDcReplicator, Drain, Exchange, GcParticipant, Handoff,
-    HandoffScheduler, Quarantine, Rebalance, StrongDamageHandler, Sweep,
+    HandoffScheduler, Rebalance, Sweep,
 };
 use replica::{HintLimits, Hints, Limits, Replica};
 use ringkeep_base::CollectMap;
@@ -30,11 +30,13 @@ use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::throttle::Throttle;
-use ringkeep_engines::{BucketEngine, Lease, Rejections, RequestChecks, Sessions, Topologies};
+use ringkeep_engines::{
+    BucketEngine, Doubted, Lease, Rejections, RequestChecks, Sessions, Topologies,
+};
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
-use ringkeep_storage::key::meta_key;
+use ringkeep_storage::key::{Bounds, meta_key};
 use ringkeep_storage::{Batch, Engine};
 use service::ReplicaService;
 
@@ -57,11 +59,10 @@ pub struct Eventual {
     /// Compares all copies from time to time.
     pub anti_entropy: Arc<AntiEntropy>,
     /// Deletes the data of dropped buckets.
-    pub sweep: Arc<Sweep>,
+    sweep: Arc<Sweep>,
     /// Collects tombstones.
     pub collector: Arc<Collector>,
     rebalance: Arc<Rebalance>,
-    quarantine: Arc<Quarantine>,
     context: Context,
 }
 
@@ -94,8 +95,6 @@ pub struct EventualDeps {
     pub sessions: Arc<Sessions>,
     /// Counts rejected requests.
     pub rejections: Arc<Rejections>,
-    /// Reports damage of the disk to the other engine.
-    pub on_damage: StrongDamageHandler,
 }
 
 /// The handles that all parts of the engine share.
@@ -192,11 +191,6 @@ impl Eventual {
             )),
             collector: Arc::new(Collector::new(context.clone(), Arc::clone(&gc_participant))),
             rebalance: Arc::new(Rebalance::new(context.clone(), exchange.clone())),
-            quarantine: Arc::new(Quarantine::new(
-                context.clone(),
-                Arc::clone(&scheduler),
-                deps.on_damage,
-            )),
             service: ReplicaService {
                 context: context.clone(),
                 checks: deps.checks,
@@ -245,7 +239,6 @@ impl BucketEngine for Eventual {
         env.spawn(Arc::clone(&self.sweep).run(Arc::clone(topologies)));
         env.spawn(Drain::new(self.context.clone(), self.exchange.clone()).run());
         env.spawn(Arc::clone(&self.rebalance).run(Arc::clone(topologies)));
-        env.spawn(Arc::clone(&self.quarantine).run());
         env.spawn(Arc::clone(&self.anti_entropy).run());
         env.spawn(Arc::clone(&self.anti_entropy).build());
         env.spawn(Arc::clone(&self.scheduler).run());
@@ -266,6 +259,18 @@ impl BucketEngine for Eventual {
             }
             self.context.renew_if_skipped(next).await
         })
+    }
+
+    fn doubt<'a>(&'a self, ranges: &'a [Bounds]) -> BoxFuture<'a, Result<Doubted>> {
+        Box::pin(self.doubt_copies(ranges))
+    }
+
+    fn begin_repair(&self, doubted: &Doubted) {
+        self.repair_copies(doubted);
+    }
+
+    fn swept(&self) -> Epoch {
+        self.sweep.swept()
     }
 
     fn report(&self, report: &mut Report) {

@@ -1,12 +1,15 @@
 //! Result of `explain` for one key: its location, its record on each replica, and what reads would return.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::Serialize;
 
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::BucketId;
-use ringkeep_wire::control::proto;
+use ringkeep_base::ids::{BucketId, NodeNumber};
+use ringkeep_causality::{Record, encoding};
+use ringkeep_wire::control::{self, Kind, proto};
 
 /// Maximum number of replicas or reads in one explanation, above what any bucket has.
 const ROWS_MAX: usize = 1_024;
@@ -20,6 +23,83 @@ pub struct ExplainRequest {
     pub key: Bytes,
     /// Deadline of the whole operation.
     pub deadline: Deadline,
+}
+
+/// A replica's state of a key.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct KeyState {
+    /// The record without its values, if there is one.
+    pub record: Option<Record>,
+    /// Whether the copy is recovering, and so counts in no read quorum.
+    pub recovering: bool,
+    /// The owners to which this replica still has to deliver the key.
+    pub missing_owners: BTreeSet<NodeNumber>,
+}
+
+/// A replica and its reply.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ReplicaReply {
+    /// The node.
+    pub node: NodeNumber,
+    /// True for an owner, false for a fallback.
+    pub owner: bool,
+    /// The replica's data, or why it is unknown.
+    pub held: Result<KeyState, String>,
+}
+
+/// The result of a read.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum ReadOutcome {
+    /// One value.
+    Value,
+    /// No value: missing, deleted or expired.
+    Absent,
+    /// Several live siblings, which the client must merge.
+    Siblings(usize),
+    /// Too few owners can reply, and why.
+    Unavailable(String),
+}
+
+/// Encodes a replica's state of a key for the reply.
+#[must_use]
+pub fn inspect_reply(key_state: KeyState) -> proto::InspectReply {
+    let record = key_state
+        .record
+        .map(|record| encoding::encode(&record))
+        .unwrap_or_default();
+    let missing_owners = key_state
+        .missing_owners
+        .into_iter()
+        .map(|owner| owner.0)
+        .collect();
+    proto::InspectReply {
+        record,
+        recovering: key_state.recovering,
+        owed: missing_owners,
+    }
+}
+
+/// Decodes a replica's state of a key.
+///
+/// # Errors
+/// `InvalidArgument` or `Corruption` for an invalid reply.
+pub fn key_state_of(reply: Kind) -> Result<KeyState> {
+    match reply {
+        Kind::InspectReply(reply) => {
+            let record = if reply.record.is_empty() {
+                None
+            } else {
+                Some(encoding::decode(&reply.record)?)
+            };
+            let missing_owners = reply.owed.into_iter().map(NodeNumber).collect();
+            Ok(KeyState {
+                record,
+                recovering: reply.recovering,
+                missing_owners,
+            })
+        }
+        _ => Err(control::unexpected_reply("an inspection")),
+    }
 }
 
 /// Diagnosis of one key by one member. Not a snapshot: each replica was asked once.

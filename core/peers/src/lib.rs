@@ -20,6 +20,7 @@ mod transactions;
 pub use events::PAGE_MAX as EVENTS_PAGE_MAX;
 pub use events::{ClusterEvent, EventsPage, EventsRequest};
 pub use explanation::{ExplainRequest, Explanation, HeldRecord, ReadAnswer, ReplicaInfo, role};
+pub use explanation::{KeyState, ReadOutcome, ReplicaReply, inspect_reply, key_state_of};
 pub use feed::Followers;
 pub use peers::{HealthObservation, Observer, Peers};
 pub use pool::{Check, Introduce, Pool};

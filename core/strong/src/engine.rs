@@ -8,10 +8,11 @@ use super::cache::Evictor;
 use super::changed::Pruner;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::PartitionId;
-use ringkeep_engines::{BucketEngine, Topologies};
+use ringkeep_base::ids::{Epoch, PartitionId};
+use ringkeep_engines::{BucketEngine, Doubted, Topologies};
 use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
+use ringkeep_storage::key::Bounds;
 
 impl BucketEngine for Strong {
     fn start(self: Arc<Self>, topologies: &Topologies) {
@@ -28,6 +29,23 @@ impl BucketEngine for Strong {
     /// Each term contains its epoch, so replicas need no preparation.
     fn prepare<'a>(&'a self, _: &'a Topology, _: &'a Topology) -> BoxFuture<'a, Result<()>> {
         Box::pin(std::future::ready(Ok(())))
+    }
+
+    fn doubt<'a>(&'a self, ranges: &'a [Bounds]) -> BoxFuture<'a, Result<Doubted>> {
+        Box::pin(async move {
+            Ok(Doubted {
+                alone: self.replicas.damaged(ranges)?,
+                ..Doubted::default()
+            })
+        })
+    }
+
+    fn begin_repair(&self, _: &Doubted) {
+        self.replicas.end_salvage();
+    }
+
+    fn swept(&self) -> Epoch {
+        self.maintenance.swept()
     }
 
     fn report(&self, report: &mut Report) {

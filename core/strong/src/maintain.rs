@@ -116,6 +116,8 @@ pub struct Maintenance {
     unsettled: AtomicUsize,
     /// Those of them whose replica on this node may lack writes.
     unconfirmed: AtomicUsize,
+    /// The shards of all buckets that were dropped up to this epoch are deleted here.
+    swept: Watched<Epoch>,
 }
 
 impl Maintenance {
@@ -141,6 +143,7 @@ impl Maintenance {
             transfers: Transfers::new(replicas, elections, leader),
             moves: Moves::new(replicas, elections, leader),
             unsettled: AtomicUsize::new(0),
+            swept: Watched::default(),
             unconfirmed: AtomicUsize::new(replicas.stored()?.into_iter().filter(is_shared).count()),
         }))
     }
@@ -180,12 +183,13 @@ impl Maintenance {
             let Ok(topology) = current(self.deps.source.as_ref()) else {
                 continue;
             };
-            if !topology
+            let has_strong_buckets = topology
                 .buckets
                 .values()
-                .any(|bucket| bucket.kind == Kind::Strong)
-                && work.due.is_empty()
-            {
+                .any(|bucket| bucket.kind == Kind::Strong);
+            // The last strong bucket may just have been dropped.
+            let must_sweep = topology.dropped_buckets() > 0 && self.swept() < topology.epoch;
+            if !has_strong_buckets && !must_sweep && work.due.is_empty() {
                 continue;
             }
             if review.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
@@ -222,10 +226,17 @@ impl Maintenance {
                 reminder = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
             }
             self.maintain_all(&mut work, &topology).await;
+            if !work.due.iter().any(|id| topology.has_dropped(id.bucket)) {
+                self.swept.replace(seen.epoch);
+            }
             if agreed != seen && self.moves.agree_on_moves(&topology).await {
                 agreed = seen.clone();
             }
         }
+    }
+
+    pub(crate) fn swept(&self) -> Epoch {
+        self.swept.get()
     }
 
     /// Finds the shards in which this node has stepped down, and has heard of no successor. Without a leader, nobody

@@ -81,7 +81,7 @@ impl LocalReplicas {
         for lost in replicas.deps.engine().lost_at_opening() {
             replicas.damaged(&lost.ranges)?;
         }
-        replicas.is_salvaging.store(false, Ordering::Release);
+        replicas.end_salvage();
         Ok(Arc::new(replicas))
     }
 
@@ -262,12 +262,8 @@ impl LocalReplicas {
 
     /// Records that the disk has lost data in these ranges. The affected replicas have no vote
     /// until another owner has repaired them. Returns the ranges of shards that have no
-    /// other owner; they continue with the remaining data. Call it again without ranges once the engine has
-    /// accepted the damage: no repair begins before.
-    ///
-    /// # Errors
-    /// Errors from the storage engine.
-    pub fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
+    /// other owner; they continue with the remaining data. No repair begins before `end_salvage`.
+    pub(crate) fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
         self.is_salvaging
             .store(!ranges.is_empty(), Ordering::Release);
         let topology = self.deps.source.current();
@@ -310,6 +306,11 @@ impl LocalReplicas {
 
     pub(crate) fn note_incomplete(&self, id: ShardId) {
         self.incomplete.lock().insert(id);
+    }
+
+    /// Records that the disk goes on without the damaged data.
+    pub(crate) fn end_salvage(&self) {
+        self.is_salvaging.store(false, Ordering::Release);
     }
 
     pub(crate) fn is_salvaging(&self) -> bool {

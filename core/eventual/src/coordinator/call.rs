@@ -1,10 +1,9 @@
 //! One request to several members: sends it, counts the replies, and reports once whether they are enough.
-//! Gets, puts, read repairs, scans and explanations use it. A call outlives its caller, so that late failures
+//! Gets, puts, read repairs and scans use it. A call outlives its caller, so that late failures
 //! still leave hints.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,7 +15,6 @@ use super::in_flight::InFlightPermit;
 use super::tally::{Count, Coverage, Progress, Tally};
 use super::{Coordinator, refusal, reported_epoch};
 use crate::replica::Hints;
-use ringkeep_base::CollectMap;
 use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
@@ -208,34 +206,19 @@ impl<T, C: Count> CallState<T, C> {
     }
 }
 
-/// The replies to a request that went to many members.
-#[derive(Debug)]
-pub struct Answers<T> {
-    /// The content of each reply.
-    pub replies: BTreeMap<NodeNumber, T>,
-    /// The reason of each member that failed.
-    pub failures: BTreeMap<NodeNumber, String>,
-    /// Set if the replies are not enough, with the latest epoch that a member reported.
-    pub error: Option<(Error, Epoch)>,
-}
-
 impl Coordinator {
     /// Asks as many members of `coverage` as needed, and the others once one fails or is slow. Returns when it
     /// is met, when all have replied, or at the deadline. `accept` takes the content of a reply, or returns the
-    /// response of a member that refused.
-    pub async fn ask_all<T: Send + 'static>(
+    /// response of a member that refused. An error comes with the latest epoch that a member reported.
+    pub(super) async fn ask_all<T: Send + 'static>(
         &self,
         request: Request,
         deadline: Deadline,
         coverage: Coverage,
         accept: fn(Response) -> Result<T, Response>,
-    ) -> Answers<T> {
+    ) -> Result<Replies<T>, (Error, Epoch)> {
         if coverage.is_met() {
-            return Answers {
-                replies: BTreeMap::new(),
-                failures: BTreeMap::new(),
-                error: None,
-            };
+            return Ok(Replies::new());
         }
         let (first, later) = coverage.open.split_at(coverage.enough());
         let first = first.to_vec();
@@ -254,19 +237,6 @@ impl Coordinator {
             result.await
         };
         let result = call.wait(hedged).await;
-        let mut state = call.state.lock();
-        let (replies, error) = match result {
-            Ok(replies) => (replies, None),
-            Err(error) => (
-                std::mem::take(&mut state.replies),
-                Some((error, state.newest_epoch)),
-            ),
-        };
-        let failures = std::mem::take(&mut state.tally.failed);
-        Answers {
-            replies: replies.into_iter().collect_map(),
-            failures,
-            error,
-        }
+        result.map_err(|error| (error, call.newest_epoch()))
     }
 }

@@ -1,70 +1,18 @@
-//! Explains a key: asks every owner and fallback what it holds, and derives what a read would return. Records
-//! come without their values, so that the reply stays small.
+//! Explains a key of an eventual bucket: what this node holds, and what reads would return. Records come without
+//! their values, so that the reply stays small.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 
 use super::Coordinator;
-use super::tally::Coverage;
 use crate::replica::CopyRole;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, TraceId};
 use ringkeep_causality::{Payload, Record, encoding};
-use ringkeep_peers::ExplainRequest;
+use ringkeep_peers::{KeyState, ReadOutcome, ReplicaReply};
 use ringkeep_ring::preference::Nodes;
-use ringkeep_ring::{Kind as BucketKind, Resolver, Topology, scaled};
-use ringkeep_wire::control::{self, Kind, proto};
-use ringkeep_wire::{Request, Response};
-
-/// A replica's state of a key.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct KeyState {
-    /// The record without its values, if there is one.
-    pub record: Option<Record>,
-    /// Whether the copy is recovering, and so counts in no read quorum.
-    pub recovering: bool,
-    /// The owners to which this replica still has to deliver the key.
-    pub missing_owners: BTreeSet<NodeNumber>,
-}
-
-/// A replica and its reply.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ReplicaReply {
-    /// The node.
-    pub node: NodeNumber,
-    /// True for an owner, false for a fallback.
-    pub owner: bool,
-    /// The replica's data, or why it is unknown.
-    pub held: Result<KeyState, String>,
-}
-
-/// The result of a read.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum ReadOutcome {
-    /// One value.
-    Value,
-    /// No value: missing, deleted or expired.
-    Absent,
-    /// Several live siblings, which the client must merge.
-    Siblings(usize),
-    /// Too few owners can reply, and why.
-    Unavailable(String),
-}
-
-/// A key's partition, and what its replicas hold.
-#[derive(Clone, Debug)]
-pub struct Explained {
-    /// The topology that was used.
-    pub topology: std::sync::Arc<Topology>,
-    /// The key's partition.
-    pub partition: PartitionId,
-    /// The owners, then the fallbacks, in order of preference.
-    pub replies: Vec<ReplicaReply>,
-    /// The results of reads with r = 1 up to the bucket's n.
-    pub reads: Vec<ReadOutcome>,
-}
+use ringkeep_ring::{BucketSettings, Resolver, Topology, scaled};
 
 impl Coordinator {
     /// This node's data for a key, as an owner or as a fallback.
@@ -92,130 +40,26 @@ impl Coordinator {
             missing_owners,
         })
     }
-
-    /// Asks every owner and fallback of a key what it holds; `own` is this node's answer. Replicas that do not
-    /// reply are part of the result.
-    ///
-    /// # Errors
-    /// `NoSuchBucket`, or `QuorumUnavailable` before there is a topology.
-    pub async fn explain(
-        &self,
-        request: &ExplainRequest,
-        own: &(dyn Fn() -> Result<KeyState> + Sync),
-        now_ms: u64,
-    ) -> Result<Explained> {
-        // This may read the disk, so it always leaves an event loop's thread first. It is rare enough for
-        // that.
-        tokio::task::yield_now().await;
-        let replicas =
-            self.key_replicas(request.bucket, &request.key, false, TraceId::default())?;
-        let settings = replicas.settings();
-        let fallbacks = match settings.kind {
-            BucketKind::Strong => Nodes::new(),
-            BucketKind::Eventual => replicas
-                .topology
-                .replica_set(replicas.partition, settings)
-                .fallbacks(),
-        };
-        let roles = replicas.owners.iter().map(|node| (*node, true));
-        let roles: Vec<_> = roles
-            .chain(fallbacks.iter().map(|node| (*node, false)))
-            .collect();
-        let others = roles
-            .iter()
-            .map(|(node, _)| *node)
-            .filter(|node| *node != self.me());
-        let inspect = Request::Control(control::encode(Kind::Inspect(proto::Inspect {
-            bucket: request.bucket.0,
-            key: request.key.clone(),
-            epoch: Some(replicas.topology.epoch.into()),
-        })));
-        let accept = |response| match response {
-            Response::Control(bytes) => Ok(bytes),
-            other => Err(other),
-        };
-        let deadline = self.peer_deadline(request.deadline);
-        let mut received = self
-            .ask_all(inspect, deadline, Coverage::all(others), accept)
-            .await;
-        // Many requests may have waited, and each reads a record now.
-        ringkeep_base::account::turn().await;
-        let mut held = |node: NodeNumber| {
-            if node == self.me() {
-                return own();
-            }
-            if let Some(reply) = received.replies.remove(&node) {
-                return key_state_of(&reply);
-            }
-            let reason = received.failures.remove(&node);
-            let reason = reason.unwrap_or_else(|| "no answer before the deadline".to_owned());
-            Err(Error::new(ErrorKind::Timeout, reason))
-        };
-        let reply = |(node, owner)| {
-            let held = held(node).map_err(|error| error.message().to_owned());
-            ReplicaReply { node, owner, held }
-        };
-        let replies: Vec<_> = roles.into_iter().map(reply).collect();
-        let sets = replicas
-            .topology
-            .replica_set(replicas.partition, settings)
-            .sets();
-        let counts = replicas
-            .topology
-            .replica_set(replicas.partition, settings)
-            .counts();
-        let answers = |r| {
-            let needed = counts.iter().map(|n| scaled(r, &settings.n, n));
-            let sets: Vec<_> = sets.iter().zip(needed).collect();
-            answer_of_sets(&sets, self.me(), &replies, settings.resolver, now_ms)
-        };
-        let reads: Vec<ReadOutcome> = (1..=settings.n.total()).map(answers).collect();
-        let topology = Arc::clone(&replicas.topology);
-        Ok(Explained {
-            partition: replicas.partition,
-            topology,
-            replies,
-            reads,
-        })
-    }
 }
 
-/// Encodes a replica's state of a key for the reply.
+/// Predicts the results of reads with r = 1 up to the bucket's n, if `me` coordinates them.
 #[must_use]
-pub fn inspect_reply(key_state: KeyState) -> proto::InspectReply {
-    let record = key_state
-        .record
-        .map(|record| encoding::encode(&record))
-        .unwrap_or_default();
-    let missing_owners = key_state
-        .missing_owners
-        .into_iter()
-        .map(|owner| owner.0)
-        .collect();
-    proto::InspectReply {
-        record,
-        recovering: key_state.recovering,
-        owed: missing_owners,
-    }
-}
-
-fn key_state_of(reply: &Bytes) -> Result<KeyState> {
-    match control::accept_reply(control::decode(reply)?)? {
-        Kind::InspectReply(reply) => {
-            let record = if reply.record.is_empty() {
-                None
-            } else {
-                Some(encoding::decode(&reply.record)?)
-            };
-            let missing_owners = reply.owed.into_iter().map(NodeNumber).collect();
-            Ok(KeyState {
-                record,
-                recovering: reply.recovering,
-                missing_owners,
-            })
-        }
-        _ => Err(control::unexpected_reply("an inspection")),
-    }
+pub fn predict_reads(
+    topology: &Topology,
+    partition: PartitionId,
+    bucket: &BucketSettings,
+    me: NodeNumber,
+    replies: &[ReplicaReply],
+    now_ms: u64,
+) -> Vec<ReadOutcome> {
+    let sets = topology.replica_set(partition, bucket).sets();
+    let counts = topology.replica_set(partition, bucket).counts();
+    let predict = |r| {
+        let needed = counts.iter().map(|n| scaled(r, &bucket.n, n));
+        let sets: Vec<_> = sets.iter().zip(needed).collect();
+        answer_of_sets(&sets, me, replies, bucket.resolver, now_ms)
+    };
+    (1..=bucket.n.total()).map(predict).collect()
 }
 
 /// Removes the values. The hash does not cover them, so it stays the same.

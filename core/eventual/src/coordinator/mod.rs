@@ -1,7 +1,6 @@
 //! The coordinator: handles client requests at an owner of the key. It reads or mints locally, asks the other
 //! owners, and answers once the consistency level is met. Non-owners forward the request to an owner.
 
-pub mod available;
 mod call;
 pub mod explain;
 mod get;
@@ -18,7 +17,6 @@ use std::time::Duration;
 
 use crate::Context;
 use crate::replica::{CopyId, CopyRole, Minted};
-pub use call::Answers;
 use in_flight::InFlightLimit;
 use quorum::Requirement;
 use ringkeep_base::env::Deadline;

@@ -257,11 +257,10 @@ impl Coordinator {
             Response::Page { items, more, .. } => Ok((items, more)),
             other => Err(other),
         };
-        let answers = self.ask_all(page, request.deadline, coverage, accept).await;
-        if let Some(error) = answers.error {
-            return Err(error);
-        }
-        let lists = answers.replies.into_iter().map(|(node, (items, more))| {
+        let replies = self
+            .ask_all(page, request.deadline, coverage, accept)
+            .await?;
+        let lists = replies.into_iter().map(|(node, (items, more))| {
             let items = items
                 .into_iter()
                 .filter(|item| item.bucket == request.bucket);

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::quorum::{Group, Requirement, quorum_detail, unavailable};
+use super::quorum::{Requirement, quorum_detail, unavailable};
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, reasons};
 use ringkeep_base::ids::NodeNumber;
@@ -215,7 +215,7 @@ pub struct Coverage {
     /// The members that have not replied yet.
     pub(super) open: Vec<NodeNumber>,
     answered: BTreeSet<NodeNumber>,
-    pub(super) failed: BTreeMap<NodeNumber, String>,
+    failed: BTreeMap<NodeNumber, String>,
 }
 
 impl Coverage {
@@ -232,17 +232,6 @@ impl Coverage {
             answered,
             failed,
         }
-    }
-
-    /// Needs a reply of every member.
-    #[must_use]
-    pub fn all(members: impl Iterator<Item = NodeNumber>) -> Self {
-        let members: Nodes = members.collect();
-        let group = Group::strict(members.clone(), members.len());
-        Self::new(
-            vec![Requirement::strict([group].into())],
-            members.into_iter(),
-        )
     }
 
     /// Whether enough members have replied.
@@ -491,7 +480,7 @@ mod tests {
             "{}",
             coverage.error()
         );
-        assert!(Coverage::all(std::iter::empty()).is_met());
+        assert!(Coverage::new(Vec::new(), std::iter::empty()).is_met());
     }
 
     #[test]

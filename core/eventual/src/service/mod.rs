@@ -6,8 +6,6 @@ mod merkle;
 mod pages;
 mod shipments;
 
-pub use pages::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
-
 use std::sync::Arc;
 
 use bytes::Bytes;

@@ -8,12 +8,8 @@ use crate::replica::{CopySet, PageQuery, ReplicaItem};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_causality::encoding;
+use ringkeep_engines::{PAGE_BYTES_MAX, PAGE_ITEMS_MAX};
 use ringkeep_wire::{PageItem, PageRequest, Response};
-
-/// Maximum number of items in a page.
-pub const PAGE_ITEMS_MAX: u32 = 16_384;
-/// Maximum size of a page in bytes. A page and one more record fit into a frame.
-pub const PAGE_BYTES_MAX: u32 = 4 << 20;
 
 impl ReplicaService {
     /// Answers a request for a page.

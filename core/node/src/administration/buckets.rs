@@ -118,7 +118,7 @@ impl Administration {
     async fn has_swept(&self, node: NodeNumber, epoch: Epoch) -> Result<bool> {
         let serving = self.serving()?;
         if serving.number == node {
-            return Ok(serving.eventual.sweep.swept() >= epoch);
+            return Ok(serving.has_swept(epoch));
         }
         let deadline = self
             .env
@@ -136,7 +136,7 @@ impl Administration {
     pub(crate) async fn answer_sweep(&self, status: proto::SweepStatus) -> Result<Kind> {
         let epoch = control::epoch(status.epoch);
         self.topology.catch_up(epoch).await;
-        let swept = self.serving()?.eventual.sweep.swept() >= epoch;
+        let swept = self.serving()?.has_swept(epoch);
         Ok(Kind::SweepReply(proto::SweepReply { swept }))
     }
 }

@@ -11,7 +11,7 @@ use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
-use ringkeep_eventual::repair::DAMAGE_UNREPAIRED;
+use ringkeep_engines::DAMAGE_UNREPAIRED;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, TaskReport, TopologySource, ask_about_task};
 use ringkeep_ring::{Kind as BucketKind, Topology};

@@ -2,6 +2,7 @@
 //! `Latencies` measures operations, and `ProblemMonitor` finds problems such as a full disk. `Health`
 //! and `metrics` combine these with the state of the other parts into reports.
 
+mod available;
 mod causes;
 mod clock;
 mod deployment;

@@ -14,7 +14,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
-use ringkeep_eventual::repair::DAMAGE_UNREPAIRED;
+use ringkeep_engines::DAMAGE_UNREPAIRED;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;

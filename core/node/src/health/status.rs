@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::available::partitions_available;
 use super::causes::absence_notes;
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
@@ -13,7 +14,6 @@ use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{CollectMap, Error, ErrorKind, NodeNumber, Result};
-use ringkeep_eventual::coordinator::available::partitions_available;
 use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};

@@ -5,9 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use crate::NodeCore;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{NodeNumber, PartitionId};
-use ringkeep_engines::BucketEngine;
-use ringkeep_eventual::repair::StrongDamageHandler;
+use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
+use ringkeep_engines::{BucketEngine, Quarantine};
 use ringkeep_eventual::{Eventual, EventualDeps};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
@@ -33,7 +32,7 @@ impl Serving {
         number: NodeNumber,
     ) -> Result<Self> {
         let strong = open_strong(core, number)?;
-        let eventual = open_eventual(core, topology, number, Arc::clone(&strong)).await?;
+        let eventual = open_eventual(core, topology, number).await?;
         if core.engine.opening().may_have_forgotten() {
             // Both engines have marked their replicas. Sync that first: after `accept_opening`, the next start no
             // longer reports the loss.
@@ -49,6 +48,15 @@ impl Serving {
         for engine in serving.engines() {
             engine.start(&core.topology.watched());
         }
+        let quarantine = Quarantine {
+            env: core.env.clone(),
+            engine: Arc::clone(&core.engine),
+            source: Arc::clone(&core.topology) as Arc<dyn TopologySource>,
+            number,
+            events: Arc::clone(&core.events),
+            bucket_engines: serving.engines(),
+        };
+        core.env.spawn(quarantine.run());
         Ok(serving)
     }
 
@@ -57,6 +65,11 @@ impl Serving {
             Arc::clone(&self.strong) as _,
             Arc::clone(&self.eventual) as _,
         ]
+    }
+
+    /// Whether the data of all buckets that were dropped up to an epoch is deleted here.
+    pub(crate) fn has_swept(&self, epoch: Epoch) -> bool {
+        self.engines().iter().all(|engine| engine.swept() >= epoch)
     }
 
     /// Partitions whose replicas here may have lost writes, so that they do not count yet.
@@ -101,7 +114,6 @@ async fn open_eventual(
     core: &NodeCore,
     topology: &Topology,
     number: NodeNumber,
-    strong: Arc<Strong>,
 ) -> Result<Arc<Eventual>> {
     let eventual = EventualDeps {
         env: core.env.clone(),
@@ -117,7 +129,6 @@ async fn open_eventual(
         sessions: Arc::clone(&core.sessions),
         checks: Arc::clone(&core.checks),
         rejections: Arc::clone(&core.rejections),
-        on_damage: StrongDamageHandler(Box::new(move |ranges| strong.replicas.damaged(ranges))),
     };
     Eventual::open(eventual, topology).await
 }

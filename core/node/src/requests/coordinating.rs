@@ -15,10 +15,10 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
 use ringkeep_causality::{CausalContext, encoding};
 use ringkeep_commands::Call;
+use ringkeep_engines::PAGE_ITEMS_MAX;
 use ringkeep_engines::bucket_for;
 use ringkeep_eventual::Eventual;
 use ringkeep_eventual::replica::CopyRole;
-use ringkeep_eventual::service::PAGE_ITEMS_MAX;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, WriteRequest,

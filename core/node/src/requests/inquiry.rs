@@ -4,22 +4,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 
 use crate::NodeCore;
 use ringkeep_base::account;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
-use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
+use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, TraceId};
 use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_commands::{Command, FoundValue};
-use ringkeep_eventual::coordinator::explain::{KeyState, ReadOutcome, ReplicaReply, inspect_reply};
+use ringkeep_eventual::coordinator::explain::predict_reads;
 use ringkeep_peers::{
     ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation,
-    HeldRecord, ReadAnswer, ReplicaInfo, TopologySource, TransactRequest, no_cluster, role,
+    HeldRecord, KeyState, ReadAnswer, ReadOutcome, ReplicaInfo, ReplicaReply, TopologySource,
+    TransactRequest, ask_member, gone, inspect_reply, key_state_of, no_cluster, role,
 };
 use ringkeep_ring::majority;
+use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
-use ringkeep_wire::control::{self, Kind};
+use ringkeep_wire::control::{self, Kind, proto};
 
 /// Maximum wait for an event in one request. Readers ask again, so the wait for a reader that has gone ends.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -30,7 +33,7 @@ impl NodeCore {
         self: &Arc<Self>,
         request: &ExplainRequest,
     ) -> Result<Explanation> {
-        let serving = self.serving()?;
+        let me = self.serving()?.number;
         let now_ms = self.env.unix_ms();
         let is_strong = self.topology.is_strong(request.bucket);
         // The owners' records do not show who leads the key. A read finds out.
@@ -41,20 +44,23 @@ impl NodeCore {
         };
         account::check_room()?;
         account::turn().await;
-        let own = || self.key_state(request.bucket, &request.key);
-        let explained = serving
-            .eventual
-            .coordinator
-            .explain(request, &own, now_ms)
-            .await?;
-        let topology = &explained.topology;
-        let bucket = topology
-            .buckets
-            .get(&request.bucket)
-            .map(|settings| settings.name.clone());
+        // This may read the disk, so it leaves an event loop's thread first.
+        tokio::task::yield_now().await;
+        let topology = self.topology.current().ok_or_else(no_cluster)?;
+        let bucket = topology.buckets.get(&request.bucket);
+        let bucket = bucket.ok_or_else(|| gone(request.bucket))?;
+        let partition = topology.partition_of(request.bucket, &request.key);
+        let owners = topology.owners(partition, bucket);
+        let fallbacks = if is_strong {
+            Nodes::new()
+        } else {
+            topology.replica_set(partition, bucket).fallbacks()
+        };
+        let replies = self
+            .inspect_replicas(request, topology.epoch, &owners, &fallbacks)
+            .await;
         // Each replica that took a write may hold a hint for a node that missed it.
-        let missing_owners: Vec<NodeNumber> = explained
-            .replies
+        let missing_owners: Vec<NodeNumber> = replies
             .iter()
             .filter_map(|reply| reply.held.as_ref().ok())
             .flat_map(|key_state| key_state.missing_owners.iter().copied())
@@ -90,18 +96,65 @@ impl NodeCore {
         let reads = match &read {
             Some((_, answer)) => vec![answer.clone()],
             None => (1..)
-                .zip(explained.reads)
+                .zip(predict_reads(
+                    &topology, partition, bucket, me, &replies, now_ms,
+                ))
                 .map(|(r, answer)| read_answer(r, answer))
                 .collect(),
         };
         Ok(Explanation {
-            bucket: bucket.unwrap_or_default(),
-            partition: explained.partition.0.into(),
+            bucket: bucket.name.clone(),
+            partition: partition.0.into(),
             epoch: topology.epoch.number,
             answered_by: self.identity.id.clone(),
-            replicas: explained.replies.into_iter().map(replica).collect(),
+            replicas: replies.into_iter().map(replica).collect(),
             reads,
         })
+    }
+
+    /// Asks owners and fallbacks what they hold. Those that do not reply are part of the result.
+    async fn inspect_replicas(
+        &self,
+        request: &ExplainRequest,
+        epoch: Epoch,
+        owners: &[NodeNumber],
+        fallbacks: &[NodeNumber],
+    ) -> Vec<ReplicaReply> {
+        let peer_timeout = Duration::from_millis(self.settings.timeouts.peer_ms);
+        let deadline = request.deadline.min(self.env.deadline(peer_timeout));
+        let nodes = [owners, fallbacks].concat();
+        let me = self.topology.number();
+        let ask = async |node: NodeNumber| {
+            if Some(node) == me {
+                return None;
+            }
+            let inspect = Kind::Inspect(proto::Inspect {
+                bucket: request.bucket.0,
+                key: request.key.clone(),
+                epoch: Some(epoch.into()),
+            });
+            Some(ask_member(&self.peers, node, inspect, deadline).await)
+        };
+        let mut asked = Vec::new();
+        for node in &nodes {
+            asked.push(ask(*node));
+        }
+        let answers = join_all(asked).await;
+        // Many requests may have waited, and each reads a record now.
+        account::turn().await;
+        let mut replies = Vec::new();
+        for (node, answer) in nodes.into_iter().zip(answers) {
+            let held = match answer {
+                Some(answer) => answer.and_then(key_state_of),
+                None => self.key_state(request.bucket, &request.key),
+            };
+            replies.push(ReplicaReply {
+                node,
+                owner: owners.contains(&node),
+                held: held.map_err(|error| error.message().to_owned()),
+            });
+        }
+        replies
     }
 
     /// Reads this node's replica of a key.

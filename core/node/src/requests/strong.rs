@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 
 use crate::NodeCore;
 use crate::health::{Operation, Served};
@@ -18,7 +18,6 @@ use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::settings::Durability;
 use ringkeep_commands::{Call, Command, FoundValue, Outcome, Replies};
 use ringkeep_engines::{bucket_for, check_kind};
-use ringkeep_eventual::coordinator::tally::Coverage;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     Caller, LocalReplica, ScanRequest, TopologySource, TransactRequest, TransactResults, no_cluster,
@@ -510,12 +509,8 @@ impl NodeCore {
 
     /// Asks the members that may have keys of the scan for their lists. Members that do not answer are left out.
     async fn ask_lists(&self, request: &ScanRequest, topology: &Topology) -> Result<Vec<Listed>> {
-        let Serving {
-            strong, eventual, ..
-        } = self.serving()?;
-        let coordinator = &eventual.coordinator;
-        let replica = &eventual.replica;
-        let members = listers(request, topology, strong, replica.number());
+        let Serving { strong, number, .. } = self.serving()?;
+        let members = listers(request, topology, strong, *number);
         let leaders = topology
             .partitions_with(request.bucket, &request.prefix)
             .take(members.len())
@@ -539,17 +534,9 @@ impl NodeCore {
         // A member that hangs would delay each page. If it still leads a shard, the caller finds that out.
         let others = members
             .into_iter()
-            .filter(|node| *node != replica.number() && self.peers.reaches(*node));
-        let accept = |response| match response {
-            Response::Listed(listed) => Ok(listed),
-            other => Err(other),
-        };
-        let asked = coordinator.ask_all(
-            Request::List(listing.clone()),
-            limit,
-            Coverage::all(others),
-            accept,
-        );
+            .filter(|node| node != number && self.peers.reaches(*node));
+        let ask = |node| self.peers.call(node, Request::List(listing.clone()), limit);
+        let asked = join_all(others.map(ask));
         let own = strong
             .leader
             .list(&listing, limit)
@@ -557,9 +544,13 @@ impl NodeCore {
                 1 => own,
                 _ => own.without_large_values(listing.bytes_max),
             });
-        let (asked, own) = join(asked, own).await;
+        let (replies, own) = join(asked, own).await;
+        let lists = replies.into_iter().filter_map(|reply| match reply {
+            Ok(Response::Listed(listed)) => Some(listed),
+            _ => None,
+        });
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.
-        Ok(asked.replies.into_values().chain(own.ok()).collect())
+        Ok(lists.chain(own.ok()).collect())
     }
 }
 

@@ -128,6 +128,28 @@ async fn a_dropped_bucket_is_gone_for_everyone_and_a_new_one_starts_empty() {
     cluster.close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_drop_of_the_last_strong_bucket_ends_once_its_data_is_deleted() {
+    const VALUE_BYTES: u32 = 100_000;
+    let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
+    let node = cluster.node(0).unwrap();
+    let strong = BucketSettings::named("accounts", Replicas::Count(3));
+    node.create_bucket(strong).await.unwrap();
+    let value = vec![7; VALUE_BYTES as usize];
+    node.bucket("accounts").put("large", value).await.unwrap();
+    let bytes_at = |index| bytes_of(&cluster.node(index).unwrap());
+    crate::until(node.env(), "every owner has the value", || {
+        (0..3).all(|index| bytes_at(index) > f64::from(VALUE_BYTES))
+    })
+    .await;
+    let task = node.drop_bucket("accounts").await.unwrap();
+    task.wait(Some(TIMEOUT)).await.unwrap();
+    for index in 0..3 {
+        assert!(bytes_at(index) < f64::from(VALUE_BYTES), "node {index}");
+    }
+    cluster.close().await.unwrap();
+}
+
 fn bytes_of(node: &Node) -> f64 {
     metric(node, "engine_memory_bytes")
 }

@@ -1,14 +1,13 @@
 //! Counts the partitions that have their quorums, for the status. Pure.
 
-use super::quorum::Requirement;
 use ringkeep_base::ids::{NodeNumber, PartitionId};
-use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_eventual::coordinator::quorum::Requirement;
+use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 
 /// The number of partitions in which every bucket has enough owners for its own r and w. `up` are the
 /// reachable members, and `is_sure` says whether a member's copy counts in reads. Members in `refusing`
 /// do not count in writes. Local levels mean the data centre of `from`. Buckets with equal settings are checked once.
-#[must_use]
-pub fn partitions_available(
+pub(super) fn partitions_available(
     topology: &Topology,
     from: NodeNumber,
     up: &[NodeNumber],
@@ -23,8 +22,8 @@ pub fn partitions_available(
     let mut distinct_buckets: Vec<&BucketSettings> = Vec::new();
     for bucket in topology.buckets.values() {
         let alike = |seen: &&BucketSettings| {
-            (&seen.n, &seen.earlier, seen.r, seen.w)
-                == (&bucket.n, &bucket.earlier, bucket.r, bucket.w)
+            (seen.kind, &seen.n, &seen.earlier, seen.r, seen.w)
+                == (bucket.kind, &bucket.n, &bucket.earlier, bucket.r, bucket.w)
         };
         if !distinct_buckets.iter().any(alike) {
             distinct_buckets.push(bucket);
@@ -38,6 +37,12 @@ pub fn partitions_available(
                     || topology.replica_set(*partition, bucket).is_newcomer(*node)
             };
             let sure: Vec<_> = up.iter().copied().filter(sure).collect();
+            if bucket.kind == Kind::Strong {
+                let sets = topology.replica_set(*partition, bucket).sets();
+                return sets
+                    .iter()
+                    .all(|owners| has_majority(owners, &sure) && has_majority(owners, &writable));
+            }
             let is_met = |name: &str, level, nodes: &[NodeNumber]| {
                 Requirement::of(name, level, topology, bucket, *partition, from)
                     .is_ok_and(|requirement| requirement.met_by(nodes))
@@ -46,6 +51,11 @@ pub fn partitions_available(
         })
     };
     u32::try_from(topology.partition_ids().filter(has_quorums).count()).unwrap_or(u32::MAX)
+}
+
+fn has_majority(owners: &[NodeNumber], nodes: &[NodeNumber]) -> bool {
+    let present = owners.iter().filter(|owner| nodes.contains(owner));
+    present.count() >= majority(owners.len())
 }
 
 #[cfg(test)]
@@ -102,6 +112,15 @@ mod tests {
         assert_eq!(available(&topology, &[1, 2, 3]), PARTITIONS);
         assert_eq!(available(&topology, &[1, 3]), PARTITIONS);
         assert_eq!(available(&topology, &[2]), 0);
+    }
+
+    #[test]
+    fn a_strong_bucket_needs_a_majority_of_its_owners() {
+        let pairs = BucketSettings::named("pairs", Replicas::Count(2));
+        let topology = three_nodes().next().with_bucket(pairs).unwrap();
+        assert_eq!(available(&topology, &[1, 2, 3]), PARTITIONS);
+        let found = available(&topology, &[1, 2]);
+        assert!(found < PARTITIONS, "{found}");
     }
 
     #[test]

@@ -1,0 +1,227 @@
+//! Handles disk damage. Every copy that may have lost data is marked as recovering, on disk, before the
+//! engine goes on without the lost data. A recovering copy counts in no quorum until it was repaired from
+//! other owners. Without other owners the data is lost, and an event names it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use crate::BucketEngine;
+use ringkeep_base::Env;
+use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_base::events::{EventKind, Events};
+use ringkeep_base::ids::{NodeNumber, PartitionId};
+use ringkeep_peers::{TopologySource, current};
+use ringkeep_storage::engine::{Lost, Older};
+use ringkeep_storage::key::{Bounds, DATA, DATA_PREFIX_BYTES, meta_key, split_data_key};
+use ringkeep_storage::{Batch, Engine};
+
+/// This meta key exists from damage that no other owner can repair, until an operator has run `repair`.
+pub const DAMAGE_UNREPAIRED: &str = "node/damaged";
+/// Pause before the next try if the disk refuses a write.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Lost ranges named per log line, and in an event.
+const NAMED_MAX: usize = 16;
+/// Most bytes of a key shown in an event.
+const SHOWN_BYTES_MAX: usize = 48;
+
+/// The replicas of one engine that may have lost data.
+#[derive(Default, Debug)]
+pub struct Doubted {
+    /// The partitions that the engine has to look at again once the data is gone.
+    pub partitions: BTreeSet<PartitionId>,
+    /// Whether older versions below a lost one must be removed, so that a deleted key does not return.
+    pub removes_older: bool,
+    /// The ranges that no other owner can restore. Their older versions are shown in any case.
+    pub alone: Vec<Bounds>,
+}
+
+/// Handles disk damage in the background, for both engines.
+pub struct Quarantine {
+    /// Time and tasks.
+    pub env: Env,
+    /// The disk.
+    pub engine: Arc<dyn Engine>,
+    /// The topology.
+    pub source: Arc<dyn TopologySource>,
+    /// The node's number.
+    pub number: NodeNumber,
+    /// Publishes the node's events.
+    pub events: Arc<Events>,
+    /// The engines whose replicas are on the disk.
+    pub bucket_engines: [Arc<dyn BucketEngine>; 2],
+}
+
+impl std::fmt::Debug for Quarantine {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Quarantine").finish_non_exhaustive()
+    }
+}
+
+impl Quarantine {
+    /// Runs until the environment stops.
+    pub async fn run(self) {
+        // The start has already marked all copies as recovering.
+        let engine = &self.engine;
+        let lost = engine.lost_at_opening();
+        self.tell(&lost);
+        while !lost.is_empty()
+            && self
+                .loss_batch()
+                .and_then(|batch| engine.apply(batch))
+                .is_err()
+        {
+            self.env.sleep(PAUSE).await;
+        }
+        loop {
+            let lost = engine.damaged().await;
+            while let Err(error) = self.accept(&lost).await {
+                if error.kind() == ErrorKind::Closed {
+                    return;
+                }
+                tracing::error!(
+                    reason = error.message(),
+                    "damaged data cannot be repaired yet"
+                );
+                self.env.sleep(PAUSE).await;
+            }
+            self.tell(&lost);
+        }
+    }
+
+    async fn accept(&self, lost: &[Lost]) -> Result<()> {
+        let ranges = lost.iter().flat_map(|lost| lost.ranges.clone());
+        let ranges: Vec<Bounds> = ranges.collect();
+        let mut doubts = Vec::new();
+        for bucket_engine in &self.bucket_engines {
+            doubts.push(bucket_engine.doubt(&ranges).await?);
+        }
+        let barrier = self.engine.apply(self.loss_batch()?)?;
+        self.engine.synced(barrier).await?;
+        self.engine.accept_damage(older(&doubts)).await?;
+        for (bucket_engine, doubted) in self.bucket_engines.iter().zip(&doubts) {
+            bucket_engine.begin_repair(doubted);
+        }
+        Ok(())
+    }
+
+    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything.
+    fn loss_batch(&self) -> Result<Batch> {
+        let topology = current(self.source.as_ref())?;
+        let me = self.number;
+        let is_alone = |partition| {
+            topology
+                .buckets
+                .values()
+                .any(|bucket| *topology.owners(partition, bucket) == [me])
+        };
+        let mut batch = Batch::new();
+        if topology.partition_ids().any(is_alone) {
+            batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
+        }
+        Ok(batch.freeing_space())
+    }
+
+    fn tell(&self, lost: &[Lost]) {
+        for Lost { place, ranges } in lost {
+            tracing::error!(place, ranges = ranges.len(), "found damaged data");
+            for lost in named(ranges) {
+                tracing::error!(
+                    place,
+                    lost,
+                    "data lost on this node; it is restored from other owners, if there are any"
+                );
+            }
+            let mut detail = place.clone();
+            if let Some(named) = named(ranges).next() {
+                let more = ranges.len().saturating_sub(NAMED_MAX);
+                let more = if more > 0 {
+                    format!(" and {more} more ranges")
+                } else {
+                    String::new()
+                };
+                detail += &format!(
+                    "; data {named}{more} is restored from other owners, if there are any"
+                );
+            }
+            let me = Some(self.number);
+            self.events
+                .publish(self.env.unix_ms(), EventKind::ReplicaDamaged, me, detail);
+        }
+    }
+}
+
+/// Decides about the older versions below a lost one.
+fn older(doubts: &[Doubted]) -> Older {
+    if !doubts.iter().any(|doubted| doubted.removes_older) {
+        return Older::Shown;
+    }
+    let alone = doubts.iter().flat_map(|doubted| doubted.alone.clone());
+    Older::Removed(alone.collect())
+}
+
+/// Describes lost ranges, several per line.
+fn named(ranges: &[Bounds]) -> impl Iterator<Item = String> {
+    let line = |ranges: &[Bounds]| ranges.iter().map(range).collect::<Vec<_>>().join(", ");
+    ranges.chunks(NAMED_MAX).map(line)
+}
+
+/// Describes a range of engine keys: partition, bucket and key of both ends.
+fn range(bounds: &Bounds) -> String {
+    let end = |key: &bytes::Bytes| match split_data_key(key) {
+        Ok(parts) if key.len() > DATA_PREFIX_BYTES => {
+            let shown = parts
+                .key
+                .get(..parts.key.len().min(SHOWN_BYTES_MAX))
+                .unwrap_or_default();
+            let shown = shown.strip_suffix(&[0]).unwrap_or(shown).escape_ascii();
+            format!(
+                "partition {} bucket {} key \"{shown}\"",
+                parts.partition, parts.bucket
+            )
+        }
+        _ if key.first().is_none_or(|space| *space < DATA) => "the first key".to_owned(),
+        _ => "the last key".to_owned(),
+    };
+    format!("from {} to {}", end(&bounds.from), end(&bounds.to))
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use ringkeep_base::ids::{BucketId, CopyNumber};
+    use ringkeep_storage::key::{after, data_key};
+
+    #[test]
+    fn every_lost_range_is_named_however_many_there_are() {
+        let key =
+            |name: &String| data_key(PartitionId(3), CopyNumber(1), BucketId(0), name.as_bytes());
+        let names: Vec<String> = (0..40).map(|number| format!("k{number:02}")).collect();
+        let ranges: Vec<Bounds> = names
+            .iter()
+            .map(|name| Bounds {
+                from: key(name),
+                to: after(&key(name)),
+            })
+            .collect();
+        let lines: Vec<String> = named(&ranges).collect();
+        assert_eq!(lines.len(), 3);
+        for name in &names {
+            let end = format!("from partition 3 bucket 0 key \"{name}\"");
+            assert_eq!(
+                lines.iter().filter(|line| line.contains(&end)).count(),
+                1,
+                "{name}"
+            );
+        }
+        let all = Bounds {
+            from: Bytes::new(),
+            to: Bytes::from_static(&[0xff]),
+        };
+        assert_eq!(range(&all), "from the first key to the last key");
+    }
+}
