@@ -9,7 +9,6 @@ pub mod consensus;
 pub mod detector;
 pub mod gossip;
 pub mod members;
-pub mod messages;
 mod news;
 pub mod state;
 pub mod verdict;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 
 /// Maximum number of suspects in one state: the size of a large cluster.
-pub(super) const SUSPECTS_MAX: usize = 4_096;
+const SUSPECTS_MAX: usize = 4_096;
 /// Maximum length of an address in bytes: a host name of 253 and a port.
 pub const ADDRESS_BYTES_MAX: usize = 260;
 
@@ -18,7 +18,7 @@ const RELEASE_BYTES_MAX: usize = 64;
 
 /// The state of a member. Heartbeat, epoch, load and clocks change often, so only messages of the member itself are
 /// up to date. Any other change raises `version` and spreads to all members.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct GossipState {
     /// The member's number.
     pub number: NodeNumber,
@@ -88,7 +88,7 @@ impl GossipState {
 }
 
 /// Summarizes how recent a node's information about a member is.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Digest {
     /// The member's number.
     pub number: NodeNumber,

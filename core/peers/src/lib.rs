@@ -2,7 +2,6 @@
 //! for all operations, nodes for keys that they do not own.
 
 mod circuit;
-mod events;
 mod explanation;
 mod failures;
 mod feed;
@@ -17,19 +16,20 @@ mod source;
 mod tasks;
 mod transactions;
 
-pub use events::PAGE_MAX as EVENTS_PAGE_MAX;
-pub use events::{ClusterEvent, EventsPage, EventsRequest};
-pub use explanation::{ExplainRequest, Explanation, HeldRecord, ReadAnswer, ReplicaInfo, role};
-pub use explanation::{KeyState, ReadOutcome, ReplicaReply, inspect_reply, key_state_of};
+pub use explanation::{ExplainRequest, ReadOutcome, ReplicaReply, role};
 pub use feed::Followers;
 pub use peers::{HealthObservation, Observer, Peers};
 pub use pool::{Check, Introduce, Pool};
 pub use request::{Caller, ReadRequest, ScanRequest, Scanned, ScannedPage, WriteRequest, Written};
 pub use retry::Naming;
 pub use ringkeep_ring::AdminOperation;
+pub use ringkeep_wire::control::{
+    ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, Explanation, HeldRecord, KeyState,
+    ReadAnswer, ReplicaInfo, TaskId, TaskReport,
+};
 pub use router::{Router, gone};
 pub use source::TopologySource;
 pub use source::{current, no_cluster};
-pub use tasks::{TaskId, TaskReport, TaskWatch};
+pub use tasks::TaskWatch;
 pub use tasks::{ask_about_task, ask_member, cancel_task, find_task, follow, task_report};
 pub use transactions::{LocalReplica, ROOM_MAX, TransactRequest, TransactResults};

@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::circuit::{Circuit, INITIAL_LATENCY};
@@ -18,7 +17,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::sync::RwLock;
-use ringkeep_wire::control::proto::FetchTopology;
+use ringkeep_wire::control::FetchTopology;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Done, Request, Response, WRITE_LATE_MAX};
 
@@ -282,8 +281,8 @@ impl Peers {
             number: u64::MAX,
         };
         let probe = FetchTopology {
-            cluster: Bytes::new(),
-            have: Some(everything.into()),
+            cluster: None,
+            have: everything,
         };
         let probe = Request::Control(control::encode(Kind::FetchTopology(probe)));
         let (sender, ended) = oneshot::channel();
@@ -539,6 +538,8 @@ fn checked(connection: Arc<Connection>, meant: Option<NodeNumber>) -> Result<Arc
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use ringkeep_base::env::{BoxFuture, SystemClock};
     use ringkeep_wire::{Duplex, Hello, Limits, Listener, Transport};

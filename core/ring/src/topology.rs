@@ -221,6 +221,7 @@ impl Topology {
                 BucketId(0),
                 BucketSettings {
                     id: BucketId(0),
+                    has_had_local_reads: default_bucket.local_reads,
                     ..default_bucket
                 },
             )]),

@@ -10,11 +10,11 @@ use rand::{RngCore, SeedableRng};
 use tokio::time::Instant;
 
 use ringkeep_base::CollectMap;
-use ringkeep_base::ids::{Epoch, NodeNumber, Time};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::versions::RELEASE;
 use ringkeep_membership::gossip::{Ack, Syn};
 use ringkeep_membership::{Evidence, GossipState, MemberState, Members, Timing};
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 
 /// Time between gossip rounds, as in the default settings.
 pub const INTERVAL: Duration = Duration::from_millis(500);
@@ -236,30 +236,20 @@ fn bytes_of(kind: Kind) -> u64 {
     control::encode(kind).len() as u64
 }
 
-fn cluster() -> bytes::Bytes {
-    bytes::Bytes::from_static(&[7; 16])
-}
-
 fn syn_bytes(syn: &Syn) -> u64 {
-    bytes_of(Kind::Gossip(proto::Gossip {
-        cluster: cluster(),
-        self_: Some(syn.own.clone().into()),
-        digests: syn.digests.iter().map(|digest| (*digest).into()).collect(),
+    bytes_of(Kind::Gossip(control::Gossip {
+        cluster: ClusterId::default(),
+        syn: syn.clone(),
     }))
 }
 
 fn ack_bytes(ack: &Ack) -> u64 {
-    bytes_of(Kind::GossipReply(proto::GossipReply {
-        self_: Some(ack.own.clone().into()),
-        states: ack.states.iter().cloned().map(proto::State::from).collect(),
-        wanted: ack.wanted.iter().map(|node| node.0).collect(),
-        digests: ack.digests.iter().map(|digest| (*digest).into()).collect(),
-    }))
+    bytes_of(Kind::GossipReply(ack.clone()))
 }
 
 fn delta_bytes(states: &[GossipState]) -> u64 {
-    bytes_of(Kind::GossipDelta(proto::GossipDelta {
-        cluster: cluster(),
-        states: states.iter().cloned().map(proto::State::from).collect(),
+    bytes_of(Kind::GossipDelta(control::GossipDelta {
+        cluster: ClusterId::default(),
+        states: states.to_vec(),
     }))
 }

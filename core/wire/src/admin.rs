@@ -1,6 +1,6 @@
 //! Admin operations in requests to members: their name, and their arguments as JSON.
 
-use super::control::proto::StartTask;
+use super::control::StartTask;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_ring::AdminOperation;
 

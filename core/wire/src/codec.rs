@@ -153,7 +153,8 @@ impl Reader {
         self.slice(self.left(), bytes_max)
     }
 
-    fn slice(&mut self, length: usize, bytes_max: usize) -> Result<Bytes> {
+    /// Reads so many bytes.
+    pub(super) fn slice(&mut self, length: usize, bytes_max: usize) -> Result<Bytes> {
         if length > bytes_max {
             let at = self.at;
             return Err(Error::corrupt(format!(

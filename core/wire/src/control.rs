@@ -1,26 +1,99 @@
-//! Control messages: protobuf on the wire, domain types inside. Conversions validate every value, so that
-//! invalid input from peers or disks becomes an error.
+//! Control messages: agreement, gossip, status, events and tasks. They carry the types that the other crates work with,
+//! and a later release may add fields to each. Decoding validates topologies and members.
 
 use bytes::Bytes;
-use prost::Message;
 
-use ringkeep_base::{Epoch, Error, ErrorKind, Result};
+use crate::codec::{Reader, clipped};
+use crate::layout::Field;
+use crate::layout::extensible::{self, Varint, extensible};
+use ringkeep_base::{Error, Result};
+use ringkeep_membership::gossip::Ack;
 use ringkeep_ring::Topology;
+use ringkeep_ring::moves::Report;
+
+mod agreement;
+mod events;
+mod explain;
+mod gossip;
+mod patch;
+mod status;
+mod tasks;
+mod topology;
+
+pub use agreement::{
+    Accept, Accepted, AskMoves, FetchTopology, Join, JoinReply, Learn, Peer, Prepare, Promise,
+    TopologyReply,
+};
+pub use events::{ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest};
+pub use explain::{Explain, Explanation, HeldRecord, Inspect, KeyState, ReadAnswer, ReplicaInfo};
+pub use gossip::{Gossip, GossipDelta, GossipDeltaReply};
+pub use patch::Patch;
+pub use status::{AskStatus, MemberInfo, Persist, PersistReply, Status, StatusReply};
+pub use tasks::{
+    CancelTask, StartTask, SweepReply, SweepStatus, TaskId, TaskReply, TaskReport, TaskStatus,
+};
 
 /// Maximum size of a client's control request in bytes. It contains at most a key, path or data centres.
 pub const CLIENT_BYTES_MAX: usize = 16 << 10;
+/// Maximum length of the detail of an event or a task in bytes, so that a page of events fits into a frame.
+const DETAIL_BYTES_MAX: usize = 1_024;
 
-mod buckets;
-mod patch;
-pub mod proto;
-mod topology;
+/// Declares `Kind`. Tags are never reused.
+macro_rules! kinds {
+    ($($tag:literal => $variant:ident($message:ty),)*) => {
+        /// A control message.
+        #[derive(Clone, Debug)]
+        #[allow(missing_docs, reason = "the type of each variant has its description")]
+        pub enum Kind {
+            $($variant($message),)*
+        }
 
-pub use proto::control::Kind;
+        extensible!(enum Kind { $($tag => $variant(message)),* });
+
+        #[cfg(test)]
+        pub(crate) const TAGS: &[u8] = &[$($tag),*];
+    };
+}
+
+kinds! {
+    1 => Error(Error),
+    2 => Prepare(Prepare),
+    3 => Promise(Promise),
+    4 => Accept(Accept),
+    5 => Accepted(Accepted),
+    6 => Learn(Learn),
+    7 => FetchTopology(FetchTopology),
+    8 => TopologyReply(TopologyReply),
+    9 => Join(Join),
+    10 => JoinReply(JoinReply),
+    11 => AskMoves(AskMoves),
+    12 => MovesReply(Report),
+    13 => Gossip(Gossip),
+    14 => GossipReply(Ack),
+    15 => GossipDelta(GossipDelta),
+    16 => GossipDeltaReply(GossipDeltaReply),
+    17 => Status(AskStatus),
+    18 => StatusReply(StatusReply),
+    19 => Persist(Persist),
+    20 => PersistReply(PersistReply),
+    21 => Inspect(Inspect),
+    22 => InspectReply(KeyState),
+    23 => Explain(Explain),
+    24 => ExplainReply(Explanation),
+    25 => FetchEvents(EventsRequest),
+    26 => EventsReply(EventsPage),
+    27 => StartTask(StartTask),
+    28 => TaskStatus(TaskStatus),
+    29 => CancelTask(CancelTask),
+    30 => TaskReply(TaskReply),
+    31 => SweepStatus(SweepStatus),
+    32 => SweepReply(SweepReply),
+}
 
 /// Encodes a topology, for Paxos, storage and peers.
 #[must_use]
 pub fn encode_topology(topology: &Topology) -> Bytes {
-    proto::Topology::from(topology).encode_to_vec().into()
+    encoded(topology)
 }
 
 /// Decodes and validates a topology.
@@ -28,27 +101,43 @@ pub fn encode_topology(topology: &Topology) -> Bytes {
 /// # Errors
 /// `InvalidArgument` if the topology is invalid.
 pub fn decode_topology(bytes: &[u8]) -> Result<Topology> {
-    let message =
-        proto::Topology::decode(bytes).map_err(|e| Error::invalid(format!("topology: {e}")))?;
-    Topology::try_from(message)
+    decoded("topology", Bytes::copy_from_slice(bytes))
 }
 
-/// Encodes a control message.
+/// Encodes a control message. Long details of events and tasks are truncated.
 #[must_use]
-pub fn encode(kind: Kind) -> Bytes {
-    proto::Control { kind: Some(kind) }.encode_to_vec().into()
+pub fn encode(mut kind: Kind) -> Bytes {
+    let clip = |detail: &mut String| detail.truncate(clipped(detail, DETAIL_BYTES_MAX).len());
+    match &mut kind {
+        Kind::EventsReply(page) => {
+            for event in &mut page.events {
+                clip(&mut event.detail);
+            }
+        }
+        Kind::TaskReply(reply) => clip(&mut reply.report.detail),
+        _ => {}
+    }
+    encoded(&kind)
 }
 
-/// Decodes a control message. Topologies and members in it are validated later, when they are converted.
+/// Decodes and validates a control message.
 ///
 /// # Errors
 /// `InvalidArgument` if the message is invalid or of an unknown kind.
 pub fn decode(bytes: &Bytes) -> Result<Kind> {
-    let message = proto::Control::decode(bytes.clone())
-        .map_err(|e| Error::invalid(format!("control message: {e}")))?;
-    message
-        .kind
-        .ok_or_else(|| Error::invalid("a control message of an unknown kind"))
+    decoded("control message", bytes.clone())
+}
+
+fn encoded(value: &impl Field<Varint>) -> Bytes {
+    let mut bytes = Vec::new();
+    extensible::put(value, &mut bytes);
+    bytes.into()
+}
+
+fn decoded<T: Field<Varint, Limit = ()>>(what: &str, bytes: Bytes) -> Result<T> {
+    let mut reader = Reader::new(bytes);
+    let value = extensible::read(&mut reader, ()).and_then(|value| reader.end().map(|()| value));
+    value.map_err(|error| Error::invalid(format!("{what}: {}", error.message())))
 }
 
 /// Rejects requests over the size limit for clients, before they are decoded.
@@ -65,61 +154,13 @@ pub fn check_client_length(bytes: &Bytes) -> Result<()> {
     )))
 }
 
-impl From<Epoch> for proto::Epoch {
-    fn from(epoch: Epoch) -> Self {
-        Self {
-            era: epoch.era,
-            number: epoch.number,
-        }
-    }
-}
-
-impl From<proto::Epoch> for Epoch {
-    fn from(epoch: proto::Epoch) -> Self {
-        Self {
-            era: epoch.era,
-            number: epoch.number,
-        }
-    }
-}
-
-/// Converts an optional epoch. `None` becomes epoch 0, before the cluster was founded.
-#[must_use]
-pub fn epoch(epoch: Option<proto::Epoch>) -> Epoch {
-    epoch.map(Epoch::from).unwrap_or_default()
-}
-
-impl From<&Error> for proto::Failure {
-    fn from(error: &Error) -> Self {
-        Self {
-            code: error.kind().code().to_owned(),
-            message: error.to_string(),
-            maybe_applied: error.maybe_applied(),
-            detail: crate::failure::plain_tag(error.detail()).into(),
-        }
-    }
-}
-
-impl From<proto::Failure> for Error {
-    fn from(failure: proto::Failure) -> Self {
-        let kind = ErrorKind::from_code(&failure.code).unwrap_or(ErrorKind::Internal);
-        let message: String = failure.message.chars().take(1_024).collect();
-        let detail = u8::try_from(failure.detail)
-            .ok()
-            .and_then(crate::failure::plain_detail);
-        Error::new(kind, message)
-            .maybe_applied_if(failure.maybe_applied)
-            .with_detail(detail.unwrap_or_default())
-    }
-}
-
 /// Converts an error reply into an error. Returns every other message unchanged.
 ///
 /// # Errors
 /// The error that the peer sent.
 pub fn accept_reply(kind: Kind) -> Result<Kind> {
     match kind {
-        Kind::Error(failure) => Err(failure.into()),
+        Kind::Error(error) => Err(error),
         other => Ok(other),
     }
 }

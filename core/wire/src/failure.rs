@@ -23,7 +23,7 @@ const DETAIL_FORMER_MEMBER: u8 = 4;
 const DETAIL_FOREIGN_CLUSTER: u8 = 5;
 
 /// The tag of a detail without data.
-pub(super) fn plain_tag(detail: &Detail) -> u8 {
+fn plain_tag(detail: &Detail) -> u8 {
     match detail {
         Detail::RepliesTooLarge => DETAIL_REPLIES_TOO_LARGE,
         Detail::FormerMember => DETAIL_FORMER_MEMBER,
@@ -32,7 +32,7 @@ pub(super) fn plain_tag(detail: &Detail) -> u8 {
     }
 }
 
-pub(super) fn plain_detail(tag: u8) -> Option<Detail> {
+fn plain_detail(tag: u8) -> Option<Detail> {
     match tag {
         DETAIL_NONE => Some(Detail::None),
         DETAIL_REPLIES_TOO_LARGE => Some(Detail::RepliesTooLarge),

@@ -71,7 +71,7 @@ kinds! {
     Collect = 0x1d,
     /// Wraps a request that a member sends for a client, and names this client.
     Forwarded = 0x1e,
-    /// A control request, encoded as protobuf.
+    /// A control request, encoded by `control::encode`.
     ControlRequest = 0x1f,
     /// A batch of transactions on a strong bucket.
     Transact = 0x20,
@@ -109,7 +109,7 @@ kinds! {
     Collected = 0x9d,
     /// The request failed.
     Failed = 0x9e,
-    /// A control response, encoded as protobuf.
+    /// A control response, encoded by `control::encode`.
     ControlResponse = 0x9f,
     /// The request arrived after its deadline and was not executed.
     Late = 0xa0,

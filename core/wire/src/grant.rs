@@ -266,7 +266,7 @@ fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
         (Request::Transact(batch), _) => Touched::Bucket(batch.bucket),
         (Request::Feed(feed), _) => Touched::Bucket(feed.bucket),
         (Request::Scan(ScanPageRequest { bucket, .. }), _) => Touched::Bucket(*bucket),
-        (_, Some(Kind::Explain(explain))) => Touched::Bucket(BucketId(explain.bucket)),
+        (_, Some(Kind::Explain(explain))) => Touched::Bucket(explain.bucket),
         (_, Some(Kind::StartTask(start))) => {
             let operation = AdminOperation::try_from(start)?;
             operation
@@ -283,7 +283,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::control::proto;
     use ringkeep_ring::BucketSettings;
 
     fn control(kind: Kind) -> Request {
@@ -310,12 +309,12 @@ mod tests {
     fn each_access_level_allows_only_its_own_requests() {
         let cases = [
             (
-                control(Kind::Status(proto::Status::default())),
+                control(Kind::Status(control::AskStatus::default())),
                 AccessLevel::Reader,
             ),
             (leave(), AccessLevel::Admin),
             (
-                control(Kind::GossipDelta(proto::GossipDelta::default())),
+                control(Kind::GossipDelta(control::GossipDelta::default())),
                 AccessLevel::Member,
             ),
         ];
@@ -357,8 +356,8 @@ mod tests {
             ..Grant::of(AccessLevel::Admin)
         };
         let explain = |bucket| {
-            control(Kind::Explain(proto::Explain {
-                bucket,
+            control(Kind::Explain(control::Explain {
+                bucket: BucketId(bucket),
                 ..Default::default()
             }))
         };
@@ -372,7 +371,7 @@ mod tests {
         for allowed in [
             explain(1),
             create("carts"),
-            control(Kind::Status(proto::Status::default())),
+            control(Kind::Status(control::AskStatus::default())),
         ] {
             check(&grant, &allowed).unwrap();
         }

@@ -85,7 +85,7 @@ pub enum Request {
     Ship(Shipment),
     /// Asks an owner to store many records.
     Ingest(Ingest),
-    /// A control message, encoded as protobuf.
+    /// A control message, encoded by `control::encode`.
     Control(Bytes),
     /// Runs transactions on a strong bucket.
     Transact(Transact),

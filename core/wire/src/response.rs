@@ -6,7 +6,7 @@ use super::codec::{Reader, put_dot, put_epoch, put_length, put_short_bytes};
 use super::failure;
 use super::feed::FeedPage;
 use super::frame::Kind;
-use super::layout::{Field, Layout};
+use super::layout::{Field, Fixed, Layout};
 use super::listing::Listed;
 use super::merkle::MerkleResponse;
 use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem, SETTLED_ITEMS_MAX};
@@ -100,7 +100,7 @@ pub enum Response {
         /// The replica's clock after the check, at least as late as every capture time that it has sent.
         now: Time,
     },
-    /// A control message, encoded as protobuf.
+    /// A control message, encoded by `control::encode`.
     Control(Bytes),
     /// The answer to each transaction of a batch.
     Transacted(Answers),
@@ -277,7 +277,7 @@ impl Response {
             }
             Self::Collected { answers, now } => {
                 head.put_u64_le(now.0);
-                answers.put_field(head);
+                Field::<Fixed>::put_field(answers, head);
             }
             Self::Control(bytes) => return bytes,
             Self::Failed(error) => failure::encode(head, error),
@@ -285,7 +285,7 @@ impl Response {
             Self::Transacted(answers) => return put_answers(head, answers),
             Self::Replicated(answers) => put_updated(head, answers),
             Self::Vote(vote) => vote.put(head),
-            Self::Leased(answers) => answers.put_field(head),
+            Self::Leased(answers) => Field::<Fixed>::put_field(answers, head),
             Self::Fed(page) => page.put(head),
             Self::Listed(listed) => return listed.put(head),
         }
@@ -351,7 +351,7 @@ impl Response {
             },
             Kind::Collected => Self::Collected {
                 now: reader.time()?,
-                answers: Field::read_field(&mut reader, (SETTLED_ITEMS_MAX, ()))?,
+                answers: Field::<Fixed>::read_field(&mut reader, (SETTLED_ITEMS_MAX, ()))?,
             },
             Kind::ControlResponse => Self::Control(reader.rest(usize::MAX)?),
             Kind::Failed => Self::Failed(failure::decode(&mut reader)?),
@@ -359,7 +359,10 @@ impl Response {
             Kind::Transacted => Self::Transacted(read_answers(&mut reader)?),
             Kind::Replicated => Self::Replicated(read_updated(&mut reader)?),
             Kind::Vote => Self::Vote(Vote::read(&mut reader)?),
-            Kind::Leased => Self::Leased(Field::read_field(&mut reader, (LEASED_SHARDS_MAX, ()))?),
+            Kind::Leased => Self::Leased(Field::<Fixed>::read_field(
+                &mut reader,
+                (LEASED_SHARDS_MAX, ()),
+            )?),
             Kind::Fed => Self::Fed(Layout::read(&mut reader)?),
             Kind::Listed => Self::Listed(Listed::read(&mut reader)?),
             other => return Err(Error::corrupt(format!("{other:?} is not a response"))),

@@ -14,7 +14,7 @@ use ringkeep_base::ids::{BucketId, NodeNumber, TraceId};
 use ringkeep_commands::{Call, Command, Expected, KEYS_MAX, Rights};
 use ringkeep_gateway::command::{COMMANDS, Keys, Run};
 use ringkeep_ring::{RequestedLevel, Topology};
-use ringkeep_wire::control::{self, proto};
+use ringkeep_wire::control;
 use ringkeep_wire::feed::{FeedAction, FeedRequest, TOPICS_MAX, Topic};
 use ringkeep_wire::strong::{Transact, Transaction};
 use ringkeep_wire::{FrameDecoder, Kind, Request, Route, ScanPageRequest};
@@ -341,9 +341,8 @@ impl Generator {
             }
             Request::Control(bytes) => match control::decode(bytes) {
                 Ok(control::Kind::Explain(explain)) => {
-                    let (bucket, key, epoch) =
-                        (self.bucket(name).0, self.key(), Some(latest.into()));
-                    let mut explain = proto::Explain {
+                    let (bucket, key, epoch) = (self.bucket(name), self.key(), latest);
+                    let mut explain = control::Explain {
                         bucket,
                         key,
                         epoch,
@@ -354,7 +353,7 @@ impl Generator {
                 }
                 Ok(control::Kind::FetchEvents(fetch)) => {
                     let (after, source) = (Some(self.pick(&[0, u64::MAX])), String::new());
-                    let fetch = proto::FetchEvents {
+                    let fetch = control::EventsRequest {
                         after,
                         source,
                         max: u32::MAX,

@@ -19,7 +19,7 @@ use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::current;
 use ringkeep_ring::Topology;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{HEADER_BYTES, Request, Response};
 
 /// A position in a copy: bucket, then key.
@@ -217,7 +217,7 @@ impl Exchange {
     }
 
     async fn ask_to_sync(&self, peer: NodeNumber) -> Result<Memory> {
-        let request = Request::Control(control::encode(Kind::Persist(proto::Persist {})));
+        let request = Request::Control(control::encode(Kind::Persist(control::Persist {})));
         let Response::Control(bytes) = self.call(peer, request).await? else {
             return Err(control::unexpected_reply("a request to sync its disk"));
         };

@@ -15,7 +15,7 @@ use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, ask_member, no_cluster};
 use ringkeep_ring::BucketSettings;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 
 /// Pauses between two rounds of questions.
 const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
@@ -123,9 +123,7 @@ impl Administration {
         let deadline = self
             .env
             .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        let status = Kind::SweepStatus(proto::SweepStatus {
-            epoch: Some(epoch.into()),
-        });
+        let status = Kind::SweepStatus(control::SweepStatus { epoch });
         match ask_member(&self.peers, node, status, deadline).await? {
             Kind::SweepReply(reply) => Ok(reply.swept),
             _ => Err(control::unexpected_reply("a question about a sweep")),
@@ -133,10 +131,10 @@ impl Administration {
     }
 
     /// Answers whether this node has deleted the buckets that were dropped up to an epoch.
-    pub(crate) async fn answer_sweep(&self, status: proto::SweepStatus) -> Result<Kind> {
-        let epoch = control::epoch(status.epoch);
+    pub(crate) async fn answer_sweep(&self, status: control::SweepStatus) -> Result<Kind> {
+        let epoch = status.epoch;
         self.topology.catch_up(epoch).await;
         let swept = self.serving()?.has_swept(epoch);
-        Ok(Kind::SweepReply(proto::SweepReply { swept }))
+        Ok(Kind::SweepReply(control::SweepReply { swept }))
     }
 }

@@ -32,7 +32,7 @@ use ringkeep_peers::{
 };
 use ringkeep_storage::Engine;
 use ringkeep_wire::Connection;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use tasks::{Body, Tasks};
 
 /// Runs admin operations.
@@ -229,7 +229,7 @@ impl Administration {
         let watch = match kind {
             Kind::StartTask(start) => {
                 let deadline = self.env.deadline(self.settings.timeout());
-                let known = control::epoch(start.epoch);
+                let known = start.epoch.unwrap_or_default();
                 self.topology.catch_up(known).await;
                 let operation = AdminOperation::try_from(&start)?;
                 let watch = self.start(peer.who(), operation, deadline).await?;
@@ -242,14 +242,11 @@ impl Administration {
                 }
                 watch
             }
-            Kind::TaskStatus(proto::TaskStatus { id }) => self.tasks.watch(id)?,
-            Kind::CancelTask(proto::CancelTask { id }) => self.cancel(&peer.who(), id)?,
+            Kind::TaskStatus(control::TaskStatus { id }) => self.tasks.watch(id)?,
+            Kind::CancelTask(control::CancelTask { id }) => self.cancel(&peer.who(), id)?,
             _ => return Err(Error::invalid("not a request about a task")),
         };
-        let topology = topology.map(|topology| topology.as_ref().into());
-        Ok(Kind::TaskReply(proto::TaskReply {
-            topology,
-            ..watch.get().into()
-        }))
+        let report = watch.get();
+        Ok(Kind::TaskReply(control::TaskReply { report, topology }))
     }
 }

@@ -17,7 +17,7 @@ use ringkeep_peers::{AdminOperation, TaskReport, TopologySource, ask_about_task}
 use ringkeep_ring::{Kind as BucketKind, Topology};
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
-use ringkeep_wire::control::{Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 
 /// Pauses between two progress checks.
 const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
@@ -49,7 +49,7 @@ impl Drop for MemberRepairs {
                 self.admin.env.spawn(async move {
                     // If this fails, the part merely keeps waiting.
                     let _canceled = admin
-                        .ask_part(node, Kind::CancelTask(proto::CancelTask { id }))
+                        .ask_part(node, Kind::CancelTask(control::CancelTask { id }))
                         .await;
                 });
             }
@@ -138,7 +138,7 @@ impl Administration {
     ) -> Result<()> {
         let asked = match part.number {
             Some(id) => {
-                self.ask_part(node, Kind::TaskStatus(proto::TaskStatus { id }))
+                self.ask_part(node, Kind::TaskStatus(control::TaskStatus { id }))
                     .await
             }
             None => {
@@ -198,8 +198,8 @@ impl Administration {
                     )));
                 }
             },
-            Kind::TaskStatus(proto::TaskStatus { id }) => self.tasks.watch(id)?,
-            Kind::CancelTask(proto::CancelTask { id }) => self.tasks.cancel(id)?,
+            Kind::TaskStatus(control::TaskStatus { id }) => self.tasks.watch(id)?,
+            Kind::CancelTask(control::CancelTask { id }) => self.tasks.cancel(id)?,
             _ => return Err(Error::invalid("not a request about a task")),
         };
         Ok(watch.get())

@@ -11,11 +11,10 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
 use ringkeep_peers::TopologySource;
-use ringkeep_ring::Member;
 use ringkeep_ring::topology::NODE_ID_BYTES_MAX;
 use ringkeep_storage::Batch;
 use ringkeep_store::Readiness;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Role};
 
 /// With more requests in flight on its connection, a request for events does not wait for one. It is answered
@@ -104,12 +103,10 @@ impl NodeCore {
             Kind::SweepStatus(status) => self.administration.answer_sweep(status).await,
             _ => Err(Error::invalid("a reply where a request was expected")),
         };
-        Ok(control::encode(
-            reply.unwrap_or_else(|error| Kind::Error((&error).into())),
-        ))
+        Ok(control::encode(reply.unwrap_or_else(Kind::Error)))
     }
 
-    async fn answer_status(&self, status: proto::Status) -> Result<Kind> {
+    async fn answer_status(&self, status: control::AskStatus) -> Result<Kind> {
         let readiness = if status.once {
             Readiness::Once
         } else {
@@ -128,11 +125,8 @@ impl NodeCore {
         Ok(Kind::StatusReply(self.status_reply(unready)))
     }
 
-    async fn answer_join(self: &Arc<Self>, join: proto::Join, peer: &Connection) -> Result<Kind> {
-        let member = join
-            .member
-            .ok_or_else(|| Error::invalid("a join without a member"))?;
-        let member = Member::try_from(member)?;
+    async fn answer_join(self: &Arc<Self>, join: control::Join, peer: &Connection) -> Result<Kind> {
+        let member = join.member;
         let id = member.id.clone();
         if join.address.len() > ADDRESS_BYTES_MAX {
             return Err(Error::invalid(format!(
@@ -190,15 +184,12 @@ impl NodeCore {
         self.topology.forget_joiner(&id);
         self.audit.log_change(&peer.who(), action, &decided);
         let topology = decided?;
-        let joined = topology.member_with_id(&id).ok_or_else(|| {
-            Error::new(
-                ErrorKind::Internal,
-                "a member that joined is not in the topology",
-            )
-        })?;
-        Ok(Kind::JoinReply(proto::JoinReply {
-            number: joined.number.0,
-            topology: Some(topology.as_ref().into()),
+        if topology.member_with_id(&id).is_none() {
+            let text = "a member that joined is not in the topology";
+            return Err(Error::new(ErrorKind::Internal, text));
+        }
+        Ok(Kind::JoinReply(control::JoinReply {
+            topology,
             peers: self.topology.known_peers(),
         }))
     }
@@ -214,41 +205,18 @@ impl NodeCore {
         let barrier = self.engine.apply(Batch::new())?;
         self.engine.synced(barrier).await?;
         let losses = self.serving()?.eventual.replica.copies().losses();
-        Ok(Kind::PersistReply(proto::PersistReply {
+        Ok(Kind::PersistReply(control::PersistReply {
             start: self.identity.start,
             losses,
         }))
     }
 
-    fn status_reply(&self, unready: String) -> proto::StatusReply {
-        let status = self.health.status();
-        let topology = self.topology.current();
-        let members = status.members.into_iter().map(|member| proto::NodeStatus {
-            number: member.number,
-            id: member.id,
-            address: member.address,
-            location: member.location,
-            state: member.state,
-            owns: member.owns,
-            hints_pending: member.hints_pending,
-            version: member.version,
-        });
+    fn status_reply(&self, unready: String) -> control::StatusReply {
         let (operations_done, operations_failed) = self.latencies.all();
-        proto::StatusReply {
-            health: status.health,
-            available: status.available,
-            epoch: topology.as_ref().map(|topology| topology.epoch.into()),
-            partitions: status.partitions,
-            partitions_available: status.partitions_available,
-            partitions_moving: status.partitions_moving,
-            members: members.collect(),
-            cluster: topology
-                .as_ref()
-                .map(|t| Bytes::copy_from_slice(&t.cluster.0))
-                .unwrap_or_default(),
-            sealed: topology.is_some_and(|topology| topology.sealed),
+        control::StatusReply {
+            status: self.health.status(),
+            cluster: self.topology.current().map(|topology| topology.cluster),
             unsettled: u32::try_from(self.health.unsettled()).unwrap_or(u32::MAX),
-            notes: status.notes,
             operations_done,
             operations_failed,
             unready,

@@ -17,12 +17,12 @@ use ringkeep_eventual::coordinator::explain::predict_reads;
 use ringkeep_peers::{
     ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, ExplainRequest, Explanation,
     HeldRecord, KeyState, ReadAnswer, ReadOutcome, ReplicaInfo, ReplicaReply, TopologySource,
-    TransactRequest, ask_member, gone, inspect_reply, key_state_of, no_cluster, role,
+    TransactRequest, ask_member, gone, no_cluster, role,
 };
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 
 /// Maximum wait for an event in one request. Readers ask again, so the wait for a reader that has gone ends.
 const EVENTS_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -128,10 +128,10 @@ impl NodeCore {
             if Some(node) == me {
                 return None;
             }
-            let inspect = Kind::Inspect(proto::Inspect {
-                bucket: request.bucket.0,
+            let inspect = Kind::Inspect(control::Inspect {
+                bucket: request.bucket,
                 key: request.key.clone(),
-                epoch: Some(epoch.into()),
+                epoch,
             });
             Some(ask_member(&self.peers, node, inspect, deadline).await)
         };
@@ -145,7 +145,9 @@ impl NodeCore {
         let mut replies = Vec::new();
         for (node, answer) in nodes.into_iter().zip(answers) {
             let held = match answer {
-                Some(answer) => answer.and_then(key_state_of),
+                Some(Ok(Kind::InspectReply(key_state))) => Ok(key_state),
+                Some(Ok(_)) => Err(control::unexpected_reply("an inspection")),
+                Some(Err(error)) => Err(error),
                 None => self.key_state(request.bucket, &request.key),
             };
             replies.push(ReplicaReply {
@@ -237,27 +239,26 @@ impl NodeCore {
         match kind {
             Kind::Inspect(inspect) => {
                 self.checks.key(&inspect.key)?;
-                self.topology.catch_up(control::epoch(inspect.epoch)).await;
-                let bucket = BucketId(inspect.bucket);
-                let key_state = self.key_state(bucket, &inspect.key)?;
-                Ok(Kind::InspectReply(inspect_reply(key_state)))
+                self.topology.catch_up(inspect.epoch).await;
+                let key_state = self.key_state(inspect.bucket, &inspect.key)?;
+                Ok(Kind::InspectReply(key_state))
             }
             Kind::Explain(explain) => {
                 self.checks.key(&explain.key)?;
-                self.topology.catch_up(control::epoch(explain.epoch)).await;
+                self.topology.catch_up(explain.epoch).await;
                 let within = Duration::from_millis(explain.timeout_ms.into());
                 let request = ExplainRequest {
-                    bucket: BucketId(explain.bucket),
+                    bucket: explain.bucket,
                     key: Bytes::copy_from_slice(&explain.key),
                     deadline: self.env.deadline(within),
                 };
                 let explained =
                     account::attempt(request.deadline, || self.explain_now(&request)).await?;
-                Ok(Kind::ExplainReply(explained.into()))
+                Ok(Kind::ExplainReply(explained))
             }
             Kind::FetchEvents(fetch) => {
-                let page = self.events_page(&fetch.into()).await?;
-                Ok(Kind::EventsReply(page.into()))
+                let page = self.events_page(&fetch).await?;
+                Ok(Kind::EventsReply(page))
             }
             _ => Err(Error::invalid("not an inquiry")),
         }

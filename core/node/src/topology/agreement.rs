@@ -9,7 +9,6 @@ use bytes::Bytes;
 
 use super::NodeTopology;
 use super::founding::first_topology;
-use super::moves::decode_report;
 use super::paxos::{Attempt, Paxos, Voter};
 use crate::lifecycle::{NodeContext, Serving};
 use ringkeep_base::env::{Deadline, Env};
@@ -21,7 +20,7 @@ use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{Departure, Member, Topology, majority};
-use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology, proto};
+use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
 /// Pause after a failed attempt, times a random number from 1 to 4, so that competing proposers separate.
@@ -301,7 +300,7 @@ impl Agreement {
     async fn announce(&self, topology: Topology) -> Result<()> {
         let before = self.topology.current();
         let old = before.as_deref().map(encode_topology).unwrap_or_default();
-        let patch = Some(proto::Patch::between(&old, &encode_topology(&topology)));
+        let patch = control::Patch::between(&old, &encode_topology(&topology));
         let before: BTreeSet<_> = before
             .iter()
             .flat_map(|before| before.members.keys().copied())
@@ -309,18 +308,18 @@ impl Agreement {
         self.topology.learn(topology.clone()).await?;
         self.topology.locate_joiners(&topology);
         let mut peers = self.topology.known_peers();
-        peers.retain(|peer| !before.contains(&NodeNumber(peer.number)));
+        peers.retain(|peer| !before.contains(&peer.number));
         // Former members too, so that they learn that they have left.
         let recipients = before
             .iter()
             .chain(topology.members.keys())
-            .map(|node| node.0)
+            .copied()
             .collect();
-        self.pass_on(proto::Learn {
+        self.pass_on(control::Learn {
             topology: None,
             peers,
             recipients,
-            epoch: Some(topology.epoch.into()),
+            epoch: topology.epoch,
             patch,
         });
         Ok(())
@@ -329,7 +328,7 @@ impl Agreement {
     /// Answers a member that announces a topology.
     pub(crate) async fn answer_learn(
         &self,
-        mut learn: proto::Learn,
+        mut learn: control::Learn,
         from_member: bool,
     ) -> Result<Kind> {
         // A joining node learns the topology from the reply to its own request. It ignores any other.
@@ -340,7 +339,7 @@ impl Agreement {
                     "only members may announce a topology",
                 ));
             }
-            let whole = learn.topology.take().map(Topology::try_from).transpose()?;
+            let whole = learn.topology.take().map(Arc::unwrap_or_clone);
             let topology = if whole.is_some() {
                 whole
             } else {
@@ -349,35 +348,32 @@ impl Agreement {
             if let Some(topology) = topology {
                 self.topology.learn(topology).await?;
             }
-            if !self.topology.is_behind(control::epoch(learn.epoch)) {
+            if !self.topology.is_behind(learn.epoch) {
                 for peer in &learn.peers {
                     self.topology.take_peer(peer);
                 }
                 self.pass_on(learn);
             }
         }
-        let epoch = self
-            .topology
-            .current()
-            .map(|topology| topology.epoch.into());
-        Ok(Kind::TopologyReply(proto::TopologyReply {
+        let epoch = self.topology.current().map(|topology| topology.epoch);
+        Ok(Kind::TopologyReply(control::TopologyReply {
             epoch,
-            ..proto::TopologyReply::default()
+            ..control::TopologyReply::default()
         }))
     }
 
     /// Applies the patch of an announcement. `None` if this node has another topology than its sender had.
-    async fn patched(&self, learn: &proto::Learn) -> Result<Option<Topology>> {
+    async fn patched(&self, learn: &control::Learn) -> Result<Option<Topology>> {
         // The previous topology may still wait for the disk.
         drop(self.topology.confirming.lock().await);
         let old = self
             .topology
             .current()
-            .filter(|old| old.epoch < control::epoch(learn.epoch));
-        let (Some(old), Some(patch)) = (old, &learn.patch) else {
+            .filter(|old| old.epoch < learn.epoch);
+        let Some(old) = old else {
             return Ok(None);
         };
-        let Some(new) = patch.apply(&encode_topology(&old)) else {
+        let Some(new) = learn.patch.apply(&encode_topology(&old)) else {
             return Ok(None);
         };
         decode_topology(&new).map(Some)
@@ -385,8 +381,8 @@ impl Agreement {
 
     /// Divides the recipients of a topology into groups, and sends it to one member of each. That member passes
     /// it on in the same way. A member that misses it learns of the epoch by gossip.
-    fn pass_on(&self, mut learn: proto::Learn) {
-        let recipients: BTreeSet<_> = learn.recipients.drain(..).map(NodeNumber).collect();
+    fn pass_on(&self, mut learn: control::Learn) {
+        let recipients: BTreeSet<_> = learn.recipients.drain(..).collect();
         let is_other = |node: &NodeNumber| Some(*node) != self.topology.number();
         let recipients: Vec<_> = recipients.into_iter().filter(is_other).collect();
         let deadline = self.env.deadline(self.settings.timeout());
@@ -398,11 +394,11 @@ impl Agreement {
             let recipients = group
                 .iter()
                 .filter(|node| *node != first)
-                .map(|node| node.0)
+                .copied()
                 .collect();
             self.send(
                 *first,
-                proto::Learn {
+                control::Learn {
                     recipients,
                     ..learn.clone()
                 },
@@ -413,23 +409,23 @@ impl Agreement {
 
     /// Sends an announcement. If the member answers with an older epoch, it could not apply the patch, and gets
     /// the whole topology.
-    fn send(&self, member: NodeNumber, learn: proto::Learn, deadline: Deadline) {
+    fn send(&self, member: NodeNumber, learn: control::Learn, deadline: Deadline) {
         let request = |learn| Request::Control(control::encode(Kind::Learn(learn)));
         let peers = Arc::clone(&self.peers);
         let topology = Arc::clone(&self.topology);
         let first = request(learn.clone());
         let answered = move |reply| {
             if let Ok(Response::Control(bytes)) = reply
-                && let Ok(Kind::TopologyReply(proto::TopologyReply {
+                && let Ok(Kind::TopologyReply(control::TopologyReply {
                     epoch: Some(theirs),
                     ..
                 })) = control::decode(&bytes)
-                && Epoch::from(theirs) < control::epoch(learn.epoch)
+                && theirs < learn.epoch
             {
-                let topology = topology.current().map(|topology| topology.as_ref().into());
+                let topology = topology.current();
                 peers.submit(
                     member,
-                    request(proto::Learn { topology, ..learn }),
+                    request(control::Learn { topology, ..learn }),
                     deadline,
                     Box::new(drop),
                 );
@@ -536,9 +532,7 @@ impl Agreement {
         let me = self.topology.number();
         let others = nodes.filter(|node| Some(*node) != me);
         let others: Vec<Voter> = others.map(Voter::Member).collect();
-        let ask = Kind::AskMoves(proto::AskMoves {
-            epoch: Some(epoch.into()),
-        });
+        let ask = Kind::AskMoves(control::AskMoves { epoch });
         let mut replies = self.paxos.ask_voters(&others, &ask, deadline);
         let mut reached = Reports::new();
         if let Some(me) = me {
@@ -551,9 +545,7 @@ impl Agreement {
             );
         }
         while let Some((node, reply)) = replies.recv().await {
-            if let Ok(Kind::MovesReply(reply)) = reply
-                && let Ok(report) = decode_report(reply)
-            {
+            if let Ok(Kind::MovesReply(report)) = reply {
                 reached.insert(node, report);
             }
         }

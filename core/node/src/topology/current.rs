@@ -27,8 +27,8 @@ use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::Topology;
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::control::proto::{FetchTopology, Peer, TopologyReply};
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
+use ringkeep_wire::control::{FetchTopology, Peer, TopologyReply};
 use ringkeep_wire::{Request, Response};
 
 /// How long to ignore a member's claim of an epoch that no member could provide.
@@ -325,8 +325,8 @@ impl NodeTopology {
             .unwrap_or_default();
         let newer = topology.filter(|topology| topology.epoch > have);
         Kind::TopologyReply(TopologyReply {
-            epoch: Some(epoch.into()),
-            topology: newer.map(|topology| topology.as_ref().into()),
+            epoch: Some(epoch),
+            topology: newer,
             peers: self.known_peers(),
         })
     }
@@ -334,23 +334,23 @@ impl NodeTopology {
     /// Answers a request for the topology.
     pub(crate) fn answer_fetch(&self, fetch: &FetchTopology) -> Result<Kind> {
         let topology = self.current().ok_or_else(no_cluster)?;
-        if !fetch.cluster.is_empty() && fetch.cluster.as_ref() != topology.cluster.0 {
+        if fetch
+            .cluster
+            .is_some_and(|cluster| cluster != topology.cluster)
+        {
             return Err(Error::invalid(format!(
                 "this node belongs to cluster {}",
                 topology.cluster
             )));
         }
-        Ok(self.reply(control::epoch(fetch.have)))
+        Ok(self.reply(fetch.have))
     }
 
     async fn fetch_from(&self, address: &str, deadline: Deadline) -> Result<()> {
         let ours = self.current();
         let fetch = Kind::FetchTopology(FetchTopology {
-            cluster: ours
-                .as_ref()
-                .map(|topology| topology.cluster.0.to_vec().into())
-                .unwrap_or_default(),
-            have: ours.map(|topology| topology.epoch.into()),
+            cluster: ours.as_ref().map(|topology| topology.cluster),
+            have: ours.map(|topology| topology.epoch).unwrap_or_default(),
         });
         let request = Request::Control(control::encode(fetch));
         match self
@@ -370,7 +370,7 @@ impl NodeTopology {
 
     pub(crate) async fn take_reply(&self, reply: TopologyReply) -> Result<()> {
         let confirmed = match reply.topology {
-            Some(topology) => self.confirm(Topology::try_from(topology)?).await,
+            Some(topology) => self.confirm(Arc::unwrap_or_clone(topology)).await,
             None => Ok(()),
         };
         // A node with a broken disk needs the addresses, too: it forwards requests to these members.
@@ -520,7 +520,7 @@ impl NodeTopology {
     /// Stores a member's address that others reported, unless the member itself reported a newer
     /// one.
     pub(crate) fn take_peer(&self, peer: &Peer) {
-        let node = NodeNumber(peer.number);
+        let node = peer.number;
         let known = self
             .newest()
             .is_some_and(|topology| topology.members.contains_key(&node));
@@ -546,7 +546,7 @@ impl NodeTopology {
                 let starts = members.states().map(|state| (state.number, state.start));
                 let own = members.own();
                 let own = Peer {
-                    number: own.number.0,
+                    number: own.number,
                     address: own.address.clone(),
                     start: own.start,
                 };
@@ -554,7 +554,7 @@ impl NodeTopology {
             })
             .unwrap_or_default();
         let others = addresses.into_iter().map(|(node, address)| Peer {
-            number: node.0,
+            number: node,
             address: address.to_string(),
             start: starts.get(&node).copied().unwrap_or(0),
         });
@@ -586,7 +586,7 @@ impl NodeTopology {
                 return true;
             };
             members.push(Peer {
-                number: member.number.0,
+                number: member.number,
                 address: std::mem::take(address),
                 start: 0,
             });

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
@@ -17,17 +16,16 @@ use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
-use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::ids::{ClusterId, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_engines::Rejections;
-use ringkeep_membership::gossip::{Ack, Syn};
-use ringkeep_membership::messages::check_lists;
+use ringkeep_membership::gossip::Ack;
 use ringkeep_membership::{Evidence, GossipState, MemberStateChange, Members, Refused, Timing};
 use ringkeep_peers::{HealthObservation, Peers, TopologySource};
 use ringkeep_ring::{Topology, majority};
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Request, Response, Role};
 
 /// Exchanges states with other members.
@@ -315,50 +313,39 @@ impl Gossip {
     }
 
     fn syn(&self) -> Option<(Request, u64)> {
-        let cluster = Bytes::copy_from_slice(&self.topology.current()?.cluster.0);
+        let cluster = self.topology.current()?.cluster;
         let random = |bound| self.env.random_below(bound);
-        let Syn { own, digests } = self.topology.with_members(|members| members.syn(random))?;
-        let gossip = Kind::Gossip(proto::Gossip {
-            cluster,
-            self_: Some(self.own_message(&own)),
-            digests: digests.iter().map(|digest| (*digest).into()).collect(),
-        });
+        let mut syn = self.topology.with_members(|members| members.syn(random))?;
+        self.add_clocks(&mut syn.own);
+        let gossip = Kind::Gossip(control::Gossip { cluster, syn });
         let bytes = control::encode(gossip);
         let length = bytes.len() as u64;
         Some((Request::Control(bytes), length))
     }
 
     /// Answers a member's gossip. `hello` is the handshake of the connection.
-    pub(crate) fn answer(self: &Arc<Self>, gossip: proto::Gossip, hello: &Hello) -> Result<Kind> {
-        self.check_cluster(&gossip.cluster).inspect_err(|error| {
+    pub(crate) fn answer(self: &Arc<Self>, gossip: control::Gossip, hello: &Hello) -> Result<Kind> {
+        let control::Gossip { cluster, syn } = gossip;
+        self.check_cluster(cluster).inspect_err(|error| {
             // The handshake cannot detect this if one side joined its cluster later.
             if matches!(error.detail(), Detail::ForeignCluster) {
                 self.problems.meet_foreign(hello.address.clone());
             }
         })?;
-        check_lists(&[gossip.digests.len()], gossip.self_.iter())?;
         self.handshakes.note_twin(hello);
         // A newcomer has connected without a number, so no handshake tells it of its removal.
-        if let (Some(state), Some(topology)) = (&gossip.self_, self.topology.current())
+        if let Some(topology) = self.topology.current()
             && hello.number.is_none()
-            && topology.is_former(NodeNumber(state.number))
+            && topology.is_former(syn.own.number)
         {
-            let text = format!("n{} has left the cluster or was removed", state.number);
+            let text = format!("n{} has left the cluster or was removed", syn.own.number);
             return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));
         }
-        let own = self.own_state(gossip.self_, hello)?;
-        self.take_own_state(&own, None);
-        let syn = Syn {
-            own,
-            digests: gossip
-                .digests
-                .iter()
-                .map(|digest| (*digest).into())
-                .collect(),
-        };
+        self.check_sender(&syn.own, hello)?;
+        self.take_own_state(&syn.own, None);
         let now = self.env.now();
         let random = |bound| self.env.random_below(bound);
-        let ack = self
+        let mut ack = self
             .topology
             .with_members(|members| {
                 members.ack(syn, now, random, &mut |node, why| self.refuse(node, why))
@@ -366,54 +353,28 @@ impl Gossip {
             .ok_or_else(ringkeep_peers::no_cluster)?;
         self.locate_members();
         self.judge();
-        Ok(Kind::GossipReply(proto::GossipReply {
-            self_: Some(self.own_message(&ack.own)),
-            states: ack.states.into_iter().map(proto::State::from).collect(),
-            wanted: ack.wanted.iter().map(|node| node.0).collect(),
-            digests: ack.digests.iter().map(|digest| (*digest).into()).collect(),
-        }))
+        self.add_clocks(&mut ack.own);
+        Ok(Kind::GossipReply(ack))
     }
 
     /// Merges the states that this node asked for.
-    pub(crate) fn answer_delta(self: &Arc<Self>, delta: proto::GossipDelta) -> Result<Kind> {
-        self.check_cluster(&delta.cluster)?;
-        check_lists(&[delta.states.len()], delta.states.iter())?;
-        let states = delta.states.into_iter().map(GossipState::from).collect();
-        self.take_states(states);
-        Ok(Kind::GossipReply(proto::GossipReply::default()))
+    pub(crate) fn answer_delta(self: &Arc<Self>, delta: control::GossipDelta) -> Result<Kind> {
+        self.check_cluster(delta.cluster)?;
+        self.take_states(delta.states);
+        Ok(Kind::GossipDeltaReply(control::GossipDeltaReply {}))
     }
 
     /// Takes the reply to gossip that was sent at this uptime.
-    fn take_reply(
-        self: &Arc<Self>,
-        from: Option<NodeNumber>,
-        reply: proto::GossipReply,
-        sent: Duration,
-    ) {
-        let lists = [reply.states.len(), reply.wanted.len(), reply.digests.len()];
-        let Some(own) = reply.self_.clone().map(GossipState::from) else {
-            return;
-        };
+    fn take_reply(self: &Arc<Self>, from: Option<NodeNumber>, ack: Ack, sent: Duration) {
+        let own = &ack.own;
         if self.topology.number() == Some(own.number) {
             // The address of a seed can lead back to this node.
             return;
         }
-        if check_lists(&lists, reply.states.iter().chain(&reply.self_)).is_err()
-            || from.is_some_and(|from| from != own.number)
-        {
+        if from.is_some_and(|from| from != own.number) {
             return self.refuse(own.number, Refused::Unsound);
         }
-        self.take_own_state(&own, Some(self.env.uptime().saturating_sub(sent)));
-        let ack = Ack {
-            own,
-            states: reply.states.into_iter().map(GossipState::from).collect(),
-            wanted: reply.wanted.into_iter().map(NodeNumber).collect(),
-            digests: reply
-                .digests
-                .iter()
-                .map(|digest| (*digest).into())
-                .collect(),
-        };
+        self.take_own_state(own, Some(self.env.uptime().saturating_sub(sent)));
         let now = self.env.now();
         let node = ack.own.number;
         let lacking = self.topology.with_members(|members| {
@@ -425,9 +386,9 @@ impl Gossip {
             lacking.filter(|states| !states.is_empty()),
             self.topology.current(),
         ) {
-            let delta = Kind::GossipDelta(proto::GossipDelta {
-                cluster: Bytes::copy_from_slice(&topology.cluster.0),
-                states: states.into_iter().map(proto::State::from).collect(),
+            let delta = Kind::GossipDelta(control::GossipDelta {
+                cluster: topology.cluster,
+                states,
             });
             let bytes = control::encode(delta);
             self.bytes_sent
@@ -464,10 +425,7 @@ impl Gossip {
     }
 
     /// Checks that the sender of a gossip message matches the handshake of its connection.
-    fn own_state(&self, own: Option<proto::State>, hello: &Hello) -> Result<GossipState> {
-        let own = own
-            .map(GossipState::from)
-            .ok_or_else(|| Error::invalid("gossip without its sender"))?;
+    fn check_sender(&self, own: &GossipState, hello: &Hello) -> Result<()> {
         // A node that connected before it joined gave no number. Its id is in the topology by now.
         let named = || {
             let topology = self
@@ -496,7 +454,7 @@ impl Gossip {
             }
             return Err(Error::invalid(reason));
         }
-        Ok(own)
+        Ok(())
     }
 
     /// Takes over a member's epoch and clock, if they are plausible. A reply has a round trip.
@@ -519,12 +477,12 @@ impl Gossip {
         self.clock.hear(own.number, own.now, own.system_ms);
     }
 
-    fn check_cluster(&self, cluster: &[u8]) -> Result<()> {
+    fn check_cluster(&self, cluster: ClusterId) -> Result<()> {
         let topology = self
             .topology
             .current()
             .ok_or_else(ringkeep_peers::no_cluster)?;
-        if cluster != topology.cluster.0 {
+        if cluster != topology.cluster {
             let reason = format!("this node belongs to cluster {}", topology.cluster);
             self.rejections
                 .report("gossip_foreign_cluster", None, &reason);
@@ -560,14 +518,12 @@ impl Gossip {
         }
     }
 
-    /// This node's own state, with its current clock.
-    fn own_message(&self, own: &GossipState) -> proto::State {
-        let mut own = own.clone();
+    /// Adds this node's current clocks to its own state.
+    fn add_clocks(&self, own: &mut GossipState) {
         own.now = self.clock.now();
         // The system clock, even if this node distrusts it. If all clocks jump together, as after one machine
         // slept, the median follows.
         own.system_ms = self.clock.system_ms();
-        own.into()
     }
 
     /// Creates the gossip state of this node when it becomes the member `number`.

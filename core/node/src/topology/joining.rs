@@ -22,8 +22,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
-use ringkeep_ring::Topology;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Request, Response};
 
 /// Pause between attempts, times a random number from 1 to 3.
@@ -415,8 +414,9 @@ impl Joining {
             let deadline = self
                 .env
                 .deadline(Duration::from_millis(self.settings.timeouts.connect_ms));
-            let hello =
-                Request::Control(control::encode(Kind::AskMoves(proto::AskMoves::default())));
+            let hello = Request::Control(control::encode(Kind::AskMoves(
+                control::AskMoves::default(),
+            )));
             // A seed of another cluster rejects this node's handshake.
             let Err(error) = self.peers.pool().call(seed, &hello, deadline).await else {
                 continue;
@@ -480,8 +480,8 @@ impl Joining {
     }
 
     async fn join_by(&self, seed: &str) -> Result<()> {
-        let join = Kind::Join(proto::Join {
-            member: Some((&member(&self.env, &self.settings, &self.id)?).into()),
+        let join = Kind::Join(control::Join {
+            member: member(&self.env, &self.settings, &self.id)?,
             address: self.address.get().cloned().unwrap_or_default(),
             replace: self.settings.replace.clone().unwrap_or_default(),
             under_name: seeds::replicas_name(&self.settings).is_some(),
@@ -509,10 +509,9 @@ impl Joining {
                 Ok(())
             }
             Kind::JoinReply(reply) => {
-                let topology = reply
-                    .topology
-                    .ok_or_else(|| Error::invalid("a join's answer without a topology"))?;
-                self.topology.learn(Topology::try_from(topology)?).await?;
+                self.topology
+                    .learn(Arc::unwrap_or_clone(reply.topology))
+                    .await?;
                 for peer in reply.peers {
                     self.topology.take_peer(&peer);
                 }

@@ -11,16 +11,15 @@ use tokio::time::Instant;
 use super::{Agreement, NodeTopology};
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use ringkeep_base::Backoff;
-use ringkeep_base::CollectMap;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::MovePlanner;
-use ringkeep_ring::moves::{Report, Reports};
+use ringkeep_ring::moves::Reports;
 use ringkeep_ring::{Departure, Topology};
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 
 /// Pauses after a step of the moves. They begin short, because small partitions are copied at once.
 const BACKOFF: Backoff = Backoff::from_ms(5, 50);
@@ -307,91 +306,8 @@ impl Moves {
     }
 
     /// Answers a driver, after catching up with the driver's epoch.
-    pub(crate) async fn answer(&self, ask: proto::AskMoves) -> Result<Kind> {
-        self.topology.catch_up(control::epoch(ask.epoch)).await;
-        let Report {
-            epoch,
-            copied,
-            agreed,
-            dropped,
-            keeps,
-            down,
-            incomplete,
-            recovering,
-            busy,
-            missed,
-            closing,
-            stored_bytes,
-        } = self.agreement.report();
-        let reached = |(partition, since): (PartitionId, Epoch)| proto::Reached {
-            partition: partition.0.into(),
-            since: Some(since.into()),
-        };
-        Ok(Kind::MovesReply(proto::MovesReply {
-            epoch: Some(epoch.into()),
-            copied: copied.into_iter().map(reached).collect(),
-            agreed: agreed.into_iter().map(reached).collect(),
-            dropped: dropped.into_iter().map(reached).collect(),
-            keeps,
-            down: down.into_iter().map(|node| node.0).collect(),
-            incomplete: incomplete
-                .into_iter()
-                .map(|partition| partition.0.into())
-                .collect(),
-            recovering: recovering
-                .into_iter()
-                .map(|partition| partition.0.into())
-                .collect(),
-            busy,
-            missed_ms: missed
-                .into_iter()
-                .map(|(node, time)| (node.0, u32::try_from(time.as_millis()).unwrap_or(u32::MAX)))
-                .collect_map(),
-            closing,
-            stored_bytes,
-        }))
+    pub(crate) async fn answer(&self, ask: control::AskMoves) -> Result<Kind> {
+        self.topology.catch_up(ask.epoch).await;
+        Ok(Kind::MovesReply(self.agreement.report()))
     }
-}
-
-/// Decodes a member's report.
-///
-/// # Errors
-/// `InvalidArgument` if a partition is out of range.
-pub(super) fn decode_report(reply: proto::MovesReply) -> Result<Report> {
-    let partition = |number: u32| {
-        let fault = |_| Error::invalid(format!("a report of partition {number}"));
-        u16::try_from(number).map(PartitionId).map_err(fault)
-    };
-    let reached = |reached: Vec<proto::Reached>| {
-        let decode = |reached: proto::Reached| {
-            Ok((partition(reached.partition)?, control::epoch(reached.since)))
-        };
-        reached.into_iter().map(decode).collect::<Result<_>>()
-    };
-    Ok(Report {
-        epoch: control::epoch(reply.epoch),
-        copied: reached(reply.copied)?,
-        agreed: reached(reply.agreed)?,
-        dropped: reached(reply.dropped)?,
-        keeps: reply.keeps,
-        down: reply.down.into_iter().map(NodeNumber).collect(),
-        incomplete: reply
-            .incomplete
-            .into_iter()
-            .map(partition)
-            .collect::<Result<_>>()?,
-        recovering: reply
-            .recovering
-            .into_iter()
-            .map(partition)
-            .collect::<Result<_>>()?,
-        busy: reply.busy,
-        missed: reply
-            .missed_ms
-            .into_iter()
-            .map(|(node, ms)| (NodeNumber(node), Duration::from_millis(ms.into())))
-            .collect_map(),
-        closing: reply.closing,
-        stored_bytes: reply.stored_bytes,
-    })
 }

@@ -14,15 +14,15 @@ use crate::ephemeral::Incarnation;
 use crate::lifecycle::NodeContext;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber};
+use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
 use ringkeep_membership::chain::{Chain, Decree, FIRST, Founders, Refusal, admit};
-use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step, Vote};
+use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step};
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::{Member, majority};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
-use ringkeep_wire::control::{self, Kind, decode_topology, proto};
+use ringkeep_wire::control::{self, Kind, decode_topology};
 use ringkeep_wire::{Request, Response};
 
 const ACCEPTOR: &str = "paxos/acceptor";
@@ -161,9 +161,9 @@ impl Paxos {
         value: impl FnOnce(Vec<Member>) -> Result<Bytes>,
     ) -> Result<Attempt> {
         let ballot = self.next_ballot(outbid, me).await?;
-        let prepare = Kind::Prepare(proto::Prepare {
-            decree: Some(wire_decree(decree)),
-            ballot: Some(wire_ballot(ballot)),
+        let prepare = Kind::Prepare(control::Prepare {
+            decree,
+            ballot,
             addresses: self.addresses.load(Ordering::Acquire),
         });
         let is_unanimous = self.is_under_name && decree.epoch == FIRST;
@@ -187,10 +187,13 @@ impl Paxos {
             let limit = if enough { patience } else { deadline };
             match limit.limit(replies.recv()).await {
                 Ok(Some((from, Ok(Kind::Promise(promise))))) => {
-                    if let Some(member) = promise.founder.clone() {
-                        founders.push(Member::try_from(member)?);
-                    }
-                    promises.push((from, promise_of(promise)));
+                    let control::Promise {
+                        promised,
+                        accepted,
+                        founder,
+                    } = promise;
+                    founders.extend(founder);
+                    promises.push((from, Promise { promised, accepted }));
                 }
                 // That cluster may be closing. If not, it admits this node.
                 Ok(Some((_, Ok(Kind::TopologyReply(_))))) if is_unanimous => {
@@ -244,9 +247,9 @@ impl Paxos {
         value: Bytes,
         deadline: Deadline,
     ) -> Result<Attempt> {
-        let accept = Kind::Accept(proto::Accept {
-            decree: Some(wire_decree(decree)),
-            ballot: Some(wire_ballot(proposer.ballot())),
+        let accept = Kind::Accept(control::Accept {
+            decree,
+            ballot: proposer.ballot(),
             value,
         });
         let mut replies = self.ask_voters(voters, &accept, deadline);
@@ -256,7 +259,7 @@ impl Paxos {
             let step = match reply {
                 Ok(Kind::Accepted(accepted)) => {
                     count += 1;
-                    proposer.take_accepted(from, ballot_of(accepted.promised))
+                    proposer.take_accepted(from, accepted.promised)
                 }
                 Ok(Kind::TopologyReply(reply)) => {
                     self.topology.take_reply(reply).await?;
@@ -362,12 +365,8 @@ impl Paxos {
                     nodes the same seeds";
                 return Err(Error::new(ErrorKind::QuorumUnavailable, text));
             }
-            Kind::Prepare(prepare) => (decree_of(prepare.decree)?, ballot_of(prepare.ballot), None),
-            Kind::Accept(accept) => (
-                decree_of(accept.decree)?,
-                ballot_of(accept.ballot),
-                Some(accept.value),
-            ),
+            Kind::Prepare(prepare) => (prepare.decree, prepare.ballot, None),
+            Kind::Accept(accept) => (accept.decree, accept.ballot, Some(accept.value)),
             _ => return Err(Error::invalid("not a message of a decree")),
         };
         let mut acceptor = self.acceptor.lock().await;
@@ -388,29 +387,20 @@ impl Paxos {
             None => {
                 let promise = chain.prepare(decree, ballot);
                 let founder = if topology.is_none() {
-                    Some((&member(&self.env, &self.settings, &self.id)?).into())
+                    Some(member(&self.env, &self.settings, &self.id)?)
                 } else {
                     None
                 };
-                Kind::Promise(proto::Promise {
-                    decree: Some(wire_decree(decree)),
-                    ballot: Some(wire_ballot(ballot)),
-                    promised: Some(wire_ballot(promise.promised)),
-                    accepted: promise.accepted.map(|vote| proto::Vote {
-                        ballot: Some(wire_ballot(vote.ballot)),
-                        value: vote.value,
-                    }),
+                Kind::Promise(control::Promise {
+                    promised: promise.promised,
+                    accepted: promise.accepted,
                     founder,
                 })
             }
             Some(value) => {
                 decode_topology(&value)?;
                 let promised = chain.accept(decree, ballot, value);
-                Kind::Accepted(proto::Accepted {
-                    decree: Some(wire_decree(decree)),
-                    ballot: Some(wire_ballot(ballot)),
-                    promised: Some(wire_ballot(promised)),
-                })
+                Kind::Accepted(control::Accepted { promised })
             }
         };
         self.persist(ACCEPTOR, chain.acceptor_entry()).await?;
@@ -450,50 +440,4 @@ fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {
         they are lost, run `ringkeep recover`"
     );
     Error::new(ErrorKind::QuorumUnavailable, text)
-}
-
-fn wire_decree(decree: Decree) -> proto::Decree {
-    proto::Decree {
-        cluster: Bytes::copy_from_slice(&decree.cluster.0),
-        epoch: Some(decree.epoch.into()),
-    }
-}
-
-fn decree_of(decree: Option<proto::Decree>) -> Result<Decree> {
-    let decree = decree.ok_or_else(|| Error::invalid("a message without its decree"))?;
-    let cluster: [u8; 16] = decree
-        .cluster
-        .as_ref()
-        .try_into()
-        .map_err(|_| Error::invalid("a cluster id that is not 16 bytes"))?;
-    Ok(Decree {
-        cluster: ClusterId(cluster),
-        epoch: control::epoch(decree.epoch),
-    })
-}
-
-fn wire_ballot(ballot: Ballot) -> proto::Ballot {
-    proto::Ballot {
-        round: ballot.round,
-        node: ballot.node.0,
-    }
-}
-
-fn ballot_of(ballot: Option<proto::Ballot>) -> Ballot {
-    ballot
-        .map(|b| Ballot {
-            round: b.round,
-            node: NodeNumber(b.node),
-        })
-        .unwrap_or_default()
-}
-
-fn promise_of(promise: proto::Promise) -> Promise {
-    Promise {
-        promised: ballot_of(promise.promised),
-        accepted: promise.accepted.map(|vote| Vote {
-            ballot: ballot_of(vote.ballot),
-            value: vote.value,
-        }),
-    }
 }

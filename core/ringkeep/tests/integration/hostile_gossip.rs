@@ -5,12 +5,16 @@ use std::sync::Arc;
 use crate::{TIMEOUT, until};
 use bytes::Bytes;
 use ringkeep::{Env, ErrorKind, Node, Settings};
-use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, Time, TraceId};
+use ringkeep_base::ids::{
+    Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, Time, TraceId,
+};
 use ringkeep_base::versions::RELEASE;
 use ringkeep_causality::{Clock, Payload};
-use ringkeep_ring::{BucketSettings, Replicas, RequestedLevel, Topology};
+use ringkeep_membership::gossip::Syn;
+use ringkeep_membership::{Digest, GossipState};
+use ringkeep_ring::{BucketSettings, Member, Replicas, RequestedLevel, Topology};
 use ringkeep_testing::{Cluster, Logged, stranger};
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::merkle::MerkleRequest;
 use ringkeep_wire::{
     Connection, Expiry, GcRequest, Hello, Ingest, Limits, PageRequest, Request, Response, Role,
@@ -63,34 +67,37 @@ impl Liar {
     }
 
     /// Gossip as n3 would send it after its second start, except for `change`.
-    fn gossip(&self, change: impl FnOnce(&mut proto::Gossip)) -> Kind {
-        let own = proto::State {
-            number: 3,
+    fn gossip(&self, change: impl FnOnce(&mut control::Gossip)) -> Kind {
+        let own = GossipState {
+            number: NodeNumber(3),
             start: 2,
             heartbeat: 1,
-            epoch: Some(self.hello.epoch.into()),
-            ..proto::State::default()
+            epoch: self.hello.epoch,
+            ..GossipState::default()
         };
-        let cluster = Bytes::copy_from_slice(&self.hello.cluster.unwrap().0);
-        let mut gossip = proto::Gossip {
-            cluster,
-            self_: Some(own),
-            digests: Vec::new(),
+        let digests = Vec::new();
+        let mut gossip = control::Gossip {
+            cluster: self.hello.cluster.unwrap(),
+            syn: Syn { own, digests },
         };
         change(&mut gossip);
         Kind::Gossip(gossip)
     }
 
     async fn tell(&self, kind: Kind) -> Kind {
+        self.send(control::encode(kind)).await
+    }
+
+    async fn send(&self, message: Bytes) -> Kind {
         let deadline = self.env.deadline(TIMEOUT);
         let response = self
             .connection
-            .call(&Request::Control(control::encode(kind)), deadline)
+            .call(&Request::Control(message), deadline)
             .await
             .unwrap();
         match response {
             Response::Control(bytes) => control::decode(&bytes).unwrap(),
-            Response::Failed(error) => Kind::Error((&error).into()),
+            Response::Failed(error) => Kind::Error(error),
             other => panic!("{other:?}"),
         }
     }
@@ -136,8 +143,8 @@ async fn three() -> (Cluster, Env, Node) {
     )
 }
 
-fn first(gossip: &mut proto::Gossip) -> &mut proto::State {
-    gossip.self_.as_mut().unwrap()
+fn first(gossip: &mut control::Gossip) -> &mut GossipState {
+    &mut gossip.syn.own
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -155,45 +162,49 @@ async fn gossip_that_cannot_be_true_is_refused_and_changes_nothing() {
     // Members may mention a new member before the topology that names it arrives, so count from here.
     let early = counted(&node, "gossip_stranger");
     let refused = [
-        liar.gossip(|gossip| gossip.cluster = Bytes::from_static(&[9; 16])),
+        liar.gossip(|gossip| gossip.cluster = ClusterId([9; 16])),
         liar.gossip(|gossip| first(gossip).start = 7),
-        liar.gossip(|gossip| first(gossip).number = 99),
-        liar.gossip(|gossip| gossip.self_ = None),
-        liar.gossip(|gossip| gossip.digests = vec![proto::Digest::default(); 5_000]),
-        liar.gossip(|gossip| first(gossip).suspects = (0..5_000).collect()),
+        liar.gossip(|gossip| first(gossip).number = NodeNumber(99)),
+        liar.gossip(|gossip| gossip.syn.digests = vec![Digest::default(); 5_000]),
+        liar.gossip(|gossip| first(gossip).suspects = (0..5_000).map(NodeNumber).collect()),
     ];
-    for lie in refused {
-        let Kind::Error(failure) = liar.tell(lie).await else {
+    let without_sender = control::encode(liar.gossip(|_| {})).slice(..18);
+    for lie in refused
+        .map(control::encode)
+        .into_iter()
+        .chain([without_sender])
+    {
+        let Kind::Error(failure) = liar.send(lie).await else {
             panic!("not refused")
         };
         assert_eq!(
-            failure.code,
-            ErrorKind::InvalidArgument.code(),
+            failure.kind(),
+            ErrorKind::InvalidArgument,
             "{}",
-            failure.message
+            failure.message()
         );
     }
     // False claims about other members are skipped. The exchange continues.
     let taken = [
         liar.gossip(|gossip| {
-            gossip.digests = vec![proto::Digest {
-                number: 2,
+            gossip.syn.digests = vec![Digest {
+                number: NodeNumber(2),
                 start: 1_000,
                 heartbeat: 9,
                 version: 9,
             }];
         }),
         liar.gossip(|gossip| {
-            gossip.digests = vec![proto::Digest {
-                number: 77,
+            gossip.syn.digests = vec![Digest {
+                number: NodeNumber(77),
                 start: 1,
                 heartbeat: 9,
                 version: 9,
             }];
         }),
         liar.gossip(|gossip| {
-            gossip.digests = vec![proto::Digest {
-                number: 2,
+            gossip.syn.digests = vec![Digest {
+                number: NodeNumber(2),
                 start: 1,
                 heartbeat: u64::MAX,
                 version: 9,
@@ -204,7 +215,7 @@ async fn gossip_that_cannot_be_true_is_refused_and_changes_nothing() {
         let Kind::GossipReply(reply) = liar.tell(lie).await else {
             panic!("no answer")
         };
-        assert_eq!(reply.wanted, Vec::<u32>::new());
+        assert_eq!(reply.wanted, []);
     }
     let counts = [
         "foreign_cluster",
@@ -257,11 +268,11 @@ async fn gossip_with_an_unknown_epoch_or_a_clock_far_ahead_is_ignored() {
     let before = liar.clock(&node).await;
     let epoch = node.topology().unwrap().epoch;
     liar.tell(liar.gossip(|gossip| {
-        first(gossip).epoch = Some(proto::Epoch {
+        first(gossip).epoch = Epoch {
             era: 0,
             number: 1 << 40,
-        });
-        first(gossip).now = Time::from_unix_ms(before.unix_ms() + CENTURY_MS).0;
+        };
+        first(gossip).now = Time::from_unix_ms(before.unix_ms() + CENTURY_MS);
     }))
     .await;
     until(&env, "the epoch is rejected", || {
@@ -553,10 +564,10 @@ async fn a_removed_member_without_a_number_has_no_rights_of_members() {
         panic!("not refused")
     };
     assert_eq!(
-        failure.code,
-        ErrorKind::Unauthorized.code(),
+        failure.kind(),
+        ErrorKind::Unauthorized,
         "{}",
-        failure.message
+        failure.message()
     );
     assert_eq!(node.default_bucket().get("k").await.unwrap().unwrap(), "v");
     cluster.close().await.unwrap();
@@ -828,7 +839,7 @@ async fn refused_gossip_is_logged_with_its_reason() {
     let logged = Logged::here();
     let (cluster, env, node) = three().await;
     let liar = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    liar.tell(liar.gossip(|gossip| gossip.cluster = Bytes::from_static(&[9; 16])))
+    liar.tell(liar.gossip(|gossip| gossip.cluster = ClusterId([9; 16])))
         .await;
     let lines = logged.with("gossip_foreign_cluster");
     assert_eq!(lines.len(), 1, "{lines:?}");
@@ -852,15 +863,10 @@ async fn a_running_member_cannot_be_replaced() {
     };
     let joiner = Liar::dial(&env, &node, joiner).await.unwrap();
     let live = cluster.node(1).unwrap().id();
-    let member = proto::Member {
-        id: "newcomer".to_owned(),
-        capacity: 1.0,
-        version_least: 1,
-        version_most: 2,
-        ..proto::Member::default()
-    };
-    let join = proto::Join {
-        member: Some(member),
+    let mut member = Member::named("newcomer");
+    member.capabilities.versions.most = 2;
+    let join = control::Join {
+        member,
         address: "127.0.0.1:1".to_owned(),
         replace: live,
         under_name: false,
@@ -870,10 +876,10 @@ async fn a_running_member_cannot_be_replaced() {
     };
     assert!(
         failure
-            .message
+            .message()
             .contains("is running: only a node that is down can be replaced"),
         "{}",
-        failure.message
+        failure.message()
     );
     assert_eq!(node.topology().unwrap().members.len(), 3);
     cluster.close().await.unwrap();

@@ -10,7 +10,7 @@ use ringkeep::{ClusterEvent, Error, ErrorKind, EventsRequest, Explanation, Resul
 use ringkeep_ring::{BucketSettings, Replicas, Resolver};
 use ringkeep_store::EventsPage;
 use ringkeep_testing::{Cluster, ClusterOptions, stranger};
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Limits, Request, Response, Role, TcpTransport};
 
 async fn cluster_with_carts() -> Cluster {
@@ -510,7 +510,7 @@ async fn a_client_takes_little_memory_by_waiting_for_events() {
     let deadline = node.env().deadline(TIMEOUT);
     let fetch = |source: String| {
         let (after, max, wait_ms, since_ms) = (Some(u64::MAX), 1, 10_000, 0);
-        let fetch = proto::FetchEvents {
+        let fetch = control::EventsRequest {
             after,
             max,
             wait_ms,

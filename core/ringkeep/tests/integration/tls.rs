@@ -15,7 +15,7 @@ use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_store::EventsRequest;
 use ringkeep_store::remote::ConnectOptions;
 use ringkeep_testing::stranger;
-use ringkeep_wire::control::{self, Kind, proto};
+use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Hello, Limits, Request, Response, TcpTransport, Token, hash};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -597,7 +597,7 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
 }
 
 async fn ask_for_status(connection: &Connection) -> Result<Response> {
-    let status = Request::Control(control::encode(Kind::Status(proto::Status::default())));
+    let status = Request::Control(control::encode(Kind::Status(control::AskStatus::default())));
     connection
         .call(&status, env().deadline(TIMEOUT))
         .await

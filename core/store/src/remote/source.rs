@@ -6,21 +6,21 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::{MemberInfo, MemberStatus, Readiness, Status};
+use crate::{MemberStatus, Readiness, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::histogram::Distribution;
-use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::ids::Epoch;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Peers, TaskReport,
     TopologySource, task_report,
 };
 use ringkeep_ring::Topology;
-use ringkeep_wire::control::proto::{
+use ringkeep_wire::control::{self, Kind};
+use ringkeep_wire::control::{
     FetchTopology, Peer, StartTask, StatusReply, TaskReply, TopologyReply,
 };
-use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Request, Response};
 
 /// How long a new client waits for its further seeds, to compare their clusters, and how many it asks.
@@ -224,11 +224,8 @@ impl FetchedTopology {
     async fn fetch(&self, deadline: Deadline) -> Result<()> {
         let ours = self.current();
         let fetch = Kind::FetchTopology(FetchTopology {
-            cluster: ours
-                .as_ref()
-                .map(|topology| topology.cluster.0.to_vec().into())
-                .unwrap_or_default(),
-            have: ours.map(|topology| topology.epoch.into()),
+            cluster: ours.as_ref().map(|topology| topology.cluster),
+            have: ours.map(|topology| topology.epoch).unwrap_or_default(),
         });
         match self.ask(&fetch, deadline).await? {
             Kind::TopologyReply(reply) => self.take(reply),
@@ -238,7 +235,6 @@ impl FetchedTopology {
 
     fn take(&self, reply: TopologyReply) -> Result<()> {
         if let Some(topology) = reply.topology {
-            let topology = Topology::try_from(topology)?;
             if let Some(ours) = self.current()
                 && ours.cluster != topology.cluster
             {
@@ -253,7 +249,7 @@ impl FetchedTopology {
                     .as_ref()
                     .is_none_or(|current| current.epoch < topology.epoch)
                 {
-                    *current = Some(Arc::new(topology));
+                    *current = Some(topology);
                 }
             });
         }
@@ -261,7 +257,7 @@ impl FetchedTopology {
             number, address, ..
         } in reply.peers
         {
-            self.peers.locate(NodeNumber(number), &address);
+            self.peers.locate(number, &address);
         }
         if let Some(topology) = self.current() {
             self.peers.retain(|node| !topology.is_former(node));
@@ -269,8 +265,8 @@ impl FetchedTopology {
         Ok(())
     }
 
-    fn epoch(&self) -> Option<control::proto::Epoch> {
-        self.current().map(|topology| topology.epoch.into())
+    fn epoch(&self) -> Option<Epoch> {
+        self.current().map(|topology| topology.epoch)
     }
 
     /// Starts an admin operation at a member.
@@ -310,16 +306,16 @@ impl FetchedTopology {
     }
 
     pub(super) async fn explain(&self, request: &ExplainRequest) -> Result<Explanation> {
-        let explain = Kind::Explain(control::proto::Explain {
-            bucket: request.bucket.0,
+        let explain = Kind::Explain(control::Explain {
+            bucket: request.bucket,
             key: request.key.clone(),
-            epoch: self.current().map(|topology| topology.epoch.into()),
+            epoch: self.epoch().unwrap_or_default(),
             // The member asks other nodes in turn. Leave enough time for a second attempt.
             timeout_ms: u32::try_from(request.deadline.remaining().as_millis() / 3)
                 .unwrap_or(u32::MAX),
         });
         match self.ask(&explain, request.deadline).await? {
-            Kind::ExplainReply(reply) => reply.try_into(),
+            Kind::ExplainReply(reply) => Ok(reply),
             _ => Err(control::unexpected_reply("a request to explain")),
         }
     }
@@ -333,7 +329,7 @@ impl FetchedTopology {
     ) -> Result<EventsPage> {
         let began = self.env.now();
         let wait = Duration::from_millis(request.wait_ms.into());
-        let fetch = Kind::FetchEvents(request.into());
+        let fetch = Kind::FetchEvents(request.clone());
         let mut addresses = self.addresses();
         if let Some(same) = self.address_of(&request.source) {
             addresses.retain(|address| *address != same);
@@ -342,10 +338,9 @@ impl FetchedTopology {
         let reply = self
             .ask_each(addresses, &fetch, || self.env.deadline(wait + patience))
             .await?;
-        let Kind::EventsReply(reply) = reply else {
+        let Kind::EventsReply(page) = reply else {
             return Err(control::unexpected_reply("a request for events"));
         };
-        let page = EventsPage::try_from(reply)?;
         if request.after.is_some() && page.events.is_empty() {
             // The reader will ask again immediately.
             let left = wait.saturating_sub(self.env.now().saturating_duration_since(began));
@@ -372,10 +367,10 @@ impl FetchedTopology {
 
     pub(super) async fn status(&self, deadline: Deadline) -> Result<Status> {
         match self
-            .ask(&Kind::Status(control::proto::Status::default()), deadline)
+            .ask(&Kind::Status(control::AskStatus::default()), deadline)
             .await?
         {
-            Kind::StatusReply(reply) => self.check_cluster(&reply).map(|()| status_of(reply)),
+            Kind::StatusReply(reply) => self.check_cluster(&reply).map(|()| reply.status),
             _ => Err(control::unexpected_reply("a request for status")),
         }
     }
@@ -384,7 +379,7 @@ impl FetchedTopology {
     fn check_cluster(&self, reply: &StatusReply) -> Result<()> {
         match self
             .current()
-            .filter(|ours| !reply.cluster.is_empty() && *reply.cluster != ours.cluster.0)
+            .filter(|ours| reply.cluster.is_some_and(|cluster| cluster != ours.cluster))
         {
             None => Ok(()),
             Some(ours) => Err(Error::invalid(format!(
@@ -414,7 +409,7 @@ impl FetchedTopology {
 
     /// Returns why the relay is not ready. Empty if it is.
     pub(super) async fn unready(&self, readiness: Readiness, deadline: Deadline) -> Result<String> {
-        let status = Kind::Status(control::proto::Status {
+        let status = Kind::Status(control::AskStatus {
             ready: true,
             once: readiness == Readiness::Once,
         });
@@ -435,39 +430,16 @@ impl FetchedTopology {
             ))
         };
         let address = self.address_of_member(id).ok_or_else(unknown)?;
-        let status = Kind::Status(control::proto::Status::default());
+        let status = Kind::Status(control::AskStatus::default());
         match self.ask_each(vec![address], &status, || deadline).await? {
             Kind::StatusReply(reply) => Ok(MemberStatus {
                 done: Distribution::from_counts(&reply.operations_done),
                 unsettled: reply.unsettled,
                 failed: reply.operations_failed,
-                cluster: status_of(reply),
+                cluster: reply.status,
             }),
             _ => Err(control::unexpected_reply("a request for status")),
         }
-    }
-}
-
-fn status_of(reply: StatusReply) -> Status {
-    let members = reply.members.into_iter().map(|member| MemberInfo {
-        id: member.id,
-        number: member.number,
-        address: member.address,
-        location: member.location,
-        state: member.state,
-        owns: member.owns,
-        hints_pending: member.hints_pending,
-        version: member.version,
-    });
-    Status {
-        health: reply.health,
-        available: reply.available,
-        epoch: control::epoch(reply.epoch).number,
-        partitions: reply.partitions,
-        partitions_available: reply.partitions_available,
-        partitions_moving: reply.partitions_moving,
-        members: members.collect(),
-        notes: reply.notes,
     }
 }
 

@@ -1,14 +1,25 @@
 //! Encodes a topology as its difference from the previous one, so that a change costs a large ring few bytes.
 //! Each piece of the new encoding is compressed by LZ4, with the nearby bytes of the old one as the dictionary.
 
+use bytes::Bytes;
 use lz4_flex::block;
 
-use super::proto::Patch;
+use crate::layout::extensible::messages;
 
 /// Size of a piece before compression. The dictionary has three times this size, and LZ4 looks back 64 KiB.
 const PIECE_BYTES: usize = 16 << 10;
 /// The most pieces: a topology fits into a frame of 16 MiB.
 const PIECES_MAX: usize = 1_024;
+
+messages! {
+    /// The difference between an encoded topology and the one before it.
+    pub struct Patch {
+        /// LZ4 blocks. Bytes that cannot be compressed grow a little.
+        pieces: Vec<Bytes> = (PIECES_MAX, 2 * PIECE_BYTES),
+        /// The 64-bit xxh3 of the result.
+        checksum: u64,
+    }
+}
 
 impl Patch {
     /// Creates the patch that turns `old` into `new`.
@@ -27,7 +38,7 @@ impl Patch {
     #[must_use]
     pub fn apply(&self, old: &[u8]) -> Option<Vec<u8>> {
         let mut new = Vec::new();
-        for (index, piece) in self.pieces.iter().enumerate().take(PIECES_MAX) {
+        for (index, piece) in self.pieces.iter().enumerate() {
             new.extend(
                 block::decompress_with_dict(piece, PIECE_BYTES, dictionary(old, index)).ok()?,
             );
@@ -45,8 +56,6 @@ fn dictionary(old: &[u8], index: usize) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use prost::Message;
-
     use super::*;
 
     /// Bytes that cannot be compressed.
@@ -64,11 +73,8 @@ mod tests {
         new[150_000] ^= 1;
         let patch = Patch::between(&old, &new);
         assert_eq!(patch.apply(&old), Some(new));
-        assert!(
-            patch.encoded_len() < old.len() / 20,
-            "{} bytes",
-            patch.encoded_len()
-        );
+        let length = crate::control::encoded(&patch).len();
+        assert!(length < old.len() / 20, "{length} bytes");
     }
 
     #[test]

@@ -1,407 +1,320 @@
-//! Samples of all control messages with every field set, for golden bytes and fuzzing. If a message gets a
-//! new field, add a second sample. The bytes of existing samples must not change.
+//! Samples of all control messages with every field set, for golden bytes and fuzzing. The bytes of a released version
+//! must not change.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use prost::Message;
 
-use crate::control::{Kind, proto};
+use crate::control::{self, Kind, encode_topology};
+use ringkeep_base::ids::{
+    Actor, BucketId, ClusterId, CopyNumber, Dot, Epoch, NodeNumber, PartitionId, Time,
+};
+use ringkeep_base::{Capabilities, Error, ErrorKind, VersionRange};
+use ringkeep_causality::{Payload, Record, Sibling};
+use ringkeep_membership::consensus::{Ballot, Vote};
+use ringkeep_membership::gossip::{Ack, Syn};
+use ringkeep_membership::{Decree, Digest, GossipState};
+use ringkeep_ring::moves::Report;
+use ringkeep_ring::{
+    BucketSettings, Consistency, Departure, Level, Location, Member, Placement, Replicas, Resolver,
+    Stage, Topology,
+};
 
-const EPOCH: proto::Epoch = proto::Epoch { era: 1, number: 9 };
-const EARLIER: proto::Epoch = proto::Epoch { era: 0, number: 5 };
-const BALLOT: proto::Ballot = proto::Ballot { round: 7, node: 2 };
-const LATER_BALLOT: proto::Ballot = proto::Ballot { round: 8, node: 3 };
+type Samples = Vec<(&'static str, Kind)>;
 
-fn bytes(text: &'static str) -> Bytes {
-    Bytes::from_static(text.as_bytes())
+const CLUSTER: ClusterId = ClusterId(*b"0123456789abcdef");
+const EPOCH: Epoch = Epoch { era: 1, number: 9 };
+const EARLIER: Epoch = Epoch { era: 0, number: 5 };
+
+fn nodes<C: FromIterator<NodeNumber>>(numbers: &[u32]) -> C {
+    numbers.iter().copied().map(NodeNumber).collect()
 }
 
-fn cluster() -> Bytes {
-    bytes("0123456789abcdef")
-}
-
-fn member(number: u32, id: &str, location: &str) -> proto::Member {
-    proto::Member {
-        number,
+fn member(number: u32, id: &str, location: &str) -> Member {
+    Member {
+        number: NodeNumber(number),
         id: id.to_owned(),
-        location: location.to_owned(),
+        location: Location::parse(location).unwrap(),
         capacity: 1.5,
         durable: true,
+        capabilities: Capabilities {
+            versions: VersionRange { least: 2, most: 3 },
+            redis: true,
+        },
         ephemeral: false,
         on_probation: false,
         machine: 0,
-        skipped: None,
-        version_least: 2,
-        version_most: 3,
-        lacks_redis: false,
+        skipped: Epoch::default(),
     }
 }
 
-fn joiner() -> proto::Member {
-    member(0, "w8qj", "gcp/us/c")
-}
-
-fn count(count: u32) -> Option<proto::Level> {
-    Some(proto::Level {
-        level: Some(proto::level::Level::Count(count)),
-    })
-}
-
-fn consistency(code: u32) -> Option<proto::Level> {
-    Some(proto::Level {
-        level: Some(proto::level::Level::Consistency(code)),
-    })
-}
-
-fn per_data_centre(counts: &[(&str, u32)]) -> proto::PerDataCentre {
-    proto::PerDataCentre {
-        counts: counts
-            .iter()
-            .map(|(name, count)| ((*name).to_owned(), *count))
-            .collect(),
+fn joiner() -> Member {
+    let mut joiner = member(0, "w8qj", "gcp/us/c");
+    joiner.capabilities.redis = false;
+    Member {
+        ephemeral: true,
+        on_probation: true,
+        machine: 0x0102_0304_0506_0708,
+        skipped: EARLIER,
+        ..joiner
     }
 }
 
-fn default_bucket() -> proto::Bucket {
-    let earlier = proto::Earlier {
-        n: Some(proto::earlier::N::Count(2)),
-        // The first partition.
-        partitions: Bytes::from_static(&[1]),
-    };
-    proto::Bucket {
-        name: "default".to_owned(),
-        n: Some(proto::bucket::N::Count(3)),
-        r: consistency(2),
-        w: count(2),
+fn per_data_centre(counts: &[(&str, u8)]) -> Replicas {
+    let entry = |(name, count): &(&str, u8)| ((*name).to_owned(), *count);
+    Replicas::PerDc(counts.iter().map(entry).collect())
+}
+
+fn buckets() -> [BucketSettings; 3] {
+    let default = BucketSettings {
+        w: Level::Count(2),
         sloppy: true,
-        resolver: 1,
-        changed: Some(EARLIER),
-        earlier: vec![earlier],
-        ..proto::Bucket::default()
-    }
-}
-
-fn carts() -> proto::Bucket {
-    let earlier = proto::Earlier {
-        n: Some(proto::earlier::N::PerDataCentre(per_data_centre(&[(
-            "eu", 1,
-        )]))),
-        partitions: Bytes::from_static(&[2]),
+        changed: EARLIER,
+        earlier: [(Replicas::Count(2), [PartitionId(0)].into())].into(),
+        ..BucketSettings::eventual("default", Replicas::Count(3))
     };
-    proto::Bucket {
-        id: 1,
-        name: "carts".to_owned(),
-        n: Some(proto::bucket::N::PerDataCentre(per_data_centre(&[
-            ("eu", 2),
-            ("us", 1),
-        ]))),
-        r: count(1),
-        w: consistency(5),
-        resolver: 2,
+    let carts = BucketSettings {
+        id: BucketId(1),
+        r: Level::Count(1),
+        w: Level::Consistency(Consistency::LocalQuorum),
+        resolver: Resolver::Siblings,
         ttl_ms: Some(60_000),
-        changed: Some(EPOCH),
-        earlier: vec![earlier],
-        ..proto::Bucket::default()
-    }
+        changed: EPOCH,
+        earlier: [(per_data_centre(&[("eu", 1)]), [PartitionId(1)].into())].into(),
+        ..BucketSettings::eventual("carts", per_data_centre(&[("eu", 2), ("us", 1)]))
+    };
+    let cache = BucketSettings {
+        id: BucketId(2),
+        has_had_local_reads: true,
+        scripts: true,
+        max_bytes: Some(1 << 30),
+        changed: EPOCH,
+        ..BucketSettings::named("cache", Replicas::Count(3))
+    };
+    [default, carts, cache]
 }
 
-fn accounts() -> proto::Bucket {
-    proto::Bucket {
-        id: 2,
-        name: "accounts".to_owned(),
-        n: Some(proto::bucket::N::Count(3)),
-        r: consistency(2),
-        w: consistency(2),
-        resolver: 1,
-        changed: Some(EPOCH),
-        strong: true,
-        ..proto::Bucket::default()
+fn placement(eu: [&[u32]; 2], us: [&[u32]; 2], order: [&[u16]; 2]) -> Placement {
+    Placement {
+        lists: BTreeMap::from([
+            ("eu".to_owned(), eu.map(nodes).into()),
+            ("us".to_owned(), us.map(nodes).into()),
+        ]),
+        order: order.map(<[u16]>::to_vec).into(),
     }
 }
 
 /// A valid topology with two data centres and two moving partitions.
-pub(super) fn topology() -> proto::Topology {
-    let centre = |name: &str, nodes: [u32; 4]| proto::DataCentre {
-        name: name.to_owned(),
-        positions: 2,
-        nodes: nodes.to_vec(),
-    };
-    proto::Topology {
-        cluster: cluster(),
-        context_key: bytes("fedcba9876543210"),
-        epoch: Some(EPOCH),
+pub(super) fn topology() -> Topology {
+    let members = [
+        member(1, "k3v9", "aws/eu/a"),
+        member(2, "p0zd", "aws/eu/b"),
+        member(3, "t5mx", "gcp/us/a"),
+        member(4, "b7rn", "gcp/us/b"),
+    ];
+    Topology {
+        cluster: CLUSTER,
+        context_key: *b"fedcba9876543210",
+        epoch: EPOCH,
+        rebuilt_from: EARLIER,
         partitions: 2,
-        members: vec![
-            member(1, "k3v9", "aws/eu/a"),
-            member(2, "p0zd", "aws/eu/b"),
-            member(3, "t5mx", "gcp/us/a"),
-            member(4, "b7rn", "gcp/us/b"),
-        ],
-        data_centres: vec![centre("eu", [1, 2, 2, 1]), centre("us", [3, 4, 3, 0])],
-        order: vec![0, 1, 0, 1, 0, 1, 0, 65_535],
-        changed_eras: vec![0, 1],
-        changed_numbers: vec![3, 8],
-        buckets: vec![default_bucket(), carts(), accounts()],
-        voters: vec![1, 3, 4],
+        members: members.map(|member| (member.number, member)).into(),
+        placement: placement(
+            [&[1, 2], &[2, 1]],
+            [&[3, 4], &[3]],
+            [&[0, 1, 0, 1], &[0, 1, 0]],
+        ),
+        target: Some(placement(
+            [&[1, 2], &[1, 2]],
+            [&[4, 3], &[4, 3]],
+            [&[0, 1, 0, 1], &[1, 0, 1, 0]],
+        )),
+        moves: BTreeMap::from([
+            (PartitionId(0), Stage::Joint),
+            (PartitionId(1), Stage::Dropping(nodes(&[2]))),
+        ]),
+        departing: [(NodeNumber(2), Departure::Removed)].into(),
+        relocating: [(NodeNumber(3), Location::parse("aws/eu/c").unwrap())].into(),
+        departed: [0x0123_4567_89ab_cdef].into(),
+        changed: vec![Epoch { era: 0, number: 3 }, Epoch { era: 1, number: 8 }],
+        buckets: buckets().map(|bucket| (bucket.id, bucket)).into(),
+        voters: nodes(&[1, 3, 4]),
         next_node: 5,
         next_bucket: 3,
         sealed: true,
-        target_centres: vec![centre("eu", [1, 2, 1, 2]), centre("us", [4, 3, 4, 3])],
-        target_order: vec![0, 1, 0, 1, 1, 0, 1, 0],
-        moves: vec![
-            proto::Move {
-                partition: 0,
-                leavers: Vec::new(),
-            },
-            proto::Move {
-                partition: 1,
-                leavers: vec![2],
-            },
-        ],
-        departing: vec![proto::Departing {
-            number: 2,
-            removed: true,
-        }],
-        relocating: Vec::new(),
-        departed: vec![0x0123_4567_89ab_cdef],
-        lost: vec![3, 7],
-        restoring: None,
-        version_floor: 0,
-        uses_redis: false,
+        lost: [PartitionId(3), PartitionId(7)].into(),
+        restoring: Some(0x1122_3344),
+        version_floor: Time(77),
         moved: true,
         version: 2,
-        rebuilt_from: Some(EARLIER),
+        uses_redis: true,
     }
 }
 
-fn peers() -> Vec<proto::Peer> {
-    vec![proto::Peer {
-        number: 3,
+fn peers() -> Vec<control::Peer> {
+    vec![control::Peer {
+        number: NodeNumber(3),
         address: "db3.example:7400".to_owned(),
         start: 12,
     }]
 }
 
-fn failure() -> proto::Failure {
-    proto::Failure {
-        code: "QUORUM_UNAVAILABLE".to_owned(),
-        message: "1 of 2 replicas answered".to_owned(),
-        maybe_applied: true,
-        detail: 0,
-    }
+fn failure() -> Error {
+    Error::new(ErrorKind::QuorumUnavailable, "1 of 2 replicas answered").maybe_applied_if(true)
 }
 
-fn agreement() -> Vec<(&'static str, Kind)> {
-    let decree = || {
-        Some(proto::Decree {
-            cluster: cluster(),
-            epoch: Some(EPOCH),
-        })
+fn paxos() -> Samples {
+    let decree = Decree {
+        cluster: CLUSTER,
+        epoch: EPOCH,
     };
-    let ballot = Some(BALLOT);
-    let promised = Some(LATER_BALLOT);
-    let value = || Bytes::from(topology().encode_to_vec());
-    let promise = proto::Promise {
-        decree: decree(),
+    let ballot = Ballot {
+        round: 7,
+        node: NodeNumber(2),
+    };
+    let promised = Ballot {
+        round: 8,
+        node: NodeNumber(3),
+    };
+    let value = encode_topology(&topology());
+    let prepare = control::Prepare {
+        decree,
         ballot,
+        addresses: 7,
+    };
+    let promise = control::Promise {
         promised,
-        accepted: Some(proto::Vote {
+        accepted: Some(Vote {
             ballot,
-            value: value(),
+            value: value.clone(),
         }),
         founder: Some(joiner()),
     };
+    let accept = control::Accept {
+        decree,
+        ballot,
+        value,
+    };
     vec![
-        (
-            "prepare",
-            Kind::Prepare(proto::Prepare {
-                decree: decree(),
-                ballot,
-                addresses: 7,
-            }),
-        ),
+        ("prepare", Kind::Prepare(prepare)),
         ("promise", Kind::Promise(promise)),
-        (
-            "accept",
-            Kind::Accept(proto::Accept {
-                decree: decree(),
-                ballot,
-                value: value(),
-            }),
-        ),
-        (
-            "accepted",
-            Kind::Accepted(proto::Accepted {
-                decree: decree(),
-                ballot,
-                promised,
-            }),
-        ),
+        ("accept", Kind::Accept(accept)),
+        ("accepted", Kind::Accepted(control::Accepted { promised })),
     ]
 }
 
-fn topologies() -> Vec<(&'static str, Kind)> {
-    let epoch = Some(EPOCH);
-    let topology = Some(topology());
-    let reply = proto::TopologyReply {
-        epoch,
-        topology: topology.clone(),
+fn topologies() -> Samples {
+    let topology = Arc::new(topology());
+    let learn = control::Learn {
+        epoch: EPOCH,
+        patch: control::Patch::between(b"the old topology", b"the new topology"),
+        topology: Some(Arc::clone(&topology)),
+        peers: peers(),
+        recipients: nodes(&[4, 300]),
+    };
+    let fetch = control::FetchTopology {
+        cluster: Some(CLUSTER),
+        have: EPOCH,
+    };
+    let reply = control::TopologyReply {
+        epoch: Some(EPOCH),
+        topology: Some(Arc::clone(&topology)),
         peers: peers(),
     };
-    let join = proto::Join {
-        member: Some(joiner()),
+    let join = control::Join {
+        member: joiner(),
         address: "db5.example:7400".to_owned(),
         replace: "p0zd".to_owned(),
-        under_name: false,
+        under_name: true,
     };
-    let relocating = vec![proto::Relocating {
-        number: 3,
-        location: "aws/eu/c".to_owned(),
-    }];
-    let relocated = topology.clone().map(|topology| proto::Topology {
-        relocating,
-        ..topology
-    });
-    let relocating = proto::TopologyReply {
-        epoch,
-        topology: relocated,
+    let joined = control::JoinReply {
+        topology,
         peers: peers(),
     };
-    let restored = topology.clone().map(|topology| proto::Topology {
-        restoring: Some(0x1122_3344),
-        version_floor: 77,
-        ..topology
-    });
-    let restoring = proto::TopologyReply {
-        epoch,
-        topology: restored,
-        peers: peers(),
-    };
-    let with_redis = topology.clone().map(|topology| proto::Topology {
-        uses_redis: true,
-        ..topology
-    });
-    let uses_redis = proto::TopologyReply {
-        epoch,
-        topology: with_redis,
-        peers: peers(),
-    };
-    let lacks_redis = proto::Join {
-        member: Some(proto::Member {
-            lacks_redis: true,
-            ..joiner()
-        }),
-        ..join.clone()
-    };
-    let joined = proto::JoinReply {
-        number: 5,
-        topology: topology.clone(),
-        peers: peers(),
+    let report = Report {
+        epoch: EPOCH,
+        copied: [(PartitionId(258), EARLIER)].into(),
+        agreed: [(PartitionId(259), EARLIER)].into(),
+        dropped: [(PartitionId(3), EARLIER)].into(),
+        keeps: true,
+        down: nodes(&[2, 4]),
+        incomplete: [PartitionId(5), PartitionId(258)].into(),
+        recovering: [PartitionId(3)].into(),
+        busy: true,
+        missed: [(NodeNumber(2), Duration::from_secs(31))].into(),
+        closing: true,
+        stored_bytes: 1 << 40,
     };
     vec![
-        (
-            "learn",
-            Kind::Learn(proto::Learn {
-                topology,
-                peers: peers(),
-                recipients: vec![4, 300],
-                epoch: Some(proto::Epoch { era: 0, number: 7 }),
-                patch: Some(proto::Patch::between(
-                    b"the old topology",
-                    b"the new topology",
-                )),
-            }),
-        ),
-        (
-            "fetch_topology",
-            Kind::FetchTopology(proto::FetchTopology {
-                cluster: cluster(),
-                have: epoch,
-            }),
-        ),
+        ("learn", Kind::Learn(learn)),
+        ("fetch_topology", Kind::FetchTopology(fetch)),
         ("topology_reply", Kind::TopologyReply(reply)),
         ("join", Kind::Join(join)),
         ("join_reply", Kind::JoinReply(joined)),
         (
-            "topology_reply: relocating",
-            Kind::TopologyReply(relocating),
+            "ask_moves",
+            Kind::AskMoves(control::AskMoves { epoch: EPOCH }),
         ),
-        ("topology_reply: restoring", Kind::TopologyReply(restoring)),
-        (
-            "topology_reply: uses_redis",
-            Kind::TopologyReply(uses_redis),
-        ),
-        ("join: lacks_redis", Kind::Join(lacks_redis)),
+        ("moves_reply", Kind::MovesReply(report)),
     ]
 }
 
-fn gossip() -> Vec<(&'static str, Kind)> {
-    let state = |number| proto::State {
-        number,
+fn gossip() -> Samples {
+    let state = |number| GossipState {
+        number: NodeNumber(number),
         address: "db3.example:7400".to_owned(),
         start: 12,
         heartbeat: 300,
         version: 4,
-        epoch: Some(EPOCH),
+        epoch: EPOCH,
         load: 6,
-        suspects: vec![2, 300],
-        now: 99 << 16,
+        suspects: nodes(&[2, 300]),
+        now: Time(99 << 16),
         redis: "db3.example:6379".to_owned(),
         release: "0.1.0".to_owned(),
-        recovering: vec![0, 258],
+        recovering: [PartitionId(0), PartitionId(258)].into(),
         problems: vec!["the disk is full".to_owned()],
         system_ms: 99,
     };
-    let digest = proto::Digest {
-        number: 4,
+    let digest = Digest {
+        number: NodeNumber(4),
         start: 5,
         heartbeat: 6,
         version: 7,
     };
-    let gossip = proto::Gossip {
-        cluster: cluster(),
-        self_: Some(state(3)),
+    let syn = Syn {
+        own: state(3),
         digests: vec![digest],
     };
-    let reply = proto::GossipReply {
-        self_: Some(state(1)),
+    let gossip = control::Gossip {
+        cluster: CLUSTER,
+        syn,
+    };
+    let ack = Ack {
+        own: state(1),
         states: vec![state(2), state(4)],
-        wanted: vec![3, 300],
+        wanted: nodes(&[3, 300]),
         digests: vec![digest],
     };
-    let delta = proto::GossipDelta {
-        cluster: cluster(),
+    let delta = control::GossipDelta {
+        cluster: CLUSTER,
         states: vec![state(3)],
     };
     vec![
         ("gossip", Kind::Gossip(gossip)),
-        ("gossip_reply", Kind::GossipReply(reply)),
+        ("gossip_reply", Kind::GossipReply(ack)),
         ("gossip_delta", Kind::GossipDelta(delta)),
+        (
+            "gossip_delta_reply",
+            Kind::GossipDeltaReply(control::GossipDeltaReply {}),
+        ),
     ]
 }
 
-fn moves_and_status() -> Vec<(&'static str, Kind)> {
-    let epoch = Some(EPOCH);
-    let reached = |partition| {
-        vec![proto::Reached {
-            partition,
-            since: Some(EARLIER),
-        }]
-    };
-    let moves = proto::MovesReply {
-        epoch,
-        copied: reached(258),
-        agreed: reached(258),
-        dropped: reached(3),
-        keeps: true,
-        down: vec![2, 4],
-        incomplete: vec![5, 258],
-        recovering: vec![3],
-        busy: true,
-        missed_ms: [(2, 31_000)].into(),
-        closing: true,
-        stored_bytes: 0,
-    };
-    let member = proto::NodeStatus {
+fn status() -> Samples {
+    let member = control::MemberInfo {
         number: 2,
         id: "p0zd".to_owned(),
         address: "db2.example:7400".to_owned(),
@@ -411,41 +324,39 @@ fn moves_and_status() -> Vec<(&'static str, Kind)> {
         hints_pending: 17,
         version: "0.1.0".to_owned(),
     };
-    let status = proto::StatusReply {
-        unready: "closing".to_owned(),
+    let status = control::Status {
         health: "degraded".to_owned(),
-        epoch,
+        available: true,
+        epoch: 9,
         partitions: 256,
         partitions_available: 255,
         partitions_moving: 3,
         members: vec![member],
-        cluster: cluster(),
-        sealed: true,
-        unsettled: 9,
         notes: vec!["member p0zd is away".to_owned()],
-        available: true,
+    };
+    let reply = control::StatusReply {
+        status,
+        cluster: Some(CLUSTER),
+        unsettled: 9,
         operations_done: vec![0, 5, 1_000],
         operations_failed: 2,
+        unready: "closing".to_owned(),
+    };
+    let persisted = control::PersistReply {
+        start: 12,
+        losses: 1,
     };
     vec![
-        ("ask_moves", Kind::AskMoves(proto::AskMoves { epoch })),
-        ("moves_reply", Kind::MovesReply(moves)),
-        ("status", Kind::Status(proto::Status::default())),
-        ("status_reply", Kind::StatusReply(status)),
+        ("status", Kind::Status(control::AskStatus::default())),
+        ("status_reply", Kind::StatusReply(reply)),
         ("error", Kind::Error(failure())),
-        ("persist", Kind::Persist(proto::Persist {})),
-        (
-            "persist_reply",
-            Kind::PersistReply(proto::PersistReply {
-                start: 12,
-                losses: 1,
-            }),
-        ),
+        ("persist", Kind::Persist(control::Persist {})),
+        ("persist_reply", Kind::PersistReply(persisted)),
     ]
 }
 
-fn explanation() -> proto::ExplainReply {
-    let record = proto::HeldRecord {
+fn explanation() -> control::Explanation {
+    let record = control::HeldRecord {
         values: 2,
         tombstones: 1,
         expired: 3,
@@ -454,23 +365,25 @@ fn explanation() -> proto::ExplainReply {
         age_ms: 250,
         clock_entries: 4,
     };
-    let replica = proto::ReplicaReply {
+    let replica = control::ReplicaInfo {
         id: "k3v9".to_owned(),
         number: 1,
         role: "leader".to_owned(),
         state: "up".to_owned(),
+        reachable: true,
         error: Some("no answer".to_owned()),
+        counts: false,
         recovering: true,
         record: Some(record),
         hints_pending: 1,
     };
-    let read = proto::ReadAnswer {
+    let read = control::ReadAnswer {
         r: 2,
         answer: "unavailable".to_owned(),
         siblings: 2,
         reason: Some("1 of 2 owners count".to_owned()),
     };
-    proto::ExplainReply {
+    control::Explanation {
         bucket: "carts".to_owned(),
         partition: 258,
         epoch: 9,
@@ -480,22 +393,61 @@ fn explanation() -> proto::ExplainReply {
     }
 }
 
-fn inquiries() -> Vec<(&'static str, Kind)> {
-    let key = bytes("user:1");
-    let epoch = Some(EPOCH);
-    let inspected = proto::InspectReply {
-        record: bytes("record"),
-        recovering: true,
-        owed: vec![2, 4],
+#[test]
+fn an_explanation_without_bound_is_refused() {
+    let mut long = explanation();
+    long.reads = vec![long.reads[0].clone(); 1_025];
+    assert!(control::decode(&control::encode(Kind::ExplainReply(long))).is_err());
+}
+
+fn inquiries() -> Samples {
+    let bucket = BucketId(1);
+    let key = Bytes::from_static(b"user:1");
+    let inspect = control::Inspect {
+        bucket,
+        key: key.clone(),
+        epoch: EPOCH,
     };
-    let fetch = proto::FetchEvents {
+    let actor = Actor {
+        node: NodeNumber(2),
+        copy: CopyNumber(1),
+    };
+    let sibling = Sibling {
+        dot: Dot {
+            time: Time(5),
+            actor,
+        },
+        payload: Payload::Tombstone,
+        expires: None,
+    };
+    let key_state = control::KeyState {
+        record: Some(Record::first(sibling)),
+        recovering: true,
+        missing_owners: nodes(&[2, 4]),
+    };
+    let explain = control::Explain {
+        bucket,
+        key,
+        epoch: EPOCH,
+        timeout_ms: 5_000,
+    };
+    vec![
+        ("inspect", Kind::Inspect(inspect)),
+        ("inspect_reply", Kind::InspectReply(key_state)),
+        ("explain", Kind::Explain(explain)),
+        ("explain_reply", Kind::ExplainReply(explanation())),
+    ]
+}
+
+fn events() -> Samples {
+    let request = control::EventsRequest {
         after: Some(0),
         max: 50,
         wait_ms: 1_000,
         source: "k3v9/12".to_owned(),
         since_ms: 7,
     };
-    let event = proto::ClusterEvent {
+    let event = control::ClusterEvent {
         number: 41,
         time_ms: 1_700_000_000_000,
         kind: "member_down".to_owned(),
@@ -503,80 +455,65 @@ fn inquiries() -> Vec<(&'static str, Kind)> {
         node_number: Some(2),
         detail: "enough members suspect it".to_owned(),
     };
-    let events = proto::EventsReply {
+    let page = control::EventsPage {
         events: vec![event],
         last: 42,
         missed: 3,
         source: "k3v9/12".to_owned(),
-        now_ms: 8,
+        time_ms: 8,
     };
     vec![
-        (
-            "inspect",
-            Kind::Inspect(proto::Inspect {
-                bucket: 1,
-                key: key.clone(),
-                epoch,
-            }),
-        ),
-        ("inspect_reply", Kind::InspectReply(inspected)),
-        (
-            "explain",
-            Kind::Explain(proto::Explain {
-                bucket: 1,
-                key,
-                epoch,
-                timeout_ms: 5_000,
-            }),
-        ),
-        ("explain_reply", Kind::ExplainReply(explanation())),
-        ("fetch_events", Kind::FetchEvents(fetch)),
-        ("events_reply", Kind::EventsReply(events)),
+        ("fetch_events", Kind::FetchEvents(request)),
+        ("events_reply", Kind::EventsReply(page)),
     ]
 }
 
-fn tasks() -> Vec<(&'static str, Kind)> {
+fn tasks() -> Samples {
     let id = 0x00ff_00ff_00ff_00ff;
-    let epoch = Some(EPOCH);
-    let operation = "{\"repair\":{\"bucket\":\"carts\"}}".to_owned();
-    let reply = proto::TaskReply {
-        node: 2,
-        id,
+    let start = control::StartTask {
+        operation: r#"{"repair":{"bucket":"carts"}}"#.to_owned(),
+        epoch: Some(EPOCH),
+    };
+    let report = control::TaskReport {
+        id: control::TaskId {
+            node: NodeNumber(2),
+            number: id,
+        },
         kind: "repair".to_owned(),
         progress: 0.5,
         detail: "3 of 6 members have compared".to_owned(),
-        done: true,
-        error: Some(failure()),
-        topology: Some(topology()),
+        outcome: Some(Err(failure())),
+    };
+    let reply = control::TaskReply {
+        report,
+        topology: Some(Arc::new(topology())),
     };
     vec![
-        (
-            "start_task",
-            Kind::StartTask(proto::StartTask { operation, epoch }),
-        ),
-        ("task_status", Kind::TaskStatus(proto::TaskStatus { id })),
-        ("cancel_task", Kind::CancelTask(proto::CancelTask { id })),
+        ("start_task", Kind::StartTask(start)),
+        ("task_status", Kind::TaskStatus(control::TaskStatus { id })),
+        ("cancel_task", Kind::CancelTask(control::CancelTask { id })),
         ("task_reply", Kind::TaskReply(reply)),
         (
             "sweep_status",
-            Kind::SweepStatus(proto::SweepStatus { epoch }),
+            Kind::SweepStatus(control::SweepStatus { epoch: EPOCH }),
         ),
         (
             "sweep_reply",
-            Kind::SweepReply(proto::SweepReply { swept: true }),
+            Kind::SweepReply(control::SweepReply { swept: true }),
         ),
     ]
 }
 
 /// At least one named sample of every kind.
-pub(super) fn messages() -> Vec<(&'static str, Kind)> {
-    let parts = [
-        agreement(),
+pub(super) fn messages() -> Samples {
+    [
+        paxos(),
         topologies(),
         gossip(),
-        moves_and_status(),
+        status(),
         inquiries(),
+        events(),
         tasks(),
-    ];
-    parts.into_iter().flatten().collect()
+    ]
+    .concat()
 }

@@ -3,7 +3,6 @@
 
 use bytes::{Bytes, BytesMut};
 use proptest::prelude::*;
-use prost::Message;
 
 use super::control_samples;
 use super::golden::frame;
@@ -126,7 +125,7 @@ proptest! {
 
     #[test]
     fn a_damaged_topology_is_an_error_or_a_sound_one(damage in any_damage()) {
-        let bytes = damage.of(&control_samples::topology().encode_to_vec());
+        let bytes = damage.of(&encode_topology(&control_samples::topology()));
         if let Ok(topology) = decode_topology(&bytes) {
             prop_assert_eq!(decode_topology(&encode_topology(&topology)).unwrap(), topology);
         }

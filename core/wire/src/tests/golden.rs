@@ -8,12 +8,11 @@ use std::path::{Path, PathBuf};
 use bytes::{Bytes, BytesMut};
 
 use super::{control_samples, samples};
-use crate::control::{self, proto};
+use crate::control;
 use crate::{Frame, FrameDecoder, Hello, Kind, Outgoing, Request, Response, origin};
 use ringkeep_base::account::Principal;
 use ringkeep_base::ids::TraceId;
 use ringkeep_base::versions::VersionRange;
-use ringkeep_ring::Topology;
 
 const TRACE: TraceId = TraceId(0x1122_3344_5566_7788);
 
@@ -199,11 +198,9 @@ fn control_messages_keep_their_golden_bytes_and_these_decode_to_them() {
         let stored = golden
             .get(*name)
             .unwrap_or_else(|| panic!("{name} is missing: add it with UPDATE_VECTORS=1"));
-        assert_eq!(
-            &control::decode(&bytes_of(stored).freeze()).unwrap(),
-            message,
-            "{name}"
-        );
+        let decoded = control::decode(&bytes_of(stored).freeze()).unwrap();
+        assert_eq!(format!("{decoded:?}"), format!("{message:?}"), "{name}");
+        assert_eq!(&hex(&control::encode(decoded)), stored, "{name}");
         assert_eq!(&hex(&control::encode(message.clone())), stored, "{name}");
     }
     assert_eq!(golden.len(), messages.len(), "every vector has its message");
@@ -211,33 +208,14 @@ fn control_messages_keep_their_golden_bytes_and_these_decode_to_them() {
 
 #[test]
 fn every_kind_of_control_message_has_a_sample() {
-    let described = include_str!("../control/proto/mod.rs");
-    let (_, kinds) = described.split_once("pub enum Kind {").unwrap();
-    let (kinds, _) = kinds.split_once("\n    }").unwrap();
-    // A variant is declared as `FetchTopology(super::FetchTopology),` and printed as `FetchTopology(…)`.
-    let kinds: BTreeSet<String> = kinds
-        .lines()
-        .filter_map(|line| line.trim().split_once("(super::"))
-        .map(|(name, _)| name.to_lowercase())
-        .collect();
-    let shown = |kind: &control::Kind| {
-        format!("{kind:?}")
-            .split('(')
-            .next()
-            .unwrap()
-            .to_lowercase()
-    };
-    let sampled: BTreeSet<String> = control_samples::messages()
-        .iter()
-        .map(|(_, kind)| shown(kind))
-        .collect();
-    assert!(kinds.len() > 30);
-    assert_eq!(sampled, kinds);
+    let tag = |(_, kind)| control::encode(kind)[0];
+    let sampled: BTreeSet<u8> = control_samples::messages().into_iter().map(tag).collect();
+    assert_eq!(Vec::from_iter(sampled), control::TAGS);
 }
 
 #[test]
 fn the_topology_of_the_samples_is_sound_and_keeps_every_field() {
-    let message = control_samples::topology();
-    let topology = Topology::try_from(message.clone()).unwrap();
-    assert_eq!(proto::Topology::from(&topology), message);
+    let topology = control_samples::topology();
+    let bytes = control::encode_topology(&topology);
+    assert_eq!(control::decode_topology(&bytes).unwrap(), topology);
 }

@@ -1,0 +1,55 @@
+//! Messages for gossip. The `membership` crate checks each state, so that one invalid state does not cost the others.
+
+use super::topology::PARTITIONS;
+use crate::layout::extensible::{extensible, messages};
+use ringkeep_base::ids::ClusterId;
+use ringkeep_membership::gossip::{Ack, Syn};
+use ringkeep_membership::{Digest, GossipState};
+use ringkeep_ring::topology::MEMBERS_MAX;
+
+/// The limit of a list with an entry for each member.
+const MEMBERS: (usize, ()) = (MEMBERS_MAX, ());
+
+messages! {
+    /// Begins an exchange. Answered by an `Ack`.
+    pub struct Gossip {
+        /// The sender's cluster.
+        cluster: ClusterId,
+        /// The sender's state, and digests of others.
+        syn: Syn,
+    }
+
+    /// Ends an exchange.
+    #[derive(Default)]
+    pub struct GossipDelta {
+        /// The sender's cluster.
+        cluster: ClusterId,
+        /// The states that the receiver lacked.
+        states: Vec<GossipState> = MEMBERS,
+    }
+
+    /// Confirms a `GossipDelta`.
+    pub struct GossipDeltaReply {}
+}
+
+extensible! { Syn { own, digests: MEMBERS } }
+extensible! { Ack { own, states: MEMBERS, wanted: MEMBERS, digests: MEMBERS } }
+extensible! { Digest { number, start, heartbeat, version } }
+extensible! {
+    GossipState {
+        number,
+        address,
+        start,
+        heartbeat,
+        version,
+        epoch,
+        load,
+        redis,
+        release,
+        recovering: PARTITIONS,
+        problems: (256, ()),
+        suspects: MEMBERS,
+        now,
+        system_ms,
+    }
+}
