@@ -10,7 +10,7 @@ use bytes::Bytes;
 use super::peers::Peers;
 use super::router::unexpected;
 use ringkeep_base::env::Deadline;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::Result;
 use ringkeep_wire::feed::{FeedPage, FeedRequest, Topic};
 use ringkeep_wire::{Request, Response};
 
@@ -114,17 +114,8 @@ impl Peers {
     /// The errors of `call`, and that of the member.
     pub async fn feed(&self, request: FeedRequest, deadline: Deadline) -> Result<FeedPage> {
         let member = request.member;
-        let known = self.address(request.member);
-        let unknown = || {
-            Error::new(
-                ErrorKind::Io,
-                format!("the address of n{member} is not known"),
-            )
-        };
-        let address = self.relay().or(known.as_deref()).ok_or_else(unknown)?;
         match self
-            .pool()
-            .call(address, &Request::Feed(request), deadline)
+            .long_poll(member, &Request::Feed(request), deadline)
             .await?
             .into_result()?
         {

@@ -31,5 +31,5 @@ pub use router::{Router, gone};
 pub use source::TopologySource;
 pub use source::{current, no_cluster};
 pub use tasks::TaskWatch;
-pub use tasks::{ask_about_task, ask_member, cancel_task, find_task, follow, task_report};
+pub use tasks::{TASK_WAITS, ask_member, await_task, cancel_task, find_task, follow, task_report};
 pub use transactions::{LocalReplica, ROOM_MAX, TransactRequest, TransactResults};

@@ -348,6 +348,19 @@ impl Peers {
             .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
     }
 
+    /// Like `call`, for a request that the member may hold back. Its silence says nothing about the member's health.
+    pub(super) async fn long_poll(
+        &self,
+        node: NodeNumber,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Result<Response> {
+        let Some(Member { address, .. }) = self.member(node) else {
+            return Err(no_address(node));
+        };
+        self.pool.call(&address, request, deadline).await
+    }
+
     /// Remembers a connection that a member has opened, if this node cannot reach the member itself.
     pub fn note_inbound(&self, node: NodeNumber, connection: &Arc<Connection>) {
         if !self.reaches(node) {
@@ -382,10 +395,7 @@ impl Peers {
     /// the deadline at the latest. Another member at its address is an error, too.
     pub fn submit(&self, node: NodeNumber, request: Request, deadline: Deadline, done: Done) {
         let Some(Member { address, circuit }) = self.member(node) else {
-            return done(Err(Error::new(
-                ErrorKind::Io,
-                format!("the address of n{node} is not known"),
-            )));
+            return done(Err(no_address(node)));
         };
         let done = self.watched(node, circuit, &request, done);
         let meant = if self.relay.is_some() {
@@ -509,6 +519,13 @@ impl Peers {
             }
         }
     }
+}
+
+fn no_address(node: NodeNumber) -> Error {
+    Error::new(
+        ErrorKind::Io,
+        format!("the address of n{node} is not known"),
+    )
 }
 
 /// Returns the connection if the expected member is at its other end.

@@ -1,8 +1,8 @@
-//! Follows a task at another member by polling it. The node itself runs the tasks.
+//! Follows a task at another member by long polls. The node itself runs the tasks.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use super::peers::Peers;
@@ -14,9 +14,9 @@ use ringkeep_base::watched::Watched;
 use ringkeep_wire::control::{self, Kind, TaskId, TaskReport};
 use ringkeep_wire::{Request, Response};
 
-/// Pauses between polls, short enough for a live progress display.
-const BACKOFF: Backoff = Backoff::from_ms(10, 1_000);
-/// Timeout of one poll. Members answer from memory.
+/// How long successive polls wait for the end of a task, short enough for a live progress display.
+pub const TASK_WAITS: Backoff = Backoff::from_ms(10, 1_000);
+/// Timeout of one poll, beyond its wait. Members answer from memory.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a member may be unreachable before its task counts as lost. Brief stalls are shorter.
 const UNREACHABLE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,26 +34,24 @@ pub async fn ask_member(
     kind: Kind,
     deadline: Deadline,
 ) -> Result<Kind> {
-    let reply = peers
-        .call(node, Request::Control(control::encode(kind)), deadline)
-        .await;
+    let is_long_poll = matches!(kind, Kind::AwaitTask(_));
+    let request = Request::Control(control::encode(kind));
+    let reply = if is_long_poll {
+        peers.long_poll(node, &request, deadline).await
+    } else {
+        peers.call(node, request, deadline).await
+    };
     match reply.and_then(Response::into_result)? {
         Response::Control(bytes) => control::accept_reply(control::decode(&bytes)?),
         _ => Err(control::unexpected_reply("a control message")),
     }
 }
 
-/// Starts, cancels or queries a task at a member.
-///
-/// # Errors
-/// The same as for `ask_member`, and `InvalidArgument` if the member does not know the task.
-pub async fn ask_about_task(
-    peers: &Peers,
-    node: NodeNumber,
-    kind: Kind,
-    deadline: Deadline,
-) -> Result<TaskReport> {
-    task_report(ask_member(peers, node, kind, deadline).await?)
+/// The request for the report of a task, once it has ended or `wait` has passed.
+#[must_use]
+pub fn await_task(id: u64, wait: Duration) -> Kind {
+    let wait_ms = u32::try_from(wait.as_millis()).unwrap_or(u32::MAX);
+    Kind::AwaitTask(control::AwaitTask { id, wait_ms })
 }
 
 /// Extracts the task report from an answer.
@@ -70,15 +68,17 @@ pub fn task_report(kind: Kind) -> Result<TaskReport> {
 /// Finds a task at another member and follows it.
 ///
 /// # Errors
-/// The same as for `ask_about_task`.
+/// The same as for `ask_member`, and `InvalidArgument` if the member does not know the task.
 pub async fn find_task(
     env: &Env,
     peers: &Arc<Peers>,
     id: TaskId,
     deadline: Deadline,
 ) -> Result<TaskWatch> {
-    let status = Kind::TaskStatus(control::TaskStatus { id: id.number });
-    let report = ask_about_task(peers, id.node, status, deadline).await;
+    let poll = await_task(id.number, Duration::ZERO);
+    let report = ask_member(peers, id.node, poll, deadline)
+        .await
+        .and_then(task_report);
     let report = report.map_err(|error| error.maybe_applied_if(false))?;
     Ok(follow(env, peers, TaskReport { id, ..report }))
 }
@@ -86,51 +86,67 @@ pub async fn find_task(
 /// Cancels a task at its member.
 ///
 /// # Errors
-/// The same as for `ask_about_task`.
+/// The same as for `ask_member`, and `InvalidArgument` if the member does not know the task.
 pub async fn cancel_task(peers: &Peers, id: TaskId, deadline: Deadline) -> Result<()> {
     let cancel = Kind::CancelTask(control::CancelTask { id: id.number });
-    ask_about_task(peers, id.node, cancel, deadline)
-        .await
-        .map(drop)
+    ask_member(peers, id.node, cancel, deadline).await.map(drop)
 }
 
-/// Polls a task at another member, starting from its first report, until it ends or the watch is dropped.
+/// Follows a task at another member, starting from its first report, until it ends or the watch is dropped.
 pub fn follow(env: &Env, peers: &Arc<Peers>, first: TaskReport) -> TaskWatch {
+    let has_ended = first.outcome.is_some();
     let id = first.id;
     let watch = Arc::new(Watched::new(first));
-    let watched = Arc::downgrade(&watch);
-    let world = env.clone();
-    let peers = Arc::clone(peers);
-    env.spawn(async move {
-        let mut backoff = BACKOFF;
-        let mut silent: Option<Deadline> = None;
-        while watched.upgrade().is_some_and(|watch| watch.look(|report| report.outcome.is_none())) {
-            world.sleep(backoff.pause()).await;
-            let status = Kind::TaskStatus(control::TaskStatus { id: id.number });
-            let asked = ask_about_task(&peers, id.node, status, world.deadline(POLL_TIMEOUT)).await;
-            let Some(watch) = watched.upgrade() else { return };
-            let lost = match asked {
-                Ok(report) => {
-                    silent = None;
-                    watch.replace(TaskReport { id, ..report });
-                    continue;
-                }
-                // The member answers but does not know the task, because it was restarted.
-                Err(error) if error.kind() == ErrorKind::InvalidArgument => error,
-                Err(error) if silent.get_or_insert_with(|| world.deadline(UNREACHABLE_TIMEOUT)).passed() => {
-                    error
-                }
-                Err(_) => continue,
-            };
-            let kind = watch.look(|report| report.kind.clone());
-            let text = format!(
-                "lost contact with n{}, which ran the {kind}: {}. Start it again once that member is back",
-                id.node,
-                lost.message()
-            );
-            let error = Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true);
-            watch.change(|report| report.outcome = Some(Err(error)));
-        }
-    });
+    if !has_ended {
+        env.spawn(poll(
+            env.clone(),
+            Arc::clone(peers),
+            id,
+            Arc::downgrade(&watch),
+        ));
+    }
     watch
+}
+
+async fn poll(env: Env, peers: Arc<Peers>, id: TaskId, watched: Weak<Watched<TaskReport>>) {
+    let mut waits = TASK_WAITS;
+    let mut unreachable: Option<Deadline> = None;
+    loop {
+        let wait = waits.pause();
+        let round = env.deadline(wait);
+        let deadline = env.deadline(wait + POLL_TIMEOUT);
+        let answer = ask_member(&peers, id.node, await_task(id.number, wait), deadline).await;
+        let Some(watch) = watched.upgrade() else {
+            return;
+        };
+        match answer.and_then(task_report) {
+            Ok(report) => {
+                unreachable = None;
+                watch.replace(TaskReport { id, ..report });
+            }
+            Err(error) => {
+                // A member that was restarted answers, but does not know the task.
+                let is_unknown = error.kind() == ErrorKind::InvalidArgument;
+                let patience = unreachable.get_or_insert_with(|| env.deadline(UNREACHABLE_TIMEOUT));
+                if is_unknown || patience.passed() {
+                    watch.change(|report| report.outcome = Some(Err(lost(report, &error))));
+                }
+            }
+        }
+        if watch.look(|report| report.outcome.is_some()) {
+            return;
+        }
+        // A member that is busy or down answers at once.
+        env.sleep(round.remaining()).await;
+    }
+}
+
+fn lost(task: &TaskReport, reason: &Error) -> Error {
+    let text = format!(
+        "lost contact with n{}, which ran the {}: {}. Start it again once that member is back",
+        task.id.node,
+        task.kind,
+        reason.message()
+    );
+    Error::new(ErrorKind::QuorumUnavailable, text).maybe_applied_if(true)
 }

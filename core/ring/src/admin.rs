@@ -48,6 +48,11 @@ pub enum AdminOperation {
         /// Name of the bucket.
         name: String,
     },
+    /// One member's part of a drop: it ends when the member has deleted its data.
+    Sweep {
+        /// Number of the dropped bucket.
+        bucket: u32,
+    },
     /// Lets a member hand over its data, then removes it from the cluster.
     Leave {
         /// Id of the member. `None` is the node itself, and only this node can start that.
@@ -111,6 +116,7 @@ impl AdminOperation {
             Self::Repair { .. } => "repair",
             Self::Compare { .. } => "compare",
             Self::DropBucket { .. } => "drop_bucket",
+            Self::Sweep { .. } => "sweep",
             Self::Leave { .. } => "leave",
             Self::Remove { .. } => "remove",
             Self::Backup { .. } => "backup",

@@ -64,6 +64,7 @@ mod tests {
                 bucket: Some(name()),
             },
             AdminOperation::DropBucket { name: name() },
+            AdminOperation::Sweep { bucket: 7 },
             AdminOperation::Leave {
                 node_id: Some(node_id()),
             },

@@ -29,9 +29,7 @@ pub use explain::{Explain, Explanation, HeldRecord, Inspect, KeyState, ReadAnswe
 pub use gossip::{Gossip, GossipDelta, GossipDeltaReply};
 pub use patch::Patch;
 pub use status::{AskStatus, MemberInfo, Persist, PersistReply, Status, StatusReply};
-pub use tasks::{
-    CancelTask, StartTask, SweepReply, SweepStatus, TaskId, TaskReply, TaskReport, TaskStatus,
-};
+pub use tasks::{AwaitTask, CancelTask, StartTask, TaskId, TaskReply, TaskReport};
 
 /// Maximum size of a client's control request in bytes. It contains at most a key, path or data centres.
 pub const CLIENT_BYTES_MAX: usize = 16 << 10;
@@ -83,11 +81,9 @@ kinds! {
     25 => FetchEvents(EventsRequest),
     26 => EventsReply(EventsPage),
     27 => StartTask(StartTask),
-    28 => TaskStatus(TaskStatus),
+    28 => AwaitTask(AwaitTask),
     29 => CancelTask(CancelTask),
     30 => TaskReply(TaskReply),
-    31 => SweepStatus(SweepStatus),
-    32 => SweepReply(SweepReply),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

@@ -248,7 +248,7 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
                 | Kind::Status(_)
                 | Kind::Explain(_)
                 | Kind::FetchEvents(_)
-                | Kind::TaskStatus(_),
+                | Kind::AwaitTask(_),
             ),
         ) => (AccessLevel::Reader, "read"),
         (_, Some(Kind::StartTask(_) | Kind::CancelTask(_))) => {

@@ -89,7 +89,7 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         AdminOperation::Repair { bucket } => {
             format!("repair {}", bucket.as_deref().unwrap_or("all"))
         }
-        AdminOperation::Compare { .. } => return None,
+        AdminOperation::Compare { .. } | AdminOperation::Sweep { .. } => return None,
         AdminOperation::DropBucket { name } => format!("drop_bucket {name}"),
         AdminOperation::Leave { node_id: None } => "leave".to_owned(),
         AdminOperation::Leave {

@@ -8,6 +8,7 @@ mod backup;
 mod backup_set;
 mod buckets;
 mod departing;
+mod parts;
 mod repairing;
 mod restore;
 mod restore_strong;
@@ -15,6 +16,7 @@ mod tasks;
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use super::health::NodeClock;
 use super::topology::{Agreement, Moves, NodeTopology};
@@ -24,6 +26,7 @@ pub(super) use audit::{AuditLog, THIS_PROCESS};
 pub use backup::{BackedUp, OnProgress, Restored, verify_backup};
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::ids::BucketId;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::watched::Watched;
 use ringkeep_membership::chain::TopologyChange;
@@ -31,9 +34,11 @@ use ringkeep_peers::{
     AdminOperation, Peers, TaskId, TaskReport, TaskWatch, TopologySource, no_cluster,
 };
 use ringkeep_storage::Engine;
-use ringkeep_wire::Connection;
 use ringkeep_wire::control::{self, Kind};
 use tasks::{Body, Tasks};
+
+/// Maximum wait for the end of a task in one request.
+const TASK_WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Runs admin operations.
 pub(super) struct Administration {
@@ -147,6 +152,7 @@ impl Administration {
                 self.compare_body(bucket.as_deref(), deadline).await?
             }
             AdminOperation::DropBucket { name } => self.drop_bucket_body(&name, deadline).await?,
+            AdminOperation::Sweep { bucket } => self.sweep_body(BucketId(bucket))?,
             AdminOperation::Leave { node_id } => self.leave_body(node_id, deadline).await?,
             AdminOperation::Remove { node_id, force } => {
                 self.remove_body(node_id, force, deadline).await?
@@ -224,7 +230,7 @@ impl Administration {
     }
 
     /// Answers a request to start, follow or cancel a task.
-    pub(super) async fn answer(self: &Arc<Self>, kind: Kind, peer: &Connection) -> Result<Kind> {
+    pub(super) async fn answer(self: &Arc<Self>, kind: Kind, by: impl Display) -> Result<Kind> {
         let mut topology = None;
         let watch = match kind {
             Kind::StartTask(start) => {
@@ -232,7 +238,7 @@ impl Administration {
                 let known = start.epoch.unwrap_or_default();
                 self.topology.catch_up(known).await;
                 let operation = AdminOperation::try_from(&start)?;
-                let watch = self.start(peer.who(), operation, deadline).await?;
+                let watch = self.start(by, operation, deadline).await?;
                 if start.epoch.is_some() {
                     // A client's next request may depend on the change.
                     topology = self
@@ -242,8 +248,15 @@ impl Administration {
                 }
                 watch
             }
-            Kind::TaskStatus(control::TaskStatus { id }) => self.tasks.watch(id)?,
-            Kind::CancelTask(control::CancelTask { id }) => self.cancel(&peer.who(), id)?,
+            Kind::AwaitTask(control::AwaitTask { id, wait_ms }) => {
+                let watch = self.tasks.watch(id)?;
+                let ended = watch.wait(|report| report.outcome.is_some().then_some(()));
+                let wait = Duration::from_millis(wait_ms.into()).min(TASK_WAIT_MAX);
+                // A task that still runs reports its progress.
+                let _is_running = self.env.deadline(wait).limit(ended).await;
+                watch
+            }
+            Kind::CancelTask(control::CancelTask { id }) => self.cancel(&by, id)?,
             _ => return Err(Error::invalid("not a request about a task")),
         };
         let report = watch.get();

@@ -17,7 +17,7 @@ use ringkeep_store::Readiness;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Role};
 
-/// With more requests in flight on its connection, a request for events does not wait for one. It is answered
+/// With more requests in flight on its connection, a long poll does not wait. It is answered
 /// at once, and the reader asks again.
 const WAITING_MAX: u32 = 256;
 /// The work of a client's request, in bytes. The status and the topology visit every partition.
@@ -50,10 +50,11 @@ impl NodeCore {
         let mut kind = control::decode(&bytes)?;
         // Free the buffer, because waiting for an event can take long.
         drop(bytes);
-        if let Kind::FetchEvents(fetch) = &mut kind
+        if let Kind::FetchEvents(control::EventsRequest { wait_ms, .. })
+        | Kind::AwaitTask(control::AwaitTask { wait_ms, .. }) = &mut kind
             && peer.answering() > WAITING_MAX
         {
-            fetch.wait_ms = 0;
+            *wait_ms = 0;
         }
         // A former member gets answers to these, because they tell it that it is no longer a member.
         if !matches!(
@@ -97,10 +98,9 @@ impl NodeCore {
                     }
                 })
             }
-            Kind::StartTask(_) | Kind::TaskStatus(_) | Kind::CancelTask(_) => {
-                self.administration.answer(kind, peer).await
+            Kind::StartTask(_) | Kind::AwaitTask(_) | Kind::CancelTask(_) => {
+                self.administration.answer(kind, peer.who()).await
             }
-            Kind::SweepStatus(status) => self.administration.answer_sweep(status).await,
             _ => Err(Error::invalid("a reply where a request was expected")),
         };
         Ok(control::encode(reply.unwrap_or_else(Kind::Error)))

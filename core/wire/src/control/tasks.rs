@@ -18,10 +18,12 @@ messages! {
         epoch: Option<Epoch>,
     }
 
-    /// Asks for the report of a task.
-    pub struct TaskStatus {
+    /// A long poll for the report of a task. It is answered as soon as the task has ended.
+    pub struct AwaitTask {
         /// The number of the task at the receiver.
         id: u64,
+        /// How long to wait for the end, in milliseconds.
+        wait_ms: u32,
     }
 
     /// Cancels a task.
@@ -61,18 +63,6 @@ messages! {
         outcome: Option<Result<()>>,
     }
     check check_progress;
-
-    /// Asks a member whether it has deleted the data of all buckets that were dropped up to an epoch.
-    pub struct SweepStatus {
-        /// The epoch.
-        epoch: Epoch,
-    }
-
-    /// The answer to `SweepStatus`.
-    pub struct SweepReply {
-        /// Whether it has.
-        swept: bool,
-    }
 }
 
 fn check_progress(report: &TaskReport) -> Result<()> {

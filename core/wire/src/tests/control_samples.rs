@@ -490,17 +490,12 @@ fn tasks() -> Samples {
     };
     vec![
         ("start_task", Kind::StartTask(start)),
-        ("task_status", Kind::TaskStatus(control::TaskStatus { id })),
+        (
+            "await_task",
+            Kind::AwaitTask(control::AwaitTask { id, wait_ms: 500 }),
+        ),
         ("cancel_task", Kind::CancelTask(control::CancelTask { id })),
         ("task_reply", Kind::TaskReply(reply)),
-        (
-            "sweep_status",
-            Kind::SweepStatus(control::SweepStatus { epoch: EPOCH }),
-        ),
-        (
-            "sweep_reply",
-            Kind::SweepReply(control::SweepReply { swept: true }),
-        ),
     ]
 }
 

@@ -85,7 +85,7 @@ function work({ tasks, partitions_moving: moving }) {
   const ended = { done: 'done', failed: 'failed: ' }
   // Hides this node's part of a repair if the list has the whole repair. Another member may have started it.
   const part = ({ state }) => tasks.some((task) => task.kind === 'repair' && (task.state === 'running' || state !== 'running'))
-  const shown = tasks.filter((task) => task.kind !== 'compare' || !part(task)).slice(-5)
+  const shown = tasks.filter((task) => task.kind !== 'sweep' && (task.kind !== 'compare' || !part(task))).slice(-5)
   const title = (kind) => (kind === 'compare' ? 'part of a repair' : kind.replaceAll('_', ' '))
   const task = ({ kind, progress, detail, state, error }) =>
     bar(title(kind), progress, state === 'running' ? detail : `${ended[state]}${error ?? ''}`, state)

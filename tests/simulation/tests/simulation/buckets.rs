@@ -127,6 +127,27 @@ fn changed_settings_reach_every_member_within_a_second() {
 }
 
 #[test]
+fn a_client_learns_of_the_end_of_a_task_within_a_round_trip() {
+    World::run(
+        plan(ringkeep_base::settings::Durability::Sync),
+        async |world| {
+            founded(&world).await;
+            let client = world.cluster.outside(7).await.unwrap().store;
+            // The absent member keeps each repair open.
+            world.cluster.apply(&Fault::Crash { node: 2, random: 0 });
+            for tenths in [100, 103, 106] {
+                let running = store(&world, 0).repair(None).await.unwrap();
+                let followed = client.task(running.id()).await.unwrap();
+                world.env.sleep(tenths * SECOND / 10).await;
+                running.cancel().await.unwrap();
+                let ended = followed.wait(Some(SECOND / 10)).await.unwrap_err();
+                assert_eq!(ended.kind(), ErrorKind::Canceled, "{ended}");
+            }
+        },
+    );
+}
+
+#[test]
 fn a_dropped_bucket_stays_dropped_when_a_member_returns() {
     World::run(
         plan(ringkeep_base::settings::Durability::Sync),
