@@ -18,10 +18,10 @@ pub mod errors;
 pub mod exit;
 mod feed;
 mod in_flight;
-mod job;
 mod jobs;
 mod mirror;
 mod op;
+mod task;
 #[rustfmt::skip]
 mod operations;
 pub mod options;
@@ -40,7 +40,6 @@ mod tests;
 pub use bucket::BucketHandle;
 pub use cluster::ClusterHandle;
 pub use feed::{FeedHandle, Notice};
-pub use job::JobHandle;
 pub use jobs::ClaimHandle;
 pub use mirror::MirrorHandle;
 pub use op::{Op, Started, Ticket};
@@ -62,3 +61,4 @@ pub use ringkeep_store::{
 pub use scan::ScanHandle;
 pub use store::StoreHandle;
 pub use strong::{LockHandle, LockOptions, TransactionHandle};
+pub use task::TaskHandle;

@@ -2,11 +2,9 @@
 //! for all operations, nodes for keys that they do not own.
 
 mod circuit;
-mod events;
 mod explanation;
 mod failures;
 mod feed;
-mod jobs;
 mod peers;
 mod pool;
 mod request;
@@ -15,21 +13,24 @@ mod router;
 mod scans;
 mod session;
 mod source;
+mod tasks;
 mod transactions;
 
-pub use events::PAGE_MAX as EVENTS_PAGE_MAX;
-pub use events::{ClusterEvent, EventsPage, EventsRequest};
-pub use explanation::{ExplainRequest, Explanation, HeldRecord, ReadAnswer, ReplicaInfo, role};
+pub use explanation::{ExplainRequest, ReadOutcome, ReplicaReply, role};
 pub use feed::Followers;
-pub use jobs::{JobId, JobReport, JobWatch};
-pub use jobs::{ask_about_job, ask_member, cancel_job, find_job, follow, job_report};
 pub use peers::{HealthObservation, Observer, Peers};
 pub use pool::{Check, Introduce, Pool};
 pub use request::{Caller, ReadRequest, ScanRequest, Scanned, ScannedPage, WriteRequest, Written};
 pub use retry::Naming;
 pub use ringkeep_ring::AdminOperation;
+pub use ringkeep_wire::control::{
+    ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest, Explanation, HeldRecord, KeyState,
+    ReadAnswer, ReplicaInfo, TaskId, TaskReport,
+};
 pub use router::{Router, gone};
 pub use source::TopologySource;
 pub use source::{current, no_cluster};
+pub use tasks::TaskWatch;
+pub use tasks::{TASK_WAITS, ask_member, await_task, cancel_task, find_task, follow, task_report};
 pub use transactions::{BATCH_CALLS_MAX, Round, rounds};
 pub use transactions::{LocalReplica, ROOM_MAX, TransactRequest, TransactResults};

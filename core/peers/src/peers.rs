@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::circuit::{Circuit, INITIAL_LATENCY};
@@ -18,7 +17,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::sync::RwLock;
-use ringkeep_wire::control::proto::FetchTopology;
+use ringkeep_wire::control::FetchTopology;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Connection, Done, Request, Response, WRITE_LATE_MAX};
 
@@ -282,8 +281,8 @@ impl Peers {
             number: u64::MAX,
         };
         let probe = FetchTopology {
-            cluster: Bytes::new(),
-            have: Some(everything.into()),
+            cluster: None,
+            have: everything,
         };
         let probe = Request::Control(control::encode(Kind::FetchTopology(probe)));
         let (sender, ended) = oneshot::channel();
@@ -349,6 +348,19 @@ impl Peers {
             .unwrap_or_else(|_| Err(closed().maybe_applied_if(true)))
     }
 
+    /// Like `call`, for a request that the member may hold back. Its silence says nothing about the member's health.
+    pub(super) async fn long_poll(
+        &self,
+        node: NodeNumber,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Result<Response> {
+        let Some(Member { address, .. }) = self.member(node) else {
+            return Err(no_address(node));
+        };
+        self.pool.call(&address, request, deadline).await
+    }
+
     /// Remembers a connection that a member has opened, if this node cannot reach the member itself.
     pub fn note_inbound(&self, node: NodeNumber, connection: &Arc<Connection>) {
         if !self.reaches(node) {
@@ -383,10 +395,7 @@ impl Peers {
     /// the deadline at the latest. Another member at its address is an error, too.
     pub fn submit(&self, node: NodeNumber, request: Request, deadline: Deadline, done: Done) {
         let Some(Member { address, circuit }) = self.member(node) else {
-            return done(Err(Error::new(
-                ErrorKind::Io,
-                format!("the address of n{node} is not known"),
-            )));
+            return done(Err(no_address(node)));
         };
         let done = self.watched(node, circuit, &request, done);
         let meant = if self.relay.is_some() {
@@ -512,6 +521,13 @@ impl Peers {
     }
 }
 
+fn no_address(node: NodeNumber) -> Error {
+    Error::new(
+        ErrorKind::Io,
+        format!("the address of n{node} is not known"),
+    )
+}
+
 /// Returns the connection if the expected member is at its other end.
 fn checked(connection: Arc<Connection>, meant: Option<NodeNumber>) -> Result<Arc<Connection>> {
     let there = connection.hello().number;
@@ -539,6 +555,8 @@ fn checked(connection: Arc<Connection>, meant: Option<NodeNumber>) -> Result<Arc
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
+
     use super::*;
     use ringkeep_base::env::{BoxFuture, SystemClock};
     use ringkeep_wire::{Duplex, Hello, Limits, Listener, Transport};

@@ -8,7 +8,7 @@ use ringkeep_base::error::{Error, Result};
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// An admin operation. Each one is a job. The first four have ended when their job is returned.
+/// An admin operation. Each one is a task. The first four have ended when their task is returned.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AdminOperation {
@@ -48,6 +48,11 @@ pub enum AdminOperation {
         /// Name of the bucket.
         name: String,
     },
+    /// One member's part of a drop: it ends when the member has deleted its data.
+    Sweep {
+        /// Number of the dropped bucket.
+        bucket: u32,
+    },
     /// Lets a member hand over its data, then removes it from the cluster.
     Leave {
         /// Id of the member. `None` is the node itself, and only this node can start that.
@@ -66,12 +71,12 @@ pub enum AdminOperation {
         /// Target directory, which must be empty or missing.
         path: PathBuf,
     },
-    /// Reads the whole cluster into one file. The job runs in the process that starts it.
+    /// Reads the whole cluster into one file. The task runs in the process that starts it.
     BackupFile {
         /// The file, or `-` for standard output.
         path: PathBuf,
     },
-    /// Loads such a file into an empty cluster. The job runs in the process that starts it.
+    /// Loads such a file into an empty cluster. The task runs in the process that starts it.
     RestoreFile {
         /// The file, or `-` for standard input.
         path: PathBuf,
@@ -111,6 +116,7 @@ impl AdminOperation {
             Self::Repair { .. } => "repair",
             Self::Compare { .. } => "compare",
             Self::DropBucket { .. } => "drop_bucket",
+            Self::Sweep { .. } => "sweep",
             Self::Leave { .. } => "leave",
             Self::Remove { .. } => "remove",
             Self::Backup { .. } => "backup",

@@ -15,7 +15,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
-use ringkeep_eventual::repair::DAMAGE_UNREPAIRED;
+use ringkeep_engines::DAMAGE_UNREPAIRED;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
@@ -257,7 +257,7 @@ impl ProblemMonitor {
         };
         // In this order, because a replica only counts as recovering once it is marked.
         let is_repaired =
-            serving.eventual.damages_marked() >= damages && serving.recovering().is_empty();
+            serving.damages_marked.load(Ordering::Acquire) >= damages && serving.recovering().is_empty();
         if is_repaired {
             self.damages_repaired.fetch_max(damages, Ordering::Relaxed);
         }
