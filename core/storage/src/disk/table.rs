@@ -28,6 +28,9 @@ const ENTRY_BYTES: usize = 144;
 /// A value up to this size is stored after its key, and readers copy it. That takes less time than a reference
 /// count, which is one more place in memory that the CPU has to fetch.
 const INLINE_BYTES_MAX: usize = 256;
+/// From this size on, a memtable shares a value with its writer and with the queues to other nodes. The value may keep
+/// its message in memory, but little else is in a message with such a value.
+const SHARED_BYTES_MIN: usize = 512 << 10;
 /// Tombstones of each shard in a sample.
 const SAMPLED: usize = 8;
 
@@ -60,13 +63,32 @@ enum Value {
     Large(Box<Bytes>),
 }
 
+/// A change on its way into a slot.
+#[derive(Clone, Copy)]
+enum Change<'a> {
+    Delete,
+    /// The value may be a slice of a much larger buffer.
+    Copy(&'a [u8]),
+    Share(&'a Bytes),
+}
+
+impl<'a> Change<'a> {
+    fn of(value: Option<&'a Bytes>) -> Self {
+        match value {
+            None => Self::Delete,
+            Some(value) if value.len() < SHARED_BYTES_MIN => Self::Copy(value),
+            Some(value) => Self::Share(value),
+        }
+    }
+}
+
 impl Slot {
-    fn new(hash: u64, key: &[u8], value: Option<&[u8]>) -> Self {
-        let (value, inline) = match value {
-            None => (Value::Tombstone, &[][..]),
-            Some(value) if value.len() <= INLINE_BYTES_MAX => (Value::Inline, value),
-            // Copy: the value may be a slice of a much larger network buffer.
-            Some(value) => (Value::Large(Box::new(buffer::copy(value))), &[][..]),
+    fn new(hash: u64, key: &[u8], change: Change<'_>) -> Self {
+        let (value, inline) = match change {
+            Change::Delete => (Value::Tombstone, &[][..]),
+            Change::Copy(value) if value.len() <= INLINE_BYTES_MAX => (Value::Inline, value),
+            Change::Copy(value) => (Value::Large(Box::new(buffer::copy(value))), &[][..]),
+            Change::Share(value) => (Value::Large(Box::new(value.clone())), &[][..]),
         };
         Self {
             hash,
@@ -99,13 +121,13 @@ impl Slot {
     }
 
     /// Replaces the value, in place if its size stays the same.
-    fn replace(&mut self, key: &[u8], value: Option<&[u8]>) {
+    fn replace(&mut self, key: &[u8], change: Change<'_>) {
         let (_, inline) = self.bytes.split_at_mut(self.key_bytes);
-        match (&self.value, value) {
-            (Value::Inline, Some(value)) if value.len() == inline.len() => {
+        match (&self.value, change) {
+            (Value::Inline, Change::Copy(value)) if value.len() == inline.len() => {
                 inline.copy_from_slice(value);
             }
-            _ => *self = Self::new(self.hash, key, value),
+            _ => *self = Self::new(self.hash, key, change),
         }
     }
 
@@ -284,7 +306,8 @@ impl MemoryTable {
     pub(super) fn replay(&self, lsn: Lsn, key: &[u8], value: Option<&[u8]>) {
         let hash = hash(key);
         if let Some(shard) = self.shards.get(shard_of(hash)) {
-            self.insert(&mut shard.lock(), hash, key, value);
+            let change = value.map_or(Change::Delete, Change::Copy);
+            self.insert(&mut shard.lock(), hash, key, change);
         }
         self.last.fetch_max(lsn.0, Ordering::AcqRel);
     }
@@ -295,14 +318,15 @@ impl MemoryTable {
     }
 
     /// Inserts a version. Returns true if it is time to sort new keys.
-    fn insert(&self, shard: &mut Shard, hash: u64, key: &[u8], value: Option<&[u8]>) -> bool {
-        if value.is_none() {
+    fn insert(&self, shard: &mut Shard, hash: u64, key: &[u8], change: Change<'_>) -> bool {
+        let is_delete = matches!(change, Change::Delete);
+        if is_delete {
             self.deletes.fetch_add(1, Ordering::Relaxed);
         }
         if let Some(slot) = shard.find_mut(hash, |slot| slot.has_key(hash, key)) {
             let before = slot.size();
-            slot.replace(key, value);
-            if value.is_none() {
+            slot.replace(key, change);
+            if is_delete {
                 self.freed
                     .fetch_add(before - slot.size(), Ordering::Relaxed);
             }
@@ -310,7 +334,7 @@ impl MemoryTable {
                 .fetch_add(slot.size().wrapping_sub(before), Ordering::Relaxed);
             return false;
         }
-        let slot = Slot::new(hash, key, value);
+        let slot = Slot::new(hash, key, change);
         self.bytes.fetch_add(slot.size(), Ordering::Relaxed);
         shard.insert_unique(hash, slot, |slot| slot.hash);
         let mut index = self.index.lock();
@@ -448,7 +472,8 @@ impl Locked<'_> {
                 if ingested.is_none()
                     || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some()
                 {
-                    should_sort |= self.table.insert(shard, *hash, key, value.as_deref());
+                    let change = Change::of(value.as_ref());
+                    should_sort |= self.table.insert(shard, *hash, key, change);
                 }
             }
         }
@@ -552,5 +577,20 @@ mod tests {
             table.replay(Lsn(9), &3_u32.to_be_bytes(), Some(b"other"));
         }
         assert_eq!(table.bytes(), before);
+    }
+
+    #[test]
+    fn a_large_value_is_shared_and_a_small_slice_of_it_is_copied() {
+        let large = Bytes::from(vec![7; 1_000_000]);
+        for (value, is_shared) in [(large.clone(), true), (large.slice(..10_000), false)] {
+            let table = MemoryTable::new();
+            let puts = [Operation {
+                key: Bytes::from("key"),
+                value: Some(value),
+            }];
+            table.lock(&puts).insert(Lsn(1), &puts);
+            let stored = table.get(hash(b"key"), b"key").unwrap().unwrap();
+            assert_eq!(stored.as_ptr() == large.as_ptr(), is_shared);
+        }
     }
 }
