@@ -26,6 +26,8 @@ pub(super) const TICK: Duration = Duration::from_secs(5);
 const CHECKED_ENTRIES: u32 = 256;
 /// How often the size of the process is looked at.
 const TRIM_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a trim is at least this many times as long as the trim.
+const TRIM_PAUSE_FACTOR: u32 = 20;
 
 type Body = fn(&Shared);
 
@@ -48,14 +50,25 @@ fn sync_body(shared: &Shared) {
     }
 }
 
+#[expect(
+    clippy::disallowed_methods,
+    reason = "a simulation has no disk engine and no threads"
+)]
 fn trim_body(shared: &Shared) {
     let Some(mut trimmer) = Trimmer::new(shared.settings.trim_step_bytes) else {
         return;
     };
     while !shared.progress().stop {
+        let began = Instant::now();
         trimmer.trim_if_grown();
-        shared.rest(TRIM_INTERVAL);
+        shared.sleep(trim_pause(began.elapsed()));
     }
+}
+
+/// A trim locks the heaps of the application, too, and takes long if they are large. The application's own growth can
+/// cause one at any time.
+fn trim_pause(took: Duration) -> Duration {
+    TRIM_INTERVAL.max(took * TRIM_PAUSE_FACTOR)
 }
 
 fn flush_body(shared: &Shared) {
@@ -263,5 +276,16 @@ impl Shared {
             self.log.abandon(&error);
             self.record_failure(Some(error));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trims_take_at_most_a_twentieth_of_the_time() {
+        let pauses = [0, 100].map(|ms| trim_pause(Duration::from_millis(ms)).as_millis());
+        assert_eq!(pauses, [250, 2_000]);
     }
 }

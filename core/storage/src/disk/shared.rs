@@ -446,6 +446,13 @@ impl Shared {
         }
     }
 
+    /// Sleeps for this duration, or until the engine stops.
+    pub(super) fn sleep(&self, duration: Duration) {
+        let progress = self.progress.lock();
+        let goes_on = |progress: &mut Progress| !progress.stop;
+        drop(self.changed.wait_while_for(progress, goes_on, duration));
+    }
+
     /// Whether a memtable waits for its flush.
     pub(super) fn has_sealed(&self) -> bool {
         self.sealed.load(Ordering::Acquire) > 0
