@@ -3,9 +3,10 @@
 
 use bytes::Bytes;
 
-use super::layout::layout;
+use super::codec::{put_count, put_length, put_long_bytes};
+use super::layout::{Field, Layout, layout};
 use super::merkle::RECORDS_MAX;
-use super::message::{KEY_BYTES_MAX, Route};
+use super::message::{EMPTY, KEY_BYTES_MAX, Route};
 use ringkeep_base::ids::Time;
 
 /// Records of one bucket in one partition.
@@ -24,3 +25,22 @@ layout!(Ingest {
     captured,
     records: (RECORDS_MAX, (KEY_BYTES_MAX, usize::MAX))
 });
+
+impl Ingest {
+    /// Appends the same bytes as `put`, except for the last record, which is returned. A large record travels alone,
+    /// so it is never copied.
+    pub(super) fn encode(&self, head: &mut Vec<u8>) -> &Bytes {
+        self.route.put(head);
+        self.captured.put(head);
+        put_count(head, self.records.len());
+        let Some(((last_key, last_record), others)) = self.records.split_last() else {
+            return &EMPTY;
+        };
+        for key_and_record in others {
+            key_and_record.put_field(head);
+        }
+        put_long_bytes(head, last_key);
+        put_length(head, last_record);
+        last_record
+    }
+}

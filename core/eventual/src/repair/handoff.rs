@@ -163,9 +163,16 @@ impl Handoff {
                     None
                 }
             };
-            if full.is_some() || number % LOOKUPS_MAX == 0 {
+            if full.is_some() || batcher.is_full() || number % LOOKUPS_MAX == 0 {
                 self.context.throttle.rest(began).await;
                 self.send(owner, full, flight).await;
+                if batcher.is_full() {
+                    let hints = std::mem::take(&mut hints);
+                    let large = batcher.finish().map(|batch| (batch, hints));
+                    self.send(owner, large, flight).await;
+                    // The next record may be as large, so it waits on the disk.
+                    drop(flight.window.acquire().await);
+                }
                 began = self.context.env.now();
             }
         }

@@ -53,6 +53,12 @@ impl Batcher {
         full
     }
 
+    /// Whether the open batch has no room for any record. Send it before the next one is read, which may be large.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.open.is_some() && self.bytes >= BATCH_BYTES
+    }
+
     /// Returns the last batch.
     pub fn finish(&mut self) -> Option<Ingest> {
         self.open.take()

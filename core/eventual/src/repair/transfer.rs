@@ -252,6 +252,10 @@ impl Exchange {
                 let (_, remaining) = keys.split_at(index);
                 return Ok(Some((batch, remaining)));
             }
+            if batcher.is_full() {
+                let (_, remaining) = keys.split_at(index + 1);
+                return Ok(batcher.finish().map(|batch| (batch, remaining)));
+            }
             if (index + 1) % LOOKUPS_MAX == 0 {
                 self.rest(began).await;
                 began = self.context.env.now();

@@ -57,7 +57,7 @@ impl Request {
                 head.put_u32_le(shipment.raw_bytes);
                 return &shipment.packed;
             }
-            Self::Ingest(ingest) => ingest.put(head),
+            Self::Ingest(ingest) => return ingest.encode(head),
             Self::Control(bytes) => return bytes,
             Self::Transact(batch) => return batch.put(head),
             Self::Replicate { epoch, updates } => {
