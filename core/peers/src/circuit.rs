@@ -40,6 +40,8 @@ pub(super) struct Circuit {
     writes_elsewhere_until: AtomicU64,
     /// Estimated 99th percentile of the latency, or 0 before the first answer.
     usual: AtomicU64,
+    /// The bytes of eventual writes that the member has not confirmed yet. Some may still wait for a connection.
+    pub(super) unconfirmed: AtomicU64,
 }
 
 impl Circuit {

@@ -47,6 +47,14 @@ impl HealthObservation {
     }
 }
 
+/// The size of an eventual write, which its coordinator keeps until the answer. 0 for other requests.
+fn applied_bytes(request: &Request) -> u64 {
+    match request {
+        Request::Apply { key, record, .. } => (key.len() + record.len()) as u64,
+        _ => 0,
+    }
+}
+
 fn is_no_member(error: &Error) -> bool {
     std::error::Error::source(error)
         .is_some_and(|source| source.downcast_ref::<NoMember>().is_some())
@@ -388,6 +396,13 @@ impl Peers {
                 format!("the address of n{node} is not known"),
             )));
         };
+        // A quorum does not wait for a slow owner, so its records would pile up on both sides. It gets hints instead.
+        if applied_bytes(&request) > 0
+            && circuit.unconfirmed.load(Ordering::Relaxed) >= self.pool.peer_bytes_max()
+        {
+            let text = format!("n{node} has not confirmed many earlier writes: try again");
+            return done(Err(Error::new(ErrorKind::Overloaded, text)));
+        }
         let done = self.watched(node, circuit, &request, done);
         let meant = if self.relay.is_some() {
             None
@@ -418,6 +433,8 @@ impl Peers {
         let origin = self.origin;
         let began = self.nanos();
         circuit.begin(began);
+        let bytes = applied_bytes(request);
+        circuit.unconfirmed.fetch_add(bytes, Ordering::Relaxed);
         // The duration of control messages and shipments depends on the work, so it is no latency sample.
         let measured = if matches!(
             request,
@@ -434,6 +451,7 @@ impl Peers {
             }
         };
         Box::new(move |result: Result<Response>| {
+            circuit.unconfirmed.fetch_sub(bytes, Ordering::Relaxed);
             let passed = env.now().saturating_duration_since(origin);
             let now = u64::try_from(passed.as_nanos()).unwrap_or(u64::MAX);
             match &result {
@@ -541,7 +559,8 @@ fn checked(connection: Arc<Connection>, meant: Option<NodeNumber>) -> Result<Arc
 mod tests {
     use super::*;
     use ringkeep_base::env::{BoxFuture, SystemClock};
-    use ringkeep_wire::{Duplex, Hello, Limits, Listener, Transport};
+    use ringkeep_base::ids::{BucketId, PartitionId, Time, TraceId};
+    use ringkeep_wire::{Duplex, Hello, Limits, Listener, Route, Transport};
 
     /// A network without a route: no connection is ever made.
     #[derive(Debug)]
@@ -612,5 +631,34 @@ mod tests {
         };
         let (reply, ()) = tokio::join!(call, stop);
         assert_eq!(reply.unwrap_err().kind(), ErrorKind::Closed);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn records_that_wait_for_a_dial_have_a_memory_limit() {
+        let (env, peers) = unreachable_member();
+        let bytes = usize::try_from(peers.pool.peer_bytes_max()).unwrap();
+        let apply = Request::Apply {
+            route: Route {
+                bucket: BucketId(0),
+                partition: PartitionId(0),
+                epoch: Epoch::default(),
+                sloppy: false,
+                trace: TraceId::default(),
+            },
+            key: Bytes::from("key"),
+            captured: Time(0),
+            record: vec![0; bytes / 2].into(),
+        };
+        let write = async || {
+            let deadline = env.deadline(Duration::from_secs(1));
+            let reply = peers.call(NodeNumber(1), apply.clone(), deadline).await;
+            reply.unwrap_err().kind()
+        };
+        let (first, second, third) = tokio::join!(biased; write(), write(), write());
+        assert_eq!([first, second], [ErrorKind::Timeout; 2]);
+        assert_eq!(third, ErrorKind::Overloaded);
+        // The pool drops the requests soon after their deadline.
+        env.sleep(Duration::from_secs(1)).await;
+        assert_eq!(write().await, ErrorKind::Timeout);
     }
 }

@@ -106,6 +106,11 @@ impl Pool {
         })
     }
 
+    /// The most bytes that may wait for one peer.
+    pub(super) fn peer_bytes_max(&self) -> u64 {
+        self.limits.peer_bytes_in_flight_max
+    }
+
     /// Whether this pool belongs to a client, which has no handler for requests.
     #[must_use]
     pub fn is_client(&self) -> bool {

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -27,7 +27,7 @@ use super::response::Response;
 use super::rights::Rights;
 use super::scratch::with_scratch;
 use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
-use answering::{Answers, LARGE_BYTES};
+use answering::Answers;
 use charging::{Admitted, NoRoom, REFUSAL, charging, writes};
 use ringkeep_base::Backoff;
 use ringkeep_base::account::{Account, Scope};
@@ -72,8 +72,6 @@ pub struct Connection {
     reason: Mutex<Option<Error>>,
     /// Number of requests from the peer that are being handled.
     answering: AtomicU32,
-    /// The bytes of large records that the peer has not confirmed yet.
-    unconfirmed: Arc<AtomicU64>,
 }
 
 /// The result of reading one frame.
@@ -162,7 +160,6 @@ impl Connection {
             closing: Latch::default(),
             reason: Mutex::new(None),
             answering: AtomicU32::new(0),
-            unconfirmed: Arc::default(),
         });
         let end = EndOnDrop(Arc::clone(&connection));
         env.spawn(async move {
@@ -212,19 +209,6 @@ impl Connection {
 
     /// Sends a request, from any thread. `done` runs once: with the response, at the deadline, or at the end.
     pub fn submit(&self, request: &Request, deadline: Deadline, mut done: Done) {
-        // A quorum does not wait for a slow owner, so its records would pile up on both sides. It gets hints instead.
-        if let Request::Apply { record, .. } = request
-            && record.len() >= LARGE_BYTES
-        {
-            if self.unconfirmed.load(Ordering::Relaxed) >= self.limits.peer_bytes_in_flight_max {
-                let text = format!(
-                    "{} has not confirmed many earlier writes: try again",
-                    self.remote
-                );
-                return done(Err(Error::new(ErrorKind::Overloaded, text)));
-            }
-            done = charging::counting(&self.unconfirmed, record.len() as u64, done);
-        }
         let mut principal = None;
         let mut reader = None;
         if origin::is_charged(request)

@@ -1,7 +1,6 @@
 //! Charges requests and responses to the account of their client: those that arrive here, and those that this
 //! node sends to other members for a client.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
@@ -159,14 +158,4 @@ pub(super) fn writes(request: &Request) -> bool {
         Request::Fetch { .. } | Request::Page { .. } | Request::List(_) => false,
         _ => true,
     }
-}
-
-/// Adds bytes to a total until `done` runs.
-pub(super) fn counting(total: &Arc<AtomicU64>, bytes: u64, done: Done) -> Done {
-    total.fetch_add(bytes, Ordering::Relaxed);
-    let total = Arc::clone(total);
-    Box::new(move |result| {
-        total.fetch_sub(bytes, Ordering::Relaxed);
-        done(result);
-    })
 }
