@@ -14,6 +14,7 @@ use bytes::Bytes;
 use super::gc_participant::{GcParticipant, GcReplies, keep_confirmed};
 use crate::Context;
 use crate::replica::{PageQuery, ReplicaItem};
+use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
@@ -36,6 +37,29 @@ const BATCH: usize = 256;
 const RETRY_MIN_MS: u64 = 1_000;
 /// The longest such delay.
 const RETRY_MAX_MS: u64 = 60_000;
+/// Each byte that a scan finds to collect pays for this many that it reads.
+const READ_FACTOR: u64 = 8;
+/// The further bytes that the scans of a node may read in each millisecond.
+const UNPAID_BYTES_PER_MS: u64 = 2_000;
+/// The longest pause between two scans of a partition.
+const PAUSE_MAX: Duration = Duration::from_secs(3_600);
+
+/// The work of a scan of one partition, and its result.
+#[derive(Debug, Default)]
+struct ScanCost {
+    read_bytes: u64,
+    found_bytes: u64,
+}
+
+impl ScanCost {
+    /// The time until the next scan of the partition, on a node that scans this many. Without it, a few deletes in
+    /// each round would make the node read all its data all the time.
+    fn pause(&self, partitions: u64) -> Duration {
+        let paid_bytes = READ_FACTOR * self.found_bytes;
+        let unpaid_bytes = self.read_bytes.saturating_sub(paid_bytes);
+        Duration::from_millis(unpaid_bytes * partitions / UNPAID_BYTES_PER_MS).min(PAUSE_MAX)
+    }
+}
 
 /// Collects records in the partitions whose first owner is this node.
 #[derive(Debug)]
@@ -70,6 +94,8 @@ struct State {
     /// The position where the scan of a partition stopped, and when the part before it has something to
     /// collect.
     stopped: BTreeMap<PartitionId, (Option<Cursor>, u64)>,
+    /// When each partition may be scanned again.
+    pauses: BTreeMap<PartitionId, Deadline>,
     /// Unavailable members, with the number of partitions where they block collection.
     waits_for: BTreeMap<NodeNumber, u32>,
     /// Keys that some owners have collected and others not yet.
@@ -167,7 +193,7 @@ impl Collector {
             for node in &away {
                 *waits_for.entry(*node).or_insert(0) += 1;
             }
-            if away.is_empty() && !self.is_full() {
+            if away.is_empty() && !self.is_full() && !self.is_paused(partition) {
                 self.look_through(&topology, partition, &mut waits_for)
                     .await;
             }
@@ -186,6 +212,12 @@ impl Collector {
             .map(|confirmed| confirmed.bytes)
             .sum();
         bytes as u64 >= self.context.settings.memory().collection
+    }
+
+    fn is_paused(&self, partition: PartitionId) -> bool {
+        let state = self.state.lock();
+        let pause = state.pauses.get(&partition);
+        pause.is_some_and(|pause| !pause.passed())
     }
 
     fn is_reachable(&self, node: NodeNumber) -> bool {
@@ -230,6 +262,7 @@ impl Collector {
             .remove(&partition)
             .unwrap_or((None, u64::MAX));
         let mut stopped = false;
+        let mut cost = ScanCost::default();
         loop {
             let began = self.context.env.now();
             let Ok(page) = self.context.replica.page(&PageQuery::of(
@@ -242,7 +275,7 @@ impl Collector {
                 due_ms = due_ms.min(self.context.env.unix_ms() + RETRY_MAX_MS);
                 break;
             };
-            let found = self.candidates(topology, partition, &page.items, &mut due_ms);
+            let found = self.candidates(topology, partition, &page.items, &mut due_ms, &mut cost);
             self.context.throttle.rest(began).await;
             for (bucket, items) in found {
                 if let Err(node) = self
@@ -273,6 +306,9 @@ impl Collector {
                 break;
             }
         }
+        let partitions = u64::from(topology.partitions).div_ceil(topology.members.len() as u64);
+        let pause = self.context.env.deadline(cost.pause(partitions));
+        self.state.lock().pauses.insert(partition, pause);
         if due_ms < u64::MAX {
             self.context
                 .replica
@@ -289,11 +325,14 @@ impl Collector {
         partition: PartitionId,
         items: &[ReplicaItem],
         due_ms: &mut u64,
+        cost: &mut ScanCost,
     ) -> Vec<(BucketId, Vec<SettledItem>)> {
         let mut found: Vec<(BucketId, Vec<SettledItem>)> = Vec::new();
         let now = self.context.replica.clock.now();
         let now_ms = self.context.env.unix_ms();
         for item in items {
+            let bytes = (item.key.len() + item.record.len()) as u64;
+            cost.read_bytes += bytes;
             let Some(bucket_settings) = topology.buckets.get(&item.bucket) else {
                 continue;
             };
@@ -318,6 +357,7 @@ impl Collector {
                 *due_ms = now_ms.saturating_add(ahead_ms).min(*due_ms);
                 continue;
             }
+            cost.found_bytes += bytes;
             // A slice would keep its whole page in memory.
             let key = Bytes::copy_from_slice(&item.key);
             let settled = SettledItem {

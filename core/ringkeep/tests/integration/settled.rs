@@ -1,10 +1,15 @@
 //! Tombstone garbage collection on real disks returns the space of deleted keys.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
 use crate::{TIMEOUT, until};
 use ringkeep::{Env, Node, Receipt, Result, Settings};
+use ringkeep_node::NodeParts;
+use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_testing::{Cluster, ClusterOptions};
+use ringkeep_wire::{Limits, TcpTransport};
 
 const KEYS: u32 = 6_000;
 const KEPT: u32 = KEYS / 10;
@@ -106,4 +111,38 @@ async fn the_space_of_deleted_keys_comes_back() {
         assert_eq!(value.map(|value| value.len()), Some(2_048));
     }
     cluster.close().await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_few_deletes_do_not_make_a_node_read_all_its_data_again_and_again() {
+    const VALUES: u64 = 200;
+    const VALUE_BYTES: usize = 100_000;
+    let mut settings = Settings {
+        partitions: 8,
+        ..crate::eventual()
+    };
+    settings.limits.record_age_ms = 1_000;
+    let env = crate::strong::Paced::env();
+    let disk = MemoryDisk::faithful();
+    let parts = NodeParts {
+        engine: Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap()),
+        transport: Arc::new(TcpTransport::new(&env, Limits::of(&settings))),
+        env: env.clone(),
+        settings,
+    };
+    let node = Node::open_with(parts).await.unwrap();
+    let bucket = node.default_bucket();
+    for number in 0..VALUES {
+        let value = vec![7; VALUE_BYTES];
+        bucket.put(format!("kept:{number}"), value).await.unwrap();
+    }
+    let before = disk.bytes_read();
+    for number in 0..400 {
+        bucket.delete(format!("gone:{number}")).await.unwrap();
+        env.sleep(Duration::from_millis(50)).await;
+    }
+    let passes = (disk.bytes_read() - before) / (VALUES * VALUE_BYTES as u64);
+    assert!(passes < 8, "all data was read {passes} times");
+    env.sleep(Duration::from_secs(30)).await;
+    assert!(metric(&node, "tombstone_gc_removed") > 399.0);
 }
