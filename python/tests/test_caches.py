@@ -124,12 +124,49 @@ assert cache.get(3999) and cache.get("django.contrib.sessions.cache1")
 """
 
 
-def test_the_cache_of_django_makes_room_before_the_disk_is_full_and_keeps_its_sessions(tmp_path: Path) -> None:
+CROWDED_DISK = """
+import os, sys, time, ringkeep
+from concurrent.futures import ThreadPoolExecutor, wait
+db = ringkeep.open(sys.argv[1], timeout_ms=60_000)
+db.cluster.create_bucket("pages", max_bytes=1 << 40)
+deadline = time.monotonic() + 300
+def is_cached(key, page):
+    try:
+        db.bucket("pages").put(key, page)
+    except ringkeep.errors.StorageFull:
+        assert time.monotonic() < deadline
+        return False
+    return True
+def write(writer):
+    page = os.urandom(2_000_000)
+    for number in range(5):
+        while not is_cached(f"{writer}:{number}", page):
+            pass
+        db[f"session:{writer}"] = "Ada"
+with ThreadPoolExecutor(16) as pool:
+    writers = [pool.submit(write, writer) for writer in range(16)]
+    while not all(writer.done() for writer in writers):
+        db["session"] = "Ada"
+        wait(writers, timeout=0.005)
+for writer in writers:
+    writer.result()
+"""
+
+
+def run_on_small_disk(code: str, size: str, tmp_path: Path) -> None:
     if subprocess.run("unshare --mount true", shell=True, capture_output=True).returncode != 0:
         pytest.skip("the tests with a full disk need root")
-    script = 'mount -t tmpfs -o size=128m disk "$2" && exec "$0" -c "$1" "$2/data"'
-    command = ["unshare", "--mount", "sh", "-c", script, sys.executable, FULL_DISK, str(tmp_path)]
+    script = f'mount -t tmpfs -o size={size} disk "$2" && exec "$0" -c "$1" "$2/data"'
+    command = ["unshare", "--mount", "sh", "-c", script, sys.executable, code, str(tmp_path)]
     subprocess.run(command, check=True, env=os.environ | {"RINGKEEP_TIMEOUT_MS": "60000"})
+
+
+def test_the_cache_of_django_makes_room_before_the_disk_is_full_and_keeps_its_sessions(tmp_path: Path) -> None:
+    run_on_small_disk(FULL_DISK, "128m", tmp_path)
+
+
+def test_writers_of_a_cache_wait_for_compactions_and_leave_room_for_other_buckets(tmp_path: Path) -> None:
+    run_on_small_disk(CROWDED_DISK, "64m", tmp_path)
 
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the memory and the reads of a process")

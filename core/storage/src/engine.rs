@@ -485,6 +485,12 @@ pub trait Engine: Send + Sync + fmt::Debug {
         u64::MAX
     }
 
+    /// The most bytes that caches may write from now on, so that the disk keeps room for flushes, compactions and other
+    /// writes. Unlimited without a disk, where an eviction makes room at once.
+    fn room_for_cache_writes(&self) -> u64 {
+        u64::MAX
+    }
+
     /// Returns current statistics.
     fn stats(&self) -> EngineStats;
 

@@ -87,6 +87,8 @@ enum Started {
     Lease(Time),
     /// An update has reserved one of its keys for this long.
     Reserved(Arc<Shard>, Duration),
+    /// The disk has no room for the values of a cache.
+    Full(Error),
     /// This node is not the leader.
     Follows,
 }
@@ -173,7 +175,9 @@ impl Leader {
             };
             answers.push(match started {
                 Ok(Started::Answered(answer)) => answer,
-                Ok(Started::Lease(_) | Started::Reserved(..) | Started::Follows) => {
+                Ok(
+                    Started::Lease(_) | Started::Reserved(..) | Started::Full(_) | Started::Follows,
+                ) => {
                     if shards == Shards::Owned {
                         later.push((index, transaction));
                     }
@@ -246,6 +250,7 @@ impl Leader {
                 .deps
                 .env
                 .deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
+            let disk_patience = self.deps.env.deadline(deadline.remaining() / 2);
             loop {
                 // All transactions that have waited for one election go on together.
                 account::turn().await;
@@ -278,6 +283,8 @@ impl Leader {
                         )
                         .await;
                     }
+                    Started::Full(error) if disk_patience.passed() => return Err(error),
+                    Started::Full(_) => self.replicas.caches.wait_for_disk(disk_patience).await,
                     Started::Follows => {
                         account::work(account::ELECTION_WORK);
                         let shard = self.replicas.shard(ShardId {
@@ -441,6 +448,11 @@ impl Leader {
                     leading.next_read_index();
                 }
                 Answer::Failed(error)
+            }
+            Err(error)
+                if error.kind() == ErrorKind::StorageFull && run.bucket.max_bytes.is_some() =>
+            {
+                return Ok(Started::Full(error));
             }
             Err(error) => return Err(error),
         };

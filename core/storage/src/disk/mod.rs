@@ -304,6 +304,14 @@ impl Engine for DiskEngine {
         self.shared.log.reserve.spare_bytes() / 3
     }
 
+    /// The memtables and level 0 are still to be written again. A new value will be, too, so it needs its size thrice.
+    fn room_for_cache_writes(&self) -> u64 {
+        let view = self.shared.tables.view();
+        let unmerged_bytes = self.shared.stack.read().bytes() + view.level_0_bytes();
+        let spare_bytes = self.shared.log.reserve.spare_bytes();
+        spare_bytes.saturating_sub(unmerged_bytes) / 3
+    }
+
     fn stats(&self) -> EngineStats {
         self.shared.stats()
     }

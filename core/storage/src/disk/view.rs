@@ -105,6 +105,11 @@ impl View {
         newer
     }
 
+    /// The size of the runs in level 0.
+    pub(super) fn level_0_bytes(&self) -> u64 {
+        self.all.iter().skip(LEVELS).map(|run| bytes_of(run)).sum()
+    }
+
     /// All tables, oldest run first.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Sstable>> {
         self.all.iter().flat_map(|run| run.iter())

@@ -88,6 +88,8 @@ impl Hand {
 pub(crate) struct Evictor {
     leader: Arc<Leader>,
     hands: BTreeMap<BucketId, Hand>,
+    /// The number of evictions at the last flush.
+    flushed_evictions: u64,
 }
 
 impl Evictor {
@@ -95,6 +97,7 @@ impl Evictor {
         Self {
             leader: Arc::clone(leader),
             hands: BTreeMap::new(),
+            flushed_evictions: 0,
         }
     }
 
@@ -156,6 +159,8 @@ impl Evictor {
 
     /// Makes room for the writes so far. Returns whether more is to be done at once.
     async fn pass(&mut self, topology: &Topology) -> Result<bool> {
+        self.flush_evictions().await?;
+        self.caches().measure_disk_room();
         let mut caches = Vec::new();
         for bucket in topology
             .buckets
@@ -200,6 +205,19 @@ impl Evictor {
                 (cache.limit.min(room) / ALLOWANCE_PART).clamp(ALLOWANCE_MIN, ALLOWANCE_MAX);
         }
         Ok(goes_on)
+    }
+
+    /// The disk frees evicted values only after a flush. Writers that wait for this room cause none.
+    async fn flush_evictions(&mut self) -> Result<()> {
+        let lacks_room = self.caches().lacks_disk_room.swap(false, Ordering::Relaxed);
+        let evictions = self.caches().evictions.load(Ordering::Relaxed);
+        if !lacks_room || evictions == self.flushed_evictions {
+            return Ok(());
+        }
+        self.flushed_evictions = evictions;
+        let engine = Arc::clone(&self.leader.deps.engine);
+        let flushed = self.leader.deps.env.aside(move || engine.flush()).await;
+        flushed.unwrap_or(Ok(()))
     }
 
     fn measure(&self, bucket: &BucketSettings, topology: &Topology) -> Result<Cache> {

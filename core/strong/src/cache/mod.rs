@@ -8,7 +8,8 @@ mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::Notify;
 
@@ -17,7 +18,7 @@ use crate::execute::WriteSet;
 pub(crate) use evictor::Evictor;
 use recency::Recency;
 use ringkeep_base::env::Deadline;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{Call, Command, Reply};
@@ -27,6 +28,8 @@ use ringkeep_ring::token;
 /// The bytes that a cache may take between two passes of the evictor: at least, and at most.
 const ALLOWANCE_MIN: u64 = 4 << 10;
 const ALLOWANCE_MAX: u64 = 2 << 20;
+/// How long a writer without room on the disk waits before it looks again.
+const DISK_PAUSE: Duration = Duration::from_millis(50);
 
 /// The writes to one cache that the evictor has not made room for.
 #[derive(Debug)]
@@ -51,6 +54,10 @@ pub struct Caches {
     deps: Arc<StrongDeps>,
     recency: Mutex<Recency>,
     inflows: Mutex<BTreeMap<BucketId, Inflow>>,
+    /// The bytes that all caches may still write to the disk. Each pass of the evictor measures them again.
+    disk_room: AtomicU64,
+    /// Whether a writer has lacked that room since the last pass.
+    lacks_disk_room: AtomicBool,
     pass_wanted: Notify,
     pass_ended: Notify,
     hits: AtomicU64,
@@ -65,6 +72,8 @@ impl Caches {
             deps: Arc::clone(deps),
             recency: Mutex::new(Recency::new(memory_bytes)),
             inflows: Mutex::default(),
+            disk_room: AtomicU64::new(deps.engine().room_for_cache_writes()),
+            lacks_disk_room: AtomicBool::new(false),
             pass_wanted: Notify::new(),
             pass_ended: Notify::new(),
             hits: AtomicU64::new(0),
@@ -118,7 +127,8 @@ impl Caches {
         }
     }
 
-    /// Adds the new size of a shard to the changes of a transaction.
+    /// Adds the new size of a shard to the changes of a transaction. Fails with `StorageFull` if their values would take
+    /// the last room of the disk.
     pub(crate) fn count(
         &self,
         id: ShardId,
@@ -144,12 +154,52 @@ impl Caches {
             self.deps.engine(),
         )?;
         let mut inflows = self.inflows.lock();
+        self.take_disk_room(written)?;
         let inflow = inflows.entry(id.bucket).or_default();
         inflow.bytes += written;
         if written > 0 && inflow.bytes > inflow.allowance {
             self.pass_wanted.notify_one();
         }
         Ok(())
+    }
+
+    fn take_disk_room(&self, bytes: u64) -> Result<()> {
+        let take = |room: u64| room.checked_sub(bytes);
+        let taken = self
+            .disk_room
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, take);
+        if taken.is_err() {
+            self.lacks_disk_room.store(true, Ordering::Relaxed);
+            let text = "the disk is nearly full, and the rest is for buckets that are no caches: write more slowly, or \
+                add space";
+            return Err(Error::new(ErrorKind::StorageFull, text));
+        }
+        Ok(())
+    }
+
+    /// Measures the room on the disk, unless writers wait for a flush: the disk does not show their values yet.
+    fn measure_disk_room(&self) {
+        let engine = self.deps.engine();
+        if engine.is_behind() {
+            return;
+        }
+        let room = engine.room_for_cache_writes();
+        let inflows = self.inflows.lock();
+        // The latest writes may not have reached the disk either.
+        let latest_bytes = inflows.values().map(|inflow| inflow.bytes).sum();
+        self.disk_room
+            .store(room.saturating_sub(latest_bytes), Ordering::Relaxed);
+    }
+
+    /// Gives evictions and compactions a moment to free the disk.
+    pub(crate) async fn wait_for_disk(&self, patience: Deadline) {
+        self.deps
+            .env
+            .sleep(DISK_PAUSE.min(patience.remaining()))
+            .await;
+        let ended = self.pass_ended.notified();
+        self.pass_wanted.notify_one();
+        let _measured = patience.limit(ended).await;
     }
 
     /// Slows a writer down to the pace of the evictor, for at most half of its time.
