@@ -42,7 +42,13 @@ struct Group<'a> {
 
 impl<'a> Group<'a> {
     /// Adds an update if it only extends the log of its shard, or changes nothing.
-    fn add(&mut self, shard: &'a Shard, update: &'a Update, applied: &mut Applied) -> bool {
+    fn add(
+        &mut self,
+        shard: &'a Shard,
+        update: &'a Update,
+        applied: &mut Applied,
+        engine: &dyn Engine,
+    ) -> bool {
         // Do not wait for a lock here: its owner may wait for a shard of this group.
         let Some(mut state) = shard.state.try_lock() else {
             return false;
@@ -58,7 +64,7 @@ impl<'a> Group<'a> {
             // The update only confirms a read. The last batch may not be on disk yet.
             applied.stored = applied.stored.max(state.written);
         } else {
-            state.add_update(shard.id, update, &mut self.batch);
+            state.add_update(shard.id, update, &mut self.batch, engine);
             self.shards.push((state, update));
         }
         true
@@ -178,7 +184,7 @@ impl Receiver {
             });
             return Ok(());
         }
-        if !applied.is_full && group.add(shard, update, applied) {
+        if !applied.is_full && group.add(shard, update, applied, self.deps.engine()) {
             return Ok(());
         }
         group.write(applied, self.deps.engine())?;

@@ -15,7 +15,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
 use ringkeep_ring::shard::{ReplicaState, ShardId, Term};
 use ringkeep_storage::key::{self, Bounds, EXPIRIES, STRONG};
-use ringkeep_storage::{Batch, Engine};
+use ringkeep_storage::{Batch, Cached, Engine};
 use ringkeep_wire::strong::BatchInfo;
 
 const BACKLOG: u8 = 0;
@@ -102,20 +102,35 @@ pub(crate) fn scan(
 
 /// Adds a record to an engine batch, with its entry in the index by time. `None` deletes the key. Every write of a
 /// record must use this function, and hold the lock of the shard until the batch is applied.
+///
+/// It removes the entry of the old record. Only a delete reads the disk for that. If the old record stays unknown, its
+/// entry stays until it is due.
 pub(crate) fn put_record(
     batch: &mut Batch,
     shard: ShardId,
     generation: u64,
     user: &[u8],
     record: Option<Bytes>,
+    engine: &dyn Engine,
 ) {
-    if let Some(at_ms) = record
-        .as_ref()
-        .and_then(|bytes| first_check_ms(user, &Record::decode(bytes).ok()?))
-    {
-        put_expiry(batch, at_ms, shard, user);
-    }
     let key = batch.concat(&[&prefix(shard, generation, RECORDS), user]);
+    let old_record = match engine.get_cached(&key) {
+        Cached::Hit(found) => found,
+        Cached::Unknown if record.is_none() => engine.get(&key).ok().flatten(),
+        Cached::Unknown => None,
+    };
+    let entry_ms = |bytes: &Bytes| first_check_ms(user, &Record::decode(bytes).ok()?);
+    let old_ms = old_record.as_ref().and_then(entry_ms);
+    let new_ms = record.as_ref().and_then(entry_ms);
+    if old_ms != new_ms
+        && let Some(old_ms) = old_ms
+    {
+        let old_entry = expiry(batch, old_ms, shard, user);
+        batch.delete(old_entry);
+    }
+    if let Some(new_ms) = new_ms {
+        put_expiry(batch, new_ms, shard, user);
+    }
     match record {
         Some(record) => batch.put(key, record),
         None => batch.delete(key),
@@ -132,24 +147,6 @@ fn expiry(batch: &mut Batch, at_ms: u64, shard: ShardId, user: &[u8]) -> Bytes {
     let partition = shard.partition.0.to_be_bytes();
     let bucket = shard.bucket.0.to_be_bytes();
     batch.concat(&[&[EXPIRIES], &at_ms.to_be_bytes(), &partition, &bucket, user])
-}
-
-/// Removes the entry in the index by time of a key that an engine batch deletes. If the record cannot be read, the
-/// entry stays until it is due.
-pub(crate) fn delete_expiry(
-    batch: &mut Batch,
-    shard: ShardId,
-    generation: u64,
-    user: &[u8],
-    engine: &dyn Engine,
-) {
-    let stored = engine.get(&lookup(shard, generation, user)).ok().flatten();
-    if let Some(at_ms) =
-        stored.and_then(|bytes| first_check_ms(user, &Record::decode(&bytes).ok()?))
-    {
-        let key = expiry(batch, at_ms, shard, user);
-        batch.delete(key);
-    }
 }
 
 /// The time, the shard and the user's key of an entry of the index by time.

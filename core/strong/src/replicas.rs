@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bytes::Bytes;
 use hashbrown::HashMap;
 use rustc_hash::FxBuildHasher;
 
@@ -22,6 +23,7 @@ use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
 use ringkeep_ring::shard::{ReplicaState, ShardId};
 use ringkeep_ring::{BucketSettings, Topology, majority};
+use ringkeep_storage::Batch;
 use ringkeep_storage::key::Bounds;
 use ringkeep_wire::strong::FoundValue;
 
@@ -45,6 +47,8 @@ pub struct LocalReplicas {
     /// Whether the engine has found damage, and may still remove records because of it.
     is_salvaging: AtomicBool,
     is_closing: AtomicBool,
+    /// Whether a replica was deleted since the sweep has last asked.
+    has_dropped: AtomicBool,
     /// Shards with a damaged local replica. Another owner has to lead them and repair it.
     damaged_shards: Mutex<BTreeSet<ShardId>>,
     /// Shards whose local replica may lack data, and perhaps some that have become complete since.
@@ -67,6 +71,7 @@ impl LocalReplicas {
             shards: RwLock::default(),
             is_salvaging: AtomicBool::new(false),
             is_closing: AtomicBool::new(false),
+            has_dropped: AtomicBool::new(false),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),
         };
@@ -217,7 +222,27 @@ impl LocalReplicas {
         }
         Shard::delete(id, self.deps.engine())?;
         shards.remove(&id);
+        self.has_dropped.store(true, Ordering::Release);
         Ok(())
+    }
+
+    /// Whether a replica was deleted since the last call.
+    pub(crate) fn take_dropped(&self) -> bool {
+        self.has_dropped.swap(false, Ordering::AcqRel)
+    }
+
+    /// Deletes an entry of the index by time, unless this node has a replica of its shard. Returns whether it did.
+    pub(crate) fn delete_stray_entry(&self, id: ShardId, entry: &Bytes) -> Result<bool> {
+        let engine = self.deps.engine();
+        // The lock prevents that a new replica makes the same entry meanwhile.
+        let shards = self.shards.read();
+        if shards.contains_key(&id) || engine.get(&keys::hard_state(id))?.is_some() {
+            return Ok(false);
+        }
+        let mut batch = Batch::new();
+        batch.delete(entry.clone());
+        engine.apply(batch.buffered())?;
+        Ok(true)
     }
 
     /// The partitions with a shard whose replica on this node may lack data.

@@ -379,11 +379,8 @@ impl State {
             .is_some_and(|leading| !leading.followers().is_empty());
         for (key, record) in changes {
             frees &= ringkeep_commands::frees_space(&key, record.is_none());
-            if record.is_none() {
-                keys::delete_expiry(&mut batch, id, generation, &key, engine);
-            }
             let record = record.as_ref().map(Record::encode);
-            keys::put_record(&mut batch, id, generation, &key, record.clone());
+            keys::put_record(&mut batch, id, generation, &key, record.clone(), engine);
             if has_followers {
                 records.push((key, record));
             }

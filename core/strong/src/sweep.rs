@@ -1,9 +1,9 @@
 //! Deletes expired values in the background to free their space. Each replica writes an entry into the node's index
 //! by time with every record that expires. The sweep reads only the entries that are due.
 //!
-//! Only a deletion reads the old record, so an entry may be stale. Each replica checks the record of a due entry, and
-//! drops the entry or moves it to a later time. So a record that expires always has an entry at or after its
-//! `first_check_ms`. Only the leader deletes records.
+//! A write does not read an old record from the disk, so an entry may be stale. Each replica checks the record of a due
+//! entry, and drops the entry or moves it to a later time. So a record that expires always has an entry at or after its
+//! `first_check_ms`. Only the leader deletes records. After replicas were deleted, a *purge* removes their entries.
 //!
 //! The anchors of collections use the same index. They do not expire, but the leader collects their pages when they
 //! are due.
@@ -22,9 +22,11 @@ use super::transact::Leader;
 use super::{Limits, StrongDeps};
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::BucketId;
+use ringkeep_base::sync::Mutex;
 use ringkeep_commands::collections::anchor_due_ms;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::Batch;
+use ringkeep_storage::key::after;
 
 /// The most entries in a page.
 const PAGE_ENTRIES: usize = 512;
@@ -32,6 +34,8 @@ const PAGE_ENTRIES: usize = 512;
 const PAGE_BYTES: usize = 1 << 20;
 /// The most pages of one sweep.
 const PAGES: usize = 32;
+/// The most pages that one sweep reads for a purge.
+const PURGED_PAGES: usize = 8;
 /// The least time until an expired record is checked again.
 const RECHECK_MS_MIN: u64 = 5_000;
 /// That time grows up to this limit while no leader deletes the record.
@@ -95,6 +99,8 @@ pub(crate) struct Sweeper {
     replicas: Arc<LocalReplicas>,
     leader: Arc<Leader>,
     checkpoints: Arc<Checkpoints>,
+    /// The next entry of the purge, while there is one.
+    purge_from: Mutex<Option<Bytes>>,
 }
 
 impl Sweeper {
@@ -109,6 +115,7 @@ impl Sweeper {
             replicas: Arc::clone(replicas),
             leader: Arc::clone(leader),
             checkpoints: Arc::clone(checkpoints),
+            purge_from: Mutex::default(),
         })
     }
 
@@ -117,6 +124,8 @@ impl Sweeper {
     /// # Errors
     /// Errors from the storage engine, and of deletions that were not committed. Their entries are due again later.
     pub(crate) async fn sweep(&self) -> Result<()> {
+        // An error ends the purge. Its entries then stay until they are due.
+        let _purged = self.purge().await;
         for _ in 0..PAGES {
             let now_ms = self.deps.env.unix_ms();
             let due = keys::expiries_until(now_ms);
@@ -144,9 +153,38 @@ impl Sweeper {
         Ok(())
     }
 
+    /// Goes through some pages of the whole index, and removes the entries of deleted replicas.
+    async fn purge(&self) -> Result<()> {
+        let index = keys::expiries_until(u64::MAX);
+        let resumed = self.purge_from.lock().take();
+        let mut from = match resumed {
+            Some(from) => from,
+            None if self.replicas.take_dropped() => index.from,
+            None => return Ok(()),
+        };
+        for _ in 0..PURGED_PAGES {
+            let engine = self.deps.engine();
+            let page = engine.scan(&from, &index.to, PAGE_ENTRIES, PAGE_BYTES)?;
+            for (entry, _) in &page.items {
+                let (_, id, _) = keys::split_expiry(entry)?;
+                self.replicas.delete_stray_entry(id, entry)?;
+            }
+            match page.items.last() {
+                Some((last, _)) if page.more => from = after(last),
+                _ => return Ok(()),
+            }
+            tokio::task::yield_now().await;
+        }
+        *self.purge_from.lock() = Some(from);
+        Ok(())
+    }
+
     /// Drops an entry that is due, or moves it to a later time.
     fn check_entry(&self, entry: Bytes, now_ms: u64, swept: &mut Swept) -> Result<()> {
         let (due_ms, id, key) = keys::split_expiry(&entry)?;
+        if self.replicas.delete_stray_entry(id, &entry)? {
+            return Ok(());
+        }
         let shard = self.replicas.shard(id);
         // The lock is held until the entry is gone, because a write of the key may make the same entry.
         let mut state = shard.as_ref().ok().and_then(|shard| shard.writable().ok());

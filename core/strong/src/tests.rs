@@ -320,6 +320,38 @@ async fn a_key_that_is_refreshed_all_the_time_has_few_entries_in_the_index() {
 }
 
 #[tokio::test]
+async fn an_overwritten_value_leaves_no_entry_in_the_index() {
+    let (strong, _) = alone();
+    for days in 1..100 {
+        put(&strong, "page", Expiry::AfterMs(days * 86_400_000)).await;
+        assert_eq!(expiries(&strong), 1);
+    }
+    put(&strong, "page", Expiry::Never).await;
+    assert_eq!(expiries(&strong), 0);
+}
+
+#[tokio::test]
+async fn the_entries_of_a_deleted_replica_leave_the_index_before_they_are_due() {
+    let (strong, _) = alone();
+    put(&strong, "kept", Expiry::AfterMs(600_000)).await;
+    let dropped = ShardId {
+        bucket: BucketId(7),
+        ..shard(1)
+    };
+    let mut batch = ringkeep_storage::Batch::new();
+    for number in 0..5_000_u64 {
+        keys::put_expiry(&mut batch, 1_500_000 + 100 * number, dropped, b"key");
+    }
+    strong.replicas.deps.engine().apply(batch).unwrap();
+    strong.replicas.drop_shard(dropped).unwrap();
+    for _ in 0..2 {
+        assert!(expiries(&strong) > 1, "one sweep reads only some pages");
+        strong.maintenance.sweeper.sweep().await.unwrap();
+    }
+    assert_eq!(expiries(&strong), 1);
+}
+
+#[tokio::test]
 async fn a_follower_keeps_the_entry_of_an_expired_value_until_it_leads() {
     let (strong, clock) = alone();
     let epoch = strong

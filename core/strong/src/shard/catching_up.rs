@@ -233,6 +233,7 @@ impl State {
                 self.hard_state.generation,
                 key,
                 record.clone(),
+                engine,
             );
         }
         if self.frees_space(id, records, engine) {

@@ -91,11 +91,8 @@ impl State {
         for number in first + count..self.backlog.next() {
             batch.delete(keys::batch(id, generation, number));
         }
-        for (key, _) in update.records.iter().filter(|(_, record)| record.is_none()) {
-            keys::delete_expiry(&mut batch, id, generation, key, engine);
-        }
         self.delete_surplus(id, &mut batch);
-        put_update(id, generation, first, update, &mut batch);
+        put_update(id, generation, first, update, &mut batch, engine);
         let noted = self.note_changes(id, update.since, &update.batches, &mut batch);
         let frees = update.uses_reserve || self.frees_space(id, &update.records, engine);
         let lsn = engine.apply(if frees { batch.freeing_space() } else { batch })?;
@@ -163,7 +160,13 @@ impl State {
     }
 
     /// Adds an update that `continues` the log to an engine batch.
-    pub(crate) fn add_update(&self, id: ShardId, update: &Update, batch: &mut Batch) {
+    pub(crate) fn add_update(
+        &self,
+        id: ShardId,
+        update: &Update,
+        batch: &mut Batch,
+        engine: &dyn Engine,
+    ) {
         self.delete_surplus(id, batch);
         put_update(
             id,
@@ -171,6 +174,7 @@ impl State {
             self.backlog.next(),
             update,
             batch,
+            engine,
         );
     }
 
@@ -188,9 +192,16 @@ impl State {
 
 /// Adds the records and batches of an update to an engine batch. `first` is the number of its first
 /// shard batch.
-fn put_update(id: ShardId, generation: u64, first: u64, update: &Update, batch: &mut Batch) {
+fn put_update(
+    id: ShardId,
+    generation: u64,
+    first: u64,
+    update: &Update,
+    batch: &mut Batch,
+    engine: &dyn Engine,
+) {
     for (key, record) in &update.records {
-        keys::put_record(batch, id, generation, key, record.clone());
+        keys::put_record(batch, id, generation, key, record.clone(), engine);
     }
     let count = update.batches.len();
     let skipped = count.saturating_sub(backlog::STORED);
