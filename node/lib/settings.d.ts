@@ -74,6 +74,12 @@ export interface LimitSettings {
    */
   connections_per_address?: number | undefined
   /**
+   * Maximum number of shards on each node. A strong bucket has one for each partition, or one in all if it is
+   * colocated. Each takes about 3 kB once it is used, so this node creates no bucket beyond the limit. 0 means as many
+   * as fit into an eighth of `memory_bytes`, and no limit if that is 0, too.
+   */
+  shards?: number | undefined
+  /**
    * Maximum size of the data that this node stores for unavailable owners. Beyond it, the node rejects new sloppy
    * writes. Enough for hours of writes to a node that is down.
    */

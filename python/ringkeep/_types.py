@@ -167,6 +167,9 @@ class LimitSettings(TypedDict, total=False):
       memory.
     - `connections_per_address`: Maximum number of connections from one address, token or certificate, so that
       one client cannot use up all of them.
+    - `shards`: Maximum number of shards on each node. A strong bucket has one for each partition, or one in all
+      if it is colocated. Each takes about 3 kB once it is used, so this node creates no bucket beyond the
+      limit. 0 means as many as fit into an eighth of `memory_bytes`, and no limit if that is 0, too.
     - `fallback_bytes`: Maximum size of the data that this node stores for unavailable owners. Beyond it, the
       node rejects new sloppy writes. Enough for hours of writes to a node that is down.
     """
@@ -183,6 +186,7 @@ class LimitSettings(TypedDict, total=False):
     frame_bytes: int
     connections: int
     connections_per_address: int
+    shards: int
     fallback_bytes: int
 
 

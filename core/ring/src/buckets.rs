@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::next_epoch::NextEpoch;
 use ringkeep_base::{BucketId, Error, ErrorKind, PartitionId, Result};
 
-use super::bucket::{BucketSettings, Replicas};
+use super::bucket::{BucketSettings, Kind, Replicas};
 use super::topology::Topology;
 
 /// Maximum number of buckets. Every topology contains all of them.
@@ -118,6 +118,20 @@ impl Topology {
     #[must_use]
     pub fn bucket_named(&self, name: &str) -> Option<&BucketSettings> {
         self.buckets.values().find(|bucket| bucket.name == name)
+    }
+
+    /// Returns the replicas of strong shards that the average member has once all are used.
+    #[must_use]
+    pub fn shards_per_member(&self) -> u64 {
+        let members = self.staying_members().len().max(1) as u64;
+        let mut replicas = 0;
+        for bucket in self.buckets.values() {
+            if bucket.kind == Kind::Strong {
+                let shards = if bucket.colocated { 1 } else { self.partitions };
+                replicas += u64::from(shards) * members.min(bucket.n.total() as u64);
+            }
+        }
+        replicas.div_ceil(members)
     }
 
     /// Refuses replicas in data centres without members.

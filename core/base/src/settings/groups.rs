@@ -68,6 +68,10 @@ define_settings! {
         /// Maximum number of connections from one address, token or certificate, so that one client cannot
         /// use up all of them.
         connections_per_address: u32 = 2_048, 1..=1 << 20;
+        /// Maximum number of shards on each node. A strong bucket has one for each partition, or one in all if it is
+        /// colocated. Each takes about 3 kB once it is used, so this node creates no bucket beyond the limit. 0 means
+        /// as many as fit into an eighth of `memory_bytes`, and no limit if that is 0, too.
+        shards: u32 = 0, 0..=1 << 30;
         /// Maximum size of the data that this node stores for unavailable owners. Beyond it, the node rejects
         /// new sloppy writes. Enough for hours of writes to a node that is down.
         fallback_bytes: u64 = 1 << 30, 0..=1 << 50;

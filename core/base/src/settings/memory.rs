@@ -11,6 +11,10 @@ const MIB: u64 = 1 << 20;
 const USUAL_BYTES: u64 = 512 * MIB;
 /// The smallest account in which the largest record and its copy in a reply find room.
 const ACCOUNT_BYTES_MIN: u64 = 40 * MIB;
+/// The memory of a replica of a strong shard that is in use, without its backlog.
+const SHARD_BYTES: u64 = 3_000;
+/// More shards than all buckets together can have.
+const SHARDS_UNLIMITED: u32 = 1 << 30;
 
 /// The shares of `memory_bytes`, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -49,6 +53,8 @@ pub struct MemoryShares {
     pub peer: u64,
     /// The growth of the process after which freed memory is returned to the system.
     pub trim_step: u64,
+    /// Not bytes: the replicas of strong shards.
+    pub shards: u64,
     /// Not bytes: the threads that read a slow disk at the same time. Each has a stack, a heap and a record.
     pub reading_threads: usize,
 }
@@ -96,6 +102,11 @@ impl Settings {
             moves: 3 * sixteenth,
             peer: (2 * sixteenth).max(16 * MIB),
             trim_step: (2 * sixteenth).max(8 * MIB),
+            shards: match (self.limits.shards, self.memory_bytes) {
+                (0, 0) => SHARDS_UNLIMITED.into(),
+                (0, _) => (total / 8).max(8 * MIB) / SHARD_BYTES,
+                (shards, _) => shards.into(),
+            },
             reading_threads: usize::try_from(work / (32 * MIB))
                 .unwrap_or(usize::MAX)
                 .clamp(2, 512),
@@ -108,7 +119,11 @@ impl Settings {
         self.sized_for(machine_bytes(Path::new("/")))
     }
 
-    fn sized_for(self, machine_bytes: Option<u64>) -> Self {
+    fn sized_for(mut self, machine_bytes: Option<u64>) -> Self {
+        // Only a bound that the user has chosen refuses buckets. Most of their shards may never be used.
+        if self.memory_bytes == 0 && self.limits.shards == 0 {
+            self.limits.shards = SHARDS_UNLIMITED;
+        }
         let quarter = machine_bytes.map_or(USUAL_BYTES, |bytes| (bytes / 4).max(MIB));
         match (self.memory_bytes, &self.path) {
             (0, Some(_)) => Self {

@@ -63,6 +63,19 @@ impl Agreement {
         })
     }
 
+    /// Refuses further shards for which the members have no memory. This node's settings stand for theirs.
+    fn check_shards(&self, topology: &Topology, next: &Topology) -> Result<()> {
+        let shards = next.shards_per_member();
+        let shards_max = self.settings.memory().shards;
+        if shards > shards_max && shards > topology.shards_per_member() {
+            return Err(Error::invalid(format!(
+                "each node would have {shards} shards of strong buckets, but has room for {shards_max}: drop a \
+                bucket, make it colocated, or raise memory_bytes or limits.shards"
+            )));
+        }
+        Ok(())
+    }
+
     /// Applies a change to the topology, by agreement of the voters.
     ///
     /// # Errors
@@ -82,6 +95,13 @@ impl Agreement {
             let Some(next) = change.apply(&topology)? else {
                 return Ok(topology);
             };
+            if matches!(
+                change,
+                TopologyChange::CreateBucket(_) | TopologyChange::AlterBucket { .. }
+            ) {
+                let checked = self.check_shards(&topology, &next);
+                checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
+            }
             if matches!(change, TopologyChange::Leave(_))
                 || next.relocating.len() > topology.relocating.len()
             {

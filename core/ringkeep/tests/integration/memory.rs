@@ -1,6 +1,7 @@
 //! Nodes without a disk at the limit of `memory_bytes`: they warn, refuse writes, and go on after deletes.
 
 use ringkeep::{Bucket, ErrorKind, Node, Settings};
+use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 use crate::TIMEOUT;
@@ -217,4 +218,26 @@ async fn a_full_replica_catches_up_after_small_values_have_replaced_its_large_on
         cluster.kill(1).await.unwrap();
         put(&bucket, 0).await.unwrap();
     }
+}
+
+#[tokio::test]
+async fn a_bucket_whose_shards_do_not_fit_into_the_memory_is_refused() {
+    let settings = Settings {
+        memory_bytes: 64 << 20,
+        ..crate::patient()
+    };
+    let cluster = cluster(1, settings).await;
+    let node = cluster.node(0).unwrap();
+    let bucket = |number| BucketSettings::named(&format!("b{number}"), Replicas::Count(3));
+    for number in 1..10 {
+        node.create_bucket(bucket(number)).await.unwrap();
+    }
+    let refused = node.create_bucket(bucket(10)).await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::InvalidArgument);
+    assert!(refused.message().contains("memory_bytes"), "{refused}");
+    let colocated = BucketSettings {
+        colocated: true,
+        ..bucket(10)
+    };
+    node.create_bucket(colocated).await.unwrap();
 }
