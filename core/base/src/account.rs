@@ -1,6 +1,6 @@
-//! One account for each client, on every port. A node charges the memory that it keeps for a client to its
-//! account, and counts the work that it does. A client can use up its own account, but never that of another
-//! (see `docs/decisions/0044-accounts.md`).
+//! One account for each client, on every port. The ports charge the memory that they keep for a client to its
+//! account, and reserve room for the results of each request. A client can use up its own account, but never that of
+//! another (see `docs/decisions/0044-accounts.md`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,16 +9,15 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 
 use crate::sync::Mutex;
 use bytes::Bytes;
+use tokio::sync::Semaphore;
 
 use super::env::Env;
 use super::error::{Error, ErrorKind, Result};
 use super::settings::Settings;
-pub use scope::{
-    Scope, attempt, check_room, hold, is_left_out, is_reader, is_repeated, is_turn_over, keep,
-    page_bytes, read_disk, turn, work,
-};
+pub(crate) use room::Room;
+pub use room::{Expected, ROOM_MIN};
 
-mod scope;
+mod room;
 #[cfg(test)]
 mod tests;
 
@@ -26,12 +25,8 @@ mod tests;
 const CONNECTION_BYTES: usize = 32 << 10;
 /// The charge for a Redis command in progress, without its keys and values.
 pub const REQUEST_BYTES: usize = 4 << 10;
-/// The charge for the structures around one key or argument.
-pub const ITEM_BYTES: usize = 128;
-/// The charge for the position of a scan in one partition, without its keys.
-pub const CURSOR_BYTES: usize = 512;
 /// The memory that one read of the disk can take: a block with a record of the largest size.
-pub const READ_BYTES: usize = 16 << 20;
+const READ_BYTES: usize = 16 << 20;
 /// Charges above this size leave a sixteenth of the account free, so that small requests still pass.
 const SMALL_BYTES: usize = 64 << 10;
 /// Each account has this much room, even if others have used up the limit for all.
@@ -40,10 +35,6 @@ const ASSURED_BYTES: usize = 1 << 20;
 const TURN_BYTES: usize = 1 << 20;
 /// The input that a client may send in each turn, whatever its requests cost.
 const TURN_INPUT_BYTES: usize = 128 << 10;
-/// The work of decoding a frame, or of running a step or an operation, in bytes.
-pub const REQUEST_WORK: usize = 256;
-/// The work of finding or electing the leader of a shard, in bytes. One request can ask that for all shards.
-pub const ELECTION_WORK: usize = 64 << 10;
 
 /// The holder of an account: a token, a certificate, an address, or the application of another member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -143,7 +134,7 @@ impl Accounts {
             yielding: tokio::sync::Mutex::default(),
             receiving: tokio::sync::Mutex::default(),
             received: AtomicUsize::new(0),
-            waiting: tokio::sync::Mutex::default(),
+            parts: Arc::new(Semaphore::new(room::PARTS as usize)),
             reading: Mutex::default(),
         })
     }
@@ -190,8 +181,8 @@ pub struct Account {
     receiving: tokio::sync::Mutex<()>,
     /// The bytes that these have read since their last turn.
     received: AtomicUsize,
-    /// The queue of operations whose results found no room.
-    waiting: tokio::sync::Mutex<()>,
+    /// The queue of requests that need a larger room, and the part of the account that such rooms share.
+    parts: Arc<Semaphore>,
     /// Held during the one read of the disk that needs no room in the account.
     reading: Mutex<()>,
 }
@@ -202,7 +193,7 @@ struct Usage {
     /// Bytes of connections, requests and the state of sessions. They get half of the limit, so that the
     /// requests among them always find room for their results.
     input: AtomicUsize,
-    /// Bytes of results, from the read until the client has received them.
+    /// Bytes of rooms, and of results until the client has received them.
     results: AtomicUsize,
 }
 
@@ -277,10 +268,16 @@ impl Account {
         self.usage.held()
     }
 
+    /// Bytes of connections, requests and the state of sessions that are charged now.
+    #[must_use]
+    pub fn input_held(&self) -> usize {
+        self.usage.input.load(Relaxed)
+    }
+
     /// Whether forced charges exceed the account. The node then starts nothing new for this client.
     #[must_use]
     pub fn is_overdrawn(&self) -> bool {
-        self.held() > self.bytes_max() || self.usage.input.load(Relaxed) > self.bytes_max() / 2
+        self.held() > self.bytes_max() || self.input_held() > self.bytes_max() / 2
     }
 
     /// Returns an empty charge for input: connections, requests and the state of sessions.
@@ -357,6 +354,33 @@ impl Account {
             self.held()
         );
         Error::new(ErrorKind::Overloaded, text)
+    }
+
+    /// Runs a read of the disk. One read of a client may exceed its account. Each further one at the same time needs
+    /// room for the largest record, or blocks until the first has ended.
+    pub(crate) fn read_disk<T>(self: &Arc<Self>, read: impl FnOnce() -> T) -> T {
+        if let Some(_first) = self.reading.try_lock() {
+            return read();
+        }
+        // Charge first, then check, so that two threads cannot take the same room.
+        let mut charge = self.results();
+        charge.force(READ_BYTES);
+        if self.held() <= self.bytes_max() / 8 * 7 {
+            return read();
+        }
+        drop(charge);
+        let _first = self.reading.lock();
+        read()
+    }
+
+    /// Returns the charge for a read on another thread. `None` if the client has used a quarter of its account.
+    pub(crate) fn charge_for_read(self: &Arc<Self>) -> Option<Charge> {
+        if self.held() > self.bytes_max() / 4 {
+            return None;
+        }
+        let mut charge = self.results();
+        charge.force(READ_BYTES);
+        Some(charge)
     }
 
     /// Counts work: bytes that were read, copied or compared.

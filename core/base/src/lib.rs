@@ -6,6 +6,7 @@
 mod access_level;
 pub mod account;
 mod backoff;
+pub mod budget;
 pub mod buffer;
 mod collect;
 pub mod env;

@@ -15,7 +15,8 @@ use super::packed::{pack, unpack};
 use super::reply::{Done, Reply};
 use super::table::Command;
 use super::view::View;
-use ringkeep_base::account::{Charge, Scope};
+use ringkeep_base::account::Charge;
+use ringkeep_base::budget;
 use ringkeep_base::error::Result;
 
 /// How long a waiter keeps its place after a signal, in milliseconds. A dead process delays the others this long,
@@ -140,10 +141,9 @@ pub struct Lines {
 }
 
 fn charge(bytes: usize) -> Result<Option<Charge>> {
-    let Some(scope) = Scope::current() else {
+    let Some(mut charge) = budget::charge_for_state() else {
         return Ok(None);
     };
-    let mut charge = scope.account().input();
     charge.set(bytes).map(|()| Some(charge))
 }
 

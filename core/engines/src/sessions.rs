@@ -11,7 +11,8 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use ringkeep_base::account::{self, Charge, ITEM_BYTES, Scope};
+use ringkeep_base::account::Charge;
+use ringkeep_base::budget::{self, ITEM_BYTES};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Time};
@@ -166,7 +167,7 @@ impl Sessions {
         });
         let number = self.env.trace().0;
         followers.visit(true, &message.channel, |id| {
-            account::work(ITEM_BYTES);
+            budget::work(ITEM_BYTES);
             make_room(sessions, *id, message.byte_len());
             if let Some(session) = sessions.get_mut(id) {
                 session.push(number, &copy);
@@ -198,7 +199,7 @@ impl Sessions {
                 is_prefix: prefix.is_some(),
                 name: prefix.unwrap_or(channel).clone(),
             };
-            account::work(ids.len() * ITEM_BYTES);
+            budget::work(ids.len() * ITEM_BYTES);
             if prefix.is_some() && !with_prefixes {
                 return;
             }
@@ -220,7 +221,7 @@ impl Sessions {
     /// `InvalidArgument` if it exists, `Overloaded` if the client's account has no room.
     pub fn open(self: &Arc<Self>, bucket: BucketId, session: u64) -> Result<()> {
         let id = id_of(session);
-        let mut charge = Scope::current().map(|scope| scope.account().input());
+        let mut charge = budget::charge_for_state();
         if let Some(charge) = &mut charge {
             charge.set(SESSION_BYTES)?;
         }
@@ -306,7 +307,7 @@ impl Sessions {
         for (topic, listeners) in topics {
             let bytes = TOPIC_BYTES + topic.name.len();
             let watches_keys = !topic.is_channel;
-            account::work(bytes);
+            budget::work(bytes);
             if *listeners > 0
                 && let Some(known) = session.topics.get_mut(topic)
             {
@@ -424,7 +425,7 @@ impl Session {
     /// have died must not keep others of the same client from working.
     fn has_room(&self, bytes: usize) -> bool {
         let account = self.charge.as_ref().map(Charge::account);
-        account.is_none_or(|account| account.held() + bytes <= account.bytes_max() / 3)
+        account.is_none_or(|account| account.input_held() + bytes <= account.bytes_max() / 3)
     }
 
     /// Sets the charge to the present size.
@@ -542,10 +543,7 @@ fn make_room(sessions: &mut BTreeMap<SessionId, Session>, id: SessionId, bytes: 
 }
 
 fn id_of(session: u64) -> SessionId {
-    (
-        Scope::current().map(|scope| scope.account().principal().id),
-        session,
-    )
+    (budget::client().map(|client| client.id), session)
 }
 
 fn ended() -> Error {

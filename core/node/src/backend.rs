@@ -7,15 +7,12 @@ use bytes::Bytes;
 
 use super::NodeCore;
 use super::administration::THIS_PROCESS;
-use super::health::Operation;
-use ringkeep_base::account::{self, ITEM_BYTES, Scope};
+use super::health::{Operation, lacks_room};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
-use ringkeep_causality::Payload;
 use ringkeep_commands::FoundValue;
-use ringkeep_commands::{Outcome, Reply};
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, JobId,
     JobWatch, ReadRequest, ScanRequest, Scanned, TopologySource, TransactRequest, TransactResults,
@@ -82,17 +79,16 @@ impl Backend for NodeCore {
             if request.is_long_poll() {
                 drop(guard.take());
             }
-            let mut ended =
-                account::attempt(request.deadline, || self.transact_anywhere(&request)).await;
-            if guard.is_none() {
+            let ended = self.transact_anywhere(&request).await;
+            if guard.is_none() || lacks_room(&ended) {
                 return ended;
             }
             let took = request.deadline.age();
             for (index, Transaction { calls, .. }) in request.transactions.iter().enumerate() {
                 let done = ended
-                    .as_mut()
+                    .as_ref()
                     .ok()
-                    .and_then(|results| results.0.get_mut(index)?.as_mut().ok());
+                    .and_then(|results| results.0.get(index)?.as_ref().ok());
                 // Commands that only share a transaction count one by one. An empty one only finds the leader.
                 let calls_per_operation = if request.has_independent_calls {
                     1
@@ -106,9 +102,6 @@ impl Backend for NodeCore {
                         done.is_some(),
                     );
                 }
-                if let Some(done) = done {
-                    keep_outcome(&mut done.outcome);
-                }
             }
             ended
         })
@@ -120,23 +113,16 @@ impl Backend for NodeCore {
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let read =
-                account::attempt(request.deadline, || self.read_anywhere(&request, false)).await;
-            let (mut record, now) =
-                self.latencies
-                    .record(Operation::Read, request.deadline, read)?;
-            if let Some(record) = &mut record {
-                account::keep(record.len(), record);
-            }
-            Ok((record, now))
+            let read = self.read_anywhere(&request, false).await;
+            self.latencies
+                .record(Operation::Read, request.deadline, read)
         })
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let write = || self.write_anywhere(&request, false);
-            let refusal = match account::attempt(request.deadline, write).await {
+            let refusal = match self.write_anywhere(&request, false).await {
                 Err(error) if is_own_disk(&error) => error,
                 ended => {
                     return self
@@ -154,13 +140,10 @@ impl Backend for NodeCore {
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            let mut scanned = match self.topology.is_outdated() {
-                true => account::attempt(request.deadline, || self.router.scan(&request)).await,
-                false => account::attempt(request.deadline, || self.scan_here(&request)).await,
+            let scanned = match self.topology.is_outdated() {
+                true => self.router.scan(&request).await,
+                false => self.scan_here(&request).await,
             };
-            if let Ok(page) = &mut scanned {
-                keep_page(page);
-            }
             self.latencies
                 .record(Operation::Scan, request.deadline, scanned)
         })
@@ -224,7 +207,7 @@ impl Control for NodeCore {
     ) -> BoxFuture<'static, Result<Explanation>> {
         Box::pin(async move {
             let _guard = self.gate.enter()?;
-            account::attempt(request.deadline, || self.explain_now(&request)).await
+            self.explain_now(&request).await
         })
     }
 
@@ -295,66 +278,6 @@ impl Control for NodeCore {
 
     fn abandon(&self) {
         self.shutdown.stop();
-    }
-}
-
-/// Charges the values of an outcome for as long as they exist, if the caller serves a client.
-fn keep_outcome(outcome: &mut Outcome) {
-    let mut keep = |reply: &mut Reply| {
-        if let Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) = reply {
-            account::keep(value.len(), value);
-        }
-    };
-    match outcome {
-        Outcome::Done { replies, .. } => {
-            for reply in replies {
-                reply.for_each_mut(&mut keep);
-            }
-        }
-        Outcome::Refused {
-            found: Some(found), ..
-        } => account::keep(found.value.len(), &mut found.value),
-        _ => {}
-    }
-}
-
-/// Charges a page until its last key is dropped, if the caller serves a client.
-fn keep_page(page: &mut Scanned) {
-    if Scope::current().is_none() {
-        return;
-    }
-    let mut bytes = 0;
-    let mut detach = |part: &mut Bytes| {
-        bytes += ITEM_BYTES + part.len();
-        // A small slice would keep the whole list of a member in memory, of which the page may use little.
-        if part.len() < 1 << 20 {
-            *part = Bytes::copy_from_slice(part);
-        }
-    };
-    let last_key = match page {
-        Scanned::Strong(page) => {
-            for (key, found) in &mut page.items {
-                detach(key);
-                detach(&mut found.value);
-            }
-            page.items.last_mut().map(|(key, _)| key)
-        }
-        Scanned::Eventual(page) => {
-            for (key, record) in &mut page.items {
-                detach(key);
-                for sibling in record.siblings.iter_mut() {
-                    if let Payload::Value(value) = &mut sibling.payload {
-                        detach(value);
-                    }
-                }
-            }
-            // The position outlives the page, and would keep a part of it in memory.
-            page.last = Bytes::copy_from_slice(&page.last);
-            page.items.last_mut().map(|(key, _)| key)
-        }
-    };
-    if let Some(key) = last_key {
-        account::keep(bytes, key);
     }
 }
 

@@ -31,4 +31,4 @@ pub use ringkeep_ring::AdminOperation;
 pub use router::{Router, gone};
 pub use source::TopologySource;
 pub use source::{current, no_cluster};
-pub use transactions::{LocalReplica, ROOM_MAX, TransactRequest, TransactResults};
+pub use transactions::{LocalReplica, TransactRequest, TransactResults};

@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::circuit::{Circuit, INITIAL_LATENCY};
 use super::pool::{NoMember, Pool, closed};
-use ringkeep_base::account::Scope;
+use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -395,11 +395,11 @@ impl Peers {
             Some(node)
         };
         // A new connection calls back on another task.
-        let scope = Scope::current();
+        let budget = Budget::current();
         self.pool.connect(&address, deadline, move |connected| {
             match connected.and_then(|connection| checked(connection, meant)) {
                 Ok(connection) => {
-                    Scope::enter(scope, || connection.submit(&request, deadline, done));
+                    Budget::enter(budget, || connection.submit(&request, deadline, done));
                 }
                 Err(error) => done(Err(error)),
             }

@@ -12,7 +12,7 @@ use super::request::{KeyRequest, KeyTarget};
 use super::session::Session;
 use super::source::{TopologySource, current};
 use ringkeep_base::Backoff;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
@@ -192,8 +192,6 @@ impl Router {
         match newer {
             Some(epoch) => self.source.refresh(epoch, deadline).await?,
             None if refusals > 0 => {
-                // If the account of a client lacks room, the operation waits in its queue instead.
-                account::check_room()?;
                 // An overload applies nothing and passes. Retry until the deadline; this uses up no round.
                 self.env
                     .sleep(
@@ -238,7 +236,7 @@ impl Router {
         tokio::select! {
             biased;
             tried = &mut first => return tried,
-            () = self.env.sleep(self.peers.hedge(&[node])), if !account::is_repeated() => {}
+            () = self.env.sleep(self.peers.hedge(&[node])), if !budget::expects_large_result() => {}
         }
         let late = || {
             let error = Error::new(ErrorKind::Timeout, "no answer yet");
@@ -429,5 +427,6 @@ pub(super) fn unreachable_member(node: NodeNumber, error: &Error) -> Error {
 /// Whether another owner may succeed after this error.
 pub(super) fn goes_elsewhere(error: &Error) -> bool {
     use ErrorKind::{ClockSkew, Closed, Corruption, Io, StorageFull};
-    error.retryable() || [Closed, ClockSkew, StorageFull, Io, Corruption].contains(&error.kind())
+    let is_local = [Closed, ClockSkew, StorageFull, Io, Corruption].contains(&error.kind());
+    is_local || error.retryable() && error.needed_room().is_none()
 }

@@ -13,7 +13,7 @@ use super::engine::{Batch, Cached, Engine, EngineStats, Lsn, Opening, ScanPage, 
 use super::key::Bounds;
 use super::memory_map::{Map, PendingWrite, size_of_all};
 use super::tree_key::TreeKey;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
@@ -367,7 +367,7 @@ impl Engine for MemoryEngine {
         let value = state.current.get(&TreeKey::new(key)).cloned();
         let bytes = value.as_ref().map_or(0, Bytes::len);
         state.bytes_read += bytes as u64;
-        account::work(bytes);
+        budget::work(bytes);
         Ok(value)
     }
 

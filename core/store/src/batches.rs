@@ -10,6 +10,7 @@ use super::options::TimeLimit;
 use super::slow::timed;
 use super::strong::{self, Executed};
 use super::version::Version;
+use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, PartitionId};
@@ -176,7 +177,8 @@ impl Bucket {
                     transactions.push(transaction);
                 }
             }
-            let outcomes = self.send(resolved, transactions, many).await;
+            let sending = self.send(resolved, transactions, many);
+            let outcomes = budget::share(round.indexes.len(), calls.len(), sending).await;
             for ((partition, indexes), outcome) in sent.into_iter().zip(outcomes) {
                 match outcome {
                     Ok(Executed { version, replies }) => {

@@ -9,7 +9,7 @@ use futures_util::{StreamExt, stream};
 
 use super::bucket::Bucket;
 use super::handle::{Store, StoreInner};
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -28,7 +28,7 @@ const STREAM_WAIT_MS: u32 = 10_000;
 const LEADERS_WAIT: Duration = Duration::from_secs(2);
 /// Number of partitions that are asked for their leader concurrently.
 const LEADERS_CONCURRENCY: usize = 256;
-/// The memory of the request for one leader, which a client of the status page is charged for.
+/// The memory of the request for one leader, which must fit into the room of a client of the status page.
 const LEADER_BYTES: usize = 8 << 10;
 
 impl Bucket {
@@ -62,9 +62,8 @@ impl Bucket {
     pub fn leaders(&self) -> BoxFuture<'static, Result<Vec<Option<String>>>> {
         let bucket = self.clone();
         Box::pin(async move {
-            let found =
-                async { account::attempt(bucket.deadline(None)?, || bucket.leaders_now()).await };
-            found.await.map_err(|error| error.during("leaders"))
+            let found = bucket.leaders_now().await;
+            found.map_err(|error| error.during("leaders"))
         })
     }
 
@@ -76,7 +75,7 @@ impl Bucket {
         let mut asked = Vec::new();
         // Without data there are no leaders. An election would also fix the owners of all partitions.
         let asks = resolved.kind == Kind::Strong && topology.sealed;
-        account::hold(if asks {
+        budget::take(if asks {
             topology.partitions as usize * LEADER_BYTES
         } else {
             0
@@ -90,8 +89,8 @@ impl Bucket {
             let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
             let answer = driver.transact(request);
             asked.push(async move {
-                account::turn().await;
-                account::work(account::ELECTION_WORK);
+                budget::turn().await;
+                budget::work(budget::ELECTION_WORK);
                 (partition, answer.await.and_then(TransactResults::only))
             });
         }

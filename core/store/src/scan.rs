@@ -14,7 +14,7 @@ use super::entry::Entry;
 use super::options::{ScanOptions, TimeLimit};
 use super::slow::timed;
 use super::strong;
-use ringkeep_base::account::Scope;
+use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
@@ -223,7 +223,9 @@ impl Scan {
             }
             let request =
                 self.request(&resolved, deadline, caller(self.options.read.event_loop))?;
-            let page = fetch(&self.bucket, &resolved, request, self.with_collections).await?;
+            let fetching = fetch(&self.bucket, &resolved, request, self.with_collections);
+            // The earlier page is used up, so this one gets the whole room.
+            let page = budget::share(1, 1, fetching).await?;
             self.take(page);
             Ok(())
         })
@@ -302,11 +304,11 @@ impl Scan {
         }
         self.page = Some(page);
         self.page_items = (self.page_items * 4).min(PAGE_ITEMS_MAX);
-        // Many scans end within the first pages. For a client of this node, a task would be outside its account.
+        // Many scans end within the first pages. For a client of this node, a task would be outside its room.
         if !self.done
             && self.page_items >= AHEAD_ITEMS
             && self.left() > 0
-            && Scope::current().is_none()
+            && budget::client().is_none()
         {
             // If this fails, so does the next fetch, which returns the error.
             let _failed = self.fetch_ahead();

@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::backlog::RECORD_BYTES;
 use super::record::{Expiry, ExpiryPolicy, Record};
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::error::{Detail, Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
@@ -120,7 +120,7 @@ struct ShardView<'a> {
 /// check may depend.
 ///
 /// # Errors
-/// `InvalidArgument` if the transaction or its replies are too large, `Overloaded` if the client's account has no
+/// `InvalidArgument` if the transaction or its replies are too large, `Overloaded` if the request has no
 /// room for them, and the errors of `read`. Nothing is changed then.
 pub(crate) fn execute_at<'a>(
     leader: Option<LeaderParts<'a>>,
@@ -132,7 +132,8 @@ pub(crate) fn execute_at<'a>(
 ) -> Result<(Outcome, WriteSet)> {
     let writes = WriteSet::default();
     let expired = WriteSet::default();
-    let is_large = rules.colocated && (calls.iter().any(Call::writes) || !account::is_reader());
+    let is_reader = || budget::client().is_some_and(|client| !client.writes);
+    let is_large = rules.colocated && (calls.iter().any(Call::writes) || !is_reader());
     let work_max = if is_large {
         COLOCATED_WORK_BYTES_MAX
     } else {
@@ -148,9 +149,7 @@ pub(crate) fn execute_at<'a>(
         worked: 0,
         work_max,
     };
-    let outcome = commands::execute(calls, &mut view, |reply| {
-        reserve(room, reply, calls.len() > 1)
-    });
+    let outcome = commands::execute(calls, &mut view, |reply| reserve(room, reply));
     if let Ok(Outcome::Refused { found: None, .. }) = outcome {
         // A cache deletes with `if_present` to learn whether there was a value.
         for call in calls
@@ -160,7 +159,7 @@ pub(crate) fn execute_at<'a>(
             view.invalidate(call.key())?;
         }
     }
-    account::work(view.worked);
+    budget::work(view.worked);
     let outcome = outcome?;
     let mut writes = view.writes;
     if matches!(outcome, Outcome::Refused { .. }) {
@@ -186,9 +185,9 @@ pub(crate) fn execute(
     execute_at(None, calls, policy, rules, room, read)
 }
 
-/// Takes the size of a reply from the room that is left in the answer, and charges it to the client. Many commands
-/// may return the same large value.
-pub(crate) fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Result<()> {
+/// Takes the size of a reply from the room that is left in the answer, and from that of the request. Many
+/// commands may return the same large value.
+pub(crate) fn reserve(room: &mut usize, reply: &Reply) -> Result<()> {
     let bytes = reply.byte_len() - size_of::<Reply>();
     if bytes == 0 {
         return Ok(());
@@ -198,12 +197,7 @@ pub(crate) fn reserve(room: &mut usize, reply: &Reply, has_others: bool) -> Resu
         return Err(too_many_replies());
     }
     *room -= bytes;
-    // Several values are copied into one message.
-    account::hold(if has_others || reply.bytes().is_none() {
-        2 * bytes
-    } else {
-        bytes
-    })
+    budget::take(bytes)
 }
 
 pub(crate) fn too_many_replies() -> Error {

@@ -11,13 +11,13 @@ use super::keys;
 use super::record::{ExpiryPolicy, Record};
 use super::shard::Shard;
 use super::transact::Leader;
-use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
+use ringkeep_base::budget::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{PartitionId, Time};
 use ringkeep_base::inner;
 use ringkeep_commands::collections::is_anchor;
-use ringkeep_commands::{Command, KEYS_MAX, pack};
+use ringkeep_commands::{Command, FoundValue, KEYS_MAX, pack};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::{ShardId, Term};
@@ -61,7 +61,7 @@ impl Leader {
     /// storage engine.
     pub async fn list(self: &Arc<Self>, listing: &Listing, deadline: Deadline) -> Result<Listed> {
         let mut cursors = self.cursors(listing)?;
-        account::hold(
+        budget::take(
             cursors
                 .iter()
                 .map(|one| CURSOR_BYTES + one.next.as_ref().map_or(0, Bytes::len) + one.end.len())
@@ -127,8 +127,21 @@ impl Leader {
                         }
                     }
                 }
+                // The version 0 tells the coordinator to read the value by itself.
+                Some(record)
+                    if budget::is_left_out(record.value.len(), listing.bytes_max as usize) =>
+                {
+                    let left_out = FoundValue {
+                        version: Time(0),
+                        expires: None,
+                        value: Bytes::new(),
+                    };
+                    page.items.push((key, left_out));
+                    page.more = true;
+                    break;
+                }
                 Some(record) => {
-                    account::hold(if is_large { record.value.len() } else { 0 })?;
+                    budget::take(if is_large { record.value.len() } else { 0 })?;
                     bytes += key.len() + record.value.len();
                     page.items.push((key, record.into_found()));
                 }
@@ -268,11 +281,11 @@ impl Leader {
                 Some((key, _)) if page.more => Some(after(key)),
                 _ => None,
             };
-            account::work(SEEK_WORK);
+            budget::work(SEEK_WORK);
             cursor.taken += page.items.len();
             cursor.ready.reserve(page.items.len());
             for (key, bytes) in page.items.into_iter().rev() {
-                account::hold(ITEM_BYTES + key.len() + bytes.as_ref().map_or(0, Bytes::len))?;
+                budget::take(ITEM_BYTES + key.len() + bytes.as_ref().map_or(0, Bytes::len))?;
                 cursor.ready.push((
                     keys::user_key(key),
                     bytes.as_ref().map(Record::decode).transpose()?,
@@ -375,7 +388,7 @@ async fn pause(read: &mut usize, keys: usize) {
         *read = 0;
         tokio::task::yield_now().await;
     }
-    account::turn().await;
+    budget::turn().await;
 }
 
 fn deposed() -> Error {

@@ -8,7 +8,7 @@ use super::StrongDeps;
 use super::keys;
 use super::record::Record;
 use super::shard::State;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::Time;
@@ -73,7 +73,7 @@ impl Snapshots {
         cursor: Time,
         deps: &StrongDeps,
     ) -> Result<Outcome> {
-        account::hold(2 * PAGE.1)?;
+        budget::take(2 * PAGE.1)?;
         let mut records = if cursor == Time(0) {
             let bounds = keys::records(shard, state.hard_state.generation);
             deps.engine.snapshot(&bounds.from, &bounds.to)?.peekable()

@@ -26,7 +26,7 @@ use super::shard::{Shard, State};
 use super::snapshot::Snapshots;
 use super::{Limits, StrongDeps};
 use super::{keys, waiters};
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
@@ -164,7 +164,7 @@ impl Leader {
         let mut later = Vec::new();
         for (index, transaction) in request.transactions.iter().enumerate() {
             if index > 0 {
-                account::turn().await;
+                budget::turn().await;
             }
             let started = match self.admit(&mut run, transaction) {
                 Ok(None) => self.start(&mut run, index, transaction),
@@ -248,7 +248,7 @@ impl Leader {
                 .deadline(Duration::from_millis(RESERVATION_MS_MAX).min(deadline.remaining() / 2));
             loop {
                 // All transactions that have waited for one election go on together.
-                account::turn().await;
+                budget::turn().await;
                 let topology = current(self.deps.source.as_ref())?;
                 let bucket = topology
                     .buckets
@@ -279,7 +279,7 @@ impl Leader {
                         .await;
                     }
                     Started::Follows => {
-                        account::work(account::ELECTION_WORK);
+                        budget::work(budget::ELECTION_WORK);
                         let shard = self.replicas.shard(ShardId {
                             partition: transaction.partition,
                             bucket: bucket.id,
@@ -502,9 +502,9 @@ impl Leader {
             let reserved = match &known {
                 Outcome::Done { replies, .. } => replies
                     .iter()
-                    .try_for_each(|reply| reserve(&mut run.room, reply, replies.len() > 1)),
+                    .try_for_each(|reply| reserve(&mut run.room, reply)),
                 Outcome::Refused { found, .. } => {
-                    reserve(&mut run.room, &Reply::found(found.clone()), false)
+                    reserve(&mut run.room, &Reply::found(found.clone()))
                 }
                 Outcome::Forgotten { .. } | Outcome::Unknown => Ok(()),
             };

@@ -28,9 +28,10 @@ use super::rights::Rights;
 use super::scratch::with_scratch;
 use super::transport::{Duplex, FrameReceiver, FrameSender, Transport};
 use answering::{Answers, LARGE_BYTES};
-use charging::{Admitted, NoRoom, REFUSAL, charging, writes};
+use charging::{Admitted, NoRoom, REFUSAL};
 use ringkeep_base::Backoff;
-use ringkeep_base::account::{Account, Scope};
+use ringkeep_base::account::Account;
+use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
@@ -225,14 +226,12 @@ impl Connection {
             }
             done = charging::counting(&self.unconfirmed, record.len() as u64, done);
         }
-        let mut principal = None;
-        let mut reader = None;
+        let mut origin = None;
         if origin::is_charged(request)
-            && let Some(scope) = Scope::current()
+            && let Some(budget) = Budget::current()
         {
-            principal = Some(scope.account().principal());
-            reader = (!writes(request)).then(|| scope.clone());
-            done = charging(scope, request, done);
+            origin = Some(charging::origin_of(request, &budget));
+            done = charging::keeping_room(request, budget, done);
         }
         let requests_max = self.limits.requests_in_flight_max;
         let stamp = lateness::stamp(self.age());
@@ -251,11 +250,6 @@ impl Connection {
             }
             Inserted::Closed(done) => return done(Err(self.ended())),
         };
-        if reader.is_some()
-            && let Some(scope) = self.pending.lock().scope_mut(id)
-        {
-            *scope = reader;
-        }
         if wake {
             self.sweep.notify_one();
         }
@@ -265,12 +259,12 @@ impl Connection {
             self.sender.cork();
         }
         let sent = with_scratch(|head| {
-            if let Some(principal) = principal {
-                origin::put(head, principal, request.kind());
+            if let Some(origin) = origin {
+                origin::put(head, origin, request.kind());
             }
             let tail = request.encode(head);
             self.send(
-                if principal.is_some() {
+                if origin.is_some() {
                     Kind::Forwarded
                 } else {
                     request.kind()
@@ -377,10 +371,6 @@ impl Connection {
 
     async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
         let mut frames = Vec::new();
-        let connection = Arc::clone(self);
-        receiver.ask_before_responses(Box::new(move |id, bytes| {
-            connection.admit_response(id, bytes)
-        }));
         let mut closing = pin!(self.closing.wait());
         let mut backoff = READ_BACKOFF;
         let mut arrivals = Arrivals::default();

@@ -222,12 +222,6 @@ impl Outgoing<'_> {
     }
 }
 
-/// The id of the frame at the start of a buffer, if it is a response.
-pub(super) fn response_id(buffer: &[u8]) -> Option<u64> {
-    let header = Header::parse(buffer.first_chunk()?).ok()?;
-    header.kind.is_response().then_some(header.id)
-}
-
 /// The decoded fields of a header.
 struct Header {
     length: usize,

@@ -67,9 +67,7 @@ pub use tcp::{
     close_inherited, configure, leaves_descriptors,
 };
 pub use tokens::{Tokens, hash};
-pub use transport::{
-    Admission, Admit, Arriving, Duplex, FrameReceiver, FrameSender, Listener, Transport,
-};
+pub use transport::{Arriving, Duplex, FrameReceiver, FrameSender, Listener, Transport};
 
 #[cfg(test)]
 mod tests;

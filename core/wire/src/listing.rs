@@ -6,7 +6,6 @@ use super::codec::{Reader, put_count, put_short_bytes, read_list};
 use super::layout::layout;
 use super::message::{EMPTY, KEY_BYTES_MAX};
 use super::transaction::{put_found, read_found};
-use ringkeep_base::account::is_left_out;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, Epoch, PartitionId, Time, TraceId};
 use ringkeep_commands::FoundValue;
@@ -80,27 +79,6 @@ layout!(Listing {
 });
 
 impl Listed {
-    /// Ends the list at the first value that the coordinator has to read by itself, and gives it the version 0.
-    #[must_use]
-    pub fn without_large_values(mut self, bytes_max: u32) -> Self {
-        if let Some(at) = self
-            .items
-            .iter()
-            .position(|(_, found)| is_left_out(found.value.len(), bytes_max))
-        {
-            self.items.truncate(at + 1);
-            self.more = true;
-            if let Some((_, found)) = self.items.last_mut() {
-                *found = FoundValue {
-                    version: Time(0),
-                    expires: None,
-                    value: Bytes::new(),
-                };
-            }
-        }
-        self
-    }
-
     /// Ends the list before its items exceed this size. The first one stays in any case.
     #[must_use]
     pub fn truncated(mut self, bytes_max: usize) -> Self {

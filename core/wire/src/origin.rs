@@ -1,4 +1,4 @@
-//! Names the client for which a request runs. A member wraps the requests that it sends for a client, so that
+//! Names the client for which a request runs, and the room for its results. A member wraps the requests that it sends for a client, so that
 //! the receiver charges them to that client's account, and not to the member's.
 
 use std::net::IpAddr;
@@ -45,17 +45,28 @@ pub(super) fn is_charged(request: &Request) -> bool {
         )
 }
 
-/// Begins the body of a `Forwarded` frame. The request follows.
-pub(super) fn put(head: &mut Vec<u8>, principal: Principal, kind: Kind) {
-    head.put_u64_le(principal.id);
-    head.put_slice(&[u8::from(principal.writes), kind.code()]);
+/// The client for which a member sends a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) struct Origin {
+    pub(super) principal: Principal,
+    /// The bytes that the sender has reserved for the results. If it has none, the receiver chooses the room.
+    pub(super) room: Option<usize>,
 }
 
-/// Returns the principal of a `Forwarded` frame and the frame inside. Other frames stay as they are.
+/// Begins the body of a `Forwarded` frame. The request follows.
+pub(super) fn put(head: &mut Vec<u8>, origin: Origin, kind: Kind) {
+    let room = origin.room.map_or(0, |bytes| bytes.max(1));
+    head.put_u64_le(origin.principal.id);
+    head.put_u8(u8::from(origin.principal.writes));
+    head.put_u32_le(u32::try_from(room).unwrap_or(u32::MAX));
+    head.put_u8(kind.code());
+}
+
+/// Returns the origin of a `Forwarded` frame and the frame inside. Other frames stay as they are.
 ///
 /// # Errors
 /// `Corruption` if the body is invalid.
-pub(super) fn unwrap(frame: Frame) -> Result<(Option<Principal>, Frame)> {
+pub(super) fn unwrap(frame: Frame) -> Result<(Option<Origin>, Frame)> {
     if frame.kind != Kind::Forwarded {
         return Ok((None, frame));
     }
@@ -64,10 +75,15 @@ pub(super) fn unwrap(frame: Frame) -> Result<(Option<Principal>, Frame)> {
         id: reader.u64()?,
         writes: reader.bool()?,
     };
+    let room = match reader.u32()? {
+        0 => None,
+        u32::MAX => Some(usize::MAX),
+        bytes => Some(bytes as usize),
+    };
     let kind = Kind::from_code(reader.u8()?)
         .ok_or_else(|| Error::corrupt("a forwarded frame of no kind"))?;
     Ok((
-        Some(principal),
+        Some(Origin { principal, room }),
         Frame {
             kind,
             body: reader.rest(usize::MAX)?,

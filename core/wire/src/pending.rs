@@ -4,7 +4,6 @@
 
 use super::lateness::ID_BITS;
 use super::response::Response;
-use ringkeep_base::account::Scope;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::Result;
 
@@ -23,8 +22,6 @@ struct Slot {
     id: u64,
     generation: u64,
     entry: Option<(Deadline, Done)>,
-    /// The client that is charged for the response.
-    scope: Option<Scope>,
 }
 
 /// The pending requests of one connection.
@@ -87,20 +84,11 @@ impl Pending {
         Inserted::Waiting { id, wake }
     }
 
-    /// The client that is charged for the response. `None` if the request is no longer pending.
-    pub(super) fn scope_mut(&mut self, id: u64) -> Option<&mut Option<Scope>> {
-        let index = u32::try_from(id % u64::from(SLOTS_MAX)).ok()?;
-        let slot = slot_mut(&mut self.slots, index)
-            .filter(|slot| slot.id == id && slot.entry.is_some())?;
-        Some(&mut slot.scope)
-    }
-
     /// Removes the request with this id. Returns `None` if it is no longer pending.
     pub(super) fn take(&mut self, id: u64) -> Option<Done> {
         let index = u32::try_from(id % u64::from(SLOTS_MAX)).ok()?;
         let slot = slot_mut(&mut self.slots, index).filter(|slot| slot.id == id)?;
         let (_, done) = slot.entry.take()?;
-        slot.scope = None;
         self.free.push(index);
         Some(done)
     }
@@ -112,7 +100,6 @@ impl Pending {
         for (index, slot) in (0..).zip(&mut self.slots) {
             match &slot.entry {
                 Some((deadline, _)) if *deadline <= now => {
-                    slot.scope = None;
                     if let Some((_, done)) = slot.entry.take() {
                         expired.push(done);
                     }

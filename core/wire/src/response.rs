@@ -13,7 +13,7 @@ use super::message::{Confirmation, EMPTY, KEY_BYTES_MAX, PageItem, SETTLED_ITEMS
 use super::read_lease::LEASED_SHARDS_MAX;
 use super::strong::{LeaseAnswer, Updated, Vote, put_updated, read_updated};
 use super::transaction::{Answer, Answers, Transacted, put_answers, read_answers};
-use ringkeep_base::account::ITEM_BYTES;
+use ringkeep_base::budget::ITEM_BYTES;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{Dot, Epoch, Time};
 use ringkeep_commands::{Outcome, Reply};
@@ -194,12 +194,6 @@ impl Response {
             Self::Page { items, .. } => items.len() > 1,
             other => matches!(other, Self::Listed(_) | Self::Fed(_)),
         }
-    }
-
-    /// The memory that a node needs to pass this response on. Of several pages, it passes on only a part.
-    pub(super) fn held_bytes(&self) -> usize {
-        let copied = self.is_copied() && self.kind() == Kind::Transacted;
-        self.content_bytes() * if copied { 2 } else { 1 }
     }
 
     /// Converts `Failed` into an error. Returns every other response unchanged.

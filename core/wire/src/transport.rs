@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::frame::{Frame, Outgoing};
 use super::grant::Grant;
-use ringkeep_base::account::{Account, Charge};
+use ringkeep_base::account::Account;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 
@@ -95,25 +95,10 @@ pub trait FrameSender: Send + Sync + fmt::Debug {
     fn close(&self);
 }
 
-/// The decision about a large response of which only the header has arrived.
-#[derive(Debug)]
-pub enum Admission {
-    /// The frame is received. The charge lasts until it is complete.
-    Receive(Option<Charge>),
-    /// The frame is discarded while it arrives.
-    Skip,
-}
-
-/// Decides about a large response, from its id and its size in bytes.
-pub type Admit = Box<dyn Fn(u64, usize) -> Admission + Send>;
-
 /// The receiving direction.
 pub trait FrameReceiver: Send + fmt::Debug {
     /// Charges unfinished frames to a client's account from now on, and sets a time limit for each frame.
     fn charge_to(&mut self, _account: &Arc<Account>) {}
-
-    /// Asks `admit` from now on before it allocates memory for a large response.
-    fn ask_before_responses(&mut self, _admit: Admit) {}
 
     /// Waits for the first frame, at most `FIRST_BYTES_MAX` long. `None` if the peer closed the connection.
     ///

@@ -9,7 +9,7 @@ use hyper::body::Incoming;
 use hyper::header::{ALLOW, AUTHORIZATION, HeaderValue};
 use hyper::{Method, Request, StatusCode};
 use ringkeep::{AdminOperation, Error, Node, Result};
-use ringkeep_base::account::{Account, Scope};
+use ringkeep_base::account::{Account, Expected};
 use ringkeep_base::hex;
 use ringkeep_base::settings::parse_pairs;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
@@ -253,7 +253,7 @@ async fn carry_out(
     let query = || Query::parse(head.uri.query().unwrap_or_default());
     if route.right == Right::Probe {
         // Probes take no memory from the account, so they never fail because of others at their address.
-        return show(shared, route.endpoint, &query()?).await;
+        return Ok(show(shared, route.endpoint, &query()?).await?);
     }
     if peer.charge.get().is_none() {
         let mut charge = account.input();
@@ -281,9 +281,9 @@ async fn carry_out(
         return act(&shared.node, route.endpoint, &body).await;
     }
     let query = query()?;
-    Scope::new(account)
-        .run(show(shared, route.endpoint, &query))
-        .await
+    let show = || show(shared, route.endpoint, &query);
+    let wait_max = shared.node.store().driver().settings().timeout();
+    Ok(account.run_in_room(Expected::Pages, wait_max, show).await?)
 }
 
 /// Describes the client in the audit log.
@@ -357,7 +357,7 @@ async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Ref
     ))
 }
 
-async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answer, Refused> {
+async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answer, Error> {
     let node = &shared.node;
     let ok = StatusCode::OK;
     Ok(match endpoint {
@@ -432,7 +432,7 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
             let key = match (&query.key, &query.key_hex) {
                 (Some(text), None) => text.clone().into_bytes(),
                 (None, Some(digits)) => of_digits("key_hex", digits)?,
-                _ => return Err(Error::invalid("give either key, a text, or key_hex").into()),
+                _ => return Err(Error::invalid("give either key, a text, or key_hex")),
             };
             answer::json(ok, &node.bucket(query.bucket()).explain(key).await?)
         }

@@ -3,7 +3,8 @@
 
 use bytes::{Bytes, BytesMut};
 use ringkeep::Kind;
-use ringkeep_base::account::{ITEM_BYTES, REQUEST_BYTES, REQUEST_WORK};
+use ringkeep_base::account::REQUEST_BYTES;
+use ringkeep_base::budget::{ITEM_BYTES, REQUEST_WORK};
 use ringkeep_commands::Call;
 
 use super::command::{self, Command, Keys, Run, call_of};

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use ringkeep::Result;
-use ringkeep_base::account::ITEM_BYTES;
+use ringkeep_base::budget::ITEM_BYTES;
 use ringkeep_base::env::Deadline;
 use ringkeep_commands::KEYS_MAX;
 use ringkeep_redis::{Attempt, Blocked, Command};

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringkeep::Result;
-use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
+use ringkeep_base::account::Charge;
+use ringkeep_base::budget::{self, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::sync::Mutex;
 use ringkeep_store::{Delivery, Inbox, Listening};
@@ -85,7 +86,7 @@ impl Subscribers {
                     name: Bytes::new(),
                 }..,
             )
-            .inspect(|_| account::work(ITEM_BYTES));
+            .inspect(|_| budget::work(ITEM_BYTES));
         patterns
             .filter(|(topic, _)| keeps(&topic.name))
             .map(|(topic, count)| (topic.name.clone(), *count))
@@ -108,7 +109,7 @@ impl Subscribers {
             topics.take_while(|(topic, _)| !topic.is_pattern && topic.name.starts_with(prefix))
         {
             let steps = 16 + name.len() * (pattern.len() - prefix.len());
-            account::work(steps);
+            budget::work(steps);
             work += steps;
             if work > LIST_WORK_MAX {
                 return Err(Reply::error(
@@ -155,7 +156,7 @@ impl Subscriptions {
             is_pattern: label.is_some(),
             name: label.clone().unwrap_or_else(|| channel.clone()),
         };
-        account::work(
+        budget::work(
             REQUEST_WORK
                 + label
                     .as_ref()
@@ -202,8 +203,8 @@ impl Subscriptions {
         let channels = keyspace.database(0);
         channels.rules().await?;
         for name in request.iter().skip(1) {
-            account::work(16 * (REQUEST_WORK + name.len()));
-            account::turn().await;
+            budget::work(16 * (REQUEST_WORK + name.len()));
+            budget::turn().await;
             if !self.topics.contains_key(&Topic {
                 is_pattern,
                 name: name.clone(),
@@ -317,8 +318,8 @@ pub(super) fn unsubscribe<'a>(
                 .collect(),
         };
         for topic in topics {
-            account::work(4 * REQUEST_WORK);
-            account::turn().await;
+            budget::work(4 * REQUEST_WORK);
+            budget::turn().await;
             subscriptions.remove(&topic);
             replies.push(subscriptions.confirmation(&command, Some(topic.name)));
         }
@@ -331,8 +332,8 @@ pub(super) fn unsubscribe<'a>(
 
 /// The subscribers of a channel in other processes. There are none before the bucket of the channels exists.
 async fn distant(keyspace: &Keyspace, channel: &Bytes, with_patterns: bool) -> usize {
-    account::work(8 * REQUEST_WORK);
-    account::turn().await;
+    budget::work(8 * REQUEST_WORK);
+    budget::turn().await;
     keyspace
         .database(0)
         .distant_subscribers(channel.clone(), with_patterns)
@@ -362,8 +363,8 @@ pub(super) fn publish<'a>(
             return error.into();
         }
         for (pattern, subscribers) in patterns {
-            account::work(pattern.len() * channel.len());
-            account::turn().await;
+            budget::work(pattern.len() * channel.len());
+            budget::turn().await;
             if glob::matches(&pattern, &channel) {
                 count += subscribers;
             }

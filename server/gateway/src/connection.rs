@@ -14,7 +14,8 @@ use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesOrdered;
 use ringkeep::{Env, Result};
-use ringkeep_base::account::{Charge, Scope};
+use ringkeep_base::account::Charge;
+use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{BoxFuture, Deadline, poll_once};
 use ringkeep_commands::Call;
 use ringkeep_store::{Delivery, Replied};
@@ -144,7 +145,7 @@ impl Connection {
             let account = Arc::clone(self.session.account());
             self.socket.charge_to(&account);
             self.keyspace.account = Arc::clone(&account);
-            match Scope::new(account).run(self.serve()).await {
+            match Budget::of(account).run(self.serve()).await {
                 Ok(()) => {}
                 Err(End::AfterReplies) => return self.close().await,
                 Err(End::Now) => return,

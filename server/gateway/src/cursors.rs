@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use ringkeep::Result;
-use ringkeep_base::account::{Account, Charge, ITEM_BYTES};
+use ringkeep_base::account::{Account, Charge};
+use ringkeep_base::budget::ITEM_BYTES;
 use ringkeep_base::sync::Mutex;
 
 /// Cursors use at most this part of an account. A running scan needs two.

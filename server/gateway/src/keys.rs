@@ -1,11 +1,13 @@
 //! Runs commands on keys, and those on all keys of the bucket.
 
 use std::borrow::Cow;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use ringkeep::{Error, ErrorKind, Kind, Result, ScanOptions};
-use ringkeep_base::account;
+use ringkeep_base::account::Expected;
+use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_commands::{COLOCATED_KEYS_MAX, Call, Command, ValueError};
 use ringkeep_ring::hash::tag;
@@ -58,7 +60,10 @@ pub(super) async fn run_call(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<R
     }
     match call.command {
         Command::MSet if call.arguments.len() % 2 == 1 => Ok(Reply::wrong_arity("mset")),
-        Command::MGet => Box::pin(bucket.read_together(|| run_for_each_key(bucket, &call))).await,
+        Command::MGet => {
+            let read = || run_for_each_key(bucket, &call);
+            Box::pin(bucket.reply_in_room(call.arguments.len(), read)).await
+        }
         command if command == Command::MSet || has_several_keys => {
             Box::pin(run_for_each_key(bucket, &call)).await
         }
@@ -152,7 +157,10 @@ async fn run(bucket: &Keyspace, call: Cow<'_, Call>) -> Result<Reply> {
             .await?
             .pop()
             .unwrap_or(Reply::Null)),
-        Rules { ttl_ms, .. } => Box::pin(eventual::run(bucket, &call, ttl_ms)).await,
+        Rules { ttl_ms, .. } => {
+            let run = || eventual::run(bucket, &call, ttl_ms);
+            Box::pin(bucket.reply_in_room(1, run)).await
+        }
     }
 }
 
@@ -177,7 +185,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                 calls.dedup_by(|later, first| later.key() == first.key());
                 WRITE_CONCURRENCY
             }
-            _ if call.writes() => 1,
+            _ if call.writes() || budget::expects_large_result() => 1,
             _ => READ_CONCURRENCY,
         };
         let done = if is_strong {
@@ -194,11 +202,17 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             .map(|done| done.map(|done| done.map(|(reply, _)| reply)))
             .collect();
         changed |= done.iter().flatten().any(has_effect);
+        for reply in done.iter().flatten().flatten() {
+            budget::take(value_bytes(reply))?;
+        }
         let finish = |(call, done): (Call, Option<Result<Reply>>)| async move {
-            match done {
-                Some(done) => done,
-                None => run(bucket, Cow::Owned(call)).await,
+            if let Some(done) = done {
+                return done;
             }
+            // The values of an `MGET` have one room together.
+            let reply = budget::share(1, concurrency, run(bucket, Cow::Owned(call))).await?;
+            budget::take(value_bytes(&reply))?;
+            Ok(reply)
         };
         let mut replies = stream::iter(calls.into_iter().zip(done))
             .map(finish)
@@ -212,7 +226,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
                     values.push(Reply::Null)
                 }
                 Ok(value) if call.command == Command::MGet => {
-                    bytes += value.bytes().map_or(0, Bytes::len);
+                    bytes += value_bytes(&value);
                     values.push(value);
                 }
                 Ok(_) => {}
@@ -238,18 +252,44 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
     })
 }
 
+fn value_bytes(reply: &Reply) -> usize {
+    reply.bytes().map_or(0, Bytes::len)
+}
+
 pub(super) fn dbsize(bucket: &Keyspace, _: &Request) -> Running {
     let bucket = bucket.clone();
     Running::work(async move {
         bucket.rules().await?;
-        let mut scan = bucket.scan(ScanOptions::default()).with_collections();
-        let mut count = 0;
-        while scan.next().await?.is_some() {
-            count += 1 + std::iter::from_fn(|| scan.buffered()).count();
-            account::turn().await;
-        }
-        Ok(Reply::count(count))
+        bucket
+            .in_room(Expected::Pages, || count_keys(&bucket))
+            .await
     })
+}
+
+async fn count_keys(bucket: &Keyspace) -> Result<Reply> {
+    let mut scan = bucket.scan(ScanOptions::default()).with_collections();
+    let mut count = 0;
+    while scan.next().await?.is_some() {
+        count += 1 + std::iter::from_fn(|| scan.buffered()).count();
+        budget::turn().await;
+    }
+    Ok(Reply::count(count))
+}
+
+/// Deletes all keys of a bucket.
+pub(super) async fn clear(bucket: &Keyspace) -> Result<()> {
+    let has_begun = AtomicBool::new(false);
+    let clear = || async {
+        // A second run only deletes the rest.
+        bucket.clear(ScanOptions::default()).await.map_err(|error| {
+            has_begun.fetch_or(error.maybe_applied(), Ordering::Relaxed);
+            error.maybe_applied_if(false)
+        })
+    };
+    match bucket.in_room(Expected::Pages, clear).await {
+        Ok(_) => Ok(()),
+        Err(error) => Err(error.maybe_applied_if(has_begun.load(Ordering::Relaxed))),
+    }
 }
 
 /// `FLUSHDB` and `FLUSHALL`. They delete all keys one by one. Concurrent writes survive.
@@ -261,7 +301,7 @@ pub(super) fn flush<'a>(
     let known = |option: &Bytes| {
         option.eq_ignore_ascii_case(b"ASYNC") || option.eq_ignore_ascii_case(b"SYNC")
     };
-    let clear = async move {
+    let flush = async move {
         if request.len() > 2 || !request.iter().skip(1).all(known) {
             return Ok(Reply::error("syntax error"));
         }
@@ -274,10 +314,10 @@ pub(super) fn flush<'a>(
         {
             let bucket = keyspace.database(database);
             if session.may_use(database) && bucket.fetch_rules().await?.is_some() {
-                bucket.clear(ScanOptions::default()).await?;
+                clear(&bucket).await?;
             }
         }
         Ok::<_, Error>(Reply::Ok)
     };
-    Box::pin(async move { clear.await.unwrap_or_else(Reply::from) })
+    Box::pin(async move { flush.await.unwrap_or_else(Reply::from) })
 }

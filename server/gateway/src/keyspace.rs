@@ -4,12 +4,17 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use ringkeep::{Bucket, Error, ErrorKind, Kind, Result, Settings, Store};
-use ringkeep_base::account::{self, Account};
+use ringkeep_base::account::{Account, Expected};
+use ringkeep_base::budget;
+use ringkeep_base::env::BoxFuture;
+use ringkeep_commands::{Call, Calls, FoundValue, Replies};
 
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
+use ringkeep_store::Replied;
 
 use super::cursors::Cursors;
+use super::reply::Reply;
 
 /// Maximum size of a reply, and of the values that one command or transaction reads.
 const REPLY_BYTES_MAX: usize = 64 << 20;
@@ -78,13 +83,81 @@ impl Keyspace {
         REPLY_BYTES_MAX.min(self.account.bytes_max() / 5 * 2 + (64 << 10))
     }
 
-    /// Runs reads whose values are kept together. If one finds no room, all are dropped and run again later.
-    /// Otherwise commands could wait for each other's memory.
-    pub(super) async fn read_together<T, F>(&self, reads: impl Fn() -> F) -> Result<T>
+    /// Runs an operation with room for its results. It runs again if that was too small, so it must have no effect
+    /// then. A part of another operation uses the room of that one: it must not wait for room while it holds some.
+    pub(super) async fn in_room<T, F>(
+        &self,
+        expected: Expected,
+        mut operation: impl FnMut() -> F,
+    ) -> Result<T>
     where
         F: Future<Output = Result<T>>,
     {
-        account::attempt(self.env().deadline(self.settings().timeout()), reads).await
+        if budget::is_in_room() {
+            budget::turn().await;
+            return operation().await;
+        }
+        let wait_max = self.settings().timeout();
+        self.account
+            .run_in_room(expected, wait_max, operation)
+            .await
+    }
+
+    /// Like `in_room`, for an operation that reads this many keys and returns its reply.
+    pub(super) async fn reply_in_room<F>(
+        &self,
+        keys: usize,
+        operation: impl FnMut() -> F,
+    ) -> Result<Reply>
+    where
+        F: Future<Output = Result<Reply>>,
+    {
+        let mut reply = self.in_room(Expected::Replies(keys), operation).await?;
+        self.charge(&mut reply);
+        Ok(reply)
+    }
+
+    /// Runs a transaction in a room.
+    pub(super) async fn run(&self, calls: Calls) -> Result<Replies> {
+        let run = || self.bucket.run(Calls::clone(&calls));
+        let mut replies = self.in_room(Expected::Replies(calls.len()), run).await?;
+        for reply in &mut replies {
+            self.charge(reply);
+        }
+        Ok(replies)
+    }
+
+    /// Runs a batch in a room. A call that has no result has had no effect, and must run by itself.
+    pub(super) fn run_together<'a>(
+        &'a self,
+        calls: &'a [Call],
+    ) -> BoxFuture<'a, Vec<Option<Result<Replied>>>> {
+        Box::pin(async move {
+            let run = || async { Ok(self.bucket.run_together(calls).await) };
+            let ended = self.in_room(Expected::Replies(calls.len()), run).await;
+            let mut results = ended.unwrap_or_else(|error| vec![Some(Err(error)); calls.len()]);
+            for (reply, _) in results.iter_mut().flatten().flatten() {
+                self.charge(reply);
+            }
+            results
+        })
+    }
+
+    /// Charges a reply that has left its room, until it is dropped. It may have to wait for earlier ones.
+    fn charge(&self, reply: &mut Reply) {
+        let bytes = reply.byte_len();
+        // The charge for the request covers a tiny reply.
+        if bytes <= 2 * budget::ITEM_BYTES || budget::is_in_room() {
+            return;
+        }
+        let mut charge = Some(self.account.results());
+        reply.for_each_mut(&mut |part| {
+            if let Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) = part
+                && let Some(charge) = charge.take()
+            {
+                *value = charge.attach(bytes, std::mem::take(value));
+            }
+        });
     }
 
     /// Returns the settings of the store.

@@ -2,8 +2,9 @@
 //! every key that exists throughout exactly once.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use ringkeep::ScanOptions;
-use ringkeep_base::account::{self, ITEM_BYTES};
+use ringkeep::{Result, ScanOptions};
+use ringkeep_base::account::Expected;
+use ringkeep_base::budget::{self, ITEM_BYTES};
 
 use super::command::Running;
 use super::command::argument;
@@ -85,57 +86,62 @@ pub(super) fn scan(keyspace: &Keyspace, request: &Request) -> Running {
     };
     let keyspace = keyspace.clone();
     Running::work(async move {
-        let prefix = Bytes::copy_from_slice(glob::prefix(&wanted.pattern));
         keyspace.rules().await?;
-        let options = ScanOptions {
-            prefix,
-            start,
-            limit: Some(wanted.count),
-            ..ScanOptions::default()
-        };
-        let mut scan = keyspace.scan(options).with_collections();
-        let mut keys = Vec::new();
-        let mut last = Bytes::new();
-        let mut seen = 0;
-        let mut charge = keyspace.account.results();
-        while charge.bytes() < PAGE_BYTES_MAX
-            && let Some(item) = scan.next().await?
-        {
-            seen += 1;
-            // Copy the key, because it shares its memory with a whole page of values.
-            last = Bytes::copy_from_slice(&item.key);
-            account::turn().await;
-            account::work(last.len() * wanted.pattern.len());
-            let kind = item
-                .entry
-                .siblings()
-                .first()
-                .map_or("", |value| type_name(&value.bytes));
-            if wanted
-                .kind
-                .as_ref()
-                .is_none_or(|wanted| wanted == kind.as_bytes())
-                && glob::matches(&wanted.pattern, &last)
-            {
-                charge.set(charge.bytes() + ITEM_BYTES + last.len())?;
-                keys.push(Reply::Bulk(last.clone()));
-            }
-        }
-        let bytes = charge.bytes();
-        let now_ms = keyspace.unix_ms();
-        let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
-        let next = if ended {
-            0
-        } else {
-            keyspace
-                .cursors
-                .note(&keyspace.account, last, cursor, now_ms)?
-        };
-        Ok(Reply::Array(vec![
-            Reply::Bulk(charge.attach(bytes, next.to_string().into())),
-            Reply::Array(keys),
-        ]))
+        let read = || page(&keyspace, &wanted, cursor, start.clone());
+        keyspace.in_room(Expected::Pages, read).await
     })
+}
+
+async fn page(keyspace: &Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) -> Result<Reply> {
+    let prefix = Bytes::copy_from_slice(glob::prefix(&wanted.pattern));
+    let options = ScanOptions {
+        prefix,
+        start,
+        limit: Some(wanted.count),
+        ..ScanOptions::default()
+    };
+    let mut scan = keyspace.scan(options).with_collections();
+    let mut keys = Vec::new();
+    let mut last = Bytes::new();
+    let mut seen = 0;
+    let mut charge = keyspace.account.results();
+    while charge.bytes() < PAGE_BYTES_MAX
+        && let Some(item) = scan.next().await?
+    {
+        seen += 1;
+        // Copy the key, because it shares its memory with a whole page of values.
+        last = Bytes::copy_from_slice(&item.key);
+        budget::turn().await;
+        budget::work(last.len() * wanted.pattern.len());
+        let kind = item
+            .entry
+            .siblings()
+            .first()
+            .map_or("", |value| type_name(&value.bytes));
+        if wanted
+            .kind
+            .as_ref()
+            .is_none_or(|wanted| wanted == kind.as_bytes())
+            && glob::matches(&wanted.pattern, &last)
+        {
+            charge.set(charge.bytes() + ITEM_BYTES + last.len())?;
+            keys.push(Reply::Bulk(last.clone()));
+        }
+    }
+    let bytes = charge.bytes();
+    let now_ms = keyspace.unix_ms();
+    let ended = seen < wanted.count && bytes < PAGE_BYTES_MAX;
+    let next = if ended {
+        0
+    } else {
+        keyspace
+            .cursors
+            .note(&keyspace.account, last, cursor, now_ms)?
+    };
+    Ok(Reply::Array(vec![
+        Reply::Bulk(charge.attach(bytes, next.to_string().into())),
+        Reply::Array(keys),
+    ]))
 }
 
 pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
@@ -146,38 +152,43 @@ pub(super) fn keys(keyspace: &Keyspace, request: &Request) -> Running {
     }
     Running::work(async move {
         keyspace.rules().await?;
-        let prefix = Bytes::copy_from_slice(glob::prefix(&pattern));
-        let mut scan = keyspace
-            .scan(ScanOptions {
-                prefix,
-                ..ScanOptions::default()
-            })
-            .with_collections();
-        let mut keys = Vec::new();
-        let mut charge = keyspace.account.results();
-        // Copy each key, because it shares its memory with a whole page of values.
-        while let Some(key) = scan
-            .next()
-            .await?
-            .map(|item| Bytes::copy_from_slice(&item.key))
-        {
-            account::turn().await;
-            account::work(key.len() * pattern.len());
-            if glob::matches(&pattern, &key) {
-                charge.set(charge.bytes() + ITEM_BYTES + key.len())?;
-                keys.push(key);
-            }
-            if charge.bytes() > keyspace.reply_bytes_max() {
-                return Ok(Reply::error("too many keys match for one reply: use SCAN"));
-            }
-        }
-        // The charge lasts as long as the reply.
-        if let Some(last) = keys.pop() {
-            let bytes = charge.bytes();
-            keys.push(charge.attach(bytes, last));
-        }
-        Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
+        let read = || matching_keys(&keyspace, &pattern);
+        keyspace.in_room(Expected::Pages, read).await
     })
+}
+
+async fn matching_keys(keyspace: &Keyspace, pattern: &[u8]) -> Result<Reply> {
+    let prefix = Bytes::copy_from_slice(glob::prefix(pattern));
+    let mut scan = keyspace
+        .scan(ScanOptions {
+            prefix,
+            ..ScanOptions::default()
+        })
+        .with_collections();
+    let mut keys = Vec::new();
+    let mut charge = keyspace.account.results();
+    // Copy each key, because it shares its memory with a whole page of values.
+    while let Some(key) = scan
+        .next()
+        .await?
+        .map(|item| Bytes::copy_from_slice(&item.key))
+    {
+        budget::turn().await;
+        budget::work(key.len() * pattern.len());
+        if glob::matches(pattern, &key) {
+            charge.set(charge.bytes() + ITEM_BYTES + key.len())?;
+            keys.push(key);
+        }
+        if charge.bytes() > keyspace.reply_bytes_max() {
+            return Ok(Reply::error("too many keys match for one reply: use SCAN"));
+        }
+    }
+    // The charge lasts as long as the reply.
+    if let Some(last) = keys.pop() {
+        let bytes = charge.bytes();
+        keys.push(charge.attach(bytes, last));
+    }
+    Ok(Reply::Array(keys.into_iter().map(Reply::Bulk).collect()))
 }
 
 /// Returns the smallest key after `key`.

@@ -4,8 +4,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use ringkeep::{Error, ErrorKind, ScanOptions};
-use ringkeep_base::account::{self, ITEM_BYTES};
+use ringkeep::{Error, ErrorKind};
+use ringkeep_base::account::Expected;
+use ringkeep_base::budget::{self, ITEM_BYTES};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::Call;
@@ -14,7 +15,7 @@ use ringkeep_redis::{SCRIPT_BYTES_MAX, check_script, sha1_hex, split_script_repl
 use super::channels;
 use super::command::argument;
 use super::help::{self, other_subcommand};
-use super::keys::shard_key;
+use super::keys::{self, shard_key};
 use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
@@ -47,12 +48,12 @@ impl Scripts {
 
     /// Remembers a script if it is valid. Returns its hash.
     fn load(&self, source: &[u8]) -> Result<String, Reply> {
-        account::work(source.len());
+        budget::work(source.len());
         let hash = sha1_hex(source.get(..=SCRIPT_BYTES_MAX).unwrap_or(source));
         if self.get(hash.as_bytes()).is_some() {
             return Ok(hash);
         }
-        account::work(64 * source.len());
+        budget::work(64 * source.len());
         check_script(source)?;
         let known = &mut *self.0.lock();
         if known
@@ -78,7 +79,9 @@ impl Scripts {
     /// Whether a script is known. Learns it if another port has stored it.
     async fn fetch(&self, keyspace: &Keyspace, hash: &[u8]) -> Result<bool, Error> {
         if hash.len() == HASH_BYTES && self.get(hash).is_none() {
-            match keyspace.scripts().get(hash.to_ascii_lowercase()).await {
+            let scripts = keyspace.scripts();
+            let get = || scripts.get(hash.to_ascii_lowercase()).into_future();
+            match scripts.in_room(Expected::Replies(1), get).await {
                 // This computes the hash again, so a writer of the bucket cannot replace a script.
                 Ok(Some(source)) => {
                     let _unknown_if_invalid = self.load(&source);
@@ -94,7 +97,7 @@ impl Scripts {
     async fn exist(&self, keyspace: &Keyspace, hashes: &[Bytes]) -> Result<Reply, Error> {
         let mut replies = Vec::new();
         for hash in hashes {
-            account::turn().await;
+            budget::turn().await;
             replies.push(Reply::Integer(self.fetch(keyspace, hash).await?.into()));
         }
         Ok(Reply::Array(replies))
@@ -121,7 +124,7 @@ impl Scripts {
 /// `SCRIPT FLUSH`. Other ports keep what they remember.
 async fn flush(session: &Session, keyspace: &Keyspace) -> Result<Reply, Error> {
     if session.may_use(0) && keyspace.scripts().fetch_rules().await?.is_some() {
-        keyspace.scripts().clear(ScanOptions::default()).await?;
+        keys::clear(&keyspace.scripts()).await?;
     }
     *session.shared.scripts.0.lock() = Known::default();
     Ok(Reply::Ok)

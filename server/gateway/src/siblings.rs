@@ -1,7 +1,8 @@
 //! Commands for siblings, which Redis does not have: `RINGKEEP.READ` returns the concurrent values of a key,
 //! `RINGKEEP.RESOLVE` merges them.
 
-use ringkeep::Context;
+use bytes::Bytes;
+use ringkeep::{Context, Result};
 
 use super::command::Running;
 use super::command::argument;
@@ -12,19 +13,22 @@ use super::request::Request;
 /// `RINGKEEP.READ key`: returns the context and all live values, oldest first. There are none if the key is
 /// absent.
 pub(super) fn read(bucket: &Keyspace, request: &Request) -> Running {
-    let read = bucket.read(argument(request, 1));
-    Running::work(async move {
-        let entry = read.await?;
-        let values = entry
-            .siblings()
-            .iter()
-            .map(|value| Reply::Bulk(value.bytes.clone()))
-            .collect();
-        Ok(Reply::Array(vec![
-            Reply::Bulk(entry.context().to_bytes()),
-            Reply::Array(values),
-        ]))
-    })
+    let bucket = bucket.clone();
+    let key = argument(request, 1);
+    Running::work(async move { bucket.reply_in_room(1, || siblings(&bucket, &key)).await })
+}
+
+async fn siblings(bucket: &Keyspace, key: &Bytes) -> Result<Reply> {
+    let entry = bucket.read(key.clone()).await?;
+    let values = entry
+        .siblings()
+        .iter()
+        .map(|value| Reply::Bulk(value.bytes.clone()))
+        .collect();
+    Ok(Reply::Array(vec![
+        Reply::Bulk(entry.context().to_bytes()),
+        Reply::Array(values),
+    ]))
 }
 
 /// `RINGKEEP.RESOLVE key context value`: replaces all siblings that the context covers by one value.

@@ -6,7 +6,8 @@ use std::mem::take;
 
 use bytes::Bytes;
 use ringkeep::{Error, ErrorKind, Result};
-use ringkeep_base::account::{self, Charge, ITEM_BYTES, REQUEST_WORK};
+use ringkeep_base::account::Charge;
+use ringkeep_base::budget::{self, ITEM_BYTES, REQUEST_WORK};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_commands::{Call, Calls, Expected, KEYS_MAX, Replies};
 
@@ -319,7 +320,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         Ok(key) => key,
         Err(refusal) => return Ok(refusal),
     };
-    account::work(queue.bytes);
+    budget::work(queue.bytes);
     let mut calls: Vec<_> = watched
         .into_iter()
         .map(|(key, expected)| Call::check(key, expected))
@@ -327,7 +328,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
     let checked = calls.len();
     let mut sources = Vec::with_capacity(queue.calls.len());
     for queued in &queue.calls {
-        account::turn().await;
+        budget::turn().await;
         scripts::prepare(session, keyspace, &queued.request).await?;
         let source = match queued.call(session, &key) {
             Some(Ok(call)) => {
@@ -371,8 +372,8 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
             (ReplySource::Gateway, Run::Alone(run)) => run(session, keyspace, request).await,
             (ReplySource::Gateway, _) => Reply::Null,
         };
-        account::turn().await;
-        account::work(REQUEST_WORK + reply.byte_len());
+        budget::turn().await;
+        budget::work(REQUEST_WORK + reply.byte_len());
         let bytes = charge.bytes() + reply.byte_len();
         let most = keyspace.reply_bytes_max();
         let charged = if bytes > most {

@@ -1,8 +1,9 @@
-//! Tests of accounts: their limits, their turns, and operations that wait for room.
+//! Tests of accounts: their limits, their turns, and their rooms.
 
 use std::time::Duration;
 
 use super::*;
+use crate::budget::{self, Budget, read_disk, turn, work};
 use crate::env::SystemClock;
 
 const MIB: usize = 1 << 20;
@@ -101,33 +102,37 @@ async fn a_slice_keeps_the_charge_of_its_value() {
     assert_eq!(accounts.held(), 0);
 }
 
+/// Reads a result of this size, which then takes 10 ms. Returns the number of runs.
+async fn read(env: &Env, account: &Arc<Account>, bytes: usize) -> Result<usize> {
+    let runs = AtomicUsize::new(0);
+    let operation = || async {
+        runs.fetch_add(1, Relaxed);
+        budget::take(bytes)?;
+        assert!(account.held() + ROOM_MIN >= bytes.min(account.bytes_max() / 4 * 3));
+        env.sleep(Duration::from_millis(10)).await;
+        Ok(runs.load(Relaxed))
+    };
+    account
+        .run_in_room(Expected::Replies(1), Duration::from_secs(1), operation)
+        .await
+}
+
 #[tokio::test(start_paused = true)]
 async fn an_operation_waits_for_room_until_its_deadline() {
     let (env, accounts) = accounts();
     let account = accounts.of(READER);
     let mut unread = account.results();
     unread.force(35 * MIB);
-    let read = |scope: Scope| {
-        let deadline = env.deadline(Duration::from_secs(1));
-        scope.run(
-            async move { attempt(deadline, || attempt(deadline, async || hold(8 * MIB))).await },
-        )
-    };
     let began = env.now();
-    assert!(
-        read(Scope::waiting(Arc::clone(&account), Duration::ZERO))
-            .await
-            .is_err()
-    );
+    let for_member = account.run_for_member(9 * MIB, async { budget::take(8 * MIB) });
+    assert_eq!(for_member.await.unwrap_err().needed_room(), Some(0));
     assert_eq!(env.now(), began, "a request of another member never waits");
+    let refusal = read(&env, &account, 8 * MIB).await.unwrap_err();
     assert_eq!(
-        read(Scope::new(Arc::clone(&account)))
-            .await
-            .unwrap_err()
-            .kind(),
-        ErrorKind::Overloaded
+        (refusal.kind(), refusal.needed_room()),
+        (ErrorKind::Overloaded, None)
     );
-    let (waited, ()) = tokio::join!(read(Scope::new(Arc::clone(&account))), async {
+    let (waited, ()) = tokio::join!(read(&env, &account, 8 * MIB), async {
         env.sleep(Duration::from_millis(500)).await;
         drop(unread);
     });
@@ -135,11 +140,64 @@ async fn an_operation_waits_for_room_until_its_deadline() {
     assert_eq!(account.held(), 0);
 }
 
+#[tokio::test(start_paused = true)]
+async fn only_a_large_result_is_read_twice() {
+    let (env, accounts) = accounts();
+    let account = accounts.of(READER);
+    for (bytes, runs) in [(100, 1), (300_000, 1), (8 * MIB, 2), (100 * MIB, 2)] {
+        assert_eq!(read(&env, &account, bytes).await.unwrap(), runs, "{bytes}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_requests_run_at_once_while_large_ones_wait_in_order() {
+    let (env, accounts) = accounts();
+    let account = accounts.of(READER);
+    let ended = Arc::new(Mutex::new(Vec::new()));
+    let sizes = [
+        vec![16 * MIB, 16 * MIB, 8 * MIB, 16 * MIB],
+        vec![1_000; 1_024],
+    ]
+    .concat();
+    for (number, bytes) in sizes.into_iter().enumerate() {
+        let (own_env, account, ended) = (env.clone(), Arc::clone(&account), Arc::clone(&ended));
+        env.spawn(async move {
+            read(&own_env, &account, bytes).await.unwrap();
+            ended.lock().push(number);
+        });
+    }
+    env.sleep(Duration::from_millis(15)).await;
+    assert_eq!(ended.lock().len(), 1 + 1_024);
+    env.sleep(Duration::from_millis(100)).await;
+    assert_eq!(ended.lock()[1 + 1_024..], [1, 2, 3]);
+}
+
+#[tokio::test]
+async fn an_operation_that_may_have_been_applied_does_not_run_again() {
+    let (_, accounts) = accounts();
+    let account = accounts.of(READER);
+    let write = || async { budget::take(8 * MIB).map_err(|error| error.maybe_applied_if(true)) };
+    let ended = account.run_in_room(Expected::Nothing, Duration::from_secs(1), write);
+    let error = ended.await.unwrap_err();
+    assert_eq!((error.maybe_applied(), error.needed_room()), (true, None));
+}
+
+#[tokio::test]
+async fn a_result_that_outlives_its_request_keeps_the_room() {
+    let (_, accounts) = accounts();
+    let account = accounts.of(READER);
+    let repair = account.run_for_member(MIB, async { budget::outlive(Bytes::new()) });
+    let repair = repair.await;
+    assert_eq!(account.held(), MIB - ROOM_MIN);
+    drop(repair);
+    assert_eq!(account.held(), 0);
+}
+
 #[tokio::test]
 async fn further_reads_of_the_disk_are_charged() {
     let (_, accounts) = accounts();
-    let scope = Scope::new(accounts.of(READER));
-    let held = Scope::enter(Some(scope), || {
+    let budget = Budget::of(accounts.of(READER));
+    let held = Budget::enter(Some(budget), || {
         read_disk(|| (accounts.held(), read_disk(|| accounts.held())))
     });
     assert_eq!((held, accounts.held()), ((0, READ_BYTES), 0));
@@ -158,7 +216,7 @@ async fn a_full_account_reads_the_disk_on_one_thread_at_a_time() {
         reading.fetch_sub(1, Relaxed);
     };
     let reads = || {
-        Scope::enter(Some(Scope::new(Arc::clone(&account))), || {
+        Budget::enter(Some(Budget::of(Arc::clone(&account))), || {
             (0..200).for_each(|_| read_disk(read));
         });
     };
@@ -172,7 +230,7 @@ async fn many_tasks_of_a_client_get_one_turn_together() {
     let done = Arc::new(AtomicUsize::new(0));
     for _ in 0..100 {
         let done = Arc::clone(&done);
-        env.spawn(Scope::new(Arc::clone(&account)).run(async move {
+        env.spawn(Budget::of(Arc::clone(&account)).run(async move {
             turn().await;
             work(8 * MIB);
             done.fetch_add(1, Relaxed);
@@ -208,7 +266,7 @@ async fn a_connection_reads_on_ahead_of_the_requests_that_wait_for_a_turn() {
     let done = Arc::new(AtomicUsize::new(0));
     for _ in 0..100 {
         let done = Arc::clone(&done);
-        env.spawn(Scope::new(Arc::clone(&account)).run(async move {
+        env.spawn(Budget::of(Arc::clone(&account)).run(async move {
             turn().await;
             work(8 * MIB);
             done.fetch_add(1, Relaxed);

@@ -76,6 +76,8 @@ pub(super) struct CallState<T, C> {
     replies: Replies<T>,
     /// The latest epoch that a member reported when it refused.
     newest_epoch: Epoch,
+    /// The error of a member that lacked room for its reply.
+    no_room: Option<Error>,
     /// The channel for the result. `None` after it was sent.
     finish: Option<oneshot::Sender<Result<Replies<T>>>>,
     /// Released with the result.
@@ -98,6 +100,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             tally,
             replies,
             newest_epoch,
+            no_room: None,
             finish: Some(sender),
             permit: None,
         };
@@ -160,6 +163,9 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     pub(super) fn failed(&self, node: NodeNumber, error: &Error, reported: Epoch) -> Nodes {
         let mut state = self.state.lock();
         state.newest_epoch = state.newest_epoch.max(reported);
+        if error.needed_room().is_some() {
+            state.no_room = Some(error.clone());
+        }
         let progress = state.tally.failed(node, error);
         state.advance(progress);
         self.failure.notify_one();
@@ -198,7 +204,7 @@ impl<T, C: Count> CallState<T, C> {
         let result = match progress {
             Progress::Wait => return,
             Progress::Done => Ok(std::mem::take(&mut self.replies)),
-            Progress::Impossible => Err(self.tally.error()),
+            Progress::Impossible => Err(self.no_room.take().unwrap_or_else(|| self.tally.error())),
         };
         if let Some(finish) = self.finish.take() {
             // The caller may have given up.

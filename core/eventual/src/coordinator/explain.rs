@@ -139,7 +139,7 @@ impl Coordinator {
             .ask_all(inspect, deadline, Coverage::all(others), accept)
             .await;
         // Many requests may have waited, and each reads a record now.
-        ringkeep_base::account::turn().await;
+        ringkeep_base::budget::turn().await;
         let mut held = |node: NodeNumber| {
             if node == self.me() {
                 return own();

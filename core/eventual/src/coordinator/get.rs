@@ -14,7 +14,7 @@ use super::read_repair::Merged;
 use super::tally::{Count, Progress, Tally};
 use super::{Coordinator, KeyReplicas, refusal, reported_epoch};
 use crate::replica::CopyRole;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
@@ -214,7 +214,7 @@ impl Coordinator {
                         .read(replicas.copy, request.bucket, &request.key)?
                 }
             };
-        account::hold(found.as_ref().map_or(0, Bytes::len))?;
+        budget::take(found.as_ref().map_or(0, Bytes::len))?;
         if let Some(lsn) = self
             .context
             .replica
@@ -326,19 +326,23 @@ impl Coordinator {
             }
             let (record, read_at) = match self.fetch_full(replicas, request, *node).await {
                 Ok(fetched) => fetched,
+                Err(error) if error.needed_room().is_some() => return Err(error),
                 Err(reason) => return Err(not_readable(requirement, &digests, *node, &reason)),
             };
             captured = captured.min(read_at);
             if let Some(bytes) = &record {
+                budget::take(bytes.len())?;
                 merged = merged.merge(&encoding::decode(bytes)?);
             }
             let their_hash = record.map(|bytes| encoding::hash_of(&bytes)).transpose()?;
             held.push((*node, their_hash));
         }
         let hash = merged.hash();
-        account::hold(encoding::encoded_len(&merged))?;
+        budget::take(encoding::encoded_len(&merged))?;
+        let record = encoding::encode(&merged);
         let merged = Merged {
-            record: encoding::encode(&merged),
+            // The repair of a slow owner can go on after the read.
+            record: budget::outlive(record.clone()),
             captured,
             pending,
         };
@@ -348,14 +352,14 @@ impl Coordinator {
             .map(|(node, _)| node)
             .collect();
         let enough = requirement.held_enough();
-        planted!(NoWriteBack => return Ok(Some(merged.record)));
+        planted!(NoWriteBack => return Ok(Some(record)));
         if !requirement.is_majority() || enough.met_by(&up_to_date) {
             self.repair_in_background(replicas, request, &merged, &up_to_date);
-            return Ok(Some(merged.record));
+            return Ok(Some(record));
         }
         self.write_back(replicas, request, &enough, &merged, &up_to_date)
             .await?;
-        Ok(Some(merged.record))
+        Ok(Some(record))
     }
 
     /// Fetches the full record of another replica.

@@ -14,7 +14,7 @@ use super::tally::{Count, Coverage};
 use super::{Coordinator, KeyReplicas, no_such_bucket};
 use crate::replica::{CopySet, PageQuery};
 use ringkeep_base::CollectMap;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber};
 use ringkeep_base::planted;
@@ -90,10 +90,13 @@ impl Coordinator {
             items_max,
             ..request.clone()
         };
+        let members = topology.members.len();
+        let list_bytes = budget::page_bytes(&self.context.settings, members);
+        budget::take(list_bytes as usize * (members - 1)).map_err(plain)?;
         let mut lists = Lists::new();
         if !self.context.may_lack_writes(request.bucket) {
-            let alone = topology.members.len() == 1;
-            match self.list_here(listing, topology).await {
+            let alone = members == 1;
+            match self.list_here(listing, topology, list_bytes).await {
                 Ok(list) => {
                     lists.insert(self.me(), list);
                     coverage.answered(self.me());
@@ -104,7 +107,10 @@ impl Coordinator {
                 Err(error) => return Err(plain(error)),
             }
         }
-        lists.extend(self.ask_lists(topology, coverage, listing).await?);
+        lists.extend(
+            self.ask_lists(topology, coverage, listing, list_bytes)
+                .await?,
+        );
         let (mut page, differing) = merge_lists(lists, request.items_max as usize, |key| {
             self.owners_of(topology, request.bucket, key)
         })
@@ -162,17 +168,14 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Most bytes of one member's list.
-    fn list_bytes(&self, topology: &Topology) -> u32 {
-        account::page_bytes(&self.context.settings, topology.members.len())
-    }
-
-    async fn list_here(&self, request: &ScanRequest, topology: &Topology) -> Result<Listed> {
-        let query = query(request, topology, self.list_bytes(topology));
-        let mut page = self.context.replica.page_in_pieces(&query).await?;
-        if topology.members.len() > 1 {
-            page = page.without_large_records(self.list_bytes(topology));
-        }
+    async fn list_here(
+        &self,
+        request: &ScanRequest,
+        topology: &Topology,
+        list_bytes: u32,
+    ) -> Result<Listed> {
+        let query = query(request, topology, list_bytes);
+        let page = self.context.replica.page_in_pieces(&query).await?;
         if let Some(lsn) = self.context.replica.unsynced.of_all() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline)
                 .await?;
@@ -238,6 +241,7 @@ impl Coordinator {
         topology: &Topology,
         coverage: Coverage,
         request: &ScanRequest,
+        list_bytes: u32,
     ) -> Result<Lists, (Error, Epoch)> {
         let page = Request::Page(PageRequest {
             epoch: topology.epoch,
@@ -249,7 +253,7 @@ impl Coordinator {
             end: request.end.clone(),
             prefix: request.prefix.clone(),
             items_max: request.items_max,
-            bytes_max: self.list_bytes(topology),
+            bytes_max: list_bytes,
             records: true,
             sloppy: request.sloppy,
         });

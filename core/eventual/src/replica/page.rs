@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::copies::{CopyId, CopyRole, CopyState};
 use super::merkle::Region;
 use super::store::Replica;
-use ringkeep_base::account::{self, CURSOR_BYTES, ITEM_BYTES};
+use ringkeep_base::budget::{self, CURSOR_BYTES, ITEM_BYTES};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
 use ringkeep_causality::{RecordHash, encoding};
@@ -91,7 +91,7 @@ pub struct ReplicaItem {
     pub bucket: BucketId,
     /// The key.
     pub key: Bytes,
-    /// The record, encoded.
+    /// The record, encoded. Empty if a client's page leaves it out, so that the coordinator reads it by itself.
     pub record: Bytes,
 }
 
@@ -102,25 +102,6 @@ pub struct ReplicaPage {
     pub items: Vec<ReplicaItem>,
     /// Whether more records may follow.
     pub more: bool,
-}
-
-impl ReplicaPage {
-    /// Ends the page at the first record that the coordinator has to read by itself, and leaves this one empty.
-    #[must_use]
-    pub fn without_large_records(mut self, bytes_max: u32) -> Self {
-        if let Some(at) = self
-            .items
-            .iter()
-            .position(|item| account::is_left_out(item.record.len(), bytes_max))
-        {
-            self.items.truncate(at + 1);
-            self.more = true;
-            if let Some(item) = self.items.last_mut() {
-                item.record = Bytes::new();
-            }
-        }
-        self
-    }
 }
 
 impl Replica {
@@ -163,7 +144,7 @@ impl Replica {
     /// The same as for `page`.
     pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
         let mut listing = PageListing::new(self, query);
-        account::hold(
+        budget::take(
             listing
                 .sources
                 .iter()
@@ -181,7 +162,7 @@ impl Replica {
                 return listing.finish(self);
             }
             tokio::task::yield_now().await;
-            account::turn().await;
+            budget::turn().await;
         }
     }
 }
@@ -257,7 +238,7 @@ impl PageListing {
     fn read(&mut self, replica: &Replica, keys_max: usize) -> Result<bool> {
         let mut keys = 0;
         while let Some(source) = self.sources.get_mut(self.opened) {
-            if keys >= keys_max || keys > 0 && keys_max == PIECE_ITEMS && account::is_turn_over() {
+            if keys >= keys_max || keys > 0 && keys_max == PIECE_ITEMS && budget::is_turn_over() {
                 return Ok(false);
             }
             if let Some(key) = source.next_key(replica)? {
@@ -294,18 +275,21 @@ impl PageListing {
                 bucket,
                 ..
             } = parts;
+            let is_taken = record.is_some();
             let record = match record {
-                None => {
-                    let large = replica
-                        .engine
-                        .get(&data_key(partition, generation, bucket, &key))?;
-                    account::hold(large.as_ref().map_or(0, Bytes::len))?;
-                    large
-                }
+                None => replica
+                    .engine
+                    .get(&data_key(partition, generation, bucket, &key))?,
                 record => record,
             };
             // `None` if the record was deleted meanwhile.
-            if let Some(record) = record {
+            if let Some(mut record) = record {
+                let is_left_out = budget::is_left_out(record.len(), self.bytes_max);
+                if is_left_out {
+                    record = Bytes::new();
+                } else if !is_taken {
+                    budget::take(record.len())?;
+                }
                 self.bytes += key.len() + record.len();
                 self.page.items.push(ReplicaItem {
                     partition,
@@ -313,9 +297,13 @@ impl PageListing {
                     key,
                     record,
                 });
+                if is_left_out {
+                    self.page.more = true;
+                    return Ok(true);
+                }
             }
             keys += 1;
-            if keys_max == PIECE_ITEMS && account::is_turn_over() {
+            if keys_max == PIECE_ITEMS && budget::is_turn_over() {
                 return Ok(false);
             }
         }
@@ -466,10 +454,10 @@ impl Source {
             if let Some((last, _)) = page.items.last() {
                 self.from = after(last);
             }
-            account::work(SEEK_WORK);
+            budget::work(SEEK_WORK);
             self.exhausted = !page.more || page.items.is_empty();
             for (key, record) in page.items {
-                account::hold(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;
+                budget::take(ITEM_BYTES + key.len() + record.as_ref().map_or(0, Bytes::len))?;
                 self.items.push_back((split_data_key(&key)?, record));
             }
         }

@@ -6,43 +6,9 @@ use bytes::Bytes;
 
 use super::copies::CopyId;
 use super::store::Replica;
-use ringkeep_base::account::{self, Charge, READ_BYTES, Scope};
+use ringkeep_base::budget::{self, Aside};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
-
-/// A read that may run on another thread. There are hundreds of threads, and a read continues there after its
-/// client has gone. So it holds a charge.
-struct Aside {
-    scope: Option<Scope>,
-    _charge: Option<Charge>,
-}
-
-impl Aside {
-    /// Returns `None` if the client has used a quarter of its account. It then reads on this thread, in its turn. So
-    /// does an operation that has lacked room, because this charge would take the room of its result again.
-    fn reserve() -> Option<Self> {
-        let Some(scope) = Scope::current() else {
-            return Some(Self {
-                scope: None,
-                _charge: None,
-            });
-        };
-        let account = scope.account();
-        if account.held() > account.bytes_max() / 4 || account::is_repeated() {
-            return None;
-        }
-        let mut charge = account.results();
-        charge.force(READ_BYTES);
-        Some(Self {
-            scope: Some(scope),
-            _charge: Some(charge),
-        })
-    }
-
-    fn run<T>(self, read: impl FnOnce() -> T) -> T {
-        Scope::enter(self.scope.clone(), read)
-    }
-}
 
 impl Replica {
     async fn on_reading_thread<T: Send + 'static>(
@@ -64,7 +30,7 @@ impl Replica {
         if !self.engine.is_slow() || self.read_cached(copy, bucket, key).is_some() {
             return;
         }
-        let Some(aside) = Aside::reserve() else {
+        let Some(aside) = Aside::permit() else {
             return;
         };
         let replica = Arc::clone(self);
@@ -72,7 +38,7 @@ impl Replica {
         // An error here appears again when the record is read.
         let read = move || aside.run(|| drop(replica.read(copy, bucket, &key)));
         let _read = Box::pin(self.on_reading_thread(read)).await;
-        account::turn().await;
+        budget::turn().await;
     }
 
     /// Runs a large read, such as a page of a scan, on another thread while the disk is slow.
@@ -86,7 +52,7 @@ impl Replica {
         if !self.engine.is_slow() {
             return read(self);
         }
-        let Some(aside) = Aside::reserve() else {
+        let Some(aside) = Aside::permit() else {
             return read(self);
         };
         let replica = Arc::clone(self);

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use crate::Context;
 use crate::repair::{Delivery, Exchange, GcParticipant, HandoffScheduler};
 use crate::replica::{CopyId, CopyRole, Refusal, Replica};
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Dot, Time};
 use ringkeep_base::settings::Durability;
@@ -235,7 +235,7 @@ impl ReplicaService {
         let now = replica.clock.now();
         let response = match replica.read(copy, route.bucket, key)? {
             record if full => {
-                account::hold(record.as_ref().map_or(0, Bytes::len))?;
+                budget::take(record.as_ref().map_or(0, Bytes::len))?;
                 Response::Record { record, now }
             }
             record => {

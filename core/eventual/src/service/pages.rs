@@ -76,10 +76,7 @@ impl ReplicaService {
             None => true,
         };
         let began = self.context.env.now();
-        let page = replica
-            .page_in_pieces(&query)
-            .await?
-            .without_large_records(bytes_max);
+        let page = replica.page_in_pieces(&query).await?;
         if partition.is_some() {
             // Only repair lists a single partition.
             self.context.throttle.rest(began).await;

@@ -83,6 +83,11 @@ pub(crate) struct Latencies {
     histograms: [Histograms; 4],
 }
 
+/// Whether the port runs a request again in a larger room. Only that run is measured.
+pub(crate) fn lacks_room<T>(result: &Result<T>) -> bool {
+    matches!(result, Err(error) if error.needed_room().is_some())
+}
+
 impl Latencies {
     pub(crate) fn new(
         topology: Arc<NodeTopology>,
@@ -120,7 +125,7 @@ impl Latencies {
                 "slow operation, coordinated by this node"
             );
         }
-        if !served.from_member {
+        if !served.from_member && !lacks_room(&result) {
             self.note(operation, took, result.is_ok());
         }
         result
@@ -134,7 +139,9 @@ impl Latencies {
         deadline: Deadline,
         result: Result<T>,
     ) -> Result<T> {
-        self.note(operation, deadline.age(), result.is_ok());
+        if !lacks_room(&result) {
+            self.note(operation, deadline.age(), result.is_ok());
+        }
         result
     }
 

@@ -11,7 +11,7 @@ mod problems;
 mod status;
 
 pub(crate) use clock::NodeClock;
-pub(crate) use latency::{Latencies, Served};
+pub(crate) use latency::{Latencies, Served, lacks_room};
 pub use latency::{Operation, OperationLatency};
 pub use metrics::PeerLoad;
 pub(crate) use problems::{ProblemMonitor, shared_problems};

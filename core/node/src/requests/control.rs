@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::service::closed;
 use crate::NodeCore;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_membership::state::ADDRESS_BYTES_MAX;
@@ -63,8 +63,8 @@ impl NodeCore {
         ) {
             self.handshakes.check_former(hello)?;
         }
-        account::turn().await;
-        account::work(CONTROL_WORK);
+        budget::turn().await;
+        budget::work(CONTROL_WORK);
         let reply = match kind {
             Kind::Prepare(_) | Kind::Accept(_) | Kind::GossipDelta(_) if !from_member => {
                 Err(Error::new(

@@ -9,7 +9,6 @@ use tracing::{Instrument, Span};
 use super::service::{closed, scan_response};
 use crate::NodeCore;
 use crate::health::{Operation, Served};
-use ringkeep_base::account;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, NodeNumber, Time};
@@ -196,12 +195,7 @@ impl NodeCore {
         let answer = async move {
             // Closing the node waits for coordinated requests, as for its own operations.
             let written = match self.gate.enter() {
-                Ok(_guard) => {
-                    account::attempt(request.deadline, || {
-                        self.write_anywhere(&request, from_member)
-                    })
-                    .await
-                }
+                Ok(_guard) => self.write_anywhere(&request, from_member).await,
                 Err(error) => Err(error),
             };
             let WriteRequest { bucket, trace, .. } = request;
@@ -331,7 +325,7 @@ impl NodeCore {
             caller: Caller::Thread,
             trace: route.trace,
         };
-        let read = account::attempt(deadline, || self.read_anywhere(&request, from_member)).await;
+        let read = self.read_anywhere(&request, from_member).await;
         let served = Served {
             operation: Operation::Read,
             bucket: request.bucket,
@@ -401,8 +395,8 @@ impl NodeCore {
             caller: Caller::Thread,
             trace,
         };
-        let answer = || async { scan_response(&topology, bucket, self.scan_here(&scan).await?) };
-        let page = account::attempt(scan.deadline, answer).await;
+        let scanned = self.scan_here(&scan).await;
+        let page = scanned.and_then(|page| scan_response(&topology, bucket, page));
         let served = Served {
             operation: Operation::Scan,
             bucket,

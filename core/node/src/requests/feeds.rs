@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::NodeCore;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Epoch;
@@ -23,7 +23,7 @@ impl NodeCore {
         peer: &Connection,
     ) -> Result<FeedPage> {
         self.handshakes.check_former(peer.hello())?;
-        account::turn().await;
+        budget::turn().await;
         if peer.hello().role != Role::Client && self.serving()?.number != request.member {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::NodeCore;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, NodeNumber, TraceId};
@@ -35,12 +35,11 @@ impl NodeCore {
         let is_strong = self.topology.is_strong(request.bucket);
         // The owners' records do not show who leads the key. A read finds out.
         let read = if is_strong {
-            Some(self.read_strong(request).await)
+            Some(self.read_strong(request).await?)
         } else {
             None
         };
-        account::check_room()?;
-        account::turn().await;
+        budget::turn().await;
         let own = || self.key_state(request.bucket, &request.key);
         let explained = serving
             .eventual
@@ -142,7 +141,7 @@ impl NodeCore {
     async fn read_strong(
         self: &Arc<Self>,
         request: &ExplainRequest,
-    ) -> (Option<NodeNumber>, ReadAnswer) {
+    ) -> Result<(Option<NodeNumber>, ReadAnswer)> {
         // The owners are asked in any case.
         let deadline = self.env.deadline(request.deadline.remaining() / 2);
         let topology = self.topology.current();
@@ -170,12 +169,13 @@ impl NodeCore {
                     Some(_) => ReadOutcome::Value,
                     None => ReadOutcome::Absent,
                 };
-                (Some(read.leader), read_answer(r, outcome))
+                Ok((Some(read.leader), read_answer(r, outcome)))
             }
-            Err(error) => (
-                None,
-                read_answer(r, ReadOutcome::Unavailable(error.message().to_owned())),
-            ),
+            Err(error) if error.needed_room().is_some() => Err(error),
+            Err(error) => {
+                let outcome = ReadOutcome::Unavailable(error.message().to_owned());
+                Ok((None, read_answer(r, outcome)))
+            }
         }
     }
 
@@ -198,8 +198,7 @@ impl NodeCore {
                     key: Bytes::copy_from_slice(&explain.key),
                     deadline: self.env.deadline(within),
                 };
-                let explained =
-                    account::attempt(request.deadline, || self.explain_now(&request)).await?;
+                let explained = self.explain_now(&request).await?;
                 Ok(Kind::ExplainReply(explained.into()))
             }
             Kind::FetchEvents(fetch) => {

@@ -6,7 +6,8 @@ use std::sync::{Arc, Weak};
 use tracing::{Instrument, Span, debug_span};
 
 use crate::NodeCore;
-use ringkeep_base::account::{self, Accounts};
+use ringkeep_base::account::Accounts;
+use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, TraceId};
@@ -183,9 +184,7 @@ impl NodeCore {
             Request::Fetch { route, key, full } => {
                 self.topology.catch_up(route.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let replicas = self.replicas()?;
-                let deadline = self.env.deadline(self.settings.timeout());
-                account::attempt(deadline, || replicas.fetch(route, &key, full)).await
+                self.replicas()?.fetch(route, &key, full).await
             }
             Request::Ingest(batch) => {
                 self.topology.catch_up(batch.route.epoch).await;
@@ -207,9 +206,7 @@ impl NodeCore {
             Request::Page(page) => {
                 self.topology.catch_up(page.epoch).await;
                 self.handshakes.check_asker(hello)?;
-                let replicas = self.replicas()?;
-                let deadline = self.env.deadline(self.settings.timeout());
-                Box::pin(account::attempt(deadline, || replicas.page(page.clone()))).await
+                Box::pin(self.replicas()?.page(page)).await
             }
             Request::Collect(collect) => {
                 self.topology.catch_up(collect.epoch).await;
@@ -291,7 +288,7 @@ pub(super) fn scan_response(
             more = true;
             break;
         }
-        account::hold(length)?;
+        budget::take(length)?;
         let content = encoding::encode(&record);
         bytes += key.len() + length;
         let partition = topology.partition_of(bucket, &key);

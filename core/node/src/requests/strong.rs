@@ -5,13 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::TryFutureExt;
 use futures_util::future::join;
 
 use crate::NodeCore;
 use crate::health::{Operation, Served};
 use crate::lifecycle::Serving;
-use ringkeep_base::account::{self, Scope};
+use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
@@ -181,8 +180,8 @@ impl NodeCore {
         key: &[u8],
         caller: Caller,
     ) -> Option<Option<FoundValue>> {
-        // The reads of clients are charged to their accounts.
-        if !(bucket.local_reads || has_one_owner(topology, bucket)) || Scope::current().is_some() {
+        // The reads of clients must fit into their rooms.
+        if !(bucket.local_reads || has_one_owner(topology, bucket)) || budget::client().is_some() {
             return None;
         }
         let _guard = self.gate.enter().ok()?;
@@ -350,13 +349,8 @@ impl NodeCore {
                     .env
                     .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
                 let strong = &self.serving()?.strong;
-                let listed = Box::pin(account::attempt(limit, || {
-                    strong.leader.list(&listing, limit)
-                }))
-                .await?;
-                Ok(Response::Listed(
-                    listed.without_large_values(listing.bytes_max),
-                ))
+                let listed = Box::pin(strong.leader.list(&listing, limit)).await?;
+                Ok(Response::Listed(listed))
             }
             _ => Err(Error::invalid(
                 "not a request to a replica of a strong bucket",
@@ -402,7 +396,7 @@ impl NodeCore {
             ]);
         }
         if from_member && !batch.forward {
-            return account::attempt(deadline, || self.transact_here(&batch, deadline)).await;
+            return self.transact_here(&batch, deadline).await;
         }
         let Transact {
             bucket,
@@ -421,16 +415,13 @@ impl NodeCore {
             check_kind(known, Kind::Strong)?;
         }
         let new = TransactRequest::of(bucket, transactions, deadline, trace);
-        // A sender that has limited the replies decides itself how to go on if they are larger.
-        let has_independent_calls = reply_bytes_max < ringkeep_peers::ROOM_MAX;
         let request = TransactRequest {
             is_forwarded: true,
             stale,
             reply_bytes_max,
-            has_independent_calls,
             ..new
         };
-        let mut ended = account::attempt(deadline, || self.route(&request)).await;
+        let mut ended = self.route(&request).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
         if !is_empty && !is_poll && !from_member {
             let served = Served {
@@ -491,7 +482,6 @@ impl NodeCore {
             if missing.is_empty() {
                 return Ok(merged(lists, request.items_max as usize));
             }
-            account::check_room()?;
             // Run an empty transaction on each missing shard, which elects a leader.
             let empty = missing
                 .into_iter()
@@ -530,16 +520,18 @@ impl NodeCore {
             prefix: request.prefix.clone(),
             // Each member leads about the same number of shards.
             items_max: share(request.items_max, leaders),
-            bytes_max: account::page_bytes(&self.settings, leaders),
+            bytes_max: budget::page_bytes(&self.settings, leaders),
         };
         let limit = self
             .env
             .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
         let limit = request.deadline.min(limit);
         // A member that hangs would delay each page. If it still leads a shard, the caller finds that out.
-        let others = members
+        let others: Vec<_> = members
             .into_iter()
-            .filter(|node| *node != replica.number() && self.peers.reaches(*node));
+            .filter(|node| *node != replica.number() && self.peers.reaches(*node))
+            .collect();
+        budget::take(listing.bytes_max as usize * others.len().min(leaders))?;
         let accept = |response| match response {
             Response::Listed(listed) => Ok(listed),
             other => Err(other),
@@ -547,17 +539,16 @@ impl NodeCore {
         let asked = coordinator.ask_all(
             Request::List(listing.clone()),
             limit,
-            Coverage::all(others),
+            Coverage::all(others.into_iter()),
             accept,
         );
-        let own = strong
-            .leader
-            .list(&listing, limit)
-            .map_ok(|own| match topology.members.len() {
-                1 => own,
-                _ => own.without_large_values(listing.bytes_max),
-            });
-        let (asked, own) = join(asked, own).await;
+        let (asked, own) = join(asked, strong.leader.list(&listing, limit)).await;
+        let refusal = asked.error.as_ref().map(|(error, _)| error);
+        for error in own.as_ref().err().into_iter().chain(refusal) {
+            if error.needed_room().is_some() {
+                return Err(error.clone());
+            }
+        }
         // The caller finds new leaders for the shards of members that did not answer, or asks them again.
         Ok(asked.replies.into_values().chain(own.ok()).collect())
     }

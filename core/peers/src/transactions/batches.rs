@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use tokio::sync::Semaphore;
 
+use super::Sending;
 use super::request::TransactResults;
 use super::routing::{Origin, Step, Target, View, Wait};
-use super::{Sending, reserve};
+use ringkeep_base::budget;
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_commands::Call;
@@ -18,8 +19,6 @@ use ringkeep_wire::strong::{Answers, Transacted, Transaction, Transactions};
 const CALLS_MAX: usize = 512;
 /// The same for the bytes of their arguments.
 const BYTES_MAX: usize = 512 << 10;
-/// The bytes of the replies to a batch, if its client's account has room.
-const ROOM: u32 = 1 << 20;
 /// The most batches of a request that are in flight to one node.
 const IN_FLIGHT_MAX: usize = 8;
 
@@ -41,8 +40,10 @@ impl Sending<'_> {
             slots.insert(batch.node, Semaphore::new(IN_FLIGHT_MAX));
         }
         let mut running = Vec::new();
+        let calls = batches.iter().map(|batch| batch.calls).sum();
         for batch in &batches {
-            running.push(self.run_batch(batch, transactions, &slots[&batch.node]));
+            let run = self.run_batch(batch, transactions, &slots[&batch.node]);
+            running.push(budget::share(batch.calls, calls, run));
         }
         let mut results = vec![None; transactions.len()];
         for (index, result) in join_all(running).await.into_iter().flatten() {
@@ -107,9 +108,9 @@ impl Sending<'_> {
             match step {
                 Step::Done(result) => results.push((index, result)),
                 step => {
-                    retries.push(Box::pin(async move {
-                        (index, self.clone().drive(routing, step).await)
-                    }));
+                    let calls = transactions[index].calls.len().max(1);
+                    let retry = async move { (index, self.clone().drive(routing, step).await) };
+                    retries.push(Box::pin(budget::share(calls, batch.calls, retry)));
                 }
             }
         }
@@ -132,22 +133,14 @@ impl Sending<'_> {
         if !self.router.peers.reaches(node) {
             return None;
         }
-        let wanted = self.request.reply_bytes_max.min(ROOM);
-        let charge = if wanted > self.room {
-            reserve(wanted)
-        } else {
-            None
-        };
-        let room = if charge.is_some() { wanted } else { self.room };
         let own: Transactions = batch
             .indexes
             .iter()
             .map(|index| transactions[*index].clone())
             .collect();
         let partition = own[0].partition;
-        let answers = self.ask(Target::of(node, self.origin()), own, room).await;
+        let answers = self.ask(Target::of(node, self.origin()), own).await;
         drop(slot);
-        drop(charge);
         if answers
             .as_ref()
             .is_err_and(|error| error.kind() == ErrorKind::Timeout)

@@ -8,7 +8,6 @@ mod routing;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
@@ -17,12 +16,11 @@ use super::router::{Router, gone, timeout_ms, unexpected};
 use super::source::current;
 pub use request::{TransactRequest, TransactResults};
 use ringkeep_base::Backoff;
-use ringkeep_base::account::{self, Charge, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
-use ringkeep_commands::{Call, Outcome};
+use ringkeep_commands::Outcome;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -30,11 +28,7 @@ use ringkeep_wire::strong::{
     Answer, Answers, Sender, Transact, Transacted, Transaction, Transactions,
 };
 use ringkeep_wire::{Request, Response};
-pub use routing::ROOM_MAX;
-use routing::{Origin, ROOM_MIN, Routing, Step, Target, View, Wait};
-
-/// How often a transaction looks whether its client's account has room.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
+use routing::{Origin, Routing, Step, Target, View, Wait};
 
 /// The calling node, which may be an owner of the keys.
 pub trait LocalReplica: Sync {
@@ -70,10 +64,6 @@ impl Router {
         local: Option<&dyn LocalReplica>,
     ) -> Result<TransactResults> {
         request.check_size()?;
-        let is_charged = request.calls().any(Call::writes) && Scope::current().is_some();
-        let room = request
-            .reply_bytes_max
-            .min(if is_charged { ROOM_MIN } else { ROOM_MAX });
         // A client may have sent its transaction to another node before.
         let is_repeated = request.retry.is_some()
             || request
@@ -90,7 +80,6 @@ impl Router {
             request,
             local,
             topology,
-            room,
         };
         let mut transactions = request.transactions.clone();
         if let [transaction] = &mut *transactions
@@ -134,9 +123,6 @@ struct Sending<'a> {
     local: Option<&'a dyn LocalReplica>,
     /// It has the request's bucket, and is fetched again between rounds.
     topology: Arc<Topology>,
-    /// The most bytes of replies to a first attempt. The answer to a write cannot be refused once it arrives, so a
-    /// client's account must have room for it before.
-    room: u32,
 }
 
 impl<'a> Sending<'a> {
@@ -145,23 +131,22 @@ impl<'a> Sending<'a> {
     }
 
     fn routing(&self, transaction: Transaction) -> Routing<'a> {
-        Routing::new(self.request, &self.router.session, transaction, self.room)
+        Routing::new(self.request, &self.router.session, transaction)
     }
 
     /// Carries out the steps of a transaction until it has ended.
     async fn drive(mut self, mut routing: Routing<'_>, mut step: Step) -> Result<Transacted> {
-        let mut charge = None;
         loop {
             step = match step {
                 Step::Ask(target) => {
                     let answers = self
-                        .ask(target, smallvec![routing.transaction.clone()], routing.room)
+                        .ask(target, smallvec![routing.transaction.clone()])
                         .await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
                 // Boxed, because it is rare and would make the future of each request larger.
-                Step::Wait(wait) => match Box::pin(self.wait(wait, &mut charge)).await {
+                Step::Wait(wait) => match Box::pin(self.wait(wait)).await {
                     Ok(()) => routing.next(&self),
                     Err(error) => routing.fail(error),
                 },
@@ -171,12 +156,7 @@ impl<'a> Sending<'a> {
     }
 
     /// Makes one attempt, and returns an answer for each transaction. The error is that of the connection.
-    async fn ask(
-        &self,
-        target: Target,
-        mut transactions: Transactions,
-        room: u32,
-    ) -> Result<Answers> {
+    async fn ask(&self, target: Target, mut transactions: Transactions) -> Result<Answers> {
         let request = self.request;
         let mut senders = SmallVec::<[_; 1]>::new();
         let mut changed = Epoch::default();
@@ -201,12 +181,9 @@ impl<'a> Sending<'a> {
             timeout_ms,
         );
         if let (Target::Here(_), Some(local)) = (target, self.local) {
-            // This node charges its own replies before it changes anything.
-            batch.reply_bytes_max = room.max(request.reply_bytes_max);
             let answers = local.answer(batch).await;
             return Ok(answers.unwrap_or_else(|error| vec![Answer::Failed(error); count]));
         }
-        batch.reply_bytes_max = room;
         batch.forward = matches!(target, Target::Forward(_));
         let response = self
             .router
@@ -266,8 +243,7 @@ impl<'a> Sending<'a> {
         };
     }
 
-    /// `charge` keeps the room for larger replies.
-    async fn wait(&mut self, wait: Wait, charge: &mut Option<Charge>) -> Result<()> {
+    async fn wait(&mut self, wait: Wait) -> Result<()> {
         let Router { env, source, .. } = self.router;
         let deadline = self.request.deadline;
         match wait {
@@ -282,33 +258,12 @@ impl<'a> Sending<'a> {
                     .await;
             }
             Wait::Overload(pause) => {
-                // If the account of a client lacks room, the operation waits in its queue instead.
-                account::check_room()?;
                 env.sleep(Backoff::jitter(pause, env).min(deadline.remaining()))
                     .await;
-            }
-            Wait::Room(bytes) => {
-                *charge = None;
-                *charge = self.await_room(bytes).await?;
             }
         }
         self.topology = self.router.topology_with(self.request.bucket)?;
         Ok(())
-    }
-
-    async fn await_room(&self, bytes: u32) -> Result<Option<Charge>> {
-        let Some(scope) = Scope::current() else {
-            return Ok(None);
-        };
-        loop {
-            if let Some(charge) = reserve(bytes) {
-                return Ok(Some(charge));
-            }
-            if self.is_late() {
-                return Err(scope.account().refusal());
-            }
-            self.router.env.sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Finds out which of these owners answer. One that has failed already is not worth the wait.
@@ -354,7 +309,6 @@ impl<'a> Sending<'a> {
         request.stale = true;
         let sending = Sending {
             request: &request,
-            room: 0,
             ..self.clone()
         };
         let mut routing = sending.routing(Transaction::new(partition, []));
@@ -422,10 +376,4 @@ impl View for Sending<'_> {
     fn is_late(&self) -> bool {
         self.request.deadline.passed()
     }
-}
-
-/// Charges replies to the client of the running request, if there is one and its account has room.
-fn reserve(bytes: u32) -> Option<Charge> {
-    let mut charge = Scope::current()?.account().results();
-    charge.try_set(bytes as usize).then_some(charge)
 }

@@ -194,6 +194,13 @@ impl TransactRequest {
             reply_bytes_max,
             ..
         } = *self;
+        // The caller could not split a transaction that may have been executed.
+        let is_repeated = transactions.iter().any(|transaction| transaction.again);
+        let reply_bytes_max = if is_repeated {
+            u32::MAX
+        } else {
+            reply_bytes_max
+        };
         Transact {
             bucket,
             epoch,

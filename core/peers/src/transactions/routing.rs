@@ -11,18 +11,12 @@ use crate::retry;
 use crate::router::{REFUSALS_MAX, behind, goes_elsewhere, unreachable_member};
 use crate::session::Session;
 use ringkeep_base::Backoff;
-use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_commands::Outcome;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::strong::{Answer, RequestId, Transacted, Transaction};
 
-/// The bytes of replies to a client's write that the charge for its request covers.
-pub(super) const ROOM_MIN: u32 = 4 << 10;
-/// No frame is larger.
-pub const ROOM_MAX: u32 = 16 << 20;
-/// A transaction whose replies do not fit is repeated with this many times the room.
-const ROOM_GROWTH: u32 = 64;
 /// Rounds before a transaction fails. An election fits into this time.
 const ROUNDS: u32 = 8;
 /// Pauses between rounds.
@@ -95,8 +89,6 @@ pub(super) enum Wait {
     Topology(Epoch),
     Election(Duration),
     Overload(Duration),
-    /// Until the client's account has room for this many bytes of replies.
-    Room(u32),
 }
 
 #[derive(Clone, Debug)]
@@ -134,8 +126,6 @@ pub(super) struct Routing<'a> {
     session: &'a Session,
     /// The next attempt.
     pub(super) transaction: Transaction,
-    /// The most bytes of replies that another node may send for it.
-    pub(super) room: u32,
     search: Search,
 }
 
@@ -144,13 +134,11 @@ impl<'a> Routing<'a> {
         request: &'a TransactRequest,
         session: &'a Session,
         transaction: Transaction,
-        room: u32,
     ) -> Self {
         Self {
             request,
             session,
             transaction,
-            room,
             search: Search::default(),
         }
     }
@@ -263,19 +251,6 @@ impl<'a> Routing<'a> {
             self.transaction.seen = Time(0);
             self.round(view).leader = Some(Target::of(node, view.origin()));
             return self.next(view);
-        }
-        let caller_splits_it = self.request.has_independent_calls && !self.transaction.again;
-        if matches!(error.detail(), Detail::RepliesTooLarge)
-            && self.room < ROOM_MAX
-            && !caller_splits_it
-        {
-            self.room = self
-                .room
-                .max(ROOM_MIN)
-                .saturating_mul(ROOM_GROWTH)
-                .min(ROOM_MAX);
-            self.search = Search::default();
-            return Step::Wait(Wait::Room(self.room));
         }
         if !goes_elsewhere(&error) {
             return self.fail(error);

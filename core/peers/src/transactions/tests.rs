@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::request::TransactRequest;
-use super::routing::{Origin, ROOM_MIN, Routing, Step, Target, View};
+use super::routing::{Origin, Routing, Step, Target, View};
 use crate::session::Session;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -83,6 +83,9 @@ fn all_answers() -> Vec<Result<Answer>> {
         answers.push(Ok(Answer::Failed(error(ErrorKind::ClockSkew))));
         answers.push(Ok(Answer::Failed(
             error(ErrorKind::InvalidArgument).with_detail(Detail::RepliesTooLarge),
+        )));
+        answers.push(Ok(Answer::Failed(
+            error(ErrorKind::Overloaded).with_detail(Detail::NoRoom { needed: 1 }),
         )));
     }
     answers
@@ -172,7 +175,7 @@ async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_m
             seen: Time(1),
             ..request.transactions[0].clone()
         };
-        let mut routing = Routing::new(&request, &session, transaction, ROOM_MIN);
+        let mut routing = Routing::new(&request, &session, transaction);
         let scene = Scene {
             origin,
             answers_left: DEPTH,

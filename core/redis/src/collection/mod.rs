@@ -18,7 +18,7 @@ use super::arguments::index;
 use super::context::{Context, topic};
 use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
 use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
-use ringkeep_base::account::{self, ITEM_BYTES};
+use ringkeep_base::budget::{self, ITEM_BYTES};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::{
     Pages, Type, anchor_owner, release_pages, split_head, wrong_type,
@@ -66,20 +66,20 @@ fn name_key(name: &[u8]) -> Vec<u8> {
     [&hash_of(name).to_be_bytes(), name].concat()
 }
 
-/// Collects the entries that `visit` passes to its visitor, and charges them to the client.
+/// Collects the entries that `visit` passes to its visitor, and takes their memory from the room of the request.
 fn collect_entries(
     view: &mut dyn View,
     count: u64,
     visit: impl FnOnce(&mut dyn View, Visitor<'_>) -> Result<()>,
 ) -> Result<Vec<Entry>> {
     view.work(index(count).saturating_mul(ENTRY_WORK))?;
-    account::hold(index(count) * ITEM_BYTES)?;
+    budget::take(index(count) * ITEM_BYTES)?;
     let mut entries = Vec::with_capacity(index(count));
     let mut last_leaf = None;
     visit(view, &mut |leaf, slot| {
         // The entries keep their leaf in memory.
         if last_leaf.replace(leaf.body.as_ptr()) != Some(leaf.body.as_ptr()) {
-            account::hold(leaf.body.len())?;
+            budget::take(leaf.body.len())?;
         }
         entries.push((
             leaf.body.slice_ref(slot.key),
@@ -404,7 +404,7 @@ impl Collection {
             _ => self.read(cx, 0..u64::MAX)?,
         };
         for (key, value) in entries {
-            account::hold(key.len() + value.len())?;
+            budget::take(key.len() + value.len())?;
             put_bytes(out, &key);
             put_bytes(out, &value);
         }

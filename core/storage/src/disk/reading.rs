@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use ringkeep_base::account;
+use ringkeep_base::budget;
 
 /// Mean above which threads that serve other requests should delegate reads. Delegating costs about 20 µs.
 const SLOW_READ: Duration = Duration::from_micros(400);
@@ -36,7 +36,7 @@ impl Reading {
         let took = began.elapsed();
         self.note(took);
         // The result does not show the work: a tiny value can lie in a block of 16 MiB. A nanosecond counts as a byte.
-        account::work(took.min(WORK_TIME_MAX).subsec_nanos() as usize);
+        budget::work(took.min(WORK_TIME_MAX).subsec_nanos() as usize);
         read
     }
 

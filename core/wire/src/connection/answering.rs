@@ -21,7 +21,7 @@ use crate::hello::Role;
 use crate::request::Request;
 use crate::response::Response;
 use crate::scratch::with_scratch;
-use ringkeep_base::account::{Account, Scope};
+use ringkeep_base::account::Account;
 use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -73,7 +73,10 @@ impl Connection {
         }
         let is_short = is_short(request.kind());
         let ends_with_client = self.theirs.role == Role::Client && !writes(&request);
-        let response = Some(handler.handle(self, request));
+        let response = Some(match &admitted {
+            Some(admitted) => self.serve(handler, request, admitted),
+            None => handler.handle(self, request),
+        });
         self.answering.fetch_add(1, Ordering::Relaxed);
         let mut answer = Answer {
             connection: Arc::clone(self),
@@ -213,22 +216,15 @@ impl Future for Answer {
     type Output = ();
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let scope = self
-            .admitted
-            .as_ref()
-            .map(|admitted| admitted.scope.clone());
         if let Some(response) = &mut self.response {
-            let poll = || Scope::enter(scope, || response.as_mut().poll(context));
+            let poll = || response.as_mut().poll(context);
             // A panic must not end the other requests of this task.
             let response = match catch_unwind(AssertUnwindSafe(poll)) {
                 Ok(polled) => ready!(polled),
                 Err(_) => failed(ErrorKind::Internal, "the request caused a panic"),
             };
             self.response = None;
-            let account = self
-                .admitted
-                .as_ref()
-                .map(|admitted| admitted.scope.account());
+            let account = self.admitted.as_ref().map(Admitted::account);
             self.connection.reply(self.id, &response, account);
         }
         Poll::Ready(())

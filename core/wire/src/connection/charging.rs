@@ -1,19 +1,24 @@
-//! Charges requests and responses to the account of their client: those that arrive here, and those that this
-//! node sends to other members for a client.
+//! Charges requests to the account of their client, and runs them in a room for their results.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use super::answering::LARGE_BYTES;
 use super::{Connection, Done};
 use crate::frame::{Frame, Kind};
+use crate::handler::Handler;
 use crate::hello::Role;
+use crate::lateness;
+use crate::origin::Origin;
 use crate::request::Request;
 use crate::response::Response;
 use crate::transaction::{Answer, Transaction};
-use crate::transport::Admission;
-use ringkeep_base::account::{Charge, ITEM_BYTES, Principal, REQUEST_WORK, Scope};
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::account::{Account, Charge, Expected, ROOM_MIN};
+use ringkeep_base::budget::{Budget, ITEM_BYTES, REQUEST_WORK};
+use ringkeep_base::env::BoxFuture;
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_commands::Call;
 
 /// How long a client's request waits for room. The client may need an answer before it reads from its other
 /// connections, whose replies take the room.
@@ -35,11 +40,16 @@ pub(super) static REFUSAL: LazyLock<Vec<u8>> = LazyLock::new(|| {
 
 /// A request's share of its client's account.
 pub(super) struct Admitted {
-    pub(super) scope: Scope,
     charge: Charge,
+    /// The room that the sender has reserved for the results, if it is a member that works for a client.
+    room: Option<usize>,
 }
 
 impl Admitted {
+    pub(super) fn account(&self) -> &Arc<Account> {
+        self.charge.account()
+    }
+
     /// Adds the commands of a decoded request and their replies, which are much larger than in the frame.
     pub(super) fn add_calls(&mut self, request: &Request) {
         if let Request::Transact(batch) = request {
@@ -49,7 +59,7 @@ impl Admitted {
                 .sum::<usize>();
             let items = calls + 4 * (batch.transactions.len() - 1);
             self.charge.force(self.charge.bytes() + items * ITEM_BYTES);
-            self.scope.account().work(items * REQUEST_WORK / 2);
+            self.account().work(items * REQUEST_WORK / 2);
         }
     }
 }
@@ -63,24 +73,20 @@ impl Connection {
     pub(super) fn admit(
         &self,
         frame: &Frame,
-        origin: Option<Principal>,
+        origin: Option<Origin>,
     ) -> Result<Option<Admitted>, NoRoom> {
         let (Some(own), Some(handler)) = (&self.account, &self.handler) else {
             return Ok(None);
         };
-        let scope = match (self.theirs.role, origin) {
-            (Role::Client, _) => Scope::waiting(Arc::clone(own), ROOM_WAIT_MAX),
-            // Requests of members never wait for room, because two members could wait for each other.
+        let (account, room) = match (self.theirs.role, origin) {
+            (Role::Client, _) => (Arc::clone(own), None),
             (_, Some(origin)) => match handler.accounts() {
-                Some(accounts) => Scope::waiting(accounts.of(origin), Duration::ZERO),
+                Some(accounts) => (accounts.of(origin.principal), origin.room),
                 None => return Ok(None),
             },
-            (_, None) if frame.kind.is_coordinated() => {
-                Scope::waiting(Arc::clone(own), Duration::ZERO)
-            }
+            (_, None) if frame.kind.is_coordinated() => (Arc::clone(own), None),
             (_, None) => return Ok(None),
         };
-        let account = scope.account();
         // A client at its limit of requests can still ask for the topology and the status.
         let charge = if frame.kind.is_coordinated() {
             account.request()
@@ -98,56 +104,156 @@ impl Connection {
             .set(REQUEST_BYTES + copies * frame.body.len())
             .map_err(|_| NoRoom)?;
         account.work(frame.body.len());
-        Ok(Some(Admitted { scope, charge }))
+        Ok(Some(Admitted { charge, room }))
     }
 
-    /// Charges a large response before it is received. If it finds no room, its request fails.
-    pub(super) fn admit_response(&self, id: u64, bytes: usize) -> Admission {
-        let scope = self.pending.lock().scope_mut(id).cloned();
-        match scope.map(|scope| scope.map(|scope| scope.reserve(bytes)).transpose()) {
-            Some(Ok(charge)) => Admission::Receive(charge),
-            Some(Err(error)) => {
-                let done = self.pending.lock().take(id);
-                if let Some(done) = done {
-                    done(Ok(Response::Failed(error.clone())));
-                }
-                Admission::Skip
+    /// Answers a request within the limits of its client.
+    pub(super) fn serve(
+        self: &Arc<Self>,
+        handler: &Arc<dyn Handler>,
+        request: Request,
+        admitted: &Admitted,
+    ) -> BoxFuture<'static, Response> {
+        let account = Arc::clone(admitted.account());
+        let serving = Serving {
+            connection: Arc::clone(self),
+            handler: Arc::clone(handler),
+            request,
+            arrived: self.age(),
+            is_uncertain: AtomicBool::new(false),
+        };
+        match admitted.room {
+            Some(room) => {
+                Box::pin(async move { account.run_for_member(room, serving.handle()).await })
             }
-            None => Admission::Skip,
+            None => Box::pin(async move { serving.respond(&account).await }),
         }
     }
 }
 
-/// Lets the callback of a request for a client charge the response. A result that finds no room is dropped.
-pub(super) fn charging(scope: Scope, request: &Request, done: Done) -> Done {
-    let writes = writes(request);
-    Box::new(move |result| {
-        done(result.map(|response| {
-            match &response {
-                // The write may have taken effect, so its caller needs the result.
-                _ if writes => response,
-                _ if is_overloaded(&response) => {
-                    scope.note_lack(1);
-                    response
-                }
-                _ => scope
-                    .hold(response.held_bytes())
-                    .map_or_else(Response::Failed, |()| response),
-            }
-        }));
-    })
+/// A request of a client, which may have to run again in a larger room.
+struct Serving {
+    connection: Arc<Connection>,
+    handler: Arc<dyn Handler>,
+    request: Request,
+    /// The age of the connection at its arrival.
+    arrived: Duration,
+    /// Whether an earlier run may have executed its transactions.
+    is_uncertain: AtomicBool,
 }
 
-/// Whether a response has no result, because the other member lacked room.
-fn is_overloaded(response: &Response) -> bool {
-    let lacks_room = |error: &Error| error.kind() == ErrorKind::Overloaded;
-    match response {
-        Response::Failed(error) => lacks_room(error),
-        Response::Transacted(answers) => answers
-            .iter()
-            .all(|answer| matches!(answer, Answer::Failed(error) if lacks_room(error))),
-        _ => false,
+impl Serving {
+    async fn respond(&self, account: &Arc<Account>) -> Response {
+        let expected = expected(&self.request);
+        let ended = account.run_in_room(expected, ROOM_WAIT_MAX, || self.run());
+        let is_uncertain = || self.is_uncertain.load(Ordering::Relaxed);
+        match ended.await {
+            Err(error) => Response::Failed(error.maybe_applied_if(is_uncertain())),
+            Ok(Response::Failed(error)) if is_uncertain() => {
+                Response::Failed(error.maybe_applied_if(true))
+            }
+            Ok(Response::Transacted(mut answers)) => {
+                for answer in &mut answers {
+                    if let Answer::Failed(error) = answer {
+                        let maybe_applied = error.maybe_applied() || is_uncertain();
+                        *error = for_sender(error.clone()).maybe_applied_if(maybe_applied);
+                    }
+                }
+                Response::Transacted(answers)
+            }
+            // The news of a feed wait in a session, perhaps of another member. A poll reserves no room for them.
+            Ok(news @ Response::Fed(_)) if !has_room(account, news.content_bytes()) => {
+                Response::Failed(account.refusal())
+            }
+            Ok(response) => response,
+        }
     }
+
+    /// Runs the request once. Fails if all of it has lacked room.
+    async fn run(&self) -> Result<Response> {
+        let response = self.handle().await;
+        let Some(error) = lack_of_room(&response) else {
+            return Ok(response);
+        };
+        // A transaction has its id from the sender, so a leader recognises one that it has executed.
+        self.is_uncertain
+            .fetch_or(error.maybe_applied(), Ordering::Relaxed);
+        Err(error.clone().maybe_applied_if(false))
+    }
+
+    /// Passes the request to the handler, with the time that it has left.
+    async fn handle(&self) -> Response {
+        let mut request = self.request.clone();
+        let waited = self.connection.age().saturating_sub(self.arrived);
+        if waited.as_millis() > 0 && lateness::spend(&mut request, waited, Duration::MAX).is_err() {
+            let text = "the request has waited too long behind others of this client: try again, with fewer at once";
+            return Response::Failed(Error::new(ErrorKind::Overloaded, text));
+        }
+        if let Request::Transact(batch) = &mut request {
+            for transaction in &mut batch.transactions {
+                transaction.again |= self.is_uncertain.load(Ordering::Relaxed);
+            }
+        }
+        self.handler.handle(&self.connection, request).await
+    }
+}
+
+fn expected(request: &Request) -> Expected {
+    match request {
+        Request::Transact(batch) if batch.calls().all(Call::is_long_poll) => Expected::Nothing,
+        Request::Transact(batch) => Expected::Replies(batch.calls().count()),
+        Request::Read { .. } | Request::Fetch { full: true, .. } => Expected::Replies(1),
+        Request::Scan(_) | Request::Page(_) | Request::List(_) => Expected::Pages,
+        _ => Expected::Nothing,
+    }
+}
+
+fn has_room(account: &Arc<Account>, bytes: usize) -> bool {
+    bytes < LARGE_BYTES || account.results().try_set(bytes)
+}
+
+/// The error of a response that has no result, because all results have lacked room.
+fn lack_of_room(response: &Response) -> Option<&Error> {
+    let is_void = |answer: &Answer| matches!(answer, Answer::Failed(error) if error.needed_room().is_some() && !error.maybe_applied());
+    let error = match response {
+        Response::Failed(error) => error,
+        Response::Transacted(answers) => match &answers[..] {
+            [Answer::Failed(error), others @ ..] if others.iter().all(is_void) => error,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    error.needed_room().map(|_| error)
+}
+
+/// Turns the lack of room for a part of a batch into a plain overload. The sender then repeats this part by itself.
+fn for_sender(error: Error) -> Error {
+    match error.needed_room() {
+        Some(_) => error.with_detail(Detail::None),
+        None => error,
+    }
+}
+
+/// The origin of a request that this node sends for a client.
+pub(super) fn origin_of(request: &Request, budget: &Budget) -> Origin {
+    let room = match expected(request) {
+        Expected::Nothing if !matches!(request, Request::Transact(_)) => Some(ROOM_MIN),
+        _ => budget.room(),
+    };
+    let principal = budget.principal();
+    Origin { principal, room }
+}
+
+/// Keeps the room of a request until its values have arrived, even if the client has gone. A scan does not wait for
+/// all of its lists, which are small.
+pub(super) fn keeping_room(request: &Request, budget: Budget, done: Done) -> Done {
+    if !matches!(expected(request), Expected::Replies(_)) {
+        return done;
+    }
+    Box::new(move |result| {
+        done(result);
+        drop(budget);
+    })
 }
 
 /// Whether a request may change something. Other requests end when their client has gone.

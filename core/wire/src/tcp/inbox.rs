@@ -6,16 +6,17 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 
 use super::client_time;
 use super::tls::broken;
-use crate::frame::{Frame, FrameDecoder, response_id};
+use crate::frame::{Frame, FrameDecoder};
 use crate::hello::FIRST_BYTES_MAX;
 use crate::limits::Limits;
-use crate::transport::{Admission, Admit, FrameReceiver};
-use ringkeep_base::account::{Account, Charge, REQUEST_WORK};
+use crate::transport::FrameReceiver;
+use ringkeep_base::account::{Account, Charge};
+use ringkeep_base::budget::REQUEST_WORK;
 use ringkeep_base::buffer;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -129,11 +130,6 @@ struct TcpReceiver<R> {
     env: Env,
     /// For the buffer of a large frame, unless the peer is a member.
     charge: Option<Charge>,
-    admit: Option<Admit>,
-    /// For the buffer of a large response, if it is for a client.
-    reserved: Option<Charge>,
-    /// The remaining bytes of a frame that is discarded.
-    skipped: usize,
     /// When the current frame must be complete.
     deadline: Option<Deadline>,
     /// Completes if the client did not read its answers in time. Then it is `None`.
@@ -165,9 +161,6 @@ where
         remote: remote.to_owned(),
         env: env.clone(),
         charge: None,
-        admit: None,
-        reserved: None,
-        skipped: 0,
         deadline: None,
         unread: Some(Box::pin(async move { unread.wait().await })),
     }
@@ -183,21 +176,8 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
             env,
             ..
         } = self;
-        let mut missing = self.decoder.missing();
+        let missing = self.decoder.missing();
         let Some(charge) = &mut self.charge else {
-            if buffers.is_large(missing)
-                && !buffers.has_own
-                && self.reserved.is_none()
-                && let (Some(admit), Some(id)) = (&self.admit, response_id(&buffers.current))
-            {
-                match admit(id, buffers.current.len() + missing) {
-                    Admission::Receive(charge) => self.reserved = charge,
-                    Admission::Skip => {
-                        buffers.current.clear();
-                        self.skipped = std::mem::take(&mut missing);
-                    }
-                }
-            }
             buffers.make_room(missing);
             return buffers.read(reader, remote).await;
         };
@@ -245,14 +225,10 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
 
     /// Takes the next complete frame from the buffer.
     fn next_frame(&mut self) -> Result<Option<Frame>> {
-        let skipped = self.skipped.min(self.buffers.current.len());
-        self.buffers.current.advance(skipped);
-        self.skipped -= skipped;
         let Some(mut frame) = self.decoder.decode(&mut self.buffers.current)? else {
             return Ok(None);
         };
         self.deadline = None;
-        self.reserved = None;
         let is_large = std::mem::take(&mut self.buffers.has_own);
         if is_large {
             self.buffers.current = BytesMut::from(&self.buffers.current[..]);
@@ -278,10 +254,6 @@ impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
         // The charge for a connection covers one small buffer.
         self.buffers.used_max = 0;
         self.buffers.read_bytes_max = READ_BYTES_MIN;
-    }
-
-    fn ask_before_responses(&mut self, admit: Admit) {
-        self.admit = Some(admit);
     }
 
     fn receive_hello(&mut self) -> BoxFuture<'_, Result<Option<Frame>>> {
@@ -395,42 +367,6 @@ mod tests {
             std::future::pending::<()>().await;
         });
         receiver
-    }
-
-    #[tokio::test]
-    async fn a_response_that_is_not_admitted_is_skipped() {
-        let (mut peer, socket) = duplex(4 << 20);
-        let mut receiver = open(&env(), socket, 16 << 20, "a member", Arc::default());
-        let mut sent = Vec::new();
-        let mut frames = Vec::new();
-        for (id, bytes) in (0..).zip([0, 1 << 20, 10, 1 << 20]) {
-            let tail = &vec![7; bytes].into();
-            Outgoing {
-                version: 0,
-                kind: Kind::Record,
-                id,
-                head: &[],
-                tail,
-            }
-            .append_to(&mut sent);
-        }
-        peer.write_all(&sent).await.unwrap();
-        drop(peer);
-        receiver.receive_hello().await.unwrap();
-        let admit = |id, _| {
-            if id == 1 {
-                Admission::Skip
-            } else {
-                Admission::Receive(None)
-            }
-        };
-        receiver.ask_before_responses(Box::new(admit));
-        while receiver.receive(&mut frames).await.unwrap() {}
-        let frames: Vec<_> = frames
-            .iter()
-            .map(|frame| (frame.id, frame.body.len()))
-            .collect();
-        assert_eq!(frames, [(2, 10), (3, 1 << 20)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -17,9 +17,12 @@ use ringkeep_ring::Topology;
 
 const TRACE: TraceId = TraceId(0x1122_3344_5566_7788);
 
-const PRINCIPAL: Principal = Principal {
-    id: 0x0102_0304_0506_0708,
-    writes: true,
+const ORIGIN: origin::Origin = origin::Origin {
+    principal: Principal {
+        id: 0x0102_0304_0506_0708,
+        writes: true,
+    },
+    room: Some(1 << 20),
 };
 
 fn folder() -> PathBuf {
@@ -98,7 +101,7 @@ fn encoded() -> BTreeMap<String, String> {
         );
     }
     let forwarded = |head: &mut Vec<u8>| {
-        origin::put(head, PRINCIPAL, Kind::ControlRequest);
+        origin::put(head, ORIGIN, Kind::ControlRequest);
         Bytes::from_static(b"inside")
     };
     add("forwarded", frame(Kind::Forwarded, 9, forwarded));
@@ -123,8 +126,8 @@ fn described(frame: Frame) -> String {
     match frame.kind {
         Kind::Hello => format!("{:?}", Hello::decode(frame.body).unwrap()),
         Kind::Forwarded => {
-            let (principal, inside) = origin::unwrap(frame).unwrap();
-            format!("{principal:?} {}", described(inside))
+            let (origin, inside) = origin::unwrap(frame).unwrap();
+            format!("{origin:?} {}", described(inside))
         }
         kind if kind.is_response() => format!("{:?}", Response::decode(kind, frame.body).unwrap()),
         kind => format!("{:?}", Request::decode(kind, frame.body).unwrap()),
@@ -159,7 +162,7 @@ fn golden_bytes_decode_to_their_messages() {
     );
     let forwarded = format!(
         "{:?} {:?}",
-        Some(PRINCIPAL),
+        Some(ORIGIN),
         Request::Control(Bytes::from_static(b"inside"))
     );
     let hello = [

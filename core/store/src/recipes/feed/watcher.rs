@@ -20,7 +20,7 @@ use crate::batches::Many;
 use crate::bucket::Resolved;
 use crate::{Bucket, TimeLimit, Version};
 use ringkeep_base::Backoff;
-use ringkeep_base::account::ITEM_BYTES;
+use ringkeep_base::budget::ITEM_BYTES;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Actor, Dot, Time};
