@@ -33,4 +33,4 @@ pub use source::{current, no_cluster};
 pub use tasks::TaskWatch;
 pub use tasks::{TASK_WAITS, ask_member, await_task, cancel_task, find_task, follow, task_report};
 pub use transactions::{BATCH_CALLS_MAX, Round, rounds};
-pub use transactions::{LocalReplica, ROOM_MAX, TransactRequest, TransactResults};
+pub use transactions::{LocalReplica, TransactRequest, TransactResults};

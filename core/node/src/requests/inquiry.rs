@@ -7,7 +7,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::NodeCore;
-use ringkeep_base::account;
+use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Event;
 use ringkeep_base::ids::{Actor, BucketId, CopyNumber, Dot, Epoch, NodeNumber, TraceId};
@@ -38,12 +38,11 @@ impl NodeCore {
         let is_strong = self.topology.is_strong(request.bucket);
         // The owners' records do not show who leads the key. A read finds out.
         let read = if is_strong {
-            Some(self.read_strong(request).await)
+            Some(self.read_strong(request).await?)
         } else {
             None
         };
-        account::check_room()?;
-        account::turn().await;
+        budget::turn().await;
         // This may read the disk, so it leaves an event loop's thread first.
         tokio::task::yield_now().await;
         let topology = self.topology.current().ok_or_else(no_cluster)?;
@@ -197,7 +196,7 @@ impl NodeCore {
     async fn read_strong(
         self: &Arc<Self>,
         request: &ExplainRequest,
-    ) -> (Option<NodeNumber>, ReadAnswer) {
+    ) -> Result<(Option<NodeNumber>, ReadAnswer)> {
         // The owners are asked in any case.
         let deadline = self.env.deadline(request.deadline.remaining() / 2);
         let topology = self.topology.current();
@@ -225,12 +224,13 @@ impl NodeCore {
                     Some(_) => ReadOutcome::Value,
                     None => ReadOutcome::Absent,
                 };
-                (Some(read.leader), read_answer(r, outcome))
+                Ok((Some(read.leader), read_answer(r, outcome)))
             }
-            Err(error) => (
-                None,
-                read_answer(r, ReadOutcome::Unavailable(error.message().to_owned())),
-            ),
+            Err(error) if error.needed_room().is_some() => Err(error),
+            Err(error) => {
+                let outcome = ReadOutcome::Unavailable(error.message().to_owned());
+                Ok((None, read_answer(r, outcome)))
+            }
         }
     }
 
@@ -252,9 +252,7 @@ impl NodeCore {
                     key: Bytes::copy_from_slice(&explain.key),
                     deadline: self.env.deadline(within),
                 };
-                let explained =
-                    account::attempt(request.deadline, || self.explain_now(&request)).await?;
-                Ok(Kind::ExplainReply(explained))
+                Ok(Kind::ExplainReply(self.explain_now(&request).await?))
             }
             Kind::FetchEvents(fetch) => {
                 let page = self.events_page(&fetch).await?;

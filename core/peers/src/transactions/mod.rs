@@ -10,7 +10,6 @@ mod sharing;
 mod tests;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use smallvec::{SmallVec, smallvec};
 
@@ -20,12 +19,11 @@ use super::source::current;
 pub use cutting::{BATCH_CALLS_MAX, Round, rounds};
 pub use request::{TransactRequest, TransactResults};
 use ringkeep_base::Backoff;
-use ringkeep_base::account::{self, Charge, Scope};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_base::planted;
-use ringkeep_commands::{Call, Outcome};
+use ringkeep_commands::Outcome;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Topology};
@@ -33,13 +31,9 @@ use ringkeep_wire::strong::{
     Answer, Answers, Early, Sender, Transact, Transacted, Transaction, Transactions, Update,
 };
 use ringkeep_wire::{Request, Response};
-pub use routing::ROOM_MAX;
-use routing::{Origin, ROOM_MIN, Routing, Step, Target, View, Wait};
+use routing::{Origin, Routing, Step, Target, View, Wait};
 use sharing::InFlight;
 pub(crate) use sharing::Links;
-
-/// How often a transaction looks whether its client's account has room.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The calling node, which may be an owner of the keys.
 pub trait LocalReplica: Sync {
@@ -76,10 +70,6 @@ impl Router {
         local: Option<&dyn LocalReplica>,
     ) -> Result<TransactResults> {
         request.check_size()?;
-        let is_charged = request.calls().any(Call::writes) && Scope::current().is_some();
-        let room = request
-            .reply_bytes_max
-            .min(if is_charged { ROOM_MIN } else { ROOM_MAX });
         // A client may have sent its transaction to another node before.
         let is_repeated = request.retry.is_some()
             || request
@@ -96,7 +86,6 @@ impl Router {
             request,
             local,
             topology,
-            room,
         };
         let mut transactions = request.transactions.clone();
         if let [transaction] = &mut *transactions
@@ -140,9 +129,6 @@ struct Sending<'a> {
     local: Option<&'a dyn LocalReplica>,
     /// It has the request's bucket, and is fetched again between rounds.
     topology: Arc<Topology>,
-    /// The most bytes of replies to a first attempt. The answer to a write cannot be refused once it arrives, so a
-    /// client's account must have room for it before.
-    room: u32,
 }
 
 impl<'a> Sending<'a> {
@@ -151,25 +137,24 @@ impl<'a> Sending<'a> {
     }
 
     fn routing(&self, transaction: Transaction) -> Routing<'a> {
-        Routing::new(self.request, &self.router.session, transaction, self.room)
+        Routing::new(self.request, &self.router.session, transaction)
     }
 
     /// Carries out the steps of a transaction until it has ended.
     async fn drive(mut self, mut routing: Routing<'_>, mut step: Step) -> Result<Transacted> {
-        let mut charge = None;
         loop {
             step = match step {
                 Step::Ask(target) => {
                     let transactions = smallvec![routing.transaction.clone()];
                     let may_share = routing.is_first_attempt && self.may_share();
                     let answers = self
-                        .ask(target, transactions, routing.room, may_share)
+                        .ask(target, transactions, may_share)
                         .await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
                 // Boxed, because it is rare and would make the future of each request larger.
-                Step::Wait(wait) => match Box::pin(self.wait(wait, &mut charge)).await {
+                Step::Wait(wait) => match Box::pin(self.wait(wait)).await {
                     Ok(()) => routing.next(&self),
                     Err(error) => routing.fail(error),
                 },
@@ -181,7 +166,7 @@ impl<'a> Sending<'a> {
     /// Whether the request is an ordinary call of this process, which can share its frame with others.
     fn may_share(&self) -> bool {
         let request = self.request;
-        let is_own = !request.is_forwarded && Scope::current().is_none();
+        let is_own = !request.is_forwarded && budget::client().is_none();
         let is_ordinary = !request.stale && !request.has_independent_calls;
         is_own && is_ordinary && request.retry.is_none()
     }
@@ -191,7 +176,6 @@ impl<'a> Sending<'a> {
         &self,
         target: Target,
         mut transactions: Transactions,
-        room: u32,
         may_share: bool,
     ) -> Result<Answers> {
         let request = self.request;
@@ -226,12 +210,9 @@ impl<'a> Sending<'a> {
             timeout_ms,
         );
         if let (Target::Here(_), Some(local)) = (target, self.local) {
-            // This node charges its own replies before it changes anything.
-            batch.reply_bytes_max = room.max(request.reply_bytes_max);
             let answers = local.answer(batch).await;
             return Ok(answers.unwrap_or_else(|error| vec![Answer::Failed(error); count]));
         }
-        batch.reply_bytes_max = room;
         batch.forward = matches!(target, Target::Forward(_));
         // A caller with little time left would shorten the attempt of all others.
         let may_share = may_share && deadline < request.deadline;
@@ -293,8 +274,7 @@ impl<'a> Sending<'a> {
         }
     }
 
-    /// `charge` keeps the room for larger replies.
-    async fn wait(&mut self, wait: Wait, charge: &mut Option<Charge>) -> Result<()> {
+    async fn wait(&mut self, wait: Wait) -> Result<()> {
         let Router { env, source, .. } = self.router;
         let deadline = self.request.deadline;
         match wait {
@@ -309,33 +289,12 @@ impl<'a> Sending<'a> {
                     .await;
             }
             Wait::Overload(pause) => {
-                // If the account of a client lacks room, the operation waits in its queue instead.
-                account::check_room()?;
                 env.sleep(Backoff::jitter(pause, env).min(deadline.remaining()))
                     .await;
-            }
-            Wait::Room(bytes) => {
-                *charge = None;
-                *charge = self.await_room(bytes).await?;
             }
         }
         self.topology = self.router.topology_with(self.request.bucket)?;
         Ok(())
-    }
-
-    async fn await_room(&self, bytes: u32) -> Result<Option<Charge>> {
-        let Some(scope) = Scope::current() else {
-            return Ok(None);
-        };
-        loop {
-            if let Some(charge) = reserve(bytes) {
-                return Ok(Some(charge));
-            }
-            if self.is_late() {
-                return Err(scope.account().refusal());
-            }
-            self.router.env.sleep(POLL_INTERVAL).await;
-        }
     }
 
     /// Finds out which of these owners answer. One that has failed already is not worth the wait.
@@ -381,7 +340,6 @@ impl<'a> Sending<'a> {
         request.stale = true;
         let sending = Sending {
             request: &request,
-            room: 0,
             ..self.clone()
         };
         let mut routing = sending.routing(Transaction::new(partition, []));
@@ -458,10 +416,4 @@ fn answers_of(response: Response, count: usize) -> Answers {
         Response::Failed(error) => vec![Answer::Failed(error); count],
         other => vec![Answer::Failed(unexpected(&other).maybe_applied_if(true)); count],
     }
-}
-
-/// Charges replies to the client of the running request, if there is one and its account has room.
-fn reserve(bytes: u32) -> Option<Charge> {
-    let mut charge = Scope::current()?.account().results();
-    charge.try_set(bytes as usize).then_some(charge)
 }
