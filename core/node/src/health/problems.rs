@@ -256,8 +256,8 @@ impl ProblemMonitor {
             return false;
         };
         // In this order, because a replica only counts as recovering once it is marked.
-        let is_repaired =
-            serving.damages_marked.load(Ordering::Acquire) >= damages && serving.recovering().is_empty();
+        let is_repaired = serving.damages_marked.load(Ordering::Acquire) >= damages
+            && serving.recovering().is_empty();
         if is_repaired {
             self.damages_repaired.fetch_max(damages, Ordering::Relaxed);
         }

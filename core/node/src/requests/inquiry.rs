@@ -140,7 +140,7 @@ impl NodeCore {
         }
         let answers = join_all(asked).await;
         // Many requests may have waited, and each reads a record now.
-        account::turn().await;
+        budget::turn().await;
         let mut replies = Vec::new();
         for (node, answer) in nodes.into_iter().zip(answers) {
             let held = match answer {

@@ -102,7 +102,7 @@ impl NodeCore {
             .and_then(|topology| Some((topology, self.unshared(request, topology)?)));
         // The other cases are boxed, so that the future of a local operation stays small.
         let Some(bucket) = unshared else {
-            return Box::pin(self.route(request)).await;
+            return Box::pin(self.route(request, topology)).await;
         };
         request.check_size()?;
         let batch = request.batch(request.transactions.clone(), Epoch::default(), 0);
@@ -122,7 +122,7 @@ impl NodeCore {
                 transactions: refused.map(|(transaction, _)| transaction).collect(),
                 ..request.clone()
             };
-            routed = match Box::pin(self.route(&retry)).await {
+            routed = match Box::pin(self.route(&retry, self.topology.current())).await {
                 Ok(results) => results.0.into_vec(),
                 Err(error) => vec![Err(error); retry.transactions.len()],
             };
@@ -136,30 +136,26 @@ impl NodeCore {
         TransactResults(answers.into_iter().filter_map(result).collect()).lift()
     }
 
-    /// Lets the router find the leaders of some transactions.
-    async fn route(self: &Arc<Self>, request: &TransactRequest) -> Result<TransactResults> {
-        let &Serving {
-            ref strong, number, ..
-        } = self.serving()?;
-        if !request.stale && !self.topology.sealed() {
-            // Before there is data, seal the topology. From then on, partitions change owners only
-            // by moves.
-            Box::pin(
-                self.agreement
-                    .propose(&TopologyChange::Seal, request.deadline),
-            )
-            .await?;
+    /// Lets the router find the leaders of some transactions, beginning with this topology.
+    async fn route(
+        self: &Arc<Self>,
+        request: &TransactRequest,
+        mut topology: Option<Arc<Topology>>,
+    ) -> Result<TransactResults> {
+        let Serving { strong, number, .. } = self.serving()?;
+        let is_sealed = topology.as_ref().is_some_and(|topology| topology.sealed);
+        if !request.stale && !is_sealed {
+            // Before there is data, seal the topology. From then on, partitions change owners only by moves.
+            let seal = TopologyChange::Seal;
+            Box::pin(self.agreement.propose(&seal, request.deadline)).await?;
+            topology = self.topology.current();
         }
-        self.router
-            .transact(
-                request,
-                Some(&Owner {
-                    core: self,
-                    strong,
-                    number,
-                }),
-            )
-            .await
+        let owner = Owner {
+            core: self,
+            strong,
+            number: *number,
+        };
+        self.router.transact(request, topology, Some(&owner)).await
     }
 
     /// The bucket of a request, if it may need neither another node nor an id. Writes that wait for the disk
@@ -414,9 +410,8 @@ impl NodeCore {
             transactions,
             ..
         } = batch;
-        if let Some(known) = self
-            .topology
-            .current()
+        let topology = self.topology.current();
+        if let Some(known) = topology
             .as_ref()
             .and_then(|topology| topology.buckets.get(&bucket))
         {
@@ -429,7 +424,7 @@ impl NodeCore {
             reply_bytes_max,
             ..new
         };
-        let mut ended = self.route(&request).await;
+        let mut ended = self.route(&request, topology).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
         if !is_empty && !is_poll && !from_member {
             let served = Served {
@@ -496,7 +491,7 @@ impl NodeCore {
                 .map(|partition| Transaction::new(partition, []))
                 .collect();
             let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
-            let TransactResults(results) = self.route(&lead).await?;
+            let TransactResults(results) = self.route(&lead, Some(topology)).await?;
             let mut unreached = None;
             for result in results {
                 let leader = result?.leader;

@@ -15,10 +15,11 @@ use smallvec::{SmallVec, smallvec};
 
 use super::retry;
 use super::router::{Router, gone, timeout_ms, unexpected};
-use super::source::current;
+use super::source::no_cluster;
 pub use cutting::{BATCH_CALLS_MAX, Round, rounds};
 pub use request::{TransactRequest, TransactResults};
 use ringkeep_base::Backoff;
+use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
@@ -58,7 +59,7 @@ pub trait LocalReplica: Sync {
 }
 
 impl Router {
-    /// Runs transactions at the leaders of their shards.
+    /// Runs transactions at the leaders of their shards. The first attempts use the topology that the caller has fetched.
     ///
     /// # Errors
     /// Those of a transaction are `QuorumUnavailable` and `Timeout` with the reason of each owner, or come from the
@@ -67,6 +68,7 @@ impl Router {
     pub async fn transact(
         &self,
         request: &TransactRequest,
+        topology: Option<Arc<Topology>>,
         local: Option<&dyn LocalReplica>,
     ) -> Result<TransactResults> {
         request.check_size()?;
@@ -76,7 +78,7 @@ impl Router {
                 .transactions
                 .iter()
                 .any(|transaction| transaction.again && transaction.writes());
-        let topology = self.topology_with(request.bucket).map_err(|error| {
+        let topology = with_bucket(topology, request.bucket).map_err(|error| {
             error
                 .maybe_applied_if(is_repeated)
                 .with_request(request.retry.as_deref().map(str::to_owned))
@@ -111,14 +113,15 @@ impl Router {
         let done = sending.drive(routing, first).await?;
         Ok(TransactResults(smallvec![Ok(done)]))
     }
+}
 
-    fn topology_with(&self, bucket: BucketId) -> Result<Arc<Topology>> {
-        let topology = current(self.source.as_ref())?;
-        if !topology.buckets.contains_key(&bucket) {
-            return Err(gone(bucket));
-        }
-        Ok(topology)
+/// Checks that there is a topology, and that it has a bucket.
+fn with_bucket(topology: Option<Arc<Topology>>, bucket: BucketId) -> Result<Arc<Topology>> {
+    let topology = topology.ok_or_else(no_cluster)?;
+    if !topology.buckets.contains_key(&bucket) {
+        return Err(gone(bucket));
     }
+    Ok(topology)
 }
 
 /// A request on its way.
@@ -147,9 +150,7 @@ impl<'a> Sending<'a> {
                 Step::Ask(target) => {
                     let transactions = smallvec![routing.transaction.clone()];
                     let may_share = routing.is_first_attempt && self.may_share();
-                    let answers = self
-                        .ask(target, transactions, may_share)
-                        .await;
+                    let answers = self.ask(target, transactions, may_share).await;
                     let answer = answers.map(|mut answers| answers.swap_remove(0));
                     routing.receive(target.node(), answer, &self)
                 }
@@ -293,7 +294,7 @@ impl<'a> Sending<'a> {
                     .await;
             }
         }
-        self.topology = self.router.topology_with(self.request.bucket)?;
+        self.topology = with_bucket(source.current(), self.request.bucket)?;
         Ok(())
     }
 

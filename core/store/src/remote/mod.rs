@@ -324,7 +324,8 @@ impl Backend for ClientCore {
         Box::pin(async move {
             self.open()?;
             let with_cause = |error| self.source.with_cause(error);
-            let transacted = self.router.transact(&request, None).await;
+            let topology = self.source.current();
+            let transacted = self.router.transact(&request, topology, None).await;
             let mut results = transacted.map_err(with_cause)?;
             for result in &mut results.0 {
                 if let Err(error) = result {
