@@ -127,8 +127,8 @@ impl Caches {
         }
     }
 
-    /// Adds the new size of a shard to the changes of a transaction. Fails with `StorageFull` if their values would take
-    /// the last room of the disk.
+    /// Adds the new size of a shard to the changes of a transaction. Fails with `StorageFull` if their values would
+    /// take the last room of the disk.
     pub(crate) fn count(
         &self,
         id: ShardId,
