@@ -181,6 +181,10 @@ async fn make(directory: &Path) {
     change(&node).await;
     cluster.close().await.unwrap();
     copy(&work.path().join("node-0"), &directory.join("node"));
+    // These files have no content, and a node creates them again.
+    for name in ["OWNER", "RESERVE"] {
+        let _absent = std::fs::remove_file(directory.join("node").join(name));
+    }
     write_contents(directory, &Contents::of(&work.path().join("node-0")));
 }
 
