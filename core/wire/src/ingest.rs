@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::codec::{put_count, put_length, put_long_bytes};
-use super::layout::{Field, Layout, layout};
+use super::layout::{Field, Fixed, Layout, layout};
 use super::merkle::RECORDS_MAX;
 use super::message::{EMPTY, KEY_BYTES_MAX, Route};
 use ringkeep_base::ids::Time;
@@ -37,7 +37,7 @@ impl Ingest {
             return &EMPTY;
         };
         for key_and_record in others {
-            key_and_record.put_field(head);
+            Field::<Fixed>::put_field(key_and_record, head);
         }
         put_long_bytes(head, last_key);
         put_length(head, last_record);
