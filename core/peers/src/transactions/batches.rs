@@ -32,10 +32,10 @@ impl Sending<'_> {
             slots.insert(batch.node, Semaphore::new(IN_FLIGHT_MAX));
         }
         let mut running = Vec::new();
-        let calls = batches.iter().map(|batch| batch.calls).sum();
+        let calls = batches.iter().map(|batch| batch.calls()).sum();
         for batch in &batches {
             let run = self.run_batch(batch, transactions, &slots[&batch.node]);
-            running.push(budget::share(batch.calls, calls, run));
+            running.push(budget::share(batch.calls(), calls, run));
         }
         let mut results = vec![None; transactions.len()];
         for (index, result) in join_all(running).await.into_iter().flatten() {
@@ -76,7 +76,7 @@ impl Sending<'_> {
                 step => {
                     let calls = transactions[index].calls.len().max(1);
                     let retry = async move { (index, self.clone().drive(routing, step).await) };
-                    retries.push(Box::pin(budget::share(calls, batch.calls, retry)));
+                    retries.push(Box::pin(budget::share(calls, batch.calls(), retry)));
                 }
             }
         }
