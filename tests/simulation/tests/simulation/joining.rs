@@ -241,7 +241,7 @@ fn a_join_names_the_dead_member_that_it_waits_for_and_ends_after_its_removal() {
             node_id: dead,
             force: false,
         };
-        first.start_job(remove).await.unwrap();
+        first.start_task(remove).await.unwrap();
         first.moved(Duration::from_secs(60)).await.unwrap();
     });
 }
