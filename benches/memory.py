@@ -5,7 +5,6 @@ kernel kills it if it grows by more than the bound.
 """
 
 import contextlib
-import itertools
 import multiprocessing
 import os
 import shutil
@@ -25,8 +24,8 @@ DATA_BYTES = int(os.environ.get("DATA_MIB", 640)) * MIB
 #: The group also pays for the kernel's buffers of sockets, and for pages on their way to the disk.
 KERNEL_BYTES = int(os.environ.get("KERNEL_MIB", 16)) * MIB
 CLIENTS = 16
-#: Only the first 10,000 keys are counted, read and deleted. The groups leave little page cache, so that is slow.
-SAMPLE_KEYS, SAMPLE_PREFIX = 10_000, b"00000"
+#: The keys to count, read and delete. The groups leave little page cache, so that is slow. "000000" selects 1,000.
+READ_PREFIX = os.environ.get("READ_PREFIX", "").encode()
 #: The bytes of a key and of a value.
 SHAPES = {"pages": (20, 20_000), "keys": (3000, 3000), "images": (20, MIB), "films": (20, 8 * MIB)}
 
@@ -96,11 +95,14 @@ class Application:
     def restore(self, path):
         self.db.cluster.restore_file(path).wait()
 
-    def count_sample(self):
-        assert self.db.count(prefix=SAMPLE_PREFIX) == min(self.count, SAMPLE_KEYS)
+    def keys_to_read(self):
+        return (key for key in self.keys() if key.startswith(READ_PREFIX))
 
-    def delete_sample(self):
-        for key in itertools.islice(self.keys(), SAMPLE_KEYS):
+    def count_keys(self):
+        assert self.db.count(prefix=READ_PREFIX) == sum(1 for _ in self.keys_to_read())
+
+    def delete_keys(self):
+        for key in self.keys_to_read():
             assert len(self.db[key]) == len(self.value)
             self.db.delete(key)
 
@@ -182,9 +184,9 @@ def deployment(case, kind, shape):
             replicas[-1].call("ready")
             replicas[old].call("close")
         cluster.holds_after("a deployment")
-        replicas[-1].call("count_sample")
+        replicas[-1].call("count_keys")
         cluster.holds_after("a count")
-        replicas[-1].call("delete_sample")
+        replicas[-1].call("delete_keys")
         return cluster.holds_after("reads and deletes")
 
 
