@@ -12,9 +12,9 @@ use ringkeep_base::error::{Error, Result};
 pub(crate) const SLOTS_MAX: usize = 64;
 /// The bytes at which a leaf is split. A larger entry has a page of its own.
 const PAGE_BYTES: usize = 1 << 10;
-/// The same for a root, which lies in the head of its collection.
+/// The same for a root. That is stored in the *head* of its collection: the record under the user's key.
 const ROOT_BYTES: usize = 4 << 10;
-/// No tree is higher, because each level at least doubles the number of insertions.
+/// A tree needs at least 2^h insertions to reach the height h, so none is higher.
 const HEIGHT_MAX: u8 = 64;
 /// Larger counts are cut to this, which keeps all sums in range.
 const COUNT_MAX: u64 = 1 << 48;
@@ -181,7 +181,7 @@ impl Page {
             && (self.body.len() <= ROOT_BYTES || !self.is_leaf() && !self.is_full())
     }
 
-    /// Whether the page can be an end of a list.
+    /// Whether the page can be the first or the last leaf of a Redis list. The head has these, for quick pushes and pops.
     pub(crate) fn fits_into_end(&self) -> bool {
         self.slot_count <= SLOTS_MAX && self.body.len() <= PAGE_BYTES
     }

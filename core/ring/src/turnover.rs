@@ -46,8 +46,9 @@ impl<'a> TurnoverPlanner<'a> {
         }
     }
 
-    /// The promotion of a newcomer that has run for the time of its probation. Unless the cluster needs it, it must
-    /// have been ready for that time, because its application starts only then.
+    /// The promotion of a newcomer whose probation has ended. If a member is silent, the newcomer replaces it.
+    /// Otherwise it must have been ready during the whole probation, or be needed as a third member. The application
+    /// starts only once its node is ready, and the probation should show whether that application crashes.
     #[must_use]
     pub fn after_probation(&self, newcomer: NodeNumber, was_ready: bool) -> Option<Turnover> {
         if !self.stays(newcomer) {
@@ -68,7 +69,8 @@ impl<'a> TurnoverPlanner<'a> {
         Some(self.turnover([newcomer], Some(replaced.number)))
     }
 
-    /// The change that closing members need so that their data has a place.
+    /// The change that closing members need so that others can take their data. It promotes newcomers if there are too
+    /// few members for all copies. Otherwise it removes a dead member, and promotes a newcomer in its place if necessary.
     #[must_use]
     pub fn before_leave(&self) -> Option<Turnover> {
         let copies = self
@@ -81,7 +83,7 @@ impl<'a> TurnoverPlanner<'a> {
         let mut silent = self.topology.proven_members();
         silent.retain(|member| self.is_silent(member));
         let mut newcomers = self.newcomers();
-        // A silent member keeps its place until it is removed. A further one would take copies from those that answer.
+        // A silent member still counts. A newcomer beside it would take copies away from the members that answer.
         let vacant = copies.saturating_sub(places + silent.len());
         if vacant > 0 && !newcomers.is_empty() {
             newcomers.truncate(vacant);
@@ -142,7 +144,8 @@ impl<'a> TurnoverPlanner<'a> {
         }
     }
 
-    /// How long to wait for a member that nobody needs back. Its web server may only replace a worker.
+    /// How long a member must be silent before a newcomer replaces it. It may return soon: a web server such as
+    /// gunicorn restarts the worker process that runs the node.
     fn patience(&self) -> Duration {
         let probation = Duration::from_millis(self.settings.probation_ms);
         probation

@@ -74,7 +74,8 @@ pub(super) struct CallState<T, C> {
     replies: Replies<T>,
     /// The latest epoch that a member reported when it refused.
     newest_epoch: Epoch,
-    /// The error of a member that lacked room for its reply.
+    /// The error of a member whose reply exceeded the memory that was reserved for it. If the call fails, it reports this
+    /// error, so that the port repeats the request with more.
     no_room: Option<Error>,
     /// The channel for the result. `None` after it was sent.
     finish: Option<oneshot::Sender<Result<Replies<T>>>>,
@@ -226,6 +227,7 @@ impl Coordinator {
         if coverage.is_met() {
             return Ok(Replies::new());
         }
+        // Ask only as many members as the quorums of all partitions need. The others stand in for those that fail.
         let (first, later) = coverage.open.split_at(coverage.enough());
         let first = first.to_vec();
         let later = later.to_vec();

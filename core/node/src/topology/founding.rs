@@ -42,7 +42,8 @@ fn default_bucket(settings: &Settings) -> BucketSettings {
     }
 }
 
-/// Whether this node is an ephemeral member. One without a port is not, so that no replica accepts its directory.
+/// Whether this node is an ephemeral member. A node without a port never is: it runs alone, and a deployment that later
+/// finds its directory must not take that for its own.
 pub(crate) fn is_ephemeral(settings: &Settings) -> bool {
     settings.ephemeral && settings.listen.is_some()
 }

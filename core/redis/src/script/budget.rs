@@ -26,8 +26,11 @@ const DEPTH_MAX: usize = 20_000;
 const DEPTH_STEPS: usize = 4_096;
 /// The instructions or bytes of a library between two checks of the time.
 const CLOCK_COUNT: usize = 1 << 16;
-/// The work of a millisecond, in bytes. So all scripts of a transaction get about two seconds.
+/// Transactions limit their work in bytes. A millisecond of a script counts as this many, which gives all scripts of a
+/// transaction about two seconds together.
 const MILLISECOND_WORK: usize = 128 << 10;
+/// This many instructions count as one byte of work.
+const STEPS_PER_WORK_BYTE: usize = 2;
 
 /// The remaining work of a script.
 pub(super) struct Budget {
@@ -106,7 +109,8 @@ impl Budget {
         }
     }
 
-    /// Fails if the script must end. Otherwise plans the next check: an instruction may read all of the memory.
+    /// Fails if the script must end. Otherwise plans the next check. That comes sooner if the script has much memory,
+    /// because a single instruction may read all of it.
     pub(super) fn check(self: &Rc<Self>, lua: &Lua) -> mlua::Result<()> {
         self.check_time()?;
         if self.steps.get() - self.depth_checked.get() >= DEPTH_STEPS {
@@ -160,14 +164,14 @@ impl Budget {
         Ok(Bytes::copy_from_slice(&bytes))
     }
 
-    /// The work that counts towards the limit of the transaction.
+    /// The bytes of work that count towards the limit of the transaction: by instructions or by time, whichever is more.
     pub(super) fn work(&self) -> usize {
         let now = self.clock.age();
-        // A single pause counts only in part.
+        // The longest pause may be the machine's fault, so at most half of the script's time limit counts for it.
         let excused = self.longest_gap_until(now).saturating_sub(TIME_MAX / 2);
         let time = now.saturating_sub(excused);
-        (self.steps.get() / 2)
-            .max(usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK)
+        let work_by_time = usize::try_from(time.as_millis()).unwrap_or(0) * MILLISECOND_WORK;
+        work_by_time.max(self.steps.get() / STEPS_PER_WORK_BYTE)
     }
 
     /// Ends the script.

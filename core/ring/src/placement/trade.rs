@@ -1,5 +1,8 @@
 //! Trades places until every node has its fair number, rounded down or up. A trade replaces a node in one
 //! partition. If none helps, a search finds the shortest chain, like an augmenting path in a flow network.
+//!
+//! A *row* is the ordered list of a partition's owners, and a *place* is one entry in it. Placement fills the rows in
+//! several *steps*. The start of a row that earlier steps have filled is *settled*, and does not change any more.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -12,10 +15,10 @@ const SEARCH_TESTS_MAX: u64 = 20_000;
 /// Failed searches after which a step gives up, because earlier steps leave no valid solution.
 const SEARCHES_FRUITLESS_MAX: usize = 64;
 
-/// The trades that a step may make in a row.
+/// The places of each row that a step may trade.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Scope<'a> {
-    /// A node from outside the row may replace one behind the settled part (one length per partition).
+    /// A node from outside the row may replace one after the settled part, whose length is given for each partition.
     Behind(&'a [usize]),
     /// The node at this position may swap places with a later one in its row.
     Position(usize),
@@ -202,7 +205,7 @@ impl<'a> Market<'a> {
     /// Finds the shortest chain of trades that gives a node in `starts` one more place and takes one from a
     /// `wanted` node. With `free`, uses only trades that cause no additional move.
     fn chain(&self, starts: &[u32], wanted: &dyn Fn(u32) -> bool, free: bool) -> Option<Vec<Link>> {
-        let spent = self.tree.tests.get();
+        let tests_before = self.tree.tests.get();
         let mut visited: BTreeSet<u32> = starts.iter().copied().collect();
         let mut steps: Vec<(Link, Option<usize>)> = Vec::new();
         let mut queue: VecDeque<(u32, Option<usize>)> =
@@ -218,7 +221,7 @@ impl<'a> Market<'a> {
                 return Some([vec![link], so_far].concat());
             }
             budget = budget.saturating_sub(1);
-            if budget == 0 || self.tree.tests.get() - spent > SEARCH_TESTS_MAX {
+            if budget == 0 || self.tree.tests.get() - tests_before > SEARCH_TESTS_MAX {
                 return None;
             }
             let new = |other: u32| !visited.contains(&other);
@@ -354,7 +357,9 @@ impl<'a> Market<'a> {
                     .collect()
             }
         };
-        self.tree.fits(&after, 0)
+        // The row must stay spread over zones and data centres, without any further node.
+        let holes = 0;
+        self.tree.fits(&after, holes)
     }
 
     fn apply(&mut self, link: &Link) {

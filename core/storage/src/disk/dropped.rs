@@ -70,7 +70,7 @@ impl Dropped {
         let bounds = prefix_bounds(&PREFIX);
         debug_assert!(
             bounds.from < bounds.to,
-            "the space byte ends nothing: the second byte can grow"
+            "the prefix does not end with 0xFF, so it has an upper bound"
         );
         bounds
     }
@@ -155,6 +155,7 @@ impl Shared {
                 "the range to drop is not within the data, or its bounds are too long",
             ));
         }
+        // A drop waits for flushes as any write does, unless the disk is full: they then need the space that it frees.
         if !self.log.reserve.is_spent() {
             self.admit()?;
         }
@@ -200,7 +201,8 @@ impl Shared {
             Vec::new()
         };
         if !ids.is_empty() {
-            // Neither a crash nor a checkpoint may keep the range without these tables.
+            // The drop must be on disk before its tables go, also in a checkpoint. Otherwise a part of the range would
+            // reappear after a crash.
             let Some(_no_checkpoint) = self.checkpointing.try_write() else {
                 return Ok(false);
             };
