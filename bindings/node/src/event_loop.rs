@@ -40,7 +40,7 @@ pub(crate) struct ThreadState {
     shared: Arc<Shared>,
 }
 
-/// The part that completions use. Only the thread itself locks it while it runs; see `Queue::drain`.
+/// The part that completions use. They run in `Queue::drain`, on the JavaScript thread, so nobody waits for its lock.
 struct Shared {
     queue: Arc<Queue>,
     state: Mutex<State>,
@@ -86,7 +86,7 @@ impl Shared {
 }
 
 impl ThreadState {
-    /// Starts an operation. Errors and panics become replies too.
+    /// Polls an operation once on this thread, and leaves the rest to the runtime. Errors and panics become replies too.
     pub(crate) fn start<T: Into<Reply> + Send + 'static>(
         &self,
         id: u32,
@@ -175,7 +175,7 @@ impl EventLoop {
     /// alive.
     #[napi(constructor)]
     pub fn new(env: Env, scratch: Buffer, wake: Function<'_, (), ()>) -> napi::Result<Self> {
-        // Node.js never runs JavaScript in a forked child, so the process id can be cached.
+        // Allows `fork` to cache the process id: Node.js never runs JavaScript in a forked child.
         fork::watched();
         let wake = wake
             .build_threadsafe_function::<()>()

@@ -5,7 +5,8 @@
 //! of Ringkeep ever acquires the GIL. Both APIs use the same classes: see `call::Caller`.
 //!
 //! Python without a GIL needs a build of its own. There, "holding the GIL" means that the thread is attached to
-//! the interpreter. A fork waits until no thread runs attached, so the same rules apply.
+//! the interpreter. In both builds, no fork can happen while a thread holds it, so a child inherits no lock that a
+//! first poll has taken.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 #![forbid(unsafe_op_in_unsafe_fn)]

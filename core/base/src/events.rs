@@ -43,7 +43,8 @@ pub enum EventKind {
     ProblemBegan,
     /// A problem of this node is solved.
     ProblemEnded,
-    /// Outside input was refused: gossip of another cluster, a forged start number, or a clock too far ahead.
+    /// Outside input was refused: gossip of another cluster, a forged count of a member's starts,
+    /// or a clock too far ahead.
     Refused,
 }
 

@@ -242,7 +242,8 @@ pub struct ScanRequest {
 /// One page of a scan.
 #[derive(Clone, Debug)]
 pub enum Scanned {
-    /// The values of a strong bucket. The last one has the version 0 if it was deleted meanwhile.
+    /// The values of a strong bucket. If the last key was deleted while the page was read, it has the version 0, and only
+    /// marks where the next page begins.
     Strong(Listed),
     /// The records of an eventual bucket.
     Eventual(ScannedPage),

@@ -1,5 +1,6 @@
-//! Outcomes that are too large for a log entry, such as that of `GETDEL` on a large value. The entry has their hash.
-//! Replicas keep them in memory, within a budget of their own, so that they never push out the small ones.
+//! Keeps large outcomes, such as that of `GETDEL` on a large value, for the answer to a repeated request. A batch in the
+//! backlog has only their hash. They are in memory, within a budget of their own, so that they never push out the small
+//! ones. Once one is gone, a repeated request only learns that it was executed. A *token* is that of a client.
 
 use std::collections::{BTreeMap, VecDeque};
 

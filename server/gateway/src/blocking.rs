@@ -1,5 +1,6 @@
-//! Runs the commands that wait for a key, such as `BLPOP`. Each attempt either ends the command or gives the client a
-//! place in the leader's lines. Only a signal causes the next one, so a client that has gone takes no element.
+//! Runs the commands that wait for a key, such as `BLPOP`. Each attempt either ends the command or puts the client into
+//! a *line*: the leader's queue of waiters for a key. The leader only wakes the client, whose next attempt takes the
+//! element. So a client that has gone takes none.
 
 use std::time::Duration;
 
@@ -16,6 +17,8 @@ use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 
+/// The memory of a place in the line of one key.
+const PLACE_BYTES: usize = 8 * ITEM_BYTES;
 /// The longest wait, which stands for "forever".
 const WAIT_MAX: Duration = Duration::from_secs(10 * 365 * 86_400);
 /// The pause after an attempt that found no leader.
@@ -44,7 +47,7 @@ pub(super) async fn run(
         Err(refusal) => return Ok(Some(refusal)),
     };
     let mut charge = keyspace.account.input();
-    charge.set(count * 8 * ITEM_BYTES)?;
+    charge.set(count * PLACE_BYTES)?;
     let places = Places::new(keyspace, count);
     let mut deadline = None::<Deadline>;
     let ended = loop {
@@ -70,6 +73,7 @@ pub(super) async fn run(
             }
             Err(error) => break Err(error),
         };
+        // The leader may fix arguments for later attempts.
         let Blocked {
             timeout_ms,
             places: replies,

@@ -285,7 +285,7 @@ fn interpret(
     };
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
     let natives = natives(&lua, budget)?;
-    let protocol = Cell::new(false);
+    let uses_resp3 = Cell::new(false);
     natives.raw_set("seed", run.borrow().cx.shard.env.random() >> 32)?;
     let failed_line = Cell::new(None);
     let client_resp3 = run.borrow().cx.resp3;
@@ -293,16 +293,17 @@ fn interpret(
         let call = scope.create_function(|lua, arguments: MultiValue| {
             // Converting a reply can start the collector, but no script has finalizers that could call again.
             let mut run = run.try_borrow_mut().map_err(mlua::Error::external)?;
-            run.cx.resp3 = protocol.get();
+            run.cx.resp3 = uses_resp3.get();
             let reply = run.call(lua, budget, &arguments)?;
             budget.check(lua).map(|()| reply)
         })?;
         natives.raw_set("call", call)?;
         natives.raw_set(
             "setresp",
-            scope.create_function(|_, version: u8| Ok(protocol.replace(version == 3)))?,
+            scope.create_function(|_, version: u8| Ok(uses_resp3.replace(version == 3)))?,
         )?;
-        // Lua calls the handler of an error again if that fails. So it has no instruction that the budget could end.
+        // Lua calls the handler of an error again if that fails. So it is written in Rust, where a spent
+        // budget cannot fail it.
         let handler = scope.create_function(|lua, failure: Value| {
             failed_line.set(current_line(lua));
             Ok(failure)
@@ -337,7 +338,8 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let may_write = cx.name == "eval" && !source::has_no_writes(args.at(0));
     let compiled = cx.compiled.get(args.at(0));
     if compiled.is_err() {
-        let _ = cx.view.work(budget.work());
+        // The time of the compilation counts towards the transaction's limit. The compiler's error says more, though.
+        let _exceeded = cx.view.work(budget.work());
     }
     let prelude = cx.compiled.get(PRELUDE.as_bytes())?;
     let script = compiled?;

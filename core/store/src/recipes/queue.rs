@@ -81,11 +81,13 @@ pub struct Jobs {
 }
 
 /// A job that this process holds until it is done or released, or until its lease is lost. The lease is renewed in
-/// the background. Dropping the claim gives the job back. `close` waits for it.
+/// the background. Dropping the claim gives the job back. `Store::close` waits until the claim has ended.
 #[derive(Debug)]
 pub struct Claim {
     guard: Guard,
-    job: DeadJob,
+    id: String,
+    value: Bytes,
+    attempts: u32,
 }
 
 request_options!(Push);
@@ -334,7 +336,7 @@ impl Queue {
 
     async fn revive(&self, id: &str, again: bool) -> Result<bool> {
         let [due, serial] = parse_id(id)?;
-        // To call it again is always safe, so its error needs no request.
+        // To call it again is always safe, so its error lacks the name of a request to repeat.
         let revived = self
             .command(Command::Revive, [due, serial, again.into()])
             .await;
@@ -435,9 +437,12 @@ impl ClaimJob {
             return Ok(None);
         };
         let [head, value] = guard.deliver()?;
+        let job = job(&head, &value)?;
         Ok(Some(Claim {
-            job: job(&head, &value)?,
             guard,
+            id: job.id,
+            value: job.value,
+            attempts: job.attempts,
         }))
     }
 }
@@ -454,19 +459,19 @@ impl Claim {
     /// Returns the id of the job, which is the same in each attempt. No job of any other queue has it.
     #[must_use]
     pub fn id(&self) -> &str {
-        &self.job.id
+        &self.id
     }
 
     /// Returns the value of the job.
     #[must_use]
     pub fn value(&self) -> &Bytes {
-        &self.job.value
+        &self.value
     }
 
     /// Returns how often the job has been delivered, including this time.
     #[must_use]
     pub fn attempts(&self) -> u32 {
-        self.job.attempts
+        self.attempts
     }
 
     /// Checks that this process still holds the job.

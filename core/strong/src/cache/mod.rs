@@ -127,8 +127,8 @@ impl Caches {
         }
     }
 
-    /// Adds the new size of a shard to the changes of a transaction. Fails with `StorageFull` if their values would
-    /// take the last room of the disk.
+    /// Accounts for a transaction's writes: adds the new size of the shard to its changes, takes room on the disk, and
+    /// wakes the evictor if necessary. Fails with `StorageFull` if the values would take the last room of the disk.
     pub(crate) fn count(
         &self,
         id: ShardId,
