@@ -122,19 +122,21 @@ impl Queue {
         if self.state == State::Failed {
             return Ok(());
         }
-        self.bytes += size_of::<Queued>();
-        self.bytes += request
+        let request_bytes: usize = request
             .iter()
             .map(|argument| size_of::<Bytes>() + argument.len())
-            .sum::<usize>();
+            .sum();
+        self.bytes += size_of::<Queued>() + request_bytes;
         if self.bytes > QUEUE_BYTES_MAX {
             let text =
                 format!("the commands of a transaction have more than {QUEUE_BYTES_MAX} bytes");
             return Err(Reply::error(text));
         }
         // The list of calls grows by doubling.
-        self.charge
-            .set(self.bytes + self.calls.len() * size_of::<Queued>())?;
+        let held_bytes = self.bytes + self.calls.len() * size_of::<Queued>();
+        // Open transactions must leave room for further input, or that would wait until one of them ends.
+        self.charge.set(held_bytes + request_bytes)?;
+        self.charge.force(held_bytes);
         // Copy the arguments, because they share their memory with other requests.
         let request = request
             .iter()
