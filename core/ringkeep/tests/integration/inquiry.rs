@@ -528,14 +528,14 @@ async fn a_client_takes_little_memory_by_waiting_for_events() {
         error.kind() == ErrorKind::InvalidArgument && error.message().contains("16384"),
         "{error}"
     );
-    // While many requests wait, the next one is answered at once.
+    // While many requests wait, further ones are answered at once. The node may take them in any order.
+    let (sender, mut responses) = tokio::sync::mpsc::unbounded_channel();
     for _ in 0..300 {
-        connection.submit(&fetch(String::new()), deadline, Box::new(drop));
+        let sender = sender.clone();
+        let done = move |response| drop(sender.send(response));
+        connection.submit(&fetch(String::new()), deadline, Box::new(done));
     }
-    connection
-        .call(&fetch(String::new()), deadline)
-        .await
-        .unwrap();
+    responses.recv().await.unwrap().unwrap();
     assert!(connection.waiting() > 200, "{}", connection.waiting());
     connection.close();
     cluster.close().await.unwrap();

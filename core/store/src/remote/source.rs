@@ -45,12 +45,15 @@ pub(super) struct OwnCluster {
     id: OnceLock<ClusterId>,
     /// Whether a node of another cluster has answered since the last topology of this one.
     has_met_another: AtomicBool,
+    /// Set while a new client compares the clusters of its seeds. It then fails with the names of all of them.
+    is_comparing: AtomicBool,
 }
 
 impl OwnCluster {
     /// Checks the cluster of a node. `None` if it has none yet.
     pub(super) fn check(&self, theirs: Option<ClusterId>) -> Result<()> {
         match (self.id.get(), theirs) {
+            _ if self.is_comparing.load(Ordering::Acquire) => Ok(()),
             (Some(ours), Some(theirs)) if *ours != theirs => {
                 self.has_met_another.store(true, Ordering::Relaxed);
                 Err(another_cluster(*ours))
@@ -467,12 +470,14 @@ impl FetchedTopology {
             .await;
         let mut addresses = expanded.unwrap_or_default().concat();
         addresses.truncate(COMPARED_MAX);
+        self.cluster.is_comparing.store(true, Ordering::Release);
         join_all(
             addresses
                 .iter()
                 .map(|address| pool.connection(address, deadline)),
         )
         .await;
+        self.cluster.is_comparing.store(false, Ordering::Release);
         pool.check_one_cluster(&addresses)
     }
 
