@@ -153,6 +153,24 @@ for writer in writers:
 """
 
 
+MOSTLY_USED_DISK = """
+import os, sys, time, ringkeep
+db = ringkeep.open(sys.argv[1], timeout_ms=60_000)
+db.cluster.create_bucket("pages", max_bytes=1_000_000)
+for number in range(200):
+    db.put_many((f"{number}:{part}", os.urandom(10_000)) for part in range(100))
+    deadline = time.monotonic() + 120
+    while True:
+        try:
+            db.bucket("pages").put("page", "small")
+            break
+        except ringkeep.errors.StorageFull:
+            assert time.monotonic() < deadline, "nothing makes room"
+    if os.statvfs(sys.argv[1]).f_bavail * os.statvfs(sys.argv[1]).f_frsize < 36 << 20:
+        break
+"""
+
+
 def run_on_small_disk(code: str, size: str, tmp_path: Path) -> None:
     if subprocess.run("unshare --mount true", shell=True, capture_output=True).returncode != 0:
         pytest.skip("the tests with a full disk need root")
@@ -167,6 +185,10 @@ def test_the_cache_of_django_makes_room_before_the_disk_is_full_and_keeps_its_se
 
 def test_writers_of_a_cache_wait_for_compactions_and_leave_room_for_other_buckets(tmp_path: Path) -> None:
     run_on_small_disk(CROWDED_DISK, "64m", tmp_path)
+
+
+def test_a_small_cache_takes_writes_while_other_buckets_use_most_of_the_disk(tmp_path: Path) -> None:
+    run_on_small_disk(MOSTLY_USED_DISK, "256m", tmp_path)
 
 
 linux = pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts the memory and the reads of a process")

@@ -223,7 +223,7 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             match reply {
                 Ok(Reply::Integer(keys)) => count += keys,
                 Ok(Reply::ValueError(ValueError::WrongType)) if call.command == Command::MGet => {
-                    values.push(Reply::Null)
+                    values.push(Reply::Null);
                 }
                 Ok(value) if call.command == Command::MGet => {
                     bytes += value_bytes(&value);

@@ -215,6 +215,9 @@ impl Collector {
     }
 
     fn is_paused(&self, partition: PartitionId) -> bool {
+        if self.context.replica.engine().stats().is_full {
+            return false;
+        }
         let state = self.state.lock();
         let pause = state.pauses.get(&partition);
         pause.is_some_and(|pause| !pause.passed())

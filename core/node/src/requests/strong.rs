@@ -136,7 +136,7 @@ impl NodeCore {
         TransactResults(answers.into_iter().filter_map(result).collect()).lift()
     }
 
-    /// Lets the router find the leaders of some transactions, beginning with this topology.
+    /// Lets the router find the leaders of some transactions, beginning with the stored topology.
     async fn route(
         self: &Arc<Self>,
         request: &TransactRequest,
@@ -155,7 +155,8 @@ impl NodeCore {
             strong,
             number: *number,
         };
-        self.router.transact(request, topology, Some(&owner)).await
+        let newest = self.topology.unstored_or(topology);
+        self.router.transact(request, newest, Some(&owner)).await
     }
 
     /// The bucket of a request, if it may need neither another node nor an id. Writes that wait for the disk

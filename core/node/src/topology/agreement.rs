@@ -66,7 +66,9 @@ impl Agreement {
     fn check_shards(&self, topology: &Topology, next: &Topology) -> Result<()> {
         let shards = next.shards_per_member();
         let shards_max = self.settings.memory().shards;
-        if shards > shards_max && shards > topology.shards_per_member() {
+        // A restore must not stop halfway.
+        let is_refusable = topology.restoring.is_none() && shards > topology.shards_per_member();
+        if shards > shards_max && is_refusable {
             return Err(Error::invalid(format!(
                 "each node would have {shards} shards of strong buckets, but has room for {shards_max}: drop a \
                 bucket, make it colocated, or raise memory_bytes or limits.shards"

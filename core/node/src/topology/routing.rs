@@ -68,7 +68,12 @@ impl TopologySource for Routing {
 impl NodeTopology {
     /// The newest topology that this node has seen, whether it is stored or not.
     pub(crate) fn newest(&self) -> Option<Arc<Topology>> {
-        self.unstored.get().or_else(|| self.current())
+        self.unstored_or(self.current())
+    }
+
+    /// Like `newest`, for a caller that has fetched the stored topology.
+    pub(crate) fn unstored_or(&self, stored: Option<Arc<Topology>>) -> Option<Arc<Topology>> {
+        self.unstored.get().or(stored)
     }
 
     /// Remembers a topology that the disk has refused.

@@ -32,7 +32,7 @@ impl Sending<'_> {
             slots.insert(batch.node, Semaphore::new(IN_FLIGHT_MAX));
         }
         let mut running = Vec::new();
-        let calls = batches.iter().map(|batch| batch.calls()).sum();
+        let calls = batches.iter().map(Batch::calls).sum();
         for batch in &batches {
             let run = self.run_batch(batch, transactions, &slots[&batch.node]);
             running.push(budget::share(batch.calls(), calls, run));

@@ -94,6 +94,8 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
     }
     placed_calls.sort_unstable_by_key(|placed| (placed.partition, placed.index));
 
+    let settings = topology.buckets.get(&bucket);
+    let is_colocated = settings.is_some_and(|bucket| bucket.colocated);
     let mut rounds = Vec::<Round>::new();
     for shard_calls in placed_calls.chunk_by(|placed, next| placed.partition == next.partition) {
         let mut remaining = shard_calls;
@@ -103,7 +105,12 @@ pub fn rounds(topology: &Topology, bucket: BucketId, calls: &[Call]) -> Vec<Roun
             if round == rounds.len() {
                 rounds.push(Round::default());
             }
-            rounds[round].add(group);
+            if is_colocated {
+                // All its commands keep their order, as in Redis.
+                rounds[round].push(group);
+            } else {
+                rounds[round].add(group);
+            }
             remaining = later;
             round += 1;
         }
@@ -150,5 +157,30 @@ impl Round {
         let calls: Calls = group.iter().map(|placed| placed.call.clone()).collect();
         self.indexes.extend(group.iter().map(|placed| placed.index));
         self.transactions.push(Transaction::new(partition, calls));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ringkeep_base::ids::ClusterId;
+    use ringkeep_commands::Expiry;
+    use ringkeep_ring::{BucketSettings, Member, Replicas};
+
+    use super::*;
+
+    #[test]
+    fn only_a_sharded_bucket_separates_the_reads_and_writes_of_a_shard() {
+        let calls = [Call::put("{t}a", "1", Expiry::Never), Call::get("{t}b")];
+        for (colocated, order, transactions) in [(true, [0, 1], 1), (false, [1, 0], 2)] {
+            let bucket = BucketSettings {
+                colocated,
+                ..BucketSettings::named("default", Replicas::Count(1))
+            };
+            let members = vec![Member::named("one")];
+            let topology = Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, true);
+            let rounds = rounds(&topology.unwrap(), BucketId(0), &calls);
+            assert_eq!(rounds[0].indexes, order);
+            assert_eq!(rounds[0].transactions.len(), transactions);
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ringkeep::{Attached, Client, Env, ErrorKind, Kind, Node, Settings};
+use ringkeep::{Attached, Client, Env, Kind, Node, Settings};
 use ringkeep_node::NodeParts;
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
 use ringkeep_store::remote::ConnectOptions;
@@ -253,7 +253,7 @@ async fn a_client_sends_no_request_to_a_new_cluster_and_says_why() {
             new.default_bucket().put("own", "v").await.unwrap();
             client.env().sleep(Duration::from_secs(10)).await;
             let refused = client.default_bucket().put("k", "v").await.unwrap_err();
-            assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
+            assert!(refused.retryable(), "its own cluster may return: {refused}");
             assert!(
                 refused.message().contains("now lead to another one"),
                 "{refused}"

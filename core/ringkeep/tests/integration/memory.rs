@@ -228,7 +228,7 @@ async fn a_bucket_whose_shards_do_not_fit_into_the_memory_is_refused() {
     };
     let cluster = cluster(1, settings).await;
     let node = cluster.node(0).unwrap();
-    let bucket = |number| BucketSettings::named(&format!("b{number}"), Replicas::Count(3));
+    let bucket = |number| BucketSettings::named(format!("b{number}"), Replicas::Count(3));
     for number in 1..10 {
         node.create_bucket(bucket(number)).await.unwrap();
     }

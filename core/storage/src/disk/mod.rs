@@ -307,8 +307,13 @@ impl Engine for DiskEngine {
     /// The memtables and level 0 are still to be written again. A new value will be, too, so it needs its size thrice.
     fn room_for_cache_writes(&self) -> u64 {
         let view = self.shared.tables.view();
-        let unmerged_bytes = self.shared.stack.read().bytes() + view.level_0_bytes();
         let spare_bytes = self.shared.log.reserve.spare_bytes();
+        let mut level_0_bytes = view.level_0_bytes();
+        if view.runs < compaction::RUNS {
+            // No merge is due. Only further writes cause one, so they must not wait for it.
+            level_0_bytes = level_0_bytes.min(spare_bytes / 2);
+        }
+        let unmerged_bytes = self.shared.stack.read().bytes() + level_0_bytes;
         spare_bytes.saturating_sub(unmerged_bytes) / 3
     }
 

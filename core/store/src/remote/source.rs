@@ -87,7 +87,7 @@ pub(super) struct FetchedTopology {
     seeds: Vec<String>,
     current: Watched<Option<Arc<Topology>>>,
     cluster: Arc<OwnCluster>,
-    /// The error of the last fetch, if only another cluster has answered it.
+    /// The error of the last fetch, if another cluster has answered it, and no member.
     refusal: Mutex<Option<Error>>,
 }
 
@@ -131,12 +131,16 @@ impl FetchedTopology {
         }
     }
 
-    /// Replaces the error of a request that has reached no member, if the addresses lead to another cluster by now.
+    /// Explains the error of a request that has reached no member, if an address leads to another cluster by now. It stays
+    /// retryable: that cluster may only have taken over one address, while this one restarts.
     pub(super) fn with_cause(&self, error: Error) -> Error {
-        match self.refusal.lock().clone() {
-            Some(refusal) if error.retryable() => refusal
-                .maybe_applied_if(error.maybe_applied())
-                .with_request(error.request().map(str::to_owned)),
+        match &*self.refusal.lock() {
+            Some(refusal) if error.retryable() => {
+                let text = format!("{}. If this lasts: {}", error.message(), refusal.message());
+                Error::new(error.kind(), text)
+                    .maybe_applied_if(error.maybe_applied())
+                    .with_request(error.request().map(str::to_owned))
+            }
             _ => error,
         }
     }

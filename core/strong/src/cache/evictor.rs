@@ -27,6 +27,8 @@ use ringkeep_ring::{BucketSettings, Topology, token};
 use ringkeep_storage::key::after;
 use ringkeep_wire::strong::{Answer, Transacted};
 
+/// How often writers without room on the disk cause a flush, if nothing was evicted.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(2);
 /// How often the evictor looks at a node whose data changes.
 const INTERVAL: Duration = Duration::from_millis(100);
 /// How often it looks otherwise, because other programs may fill the disk.
@@ -90,6 +92,8 @@ pub(crate) struct Evictor {
     hands: BTreeMap<BucketId, Hand>,
     /// The number of evictions at the last flush.
     flushed_evictions: u64,
+    /// From then on, it flushes even without further evictions.
+    next_flush: Deadline,
 }
 
 impl Evictor {
@@ -98,6 +102,7 @@ impl Evictor {
             leader: Arc::clone(leader),
             hands: BTreeMap::new(),
             flushed_evictions: 0,
+            next_flush: leader.deps.env.deadline(Duration::ZERO),
         }
     }
 
@@ -207,13 +212,15 @@ impl Evictor {
         Ok(goes_on)
     }
 
-    /// The disk frees evicted values only after a flush. Writers that wait for this room cause none.
+    /// Only a flush frees the log, and the space of evicted values. Writers that wait for this room cause none.
     async fn flush_evictions(&mut self) -> Result<()> {
         let lacks_room = self.caches().lacks_disk_room.swap(false, Ordering::Relaxed);
         let evictions = self.caches().evictions.load(Ordering::Relaxed);
-        if !lacks_room || evictions == self.flushed_evictions {
+        let is_due = evictions != self.flushed_evictions || self.next_flush.passed();
+        if !lacks_room || !is_due {
             return Ok(());
         }
+        self.next_flush = self.leader.deps.env.deadline(FLUSH_INTERVAL);
         self.flushed_evictions = evictions;
         let engine = Arc::clone(&self.leader.deps.engine);
         let flushed = self.leader.deps.env.aside(move || engine.flush()).await;

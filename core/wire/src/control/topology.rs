@@ -248,7 +248,7 @@ mod tests {
             |t| {
                 t.departing = [1, 2, 3]
                     .map(|number| (NodeNumber(number), Departure::Removed))
-                    .into()
+                    .into();
             },
         ];
         for (at, spoil) in spoil.iter().enumerate() {

@@ -1,5 +1,7 @@
 //! Checks that the picture in ARCHITECTURE.md shows the real dependencies of the shipped crates.
 
+#![cfg(test)]
+
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
