@@ -51,9 +51,6 @@ typedef struct rk_feed rk_feed;
 /* A running scan. */
 typedef struct rk_iter rk_iter;
 
-/* A long operation. It continues without its handle. */
-typedef struct rk_task rk_task;
-
 /* A lock that is renewed in the background until it is released, freed or lost. */
 typedef struct rk_lock_handle rk_lock_handle;
 
@@ -71,6 +68,9 @@ typedef struct rk_receipt rk_receipt;
 
 /* A store: a node or a client. Both have the same operations. */
 typedef struct rk_store rk_store;
+
+/* A long operation. It continues without its handle. */
+typedef struct rk_task rk_task;
 
 /* Several reads and writes that take effect at one moment. */
 typedef struct rk_transaction rk_transaction;
