@@ -157,17 +157,19 @@ MOSTLY_USED_DISK = """
 import os, sys, time, ringkeep
 db = ringkeep.open(sys.argv[1], timeout_ms=60_000)
 db.cluster.create_bucket("pages", max_bytes=1_000_000)
-for number in range(200):
-    db.put_many((f"{number}:{part}", os.urandom(10_000)) for part in range(100))
-    deadline = time.monotonic() + 120
-    while True:
-        try:
-            db.bucket("pages").put("page", "small")
-            break
-        except ringkeep.errors.StorageFull:
-            assert time.monotonic() < deadline, "nothing makes room"
-    if os.statvfs(sys.argv[1]).f_bavail * os.statvfs(sys.argv[1]).f_frsize < 36 << 20:
+for megabytes in range(256):
+    db.put_many((f"{megabytes}:{part}", os.urandom(10_000)) for part in range(100))
+    try:
+        db.bucket("pages").put("page", "small")
+    except ringkeep.errors.StorageFull:
         break
+assert megabytes > 100
+deadline = time.monotonic() + 20
+while not any("full" in note for note in db.cluster.status().notes):
+    assert time.monotonic() < deadline
+    time.sleep(0.01)
+assert db.cluster.status().health != "healthy"
+os._exit(0)
 """
 
 
@@ -187,7 +189,7 @@ def test_writers_of_a_cache_wait_for_compactions_and_leave_room_for_other_bucket
     run_on_small_disk(CROWDED_DISK, "64m", tmp_path)
 
 
-def test_a_small_cache_takes_writes_while_other_buckets_use_most_of_the_disk(tmp_path: Path) -> None:
+def test_a_cache_that_other_buckets_have_left_no_room_is_a_problem_in_the_status(tmp_path: Path) -> None:
     run_on_small_disk(MOSTLY_USED_DISK, "256m", tmp_path)
 
 

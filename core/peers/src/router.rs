@@ -127,7 +127,7 @@ impl Router {
             let route = Route {
                 bucket,
                 partition,
-                epoch: topology.epoch,
+                epoch: topology.required_epoch(topology.changed_for(partition, settings)),
                 sloppy,
                 trace,
             };

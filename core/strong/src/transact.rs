@@ -284,7 +284,10 @@ impl Leader {
                         )
                         .await;
                     }
-                    Started::Full(error) if disk_patience.passed() => return Err(error),
+                    Started::Full(error) if disk_patience.passed() => {
+                        self.replicas.caches.note_refusal();
+                        return Err(error);
+                    }
                     Started::Full(_) => self.replicas.caches.wait_for_disk(disk_patience).await,
                     Started::Follows => {
                         budget::work(budget::ELECTION_WORK);

@@ -20,7 +20,7 @@ use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::meta_key;
-use ringkeep_strong::Lag;
+use ringkeep_strong::{Caches, Lag};
 
 /// How long contact with another cluster counts as a problem. It is renewed as long as the contact continues.
 const FOREIGN_CONTACT_TTL: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ pub(super) fn refuses_writes(problem: &str) -> bool {
 /// A kind of problem.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) enum ProblemKind {
-    /// The disk is full, so only reads and deletes work.
+    /// The disk is full, so only reads and deletes work. Or it is too full for caches.
     DiskFull,
     /// A node without a disk has little memory left for data.
     MemoryLow,
@@ -174,6 +174,10 @@ impl ProblemMonitor {
     pub(crate) fn current(&self) -> Problems {
         let mut found = Problems::new();
         let stats = self.engine.stats();
+        let caches = self
+            .serving
+            .get()
+            .map(|serving| &serving.strong.replicas.caches);
         if stats.is_full {
             let text = if stats.memory_percent >= Some(100) {
                 MEMORY_FULL
@@ -184,6 +188,9 @@ impl ProblemMonitor {
         } else if stats.memory_percent >= Some(MEMORY_LOW_PERCENT) {
             let text = "the memory is nearly full, and writes will fail soon: delete keys, or raise memory_bytes";
             found.insert(ProblemKind::MemoryLow, text.to_owned());
+        } else if caches.is_some_and(Caches::has_refused_lately) {
+            let text = "the disk is nearly full: writes to caches have failed. Free some space, or add more";
+            found.insert(ProblemKind::DiskFull, text.to_owned());
         }
         if stats.is_failing {
             found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());

@@ -11,7 +11,7 @@ use crate::NodeCore;
 use crate::health::{Operation, Served};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, NodeNumber, Time};
+use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, Time};
 use ringkeep_causality::{CausalContext, encoding};
 use ringkeep_commands::Call;
 use ringkeep_engines::PAGE_ITEMS_MAX;
@@ -188,11 +188,22 @@ impl NodeCore {
     ) -> BoxFuture<'static, Response> {
         // A node that connected before it joined keeps the role of a joining node on that connection.
         let from_member = peer.hello().role != Role::Client;
+        let epoch = match &write {
+            Request::Write { route, .. } => route.epoch,
+            _ => Epoch::default(),
+        };
         let request = match span.in_scope(|| self.admit_write(write, from_member)) {
             Ok(request) => request,
             Err(response) => return Box::pin(ready(response)),
         };
         let answer = async move {
+            // The sender may have just changed the bucket's ttl.
+            if self.topology.is_behind(epoch)
+                && let Err(late) =
+                    Box::pin(request.deadline.limit(self.topology.catch_up(epoch))).await
+            {
+                return Response::Failed(late);
+            }
             // Closing the node waits for coordinated requests, as for its own operations.
             let written = match self.gate.enter() {
                 Ok(_guard) => self.write_anywhere(&request, from_member).await,

@@ -30,6 +30,8 @@ const ALLOWANCE_MIN: u64 = 4 << 10;
 const ALLOWANCE_MAX: u64 = 2 << 20;
 /// How long a writer without room on the disk waits before it looks again.
 const DISK_PAUSE: Duration = Duration::from_millis(50);
+/// How long a refused write counts as a problem.
+const REFUSAL_TTL: Duration = Duration::from_secs(30);
 
 /// The writes to one cache that the evictor has not made room for.
 #[derive(Debug)]
@@ -58,6 +60,8 @@ pub struct Caches {
     disk_room: AtomicU64,
     /// Whether a writer has lacked that room since the last pass.
     lacks_disk_room: AtomicBool,
+    /// Until when the last write that has failed for lack of this room is a problem of the node.
+    refused_until: Mutex<Option<Deadline>>,
     pass_wanted: Notify,
     pass_ended: Notify,
     hits: AtomicU64,
@@ -74,6 +78,7 @@ impl Caches {
             inflows: Mutex::default(),
             disk_room: AtomicU64::new(deps.engine().room_for_cache_writes()),
             lacks_disk_room: AtomicBool::new(false),
+            refused_until: Mutex::default(),
             pass_wanted: Notify::new(),
             pass_ended: Notify::new(),
             hits: AtomicU64::new(0),
@@ -189,6 +194,19 @@ impl Caches {
         let latest_bytes = inflows.values().map(|inflow| inflow.bytes).sum();
         self.disk_room
             .store(room.saturating_sub(latest_bytes), Ordering::Relaxed);
+    }
+
+    /// Notes that a write has waited for room on the disk in vain.
+    pub(crate) fn note_refusal(&self) {
+        *self.refused_until.lock() = Some(self.deps.env.deadline(REFUSAL_TTL));
+    }
+
+    /// Whether a write has lately failed for lack of room on the disk.
+    #[must_use]
+    pub fn has_refused_lately(&self) -> bool {
+        self.refused_until
+            .lock()
+            .is_some_and(|until| !until.passed())
     }
 
     /// Gives evictions and compactions a moment to free the disk.

@@ -10,6 +10,7 @@ use ringkeep_simulation::World;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
 use ringkeep_store::Store;
+use ringkeep_wire::LinkQuality;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -122,6 +123,42 @@ fn changed_settings_reach_every_member_within_a_second() {
             world.cluster.apply(&Fault::Heal);
             world.env.sleep(SECOND).await;
             assert_eq!(write_level(&world, 2, "carts"), Some(Level::Count(2)));
+        },
+    );
+}
+
+#[test]
+fn a_write_right_after_a_change_of_the_ttl_gets_the_new_one_from_every_coordinator() {
+    World::run(
+        plan(ringkeep_base::settings::Durability::Sync),
+        async |world| {
+            founded(&world).await;
+            let client = world.cluster.outside(7).await.unwrap().store;
+            // The client is faster than the topology.
+            let slow = LinkQuality {
+                delay: SECOND / 10,
+                ..LinkQuality::default()
+            };
+            for from in ["m0", "m1", "m2"] {
+                for to in ["m0", "m1", "m2"] {
+                    world.cluster.network().set_link(from, to, slow);
+                }
+            }
+            let changes = BucketChanges {
+                ttl_ms: Some(600_000),
+                ..BucketChanges::default()
+            };
+            client.alter_bucket("carts", changes).await.unwrap();
+            let carts = client.bucket("carts");
+            let keys: Vec<_> = (0..20).map(|number| format!("new{number}")).collect();
+            let items = keys.iter().map(|key| (key.clone(), "v"));
+            for written in carts.put_many(items).await {
+                written.unwrap();
+            }
+            for key in keys {
+                let entry = carts.read(key.clone()).await.unwrap();
+                assert!(entry.siblings()[0].expires.is_some(), "{key}");
+            }
         },
     );
 }
