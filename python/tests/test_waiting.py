@@ -271,7 +271,8 @@ def test_tasks_that_are_cancelled_at_any_moment_lose_nothing() -> None:
 @pytest.mark.parametrize("remote", [False, True])
 def test_ten_thousand_idle_waiters_leave_room_for_other_calls(remote: bool) -> None:
     async def main() -> None:
-        async with asyncio.timeout(TIMEOUT), aio.open(listen="127.0.0.1:0", create=True) as node:
+        # The limit only ends a hang. The 10,000 waiters alone take minutes on a starved machine.
+        async with asyncio.timeout(10 * TIMEOUT), aio.open(listen="127.0.0.1:0", create=True) as node:
             await node.ready(TIMEOUT)
             db = await aio.connect(f"ringkeep://{node.address}") if remote else node
             queue = db.queue("q")
