@@ -18,6 +18,7 @@ sys.path.insert(0, str(TOP / "demo"))
 from demo import free_addresses
 
 TIMEOUT = 180
+FIRST = {"create": True, "ephemeral": True, "timeout_ms": 60_000}
 
 
 @pytest.fixture(scope="module")
@@ -32,14 +33,16 @@ def program() -> str:
 
 
 def join(program: str, path: Path, seed: str) -> subprocess.Popen[str]:
-    variables = os.environ | {"RINGKEEP_LISTEN": "127.0.0.1:0", "RINGKEEP_SEEDS": seed}
+    # Only an ephemeral member waits until it has joined.
+    variables = os.environ | {"RINGKEEP_EPHEMERAL": "1", "RINGKEEP_PROBATION_MS": "1000"}
+    variables |= {"RINGKEEP_LISTEN": "127.0.0.1:0", "RINGKEEP_SEEDS": seed}
     pipe = subprocess.PIPE
     return subprocess.Popen([program, path], env=variables, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
 def test_it_joins_a_cluster_without_a_redis_port_which_then_gets_none(program: str, tmp_path: Path) -> None:
     seed, port = free_addresses(2)
-    with ringkeep.open(tmp_path / "first", listen=seed, create=True, timeout_ms=60_000) as first:
+    with ringkeep.open(tmp_path / "first", listen=seed, **FIRST) as first:
         with join(program, tmp_path / "rust", seed) as member:
             assert member.stdout.readline() == "ready\n"
             assert first.incr("visits") == 1
@@ -51,7 +54,7 @@ def test_it_joins_a_cluster_without_a_redis_port_which_then_gets_none(program: s
 
 def test_it_cannot_join_a_cluster_with_a_redis_port(program: str, tmp_path: Path) -> None:
     seed, port = free_addresses(2)
-    with ringkeep.open(tmp_path / "first", listen=seed, create=True, redis={"listen": port}, timeout_ms=60_000):
+    with ringkeep.open(tmp_path / "first", listen=seed, redis={"listen": port}, **FIRST):
         assert redis.Redis.from_url(f"redis://{port}", socket_timeout=TIMEOUT).rpush("list", "a") == 1
         member = join(program, tmp_path / "rust", seed)
         _, error = member.communicate(timeout=TIMEOUT)
