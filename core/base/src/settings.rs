@@ -148,6 +148,21 @@ define_settings! {
         /// prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas: the
         /// first is used, and all are accepted.
         secret: Option<Secret> = None;
+        /// Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://`
+        /// or `file:///directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
+        archive: Option<String> = None;
+        /// Encrypts the archive, in place of `secret`. Without the secret, nobody can read the archive.
+        archive_secret: Option<Secret> = None;
+        /// How often the changes of strong buckets are archived. Eventual buckets follow every sixth time. A shorter
+        /// time loses less if all replicas are killed, and costs more requests.
+        archive_interval_ms: u64 = 5_000, 20..=TIMEOUT_MS_MAX;
+        /// How far back in time the archive reaches. It stores all changes of this time, about three times.
+        archive_keep_ms: u64 = 604_800_000, 0..=3_650 * TIMEOUT_MS_MAX;
+        /// How long a cluster that has not closed must leave its archive unchanged before a new one takes it over. A
+        /// shorter time restarts sooner after a kill of all replicas, but may replace a cluster that only pauses.
+        archive_silence_ms: u64 = 45_000, 300..=TIMEOUT_MS_MAX;
+        /// Archives the values of buckets that evict, too. Otherwise they come back empty.
+        archive_caches: bool = false;
         /// Allows unencrypted connections from other machines. Everyone on the network can then read and
         /// change the data.
         insecure: bool = false;
@@ -401,6 +416,12 @@ impl Settings {
             None => Ok(()),
         };
         faults.extend(checked.err().map(|error| error.message().to_owned()));
+    }
+
+    /// The secret that encrypts the archive.
+    #[must_use]
+    pub fn secret_of_archive(&self) -> Option<&Secret> {
+        self.archive_secret.as_ref().or(self.secret.as_ref())
     }
 
     /// Whether connections use TLS, with a secret or with certificates.

@@ -66,6 +66,8 @@ pub struct NodeParts {
     pub engine: Arc<dyn Engine>,
     /// The network.
     pub transport: Arc<dyn Transport>,
+    /// The objects of the archive, in place of those that the setting `archive` names.
+    pub objects: Option<Arc<dyn ringkeep_archive::Objects>>,
 }
 
 impl Node {

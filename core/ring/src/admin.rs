@@ -84,6 +84,8 @@ pub enum AdminOperation {
         #[serde(default)]
         merge: bool,
     },
+    /// Waits until the archive has all writes that were acknowledged before.
+    WaitArchived {},
     /// The members' part of `RestoreFile`: they note that it has begun or ended, and issue later versions than
     /// the old cluster.
     Restoring {
@@ -122,6 +124,7 @@ impl AdminOperation {
             Self::Backup { .. } => "backup",
             Self::BackupFile { .. } => "backup_file",
             Self::RestoreFile { .. } => "restore_file",
+            Self::WaitArchived {} => "wait_archived",
             Self::Restoring { .. } => "restoring",
         }
     }

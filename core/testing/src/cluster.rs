@@ -383,6 +383,7 @@ impl Cluster {
             env,
             engine,
             transport,
+            objects: None,
         })
         .await
     }

@@ -298,6 +298,7 @@ impl Cluster {
                 self.0.listener.get().cloned(),
             )),
             transport: self.0.network.transport(&host(number)),
+            objects: None,
         };
         let opened = pause_switch.hold(Node::open_with(parts)).await;
         let mut running = machine.running.lock();

@@ -222,6 +222,7 @@ impl Deployment {
             env: env(),
             engine: Arc::new(engine),
             transport: self.network.transport(&host(replica)),
+            objects: None,
         };
         let (node, application) = (Node::open_with(parts).await.expect("the node opens"), env());
         application.spawn(

@@ -89,7 +89,9 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         AdminOperation::Repair { bucket } => {
             format!("repair {}", bucket.as_deref().unwrap_or("all"))
         }
-        AdminOperation::Compare { .. } | AdminOperation::Sweep { .. } => return None,
+        AdminOperation::Compare { .. }
+        | AdminOperation::Sweep { .. }
+        | AdminOperation::WaitArchived {} => return None,
         AdminOperation::DropBucket { name } => format!("drop_bucket {name}"),
         AdminOperation::Leave { node_id: None } => "leave".to_owned(),
         AdminOperation::Leave {

@@ -158,6 +158,7 @@ impl Administration {
                 self.remove_body(node_id, force, deadline).await?
             }
             AdminOperation::Backup { path } => self.backup_body(path)?,
+            AdminOperation::WaitArchived {} => unimplemented!(),
             AdminOperation::Restoring { checksum, taken_ms } => {
                 self.agreement
                     .propose(&self.restoring(checksum, taken_ms)?, deadline)

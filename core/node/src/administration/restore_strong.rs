@@ -171,6 +171,7 @@ mod tests {
             transport: Arc::new(TcpTransport::new(&env, Limits::default())),
             env,
             engine: Arc::clone(&engine),
+            objects: None,
         };
         let node = Node::open_with(parts).await.unwrap();
         node.default_bucket().put("k", "v").await.unwrap();

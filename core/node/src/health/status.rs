@@ -80,6 +80,8 @@ impl Health {
                     partitions: 0,
                     partitions_available: 0,
                     partitions_moving: 0,
+                    archive_lag_ms: None,
+                    archive_eventual_lag_ms: None,
                     members: Vec::new(),
                     notes: vec![self.membership_obstacle()],
                 };
@@ -188,6 +190,8 @@ impl Health {
             partitions: topology.partitions,
             partitions_available,
             partitions_moving: u32::try_from(moving).unwrap_or(u32::MAX),
+            archive_lag_ms: None,
+            archive_eventual_lag_ms: None,
             members,
             notes,
         }

@@ -57,6 +57,7 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
         env,
         engine,
         transport: Arc::new(transport),
+        objects: None,
     })
     .await?;
     if let Some(socket) = socket {
@@ -103,6 +104,7 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
         env,
         engine,
         transport,
+        objects,
     } = parts;
     settings.validate()?;
     refuse_servers(&settings)?;

@@ -84,6 +84,7 @@ impl Ring {
             env,
             engine,
             transport,
+            objects: None,
         })
         .await
         .unwrap()

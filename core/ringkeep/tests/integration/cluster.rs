@@ -155,6 +155,7 @@ async fn founder(number: usize, network: &MemoryNetwork, env: Env) -> Node {
         env,
         engine,
         transport,
+        objects: None,
     })
     .await
     .unwrap();

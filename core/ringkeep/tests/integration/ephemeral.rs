@@ -233,6 +233,7 @@ async fn new_cluster(network: &MemoryNetwork, host: &str, kind: Kind) -> Node {
         env: env(),
         engine: Arc::new(engine),
         transport: network.transport(host),
+        objects: None,
     };
     Node::open_with(parts).await.unwrap()
 }

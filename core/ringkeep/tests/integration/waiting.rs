@@ -306,6 +306,7 @@ async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
         env,
         engine,
         transport,
+        objects: None,
     })
     .await
     .unwrap();

@@ -72,6 +72,11 @@ messages! {
         partitions_available: u32,
         /// Partitions that are changing owners.
         partitions_moving: u32,
+        /// The archive has all writes to strong buckets except those of the last milliseconds. `None` without an
+        /// archive, and until it is complete.
+        archive_lag_ms: Option<u64>,
+        /// The same for eventual buckets.
+        archive_eventual_lag_ms: Option<u64>,
         /// All members, ordered by number.
         members: Vec<MemberInfo> = NODES,
         /// Messages for the operator.

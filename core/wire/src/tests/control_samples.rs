@@ -331,6 +331,8 @@ fn status() -> Samples {
         partitions: 256,
         partitions_available: 255,
         partitions_moving: 3,
+        archive_lag_ms: Some(4_200),
+        archive_eventual_lag_ms: Some(21_000),
         members: vec![member],
         notes: vec!["member p0zd is away".to_owned()],
     };
