@@ -13,7 +13,7 @@ use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
 use ringkeep_base::versions::Capabilities;
 use ringkeep_ring::turnover::Turnover;
 use ringkeep_ring::{
-    BucketChanges, BucketSettings, Departure, Location, Member, MoveStep, Topology,
+    BucketChanges, BucketSettings, Departure, Inheritance, Location, Member, MoveStep, Topology,
 };
 
 /// Identifies one Paxos instance.
@@ -48,6 +48,10 @@ pub enum TopologyChange {
     /// Begins a restore of the backups that this number identifies. `None` ends it. Later versions
     /// exceed the time.
     Restoring(Option<u64>, Time),
+    /// Gives a cluster that is opening the buckets of its archive.
+    Inherit(Box<Inheritance>),
+    /// Lets a cluster serve that has loaded its archive.
+    Open,
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which versions and features the member with this id supports.
@@ -149,6 +153,10 @@ impl TopologyChange {
             Self::Restoring(backups, floor) => {
                 Ok(Some(topology.next().with_restoring(*backups, *floor)))
             }
+            Self::Inherit(_) if !topology.opening || topology.generation > 1 => Ok(None),
+            Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
+            Self::Open if !topology.opening => Ok(None),
+            Self::Open => Ok(Some(topology.next().with_opening_ended())),
             Self::Alter(id, capacity, location) => {
                 let next = topology
                     .next()

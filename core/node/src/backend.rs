@@ -8,6 +8,7 @@ use bytes::Bytes;
 use super::NodeCore;
 use super::administration::THIS_PROCESS;
 use super::health::{Operation, lacks_room};
+use super::lifecycle::OperationGuard;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
@@ -29,6 +30,13 @@ const READY_INTERVAL: Duration = Duration::from_millis(20);
 const STARTED_INTERVAL: Duration = Duration::from_millis(100);
 
 impl NodeCore {
+    /// Lets an operation of the application in.
+    fn admit(&self) -> Result<OperationGuard<'_>> {
+        let guard = self.gate.enter()?;
+        self.check_opened()?;
+        Ok(guard)
+    }
+
     /// Waits until this node passes a check.
     async fn wait_until<F: Future<Output = Result<()>>>(
         &self,
@@ -52,7 +60,7 @@ impl NodeCore {
 
 impl Backend for NodeCore {
     fn topology(&self) -> Option<Arc<Topology>> {
-        if self.serving.get().is_some() {
+        if self.serving.get().is_some() && !self.topology.is_opening() {
             self.topology.newest()
         } else {
             None
@@ -75,7 +83,7 @@ impl Backend for NodeCore {
     ) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
             // A long poll is neither measured nor awaited by `close`.
-            let mut guard = Some(self.gate.enter()?);
+            let mut guard = Some(self.admit()?);
             if request.is_long_poll() {
                 drop(guard.take());
             }
@@ -112,7 +120,7 @@ impl Backend for NodeCore {
         request: ReadRequest,
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
-            let _guard = self.gate.enter()?;
+            let _guard = self.admit()?;
             let read = self.read_anywhere(&request, false).await;
             self.latencies
                 .record(Operation::Read, request.deadline, read)
@@ -121,7 +129,7 @@ impl Backend for NodeCore {
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
-            let _guard = self.gate.enter()?;
+            let _guard = self.admit()?;
             let refusal = match self.write_anywhere(&request, false).await {
                 Err(error) if is_own_disk(&error) => error,
                 ended => {
@@ -139,7 +147,7 @@ impl Backend for NodeCore {
 
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
-            let _guard = self.gate.enter()?;
+            let _guard = self.admit()?;
             let scanned = match self.topology.is_outdated() {
                 true => self.router.scan(&request).await,
                 false => self.scan_here(&request).await,
@@ -168,7 +176,7 @@ impl Control for NodeCore {
     }
 
     fn started(self: Arc<Self>, readiness: Readiness) -> BoxFuture<'static, Result<()>> {
-        if !self.settings.ephemeral {
+        if !self.settings.ephemeral && readiness == Readiness::Now {
             return self.ready();
         }
         Box::pin(async move {
@@ -206,7 +214,7 @@ impl Control for NodeCore {
         request: ExplainRequest,
     ) -> BoxFuture<'static, Result<Explanation>> {
         Box::pin(async move {
-            let _guard = self.gate.enter()?;
+            let _guard = self.admit()?;
             self.explain_now(&request).await
         })
     }

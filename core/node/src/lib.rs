@@ -6,9 +6,11 @@
 //! - `topology` agrees with other members on the topology, and follows it.
 //! - `ephemeral` lets ephemeral members leave, be removed and join again.
 //! - `administration` runs admin operations as tasks.
+//! - `archive` keeps the data in object storage, and loads it into a new cluster.
 //! - `health` watches the clock, latencies and problems, and reports them.
 
 mod administration;
+mod archive;
 pub mod attached;
 mod backend;
 mod ephemeral;
@@ -28,13 +30,14 @@ use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
 
 use administration::{Administration, AuditLog};
+use archive::ArchiveStatus;
 use ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use health::{Health, Latencies, NodeClock, ProblemMonitor};
 use lifecycle::{Identity, Serving, Shutdown, ShutdownGate};
 use requests::Service;
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::{BoxFuture, Env};
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::events::Events;
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::settings::Settings;
@@ -266,6 +269,7 @@ pub(crate) struct NodeCore {
     // Administration.
     administration: Arc<Administration>,
     audit: Arc<AuditLog>,
+    archive_status: Arc<ArchiveStatus>,
 
     // Health.
     clock: Arc<NodeClock>,
@@ -292,6 +296,15 @@ impl NodeCore {
         let listener = LocalTransport::new(&self.env, limits).listen(path).await?;
         self.shutdown
             .keep(serve(&self.env, listener, Service::of(self), limits));
+        Ok(())
+    }
+
+    /// Refuses the requests of applications until the cluster has loaded its archive.
+    fn check_opened(&self) -> Result<()> {
+        if self.topology.is_opening() {
+            let obstacle = self.archive_status.opening_obstacle();
+            return Err(Error::new(ErrorKind::QuorumUnavailable, obstacle.message()));
+        }
         Ok(())
     }
 

@@ -135,7 +135,7 @@ impl Topology {
     }
 
     /// Refuses replicas in data centres without members.
-    fn check_places(&self, bucket: &BucketSettings) -> Result<()> {
+    pub(super) fn check_places(&self, bucket: &BucketSettings) -> Result<()> {
         let Replicas::PerDc(counts) = &bucket.n else {
             return Ok(());
         };

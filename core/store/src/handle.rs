@@ -50,11 +50,15 @@ pub(crate) struct StoreInner {
     pub(crate) waiters: Waiters,
     pub(crate) feeds: Feeds,
     floor: AtomicU64,
+    /// Whether the backend stops with the last handle.
+    owns_backend: bool,
 }
 
 impl Drop for StoreInner {
     fn drop(&mut self) {
-        self.driver.abandon();
+        if self.owns_backend {
+            self.driver.abandon();
+        }
     }
 }
 
@@ -88,6 +92,17 @@ impl Store {
     /// Creates a store that runs its operations on `driver`.
     #[must_use]
     pub fn over(driver: Arc<Driver>, defaults: Defaults) -> Self {
+        Self::new(driver, defaults, true)
+    }
+
+    /// Like `over`, for a backend that keeps running when this store is dropped. Only for the crates of Ringkeep.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn borrowing(driver: Arc<Driver>) -> Self {
+        Self::new(driver, Defaults::default(), false)
+    }
+
+    fn new(driver: Arc<Driver>, defaults: Defaults, owns_backend: bool) -> Self {
         Self(Arc::new(StoreInner {
             driver,
             defaults,
@@ -96,6 +111,7 @@ impl Store {
             waiters: Waiters::default(),
             feeds: Feeds::default(),
             floor: AtomicU64::new(0),
+            owns_backend,
         }))
     }
 
@@ -142,12 +158,13 @@ impl Store {
         })
     }
 
-    /// The wait of `from_env`: until an ephemeral node has been ready once, unless the setting `wait` is off. It has no
-    /// time limit, because copying takes as long as it takes.
+    /// The wait of `from_env`: until an ephemeral node has been ready once, and a new cluster has loaded its archive.
+    /// The setting `wait` turns it off. It has no time limit, because copying takes as long as it takes.
     #[doc(hidden)]
     pub async fn ready_once(&self) -> Result<()> {
         let settings = self.0.driver.settings();
-        if !settings.ephemeral || !settings.wait {
+        let has_to_wait = settings.ephemeral || settings.archive.is_some();
+        if !has_to_wait || !settings.wait {
             return Ok(());
         }
         self.0

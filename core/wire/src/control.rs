@@ -12,6 +12,7 @@ use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
 
 mod agreement;
+mod archive;
 mod events;
 mod explain;
 mod gossip;
@@ -23,6 +24,10 @@ mod topology;
 pub use agreement::{
     Accept, Accepted, AskMoves, FetchTopology, Join, JoinReply, Learn, Peer, Prepare, Promise,
     TopologyReply,
+};
+pub use archive::{
+    ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, PollArchive,
+    PolledArchive,
 };
 pub use events::{ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest};
 pub use explain::{Explain, Explanation, HeldRecord, Inspect, KeyState, ReadAnswer, ReplicaInfo};
@@ -84,6 +89,13 @@ kinds! {
     28 => AwaitTask(AwaitTask),
     29 => CancelTask(CancelTask),
     30 => TaskReply(TaskReply),
+    31 => PollArchive(PollArchive),
+    32 => PolledArchive(PolledArchive),
+    33 => FetchChanges(FetchChanges),
+    34 => Changes(ChangesPage),
+    35 => ArchiveNews(ArchiveNews),
+    36 => HurryArchive(HurryArchive),
+    37 => ArchiveTicket(ArchiveTicket),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

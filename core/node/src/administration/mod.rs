@@ -15,11 +15,13 @@ mod restore_strong;
 mod tasks;
 
 use std::fmt::Display;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use super::health::NodeClock;
 use super::topology::{Agreement, Moves, NodeTopology};
+use crate::NodeCore;
+use crate::archive::{ArchiveStatus, await_archived};
 use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 pub(super) use audit::{AuditLog, THIS_PROCESS};
@@ -35,10 +37,13 @@ use ringkeep_peers::{
 };
 use ringkeep_storage::Engine;
 use ringkeep_wire::control::{self, Kind};
-use tasks::{Body, Tasks};
+use tasks::{Body, Tasks, body};
 
 /// Maximum wait for the end of a task in one request.
 const TASK_WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// How often an operation checks whether the cluster has loaded its archive.
+const OPENING_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs admin operations.
 pub(super) struct Administration {
@@ -56,6 +61,8 @@ pub(super) struct Administration {
     departures: Arc<Departures>,
     gate: Arc<ShutdownGate>,
     audit: Arc<AuditLog>,
+    archive_status: Arc<ArchiveStatus>,
+    core: Weak<NodeCore>,
     tasks: Tasks,
 }
 
@@ -83,6 +90,8 @@ impl Administration {
             departures: Arc::clone(departures),
             gate: Arc::clone(gate),
             audit: Arc::clone(audit),
+            archive_status: Arc::clone(&context.archive_status),
+            core: context.core.clone(),
             tasks: Tasks::default(),
         })
     }
@@ -116,6 +125,16 @@ impl Administration {
         let kind = operation.kind();
         // Before the members agree on anything.
         self.tasks.check_limit(&self.env)?;
+        let concerns_members = matches!(
+            operation,
+            AdminOperation::AlterMember { .. }
+                | AdminOperation::Recover {}
+                | AdminOperation::Leave { .. }
+                | AdminOperation::Remove { .. }
+        );
+        if !concerns_members {
+            self.await_opening(deadline).await?;
+        }
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
                 self.agreement
@@ -158,7 +177,7 @@ impl Administration {
                 self.remove_body(node_id, force, deadline).await?
             }
             AdminOperation::Backup { path } => self.backup_body(path)?,
-            AdminOperation::WaitArchived {} => unimplemented!(),
+            AdminOperation::WaitArchived {} => self.wait_archived_body()?,
             AdminOperation::Restoring { checksum, taken_ms } => {
                 self.agreement
                     .propose(&self.restoring(checksum, taken_ms)?, deadline)
@@ -172,6 +191,26 @@ impl Administration {
             }
         };
         self.run_task(kind, work)
+    }
+
+    /// Waits until the cluster has loaded its archive, which replaces all buckets.
+    async fn await_opening(&self, deadline: Deadline) -> Result<()> {
+        while self.topology.is_opening() {
+            let obstacle = self.archive_status.opening_obstacle();
+            if !obstacle.retryable() || deadline.remaining() <= 2 * OPENING_INTERVAL {
+                return Err(obstacle);
+            }
+            self.env.sleep(OPENING_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    fn wait_archived_body(&self) -> Result<Body> {
+        self.archive_status.check_exists()?;
+        let core = self.core.upgrade().ok_or_else(|| self.gate.reason())?;
+        Ok(body(move |progress| {
+            await_archived(core, move |activity| progress.set(0.0, activity))
+        }))
     }
 
     /// Reports a short operation as done.

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::{Departures, notice};
+use crate::archive::ArchiveStatus;
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::sync::Mutex;
@@ -42,6 +43,7 @@ pub(crate) struct Arrival {
     joining: Arc<Joining>,
     departures: Arc<Departures>,
     gate: Arc<ShutdownGate>,
+    archive_status: Arc<ArchiveStatus>,
     was_ready: AtomicBool,
     /// When this process began to run the node, or when the node got ready, because its application starts only then.
     probation_since: Mutex<Instant>,
@@ -126,6 +128,7 @@ impl Arrival {
             joining: Arc::clone(joining),
             departures: Arc::clone(departures),
             gate: Arc::clone(gate),
+            archive_status: Arc::clone(&context.archive_status),
             // A node without a port has nobody to wait for.
             was_ready: AtomicBool::new(context.settings.listen.is_none()),
             probation_since: Mutex::new(context.env.now()),
@@ -263,6 +266,9 @@ impl Arrival {
     /// # Errors
     /// `QuorumUnavailable` with the reason why not.
     pub(crate) async fn check_redundancy(&self) -> Result<()> {
+        if self.topology.is_opening() {
+            return Err(self.archive_status.opening_obstacle());
+        }
         let _turn = self.checking.lock().await;
         let (topology, reports) = self.departures.ask_all().await?;
         let me = self

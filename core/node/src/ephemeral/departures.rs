@@ -135,7 +135,8 @@ impl Departures {
             .partition_ids()
             .filter(|partition| topology.holders(*partition).contains(&me))
             .count();
-        if owned > 0 && self.settings.listen.is_some() {
+        // A member with an archive uploads its replicas instead, and reports if that fails.
+        if owned > 0 && self.settings.listen.is_some() && self.settings.archive.is_none() {
             notice::error(&format!(
                 "this node closes without having handed over {owned} partitions: {reason}. Their data is lost if most \
                 of their owners lose their directories"

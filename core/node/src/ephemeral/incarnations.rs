@@ -134,15 +134,12 @@ impl Incarnations {
         let mut settings = host.settings.clone();
         settings.create = false;
         settings.replace = None;
-        let (engine, incarnation) = if before.incarnation == Incarnation::Applicant {
+        let (engine, incarnation) = if before.gate.starts_afresh() {
+            (self.erased_disk(is_erased)?, Incarnation::First)
+        } else if before.incarnation == Incarnation::Applicant {
             settings.seeds.clone_from(&before.settings.seeds);
-            if !*is_erased {
-                let disk = Arc::clone(&self.disk.lock());
-                *self.disk.lock() = disk.erase()?;
-                *is_erased = true;
-            }
             (
-                Arc::clone(&self.disk.lock()),
+                self.erased_disk(is_erased)?,
                 Incarnation::Admitted(before.identity.id.clone()),
             )
         } else {
@@ -164,6 +161,16 @@ impl Incarnations {
                 .inspect_err(|_| next.shutdown.stop())?;
         }
         Ok(next)
+    }
+
+    /// Erases the directory, unless an earlier attempt has.
+    fn erased_disk(&self, is_erased: &mut bool) -> Result<Arc<dyn Engine>> {
+        if !*is_erased {
+            let disk = Arc::clone(&self.disk.lock());
+            *self.disk.lock() = disk.erase()?;
+            *is_erased = true;
+        }
+        Ok(Arc::clone(&self.disk.lock()))
     }
 
     /// Closes the node. If it is ephemeral and `leaves` is set, it hands over its data first.

@@ -83,6 +83,8 @@ impl NodeCore {
         ];
         let of_engines = engines(&self.serving).flat_map(|engine| engine.metrics());
         metrics.extend(of_engines.map(|(name, value)| (name.to_owned(), gauge(value))));
+        let of_archive = self.archive_status.metrics().into_iter();
+        metrics.extend(of_archive.map(|(name, value)| (name.to_owned(), value)));
         let problems = self.problems.current();
         let there = |kind: ProblemKind| {
             if problems.contains_key(&kind) {

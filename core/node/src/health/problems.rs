@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::NodeClock;
+use crate::archive::ArchiveStatus;
 use crate::lifecycle::{NodeContext, Serving};
 use crate::topology::NodeTopology;
 use ringkeep_base::env::Env;
@@ -65,6 +66,8 @@ pub(crate) enum ProblemKind {
     DataLost,
     /// A restore runs or was interrupted, so keys may be missing.
     RestoreUnfinished,
+    /// The archive fails, or lacks more writes than usual.
+    ArchiveBehind,
     /// The process is close to its limit of file descriptors.
     DescriptorsLow,
     /// The certificate expires soon.
@@ -79,7 +82,7 @@ pub(crate) enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::DiskFull,
         Self::MemoryLow,
         Self::DiskFailing,
@@ -89,6 +92,7 @@ impl ProblemKind {
         Self::ReplicasBehind,
         Self::DataLost,
         Self::RestoreUnfinished,
+        Self::ArchiveBehind,
         Self::DescriptorsLow,
         Self::CertificateExpires,
         Self::DiskDamaged,
@@ -108,6 +112,7 @@ impl ProblemKind {
             Self::ReplicasBehind => "replicas_behind",
             Self::DataLost => "data_lost",
             Self::RestoreUnfinished => "restore_unfinished",
+            Self::ArchiveBehind => "archive_behind",
             Self::DescriptorsLow => "descriptors_low",
             Self::CertificateExpires => "certificate_expires",
             Self::DiskDamaged => "disk_damaged",
@@ -125,7 +130,7 @@ impl ProblemKind {
     pub(super) fn is_common(self) -> bool {
         matches!(
             self,
-            Self::ReplicasMissing | Self::DataLost | Self::RestoreUnfinished
+            Self::ReplicasMissing | Self::DataLost | Self::RestoreUnfinished | Self::ArchiveBehind
         )
     }
 }
@@ -142,6 +147,7 @@ pub(crate) struct ProblemMonitor {
     topology: Arc<NodeTopology>,
     clock: Arc<NodeClock>,
     events: Arc<Events>,
+    archive_status: Arc<ArchiveStatus>,
     serving: Arc<OnceLock<Serving>>,
     /// Address of the last member of another cluster that answered, and the time.
     foreign: Mutex<Option<(String, Instant)>>,
@@ -162,6 +168,7 @@ impl ProblemMonitor {
             topology: Arc::clone(topology),
             clock: Arc::clone(&context.clock),
             events: Arc::clone(&context.events),
+            archive_status: Arc::clone(&context.archive_status),
             serving: Arc::clone(&context.serving),
             foreign: Mutex::default(),
             published: Mutex::default(),
@@ -330,6 +337,11 @@ impl ProblemMonitor {
                 topology.lost.len()
             );
             found.insert(ProblemKind::DataLost, text);
+        }
+        if !topology.opening
+            && let Some(text) = self.archive_status.problem()
+        {
+            found.insert(ProblemKind::ArchiveBehind, text);
         }
         if topology.restoring.is_some() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \

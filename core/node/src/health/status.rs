@@ -125,6 +125,11 @@ impl Health {
         let refusing = self.refusing();
         let partitions_available =
             partitions_available(&topology, me, &reachable, &is_sure, &refusing);
+        let partitions_available = if topology.opening {
+            0
+        } else {
+            partitions_available
+        };
         let available = partitions_available == topology.partitions;
         let all_up = members
             .iter()
@@ -143,7 +148,10 @@ impl Health {
             partitions_available,
             &self.context.settings,
         );
-        if !available && absences.is_empty() && refusing.is_empty() {
+        if topology.opening {
+            let obstacle = self.context.archive_status.opening_obstacle();
+            notes.insert(0, obstacle.message().to_owned());
+        } else if !available && absences.is_empty() && refusing.is_empty() {
             notes.push(quorum_note(&topology, partitions_available));
         }
         notes.splice(..0, absences);
@@ -183,6 +191,7 @@ impl Health {
             &self.context.settings,
         ));
         notes.extend(machine_note(&topology));
+        let archive_lag = self.context.archive_status.lag();
         Status {
             health: health.to_owned(),
             available,
@@ -190,8 +199,8 @@ impl Health {
             partitions: topology.partitions,
             partitions_available,
             partitions_moving: u32::try_from(moving).unwrap_or(u32::MAX),
-            archive_lag_ms: None,
-            archive_eventual_lag_ms: None,
+            archive_lag_ms: archive_lag.strong_ms,
+            archive_eventual_lag_ms: archive_lag.eventual_ms,
             members,
             notes,
         }
@@ -348,6 +357,7 @@ impl Health {
                 self.membership_obstacle(),
             ));
         }
+        self.check_opened()?;
         let status = self.status();
         let is_up = |number: NodeNumber| {
             status.members.iter().any(|member| {
@@ -376,6 +386,18 @@ impl Health {
             return Ok(());
         };
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
+    /// Checks that this node is a member of a cluster that has loaded its archive.
+    fn check_opened(&self) -> Result<()> {
+        if self.context.serving.get().is_none() {
+            let obstacle = self.membership_obstacle();
+            return Err(Error::new(ErrorKind::QuorumUnavailable, obstacle));
+        }
+        if self.topology.is_opening() {
+            return Err(self.context.archive_status.opening_obstacle());
+        }
+        Ok(())
     }
 
     /// See `Node::check_ready`.
@@ -415,7 +437,10 @@ impl Health {
     /// # Errors
     /// The same as for `check_ready`.
     pub(crate) async fn check_started(&self, readiness: Readiness) -> Result<()> {
-        if readiness == Readiness::Once && self.context.settings.ephemeral {
+        if readiness == Readiness::Once {
+            if self.topology.is_opening() || !self.context.settings.ephemeral {
+                return self.check_opened();
+            }
             return self.arrival.check_was_ready();
         }
         self.check_ready()?;

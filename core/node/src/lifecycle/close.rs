@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use super::{NodeContext, ShutdownGate, engines};
 use crate::NodeCore;
+use crate::archive::CLOSING_TIME;
 use crate::ephemeral::Departures;
 use crate::topology::NodeTopology;
 use ringkeep_base::env::{BoxFuture, poll_once};
@@ -30,7 +31,7 @@ impl NodeCore {
         // A fenced node is closed already, but not shut down.
         if !self.gate.ending.swap(true, Ordering::AcqRel) {
             let core = Arc::clone(&self);
-            let mut end = Box::pin(async move { core.shutdown.end(timeout, leaves).await });
+            let mut end = Box::pin(async move { core.shutdown.end(&core, timeout, leaves).await });
             match poll_once(end.as_mut()).await {
                 Some(ended) => {
                     self.gate.ended.replace(Some(ended));
@@ -83,19 +84,25 @@ impl Shutdown {
     }
 
     /// Shuts down. Operations in progress have until `timeout`. Then their connections close and they fail.
-    async fn end(&self, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
+    async fn end(&self, core: &Arc<NodeCore>, timeout: Duration, leaves: LeaveUntil) -> Result<()> {
         let deadline = self.context.env.deadline(timeout);
         // Until the end, so that no other member takes this one for one that stays.
         let _closing = leaves
             .is_some()
             .then(|| self.topology.standing.announce_closing());
+        // Another process takes over the node of an ephemeral member that does not leave.
+        let archives = leaves.is_some() || !self.context.settings.ephemeral;
+        let mut last_steps = DRAIN_TIMEOUT.min(timeout / 4);
+        if self.context.settings.archive.is_some() {
+            last_steps += CLOSING_TIME.min(timeout / 4);
+        }
         if let Some(until) = leaves
             && !self.gate.is_closed()
         {
             tokio::select! {
                 biased;
                 () = until => {}
-                () = self.leave_within(timeout.saturating_sub(DRAIN_TIMEOUT.min(timeout / 4))) => {}
+                () = self.leave_within(timeout.saturating_sub(last_steps)) => {}
             }
         }
         let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT / 2));
@@ -111,11 +118,30 @@ impl Shutdown {
         let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT));
         let _answered = limit.limit(self.answered()).await;
         self.context.peers.pool().close();
+        let mut archived = Ok(());
+        if archives {
+            // Operations that did not end may have used up all the time.
+            let limit = self
+                .context
+                .env
+                .deadline(deadline.remaining().max(timeout / 4));
+            archived = Box::pin(core.archive_at_close(limit)).await;
+        }
         self.context.env.stop();
         for engine in engines(&self.context.serving) {
             engine.close();
         }
-        self.context.engine.close()
+        self.context.engine.close().and(archived)
+    }
+
+    /// Ends all requests of a member that gives up its cluster. Its replicas then change no more.
+    pub(crate) async fn stop_serving(&self) {
+        self.gate.give_up();
+        self.context.sessions.close();
+        self.context.events.end();
+        let limit = self.context.env.deadline(self.context.settings.timeout());
+        let _drained = limit.limit(self.gate.empty()).await;
+        let _answered = limit.limit(self.answered()).await;
     }
 
     async fn leave_within(&self, time: Duration) {

@@ -1,9 +1,11 @@
 //! The dependencies that the parts of a node share.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 
 use super::identity::Identity;
 use super::serving::Serving;
+use crate::NodeCore;
+use crate::archive::ArchiveStatus;
 use crate::ephemeral::Incarnation;
 use crate::health::NodeClock;
 use ringkeep_base::env::Env;
@@ -16,6 +18,7 @@ use ringkeep_storage::Engine;
 /// The dependencies from which a node's parts are built. Each part keeps those that it needs.
 #[derive(Clone)]
 pub(crate) struct NodeContext {
+    pub(crate) core: Weak<NodeCore>,
     pub(crate) env: Env,
     pub(crate) settings: Arc<Settings>,
     pub(crate) engine: Arc<dyn Engine>,
@@ -26,6 +29,7 @@ pub(crate) struct NodeContext {
     pub(crate) sessions: Arc<Sessions>,
     pub(crate) rejections: Arc<Rejections>,
     pub(crate) clock: Arc<NodeClock>,
+    pub(crate) archive_status: Arc<ArchiveStatus>,
     /// The address for other nodes. Set once this node listens.
     pub(crate) address: Arc<OnceLock<String>>,
     /// Set once this node is a member.

@@ -30,6 +30,8 @@ pub(crate) struct ShutdownGate {
     is_ephemeral: bool,
     /// Whether another incarnation takes the place of this one.
     superseded: Watched<bool>,
+    /// Whether that one begins as a new node would.
+    starts_afresh: AtomicBool,
     under_way: AtomicUsize,
     left: Notify,
 }
@@ -50,6 +52,7 @@ impl ShutdownGate {
             fenced: OnceLock::new(),
             is_ephemeral: context.settings.ephemeral,
             superseded: Watched::new(false),
+            starts_afresh: AtomicBool::new(false),
             under_way: AtomicUsize::new(0),
             left: Notify::new(),
         })
@@ -138,6 +141,23 @@ impl ShutdownGate {
         let text = "this node was removed from the cluster, and joins again as a new member: try again when it is \
             ready";
         self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
+    }
+
+    /// Stops this incarnation. The next one erases the directory, and may found a cluster.
+    pub(crate) fn start_afresh(&self) {
+        self.starts_afresh.store(true, Ordering::Release);
+        self.give_up();
+        self.superseded.replace(true);
+    }
+
+    /// Stops serving a cluster that has lost a majority for good.
+    pub(super) fn give_up(&self) {
+        let text = "the cluster has lost a majority, and starts again from its archive: try again when it is ready";
+        self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
+    }
+
+    pub(crate) fn starts_afresh(&self) -> bool {
+        self.starts_afresh.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_superseded(&self) -> bool {

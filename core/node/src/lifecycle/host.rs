@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::ephemeral::notice;
 use crate::topology::own_address;
+use ringkeep_archive::{Archive, Objects, open_objects};
 use ringkeep_base::account::Accounts;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::Result;
@@ -25,6 +26,7 @@ pub(crate) struct Host {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) clock: Arc<TrustedClock>,
     pub(crate) accounts: Arc<Accounts>,
+    pub(super) archive: Option<Arc<Archive>>,
     /// The address for other nodes. Empty without a port, or while the seeds have no address.
     pub(crate) address: Arc<OnceLock<String>>,
     /// The address of the port.
@@ -37,6 +39,7 @@ impl Host {
         mut settings: Settings,
         env: Env,
         transport: Arc<dyn Transport>,
+        objects: Option<Arc<dyn Objects>>,
     ) -> Result<(Self, Option<Box<dyn Listener>>)> {
         if settings.ephemeral && settings.listen.is_none() {
             notice::warn("this ephemeral node has no seeds, so it is a cluster of its own");
@@ -48,6 +51,7 @@ impl Host {
         } else {
             env
         };
+        let archive = open_archive(&settings, &env, objects)?;
         let mut listener = None;
         let mut address = None;
         if let Some(listen) = &settings.listen {
@@ -78,6 +82,7 @@ impl Host {
                 transport,
                 clock,
                 accounts,
+                archive,
                 address,
                 bound,
             },
@@ -113,6 +118,29 @@ impl Host {
             }
         }
     }
+}
+
+/// Opens the archive of the settings, if they have one. `objects` take the place of its URL.
+fn open_archive(
+    settings: &Settings,
+    env: &Env,
+    objects: Option<Arc<dyn Objects>>,
+) -> Result<Option<Arc<Archive>>> {
+    let Some(url) = &settings.archive else {
+        return Ok(None);
+    };
+    let objects = match objects {
+        Some(objects) => objects,
+        None => open_objects(url, env)?,
+    };
+    let secret = settings.secret_of_archive();
+    let memory_bytes = settings.memory().page;
+    Ok(Some(Archive::new(
+        env.clone(),
+        objects,
+        secret,
+        memory_bytes,
+    )))
 }
 
 fn on_all_addresses(bound: &str) -> Option<SocketAddr> {

@@ -11,7 +11,7 @@ mod serving;
 
 pub(crate) use close::{LeaveUntil, Shutdown};
 pub(crate) use context::NodeContext;
-pub(crate) use gate::ShutdownGate;
+pub(crate) use gate::{OperationGuard, ShutdownGate};
 pub(crate) use host::Host;
 pub(crate) use identity::Identity;
 pub(crate) use open::{engine, open, open_with, refuse_servers, start};

@@ -10,6 +10,7 @@ use super::host::Host;
 use super::identity::Identity;
 use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
+use crate::archive::ArchiveStatus;
 use crate::attached::socket_in;
 use crate::ephemeral::{Arrival, Departures, Incarnation, Incarnations};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
@@ -113,7 +114,7 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
         return Err(Error::invalid(text));
     }
     let opened = async {
-        let (host, listener) = Host::open(settings, env, transport).await?;
+        let (host, listener) = Host::open(settings, env, transport, objects).await?;
         Incarnations::open(host, Arc::clone(&engine), listener).await
     };
     // Return the error that prevented the start, not one of closing.
@@ -242,9 +243,11 @@ impl Loaded {
         engine: Arc<dyn Engine>,
     ) -> NodeContext {
         NodeContext {
+            core: weak.clone(),
             env: self.env.clone(),
             peers: reach(weak, &settings, &self.env, Arc::clone(&host.transport)),
             sessions: Sessions::new(&self.env, &settings),
+            archive_status: ArchiveStatus::new(&self.env, &settings, host.archive.clone()),
             settings: Arc::new(settings),
             engine,
             identity: self.identity.clone(),
@@ -346,6 +349,7 @@ fn compose(
         gate,
         administration,
         audit,
+        archive_status: context.archive_status,
         tokens,
     }
 }
@@ -472,6 +476,7 @@ impl NodeCore {
         self.joining.check_origin()?;
         self.handshakes.load()?;
         self.joining.check_seeds().await?;
+        self.start_archiving().await?;
         self.activate().await?;
         self.env.spawn(Arc::clone(self).watch_health());
         if self.settings.listen.is_some() {

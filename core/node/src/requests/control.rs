@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::service::closed;
 use crate::NodeCore;
+use crate::archive::is_permanent;
 use ringkeep_base::budget;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_membership::chain::TopologyChange;
@@ -81,6 +82,14 @@ impl NodeCore {
             Kind::GossipDelta(delta) => self.gossip.answer_delta(delta),
             Kind::AskMoves(ask) => self.moves.answer(ask).await,
             Kind::Persist(_) => self.answer_persist(from_member).await,
+            Kind::PollArchive(_)
+            | Kind::FetchChanges(_)
+            | Kind::ArchiveNews(_)
+            | Kind::HurryArchive(_) => {
+                let sender = self.handshakes.speaker(hello);
+                self.handshakes.check_sender(from_member, sender)?;
+                self.answer_archive(kind, sender.unwrap_or_default()).await
+            }
             Kind::Status(status) => self.answer_status(status).await,
             Kind::Inspect(_) | Kind::Explain(_) | Kind::FetchEvents(_) => {
                 let reply = tokio::select! {
@@ -119,7 +128,7 @@ impl NodeCore {
         };
         let unready = match checked {
             Ok(()) => String::new(),
-            Err(error) if error.kind() == ErrorKind::InvalidArgument => return Err(error),
+            Err(error) if is_permanent(&error) => return Err(error),
             Err(error) => error.message().to_owned(),
         };
         Ok(Kind::StatusReply(self.status_reply(unready)))

@@ -204,6 +204,9 @@ impl NodeCore {
             {
                 return Response::Failed(late);
             }
+            if !from_member && let Err(error) = self.check_opened() {
+                return Response::Failed(error);
+            }
             // Closing the node waits for coordinated requests, as for its own operations.
             let written = match self.gate.enter() {
                 Ok(_guard) => self.write_anywhere(&request, from_member).await,
@@ -312,6 +315,9 @@ impl NodeCore {
         deadline: Deadline,
         from_member: bool,
     ) -> Result<Response> {
+        if !from_member {
+            self.check_opened()?;
+        }
         self.checks.key(&key)?;
         let topology = match self.checks.current(route) {
             Ok(topology) => topology,
@@ -369,6 +375,7 @@ impl NodeCore {
             ..
         } = request;
         self.topology.catch_up_or_refuse(epoch).await?;
+        self.check_opened()?;
         if let Some(stale) = self.checks.stale(epoch, None) {
             return Ok(stale);
         }

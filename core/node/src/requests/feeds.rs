@@ -42,6 +42,7 @@ impl NodeCore {
     ) -> Result<FeedPage> {
         // Closing the node does not wait for polls.
         drop(self.gate.enter()?);
+        self.check_opened()?;
         let serving = self.serving()?;
         if serving.number != request.member {
             return self.peers.feed(request, deadline).await;

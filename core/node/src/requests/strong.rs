@@ -382,6 +382,9 @@ impl NodeCore {
         let deadline = self.limit(batch.timeout_ms);
         // The bucket may have been created a moment ago.
         self.topology.catch_up_or_refuse(batch.epoch).await?;
+        if !from_member {
+            self.check_opened()?;
+        }
         let is_empty = batch.calls().next().is_none();
         let count = batch.transactions.len();
         if batch.stale && is_empty {

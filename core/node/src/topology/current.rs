@@ -75,6 +75,8 @@ pub(crate) struct NodeTopology {
     /// Lets one request at a time search for a newer epoch.
     catching_up: tokio::sync::Mutex<()>,
     fetching: AtomicBool,
+    /// `Topology::opening`, which each request checks.
+    is_opening: AtomicBool,
     /// This node's number, once it is a member.
     number: OnceLock<NodeNumber>,
     /// Weak, because the engines hold the topology.
@@ -129,6 +131,7 @@ impl NodeTopology {
             timeout: settings.timeout(),
             peer_timeout: Duration::from_millis(settings.timeouts.peer_ms),
             activate: OnceLock::new(),
+            is_opening: AtomicBool::new(stored.as_ref().is_some_and(|stored| stored.opening)),
             current: Arc::new(Watched::new(stored.map(Arc::new))),
             unstored: Unstored::default(),
             capabilities: crate::features::capabilities(&context.env),
@@ -194,7 +197,11 @@ impl NodeTopology {
         self.with_members(|members| {
             members.admit(topology.epoch, topology.members.keys().copied(), now);
         });
+        // No request may find a topology that is opening without the flag.
+        let is_opening = topology.opening;
+        self.is_opening.fetch_or(is_opening, Ordering::AcqRel);
         let before = self.current.replace(Some(Arc::new(topology)));
+        self.is_opening.store(is_opening, Ordering::Release);
         self.unstored.set(
             self.unstored
                 .get()
@@ -213,13 +220,15 @@ impl NodeTopology {
             return;
         };
         if topology.epoch == FIRST
+            && !topology.opening
             && topology
                 .member_with_id(&self.id)
                 .is_some_and(|me| me.ephemeral)
         {
             notice::warn(&format!(
-                "a new, empty cluster was created ({}). If replicas have run before, their data is gone: load a backup \
-                with \"ringkeep restore --merge\"",
+                "a new, empty cluster was created ({}). It has no archive, so all its data is lost when its replicas \
+                stop together or lose a majority: set RINGKEEP_ARCHIVE. If replicas have run before, their data is \
+                gone: load a backup with \"ringkeep restore --merge\"",
                 topology.cluster
             ));
         }
@@ -259,6 +268,11 @@ impl NodeTopology {
     /// The error that stops this node if the cluster uses a version that it does not support.
     pub(crate) fn outgrown(&self) -> Option<&Error> {
         self.outgrown.get()
+    }
+
+    /// Whether the cluster has still to load its archive.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.is_opening.load(Ordering::Acquire)
     }
 
     pub(crate) fn sealed(&self) -> bool {

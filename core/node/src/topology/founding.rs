@@ -24,14 +24,18 @@ pub(crate) fn first_topology(
         low.copy_from_slice(&env.random().to_le_bytes());
         high.copy_from_slice(&env.random().to_le_bytes());
     }
-    Topology::found(
+    let first = Topology::found(
         ClusterId(cluster),
         key,
         settings.partitions,
         default_bucket(settings),
         members,
         sealed,
-    )
+    )?;
+    Ok(Topology {
+        opening: settings.archive.is_some(),
+        ..first
+    })
 }
 
 fn default_bucket(settings: &Settings) -> BucketSettings {

@@ -17,6 +17,7 @@ use ringkeep_membership::consensus::{Ballot, Vote};
 use ringkeep_membership::gossip::{Ack, Syn};
 use ringkeep_membership::{Decree, Digest, GossipState};
 use ringkeep_ring::moves::Report;
+use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{
     BucketSettings, Consistency, Departure, Level, Location, Member, Placement, Replicas, Resolver,
     Stage, Topology,
@@ -501,6 +502,87 @@ fn tasks() -> Samples {
     ]
 }
 
+fn archive() -> Samples {
+    let shard = ShardId {
+        partition: PartitionId(3),
+        bucket: BucketId(1),
+    };
+    let position = Position {
+        term: Term {
+            epoch: EPOCH,
+            round: 2,
+            leader: NodeNumber(1),
+        },
+        version: Time(77),
+    };
+    let poll = |marks| {
+        Kind::PollArchive(control::PollArchive {
+            epoch: EPOCH,
+            marks,
+        })
+    };
+    let polled = control::PolledArchive {
+        epoch: EPOCH,
+        last_epoch: EPOCH,
+        ahead: [(shard, Some(position))].into(),
+        copies: control::PolledCopies {
+            changed: vec![control::CopyChanges {
+                shard,
+                root: 9,
+                since: Some(u128::MAX),
+            }],
+            unsure: vec![PartitionId(1)],
+            incomplete: vec![PartitionId(2)],
+        },
+    };
+    let key = Bytes::from_static(b"user:1");
+    let fetch = control::FetchChanges {
+        shard,
+        since: Some(9),
+        after: Some(key.clone()),
+    };
+    let changes = control::ChangesPage {
+        items: vec![control::ChangedRecord {
+            key,
+            record: None,
+            was_removed: true,
+        }],
+        more: true,
+    };
+    let news = control::ArchiveNews {
+        nonce: 5,
+        strong_ms: Some(1_700_000_000_000),
+        eventual_ms: None,
+        served: 2,
+        activity: "10 % of 20 MB are restored".to_owned(),
+        failure: Some(failure()),
+        is_succeeded: false,
+    };
+    let ticket = control::ArchiveTicket {
+        nonce: 5,
+        demand: 3,
+    };
+    vec![
+        (
+            "poll_strong",
+            poll(control::ArchiveMarks::Strong([(shard, position)].into())),
+        ),
+        (
+            "poll_eventual",
+            poll(control::ArchiveMarks::Eventual([(shard, vec![9])].into())),
+        ),
+        ("polled_archive", Kind::PolledArchive(polled)),
+        ("fetch_changes", Kind::FetchChanges(fetch)),
+        ("changes", Kind::Changes(changes)),
+        ("archive_news", Kind::ArchiveNews(news)),
+        (
+            "hurry_archive",
+            Kind::HurryArchive(control::HurryArchive {}),
+        ),
+        ("archive_ticket", Kind::ArchiveTicket(ticket)),
+    ]
+}
+
 /// At least one named sample of every kind.
 pub(super) fn messages() -> Samples {
     [
@@ -511,6 +593,7 @@ pub(super) fn messages() -> Samples {
         inquiries(),
         events(),
         tasks(),
+        archive(),
     ]
     .concat()
 }

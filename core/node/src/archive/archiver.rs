@@ -1,0 +1,413 @@
+//! The archiver: the member with the lowest number that has the setting `archive`. Two at a time do no harm, because
+//! each change of the head checks its conditions. It tells all members how far the archive reaches.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join4;
+use tokio::time::Instant;
+
+use super::head::HeadWriter;
+use super::status::{EVENTUAL_INTERVALS, is_permanent};
+use super::upload::Upload;
+use super::{eventual, opening, strong};
+use crate::NodeCore;
+use ringkeep_archive::Head;
+use ringkeep_base::watched::Watched;
+use ringkeep_base::{Backoff, Error, ErrorKind, Result};
+use ringkeep_peers::TopologySource;
+use ringkeep_ring::Kind;
+use ringkeep_wire::Request;
+use ringkeep_wire::control::{self, ArchiveNews};
+
+/// The longest pause between two news.
+const NEWS_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a member checks whether it is the archiver.
+const TURN_INTERVAL: Duration = Duration::from_millis(250);
+/// Pauses after a failure.
+const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
+/// A failure that may pass is reported after it has lasted this long.
+const FAILURE_GRACE: Duration = Duration::from_secs(3);
+/// Pause after a merge of runs has failed, because each attempt downloads them.
+const MERGE_PAUSE: Duration = Duration::from_secs(60);
+/// How often old segments are deleted, and how long a new archiver waits before the first time.
+const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
+const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
+
+/// One of the archiver's concurrent tasks.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Duty {
+    Opening,
+    Heartbeat,
+    Pass(Kind),
+    Upkeep,
+}
+
+/// The result of the passes over one kind of buckets.
+#[derive(Clone, Copy, Default, Debug)]
+struct Reached {
+    /// The archive has all writes before this time, in Unix milliseconds.
+    time_ms: Option<u64>,
+    /// It has all writes before this demand.
+    demand: u64,
+}
+
+/// The source of the news.
+#[derive(Default, Debug)]
+struct Progress {
+    strong: Reached,
+    eventual: Reached,
+    activity: String,
+    /// The last error of each duty that fails, and since when it does.
+    failures: BTreeMap<Duty, (Error, Instant)>,
+    /// Rises with each change that the members should hear at once.
+    edition: u64,
+}
+
+impl Progress {
+    fn of(&mut self, kind: Kind) -> &mut Reached {
+        match kind {
+            Kind::Strong => &mut self.strong,
+            Kind::Eventual => &mut self.eventual,
+        }
+    }
+}
+
+/// The time in a head up to which it has the buckets of one kind.
+fn time_of(head: &mut Head, kind: Kind) -> &mut Option<u64> {
+    match kind {
+        Kind::Strong => &mut head.strong_ms,
+        Kind::Eventual => &mut head.eventual_ms,
+    }
+}
+
+/// This member, while it is the archiver.
+pub(super) struct Archiver {
+    writer: HeadWriter,
+    core: Arc<NodeCore>,
+    progress: Watched<Progress>,
+}
+
+impl Archiver {
+    /// Archives whenever it is this member's turn, until the node closes.
+    pub(super) async fn run(writer: HeadWriter) {
+        let core = Arc::clone(&writer.core);
+        if core.gate.joined().await.is_err() {
+            return;
+        }
+        let joined = core.env.now();
+        while !core.gate.is_closed() {
+            if !has_turn(&core, joined) {
+                core.env.sleep(TURN_INTERVAL).await;
+                continue;
+            }
+            let archiver = Self::new(&writer);
+            let turn_ends = async {
+                while has_turn(&core, joined) {
+                    core.env.sleep(TURN_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                biased;
+                () = turn_ends => {}
+                () = archiver.announce() => {}
+                () = Box::pin(archiver.work()) => {}
+            }
+        }
+    }
+
+    fn new(writer: &HeadWriter) -> Self {
+        let before = writer.core.archive_status.heard.get().news;
+        let mut progress = Progress::default();
+        progress.strong.time_ms = before.strong_ms;
+        progress.eventual.time_ms = before.eventual_ms;
+        Self {
+            writer: writer.clone(),
+            core: Arc::clone(&writer.core),
+            progress: Watched::new(progress),
+        }
+    }
+
+    /// Sends the news to all members: at each change, and regularly.
+    async fn announce(&self) {
+        loop {
+            let edition = self.progress.look(|progress| progress.edition);
+            self.send(self.news());
+            let changed = self
+                .progress
+                .wait(|progress| (progress.edition != edition).then_some(()));
+            let _is_unchanged = self.core.env.deadline(NEWS_INTERVAL).limit(changed).await;
+        }
+    }
+
+    fn news(&self) -> ArchiveNews {
+        let now = self.core.env.now();
+        let is_reported = |(error, since): &&(Error, Instant)| {
+            is_permanent(error) || now.saturating_duration_since(*since) >= FAILURE_GRACE
+        };
+        self.progress.look(|progress| {
+            let failure = progress.failures.values().find(is_reported);
+            ArchiveNews {
+                nonce: self.core.identity.nonce,
+                strong_ms: progress.strong.time_ms,
+                eventual_ms: progress.eventual.time_ms,
+                served: progress.strong.demand.min(progress.eventual.demand),
+                activity: progress.activity.clone(),
+                failure: failure.map(|(error, _)| error.clone()),
+                is_succeeded: false,
+            }
+        })
+    }
+
+    fn send(&self, news: ArchiveNews) {
+        let core = &self.core;
+        let (Ok(topology), Some(me)) = (self.writer.topology(), core.topology.number()) else {
+            return;
+        };
+        let message = control::encode(control::Kind::ArchiveNews(news.clone()));
+        for node in topology.members.keys().copied() {
+            if node != me && !core.peers.is_down(node) {
+                let request = Request::Control(message.clone());
+                let deadline = core.env.deadline(NEWS_INTERVAL);
+                core.peers.submit(node, request, deadline, Box::new(drop));
+            }
+        }
+        core.archive_status.hear(news, me, me);
+    }
+
+    /// Records how an attempt has ended.
+    fn note<T>(&self, duty: Duty, result: &Result<T>) {
+        let now = self.core.env.now();
+        self.progress.change(|progress| {
+            let before = progress.failures.remove(&duty);
+            let since = before.as_ref().map_or(now, |(_, since)| *since);
+            if let Err(error) = result {
+                progress.failures.insert(duty, (error.clone(), since));
+            }
+            if before.is_some() != result.is_err() {
+                progress.edition += 1;
+            }
+        });
+    }
+
+    async fn work(&self) {
+        let mut backoff = BACKOFF;
+        loop {
+            let opened = self.open().await;
+            self.note(Duty::Opening, &opened);
+            if opened.is_ok() {
+                backoff = BACKOFF;
+                let duties = try_join4(
+                    self.beat(),
+                    self.repeat_passes(Kind::Strong),
+                    self.repeat_passes(Kind::Eventual),
+                    self.keep_up(),
+                );
+                // They only end if the head is no longer this cluster's.
+                let _ended = duties.await;
+            }
+            let known = self.writer.archive.known_head();
+            if known.is_some_and(|head| self.writer.is_succeeded(&head)) {
+                return self.stop_cluster().await;
+            }
+            self.core.env.sleep(backoff.pause()).await;
+        }
+    }
+
+    async fn stop_cluster(&self) {
+        self.send(ArchiveNews {
+            is_succeeded: true,
+            ..self.news()
+        });
+        // Stopping closes the connections. A member that misses the news reads the head as the next archiver.
+        self.core.env.sleep(TURN_INTERVAL).await;
+        self.core.stop_as_succeeded();
+    }
+
+    /// Makes the head this cluster's. A new cluster loads the archive first.
+    async fn open(&self) -> Result<()> {
+        let show = |activity: String| {
+            self.note(Duty::Opening, &Ok(()));
+            self.progress
+                .change(|progress| progress.activity = activity);
+        };
+        if self.writer.topology()?.opening {
+            Box::pin(opening::open(&self.writer, &show)).await?;
+        }
+        let head = self.writer.read_or_create().await?;
+        self.writer.check_own(&head)?;
+        self.progress.change(|progress| {
+            progress.failures.clear();
+            progress.activity.clear();
+            progress.strong.time_ms = head.strong_ms;
+            progress.eventual.time_ms = head.eventual_ms;
+            progress.edition += 1;
+        });
+        Ok(())
+    }
+
+    /// Pauses after a failure, and reads the head. Fails if that is no longer this cluster's.
+    async fn recover(&self, duty: Duty, backoff: &mut Backoff) -> Result<()> {
+        loop {
+            let pause = backoff.jittered(&self.core.env);
+            self.core.env.sleep(pause.min(self.writer.interval())).await;
+            match self.writer.archive.read_head().await {
+                Ok(Some(head)) => return self.writer.check_own(&head),
+                Ok(None) => return Err(vanished()),
+                failed => self.note(duty, &failed),
+            }
+        }
+    }
+
+    /// Writes the head if nothing else has for a while. This tells new clusters that this one lives.
+    async fn beat(&self) -> Result<()> {
+        let period = self.writer.silence() / 3;
+        let mut backoff = BACKOFF;
+        let counter = || self.writer.archive.known_head().map(|head| head.counter);
+        loop {
+            let renew = |head: &mut Head| {
+                for kind in [Kind::Strong, Kind::Eventual] {
+                    let reached = self.progress.change(|progress| progress.of(kind).time_ms);
+                    let time_ms = time_of(head, kind);
+                    if time_ms.is_some() {
+                        *time_ms = reached.max(*time_ms);
+                    }
+                }
+                Ok(())
+            };
+            let written = self.writer.change(&renew).await;
+            self.note(Duty::Heartbeat, &written);
+            if written.is_err() {
+                self.recover(Duty::Heartbeat, &mut backoff).await?;
+                continue;
+            }
+            backoff = BACKOFF;
+            let mut seen = counter();
+            let mut due = self.core.env.deadline(period);
+            while !due.passed() {
+                self.core.env.sleep(due.remaining().min(period / 4)).await;
+                if seen != counter() {
+                    seen = counter();
+                    due = self.core.env.deadline(period);
+                }
+            }
+        }
+    }
+
+    async fn repeat_passes(&self, kind: Kind) -> Result<()> {
+        let mut backoff = BACKOFF;
+        let demands = &self.core.archive_status.demands;
+        loop {
+            let demand = demands.get();
+            let epoch = self.writer.topology()?.epoch;
+            let mut next_tick = self.core.env.deadline(self.writer.interval());
+            let passed = Box::pin(self.pass(kind, demand)).await;
+            self.note(Duty::Pass(kind), &passed);
+            if passed.is_err() {
+                self.recover(Duty::Pass(kind), &mut backoff).await?;
+                continue;
+            }
+            backoff = BACKOFF;
+            let ticks = match kind {
+                Kind::Strong => 1,
+                Kind::Eventual => EVENTUAL_INTERVALS,
+            };
+            for _ in 0..ticks {
+                let is_demanded = demands.wait(|now| (*now > demand).then_some(()));
+                // A new owner knows its changes only from its first poll on.
+                if next_tick.limit(is_demanded).await.is_ok()
+                    || self.writer.topology()?.epoch != epoch
+                {
+                    break;
+                }
+                next_tick = self.core.env.deadline(self.writer.interval());
+            }
+        }
+    }
+
+    /// Archives all writes to the buckets of one kind that were acknowledged before this call.
+    async fn pass(&self, kind: Kind, demand: u64) -> Result<()> {
+        let began_ms = self.core.env.unix_ms();
+        let base = self.writer.archive.known_head().ok_or_else(vanished)?;
+        self.writer.check_own(&base)?;
+        let mut upload = Upload::new(&self.writer, Arc::clone(&base));
+        match kind {
+            Kind::Strong => strong::add_committed(&self.writer, &mut upload).await?,
+            Kind::Eventual => eventual::add_acknowledged(&self.writer, &mut upload).await?,
+        }
+        let before = self.progress.change(|progress| *progress.of(kind));
+        let has_buckets = base.buckets == self.writer.topology()?.archived_buckets();
+        // A caller that waits must not rely on a head that was read a while ago.
+        let is_demanded = demand > before.demand && kind == Kind::Strong;
+        let is_recorded = upload.is_complete() && before.time_ms.is_some() && has_buckets;
+        if upload.has_changes() || is_demanded || !is_recorded {
+            let completion = |head: &mut Head| {
+                let time_ms = time_of(head, kind);
+                *time_ms = Some(began_ms).max(*time_ms);
+                Ok(())
+            };
+            upload.finish(&completion).await?;
+        }
+        self.progress.change(|progress| {
+            *progress.of(kind) = Reached {
+                time_ms: Some(began_ms),
+                demand,
+            };
+            progress.edition += 1;
+        });
+        Ok(())
+    }
+
+    /// Merges runs, and deletes what no point in time needs any more.
+    async fn keep_up(&self) -> Result<()> {
+        let archive = &self.writer.archive;
+        let keep = Duration::from_millis(self.core.settings.archive_keep_ms);
+        let mut next_collection = self.core.env.deadline(FIRST_COLLECT_DELAY);
+        let stamp = |head: &mut Head| self.writer.stamp(head);
+        loop {
+            self.core.env.sleep(self.writer.interval()).await;
+            let mut done = archive.compact(&stamp, &self.core.throttle).await.map(drop);
+            if done.is_ok() && next_collection.passed() {
+                done = archive.collect(keep).await;
+                if done.is_ok() {
+                    next_collection = self.core.env.deadline(COLLECT_INTERVAL);
+                }
+            }
+            // The other duties report an archive that is unreachable, and notice its return sooner.
+            let has_failed = done.is_err();
+            let lasting = done.or_else(|error| {
+                if is_permanent(&error) {
+                    Err(error)
+                } else {
+                    Ok(())
+                }
+            });
+            self.note(Duty::Upkeep, &lasting);
+            if has_failed {
+                self.core.env.sleep(MERGE_PAUSE).await;
+            }
+        }
+    }
+}
+
+fn vanished() -> Error {
+    Error::new(ErrorKind::Io, "its head has disappeared")
+}
+
+/// Whether this member should archive. It leaves that to members with lower numbers, unless they send no news.
+fn has_turn(core: &NodeCore, joined: Instant) -> bool {
+    let (Some(topology), Some(me)) = (core.topology.current(), core.topology.number()) else {
+        return false;
+    };
+    if core.gate.is_closed() || core.topology.standing.has_left() {
+        return false;
+    }
+    let missed = core.topology.missed();
+    let lower = topology.members.range(..me).map(|(node, _)| node);
+    let rank = lower.filter(|node| !missed.contains_key(node)).count();
+    let rank = u32::try_from(rank).unwrap_or(u32::MAX);
+    let last_news = core.archive_status.lower_heard.get().unwrap_or(joined);
+    let silence = core.env.now().saturating_duration_since(last_news);
+    rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
+}

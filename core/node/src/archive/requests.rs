@@ -1,0 +1,149 @@
+//! Answers the archiver's requests, and lets callers wait until their writes are archived.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::status::{ArchiveStatus, Heard, is_permanent};
+use crate::NodeCore;
+use ringkeep_base::env::{BoxFuture, Deadline};
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_peers::current;
+use ringkeep_wire::control::{
+    self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, Kind, PollArchive,
+    PolledArchive,
+};
+use ringkeep_wire::{Request, Response};
+
+/// A caller asks the archiver again after this time. It may have handed its role to another member.
+const ASK_INTERVAL: Duration = Duration::from_secs(2);
+
+impl NodeCore {
+    /// Sends a request about the archive to a member, which may be this node.
+    pub(super) fn ask_member(
+        &self,
+        node: NodeNumber,
+        request: Kind,
+        deadline: Deadline,
+    ) -> BoxFuture<'_, Result<Kind>> {
+        Box::pin(async move {
+            if self.topology.number() == Some(node) {
+                return self.answer_archive(request, node).await;
+            }
+            let request = Request::Control(control::encode(request));
+            match self
+                .peers
+                .call(node, request, deadline)
+                .await?
+                .into_result()?
+            {
+                Response::Control(bytes) => control::accept_reply(control::decode(&bytes)?),
+                _ => Err(control::unexpected_reply("a request about the archive")),
+            }
+        })
+    }
+
+    /// Answers a member's request about the archive. This node needs no access to the archive for that.
+    pub(crate) async fn answer_archive(&self, request: Kind, from: NodeNumber) -> Result<Kind> {
+        let serving = self.serving()?;
+        match request {
+            Kind::PollArchive(poll) => self.answer_poll(poll).await.map(Kind::PolledArchive),
+            Kind::FetchChanges(FetchChanges {
+                shard,
+                since,
+                after,
+            }) => {
+                let page = serving.eventual.changes_page(shard, since, after.as_ref());
+                page.await.map(Kind::Changes)
+            }
+            Kind::ArchiveNews(news) => {
+                if news.is_succeeded {
+                    self.stop_as_succeeded();
+                }
+                self.archive_status.hear(news, from, serving.number);
+                Ok(Kind::ArchiveTicket(self.ticket(0)))
+            }
+            Kind::HurryArchive(_) => {
+                let demand = self.archive_status.demands.change(|demands| {
+                    *demands += 1;
+                    *demands
+                });
+                Ok(Kind::ArchiveTicket(self.ticket(demand)))
+            }
+            _ => Err(Error::invalid("not a request about the archive")),
+        }
+    }
+
+    fn ticket(&self, demand: u64) -> ArchiveTicket {
+        ArchiveTicket {
+            nonce: self.identity.nonce,
+            demand,
+        }
+    }
+
+    async fn answer_poll(&self, poll: PollArchive) -> Result<PolledArchive> {
+        self.topology.catch_up_or_refuse(poll.epoch).await?;
+        let serving = self.serving()?;
+        let topology = current(self.topology.as_ref())?;
+        let mut answer = PolledArchive::default();
+        match &poll.marks {
+            ArchiveMarks::Strong(marks) => {
+                answer.ahead.extend(serving.strong.ahead_of(marks).await?);
+            }
+            ArchiveMarks::Eventual(marks) => {
+                answer.copies = serving.eventual.poll_changes(&topology, marks).await;
+            }
+        }
+        // A former owner deletes its replicas, which would then seem unchanged.
+        answer.epoch = topology.epoch;
+        answer.last_epoch = current(self.topology.as_ref())?.epoch;
+        Ok(answer)
+    }
+}
+
+/// Waits until the archive has all writes that were acknowledged before this call. `report` gets what it waits for.
+///
+/// # Errors
+/// `InvalidArgument` without an archive, and the failures of the archive that only an operator can end.
+pub(crate) async fn await_archived(core: Arc<NodeCore>, report: impl Fn(String)) -> Result<()> {
+    let status: &ArchiveStatus = &core.archive_status;
+    let mut ticket: Option<ArchiveTicket> = None;
+    loop {
+        status.check_exists()?;
+        let Heard { news, from, .. } = status.heard.get();
+        if core.gate.is_closed() || core.topology.standing.has_left() {
+            let text = "this node is no longer a member: ask another one";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        match &news.failure {
+            Some(error) if is_permanent(error) => {
+                let text = format!("the archive fails: {}", error.message());
+                return Err(Error::new(error.kind(), text));
+            }
+            Some(error) => report(error.message().to_owned()),
+            None => report("the archiver uploads the last writes".to_owned()),
+        }
+        let deadline = core.env.deadline(ASK_INTERVAL);
+        let has_ticket = ticket.as_ref().is_some_and(|one| one.nonce == news.nonce);
+        if let Some(archiver) = from
+            && !has_ticket
+        {
+            let request = Kind::HurryArchive(HurryArchive {});
+            if let Ok(Kind::ArchiveTicket(new)) = core.ask_member(archiver, request, deadline).await
+            {
+                ticket = Some(new);
+            }
+        }
+        let serves = |news: &ArchiveNews| {
+            let is_served =
+                |one: &ArchiveTicket| one.nonce == news.nonce && one.demand <= news.served;
+            ticket.as_ref().is_some_and(is_served)
+        };
+        let changed = status.heard.wait(|heard| {
+            let is_done = serves(&heard.news);
+            (is_done || heard.from != from).then_some(is_done)
+        });
+        if deadline.limit(changed).await.unwrap_or(false) {
+            return Ok(());
+        }
+    }
+}

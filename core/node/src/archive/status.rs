@@ -1,0 +1,197 @@
+//! What a member knows about the archive: the last news of the archiver. The status, the metrics and the readiness
+//! of a new cluster come from it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use ringkeep_archive::{Archive, Head};
+use ringkeep_base::watched::Watched;
+use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
+use ringkeep_wire::control::ArchiveNews;
+
+/// Eventual buckets are archived once in this many intervals.
+pub(super) const EVENTUAL_INTERVALS: u32 = 6;
+/// A lag is a problem once it exceeds two intervals by this much, which covers an election and a slow upload.
+const LAG_ALLOWANCE: Duration = Duration::from_secs(10);
+/// A member without the setting `archive` forgets the news after this time, because the archive may be turned off.
+const NEWS_LIFETIME: Duration = Duration::from_secs(30);
+
+/// The last news, and its origin.
+#[derive(Clone, Debug)]
+pub(super) struct Heard {
+    pub(super) news: ArchiveNews,
+    /// `None` before any archiver was heard.
+    pub(super) from: Option<NodeNumber>,
+    /// When it came, or when this node started.
+    pub(super) at: Instant,
+}
+
+/// How far the archive is behind the cluster. `None` while it is incomplete, or if there is none.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct ArchiveLag {
+    pub(crate) strong_ms: Option<u64>,
+    pub(crate) eventual_ms: Option<u64>,
+}
+
+/// The state of the archive, as one member knows it.
+#[derive(Debug)]
+pub(crate) struct ArchiveStatus {
+    env: Env,
+    interval: Duration,
+    /// `None` without the setting `archive`. The other members may have it.
+    pub(super) archive: Option<Arc<Archive>>,
+    pub(super) heard: Watched<Heard>,
+    /// When a member with a lower number has last sent news.
+    pub(super) lower_heard: Watched<Option<Instant>>,
+    /// Counts the callers that have asked this node's archiver to hurry.
+    pub(super) demands: Watched<u64>,
+}
+
+/// Whether only an operator can end a failure of the archive.
+pub(crate) fn is_permanent(error: &Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::InvalidArgument
+            | ErrorKind::Unauthorized
+            | ErrorKind::Corruption
+            | ErrorKind::VersionMismatch
+    )
+}
+
+impl ArchiveStatus {
+    pub(crate) fn new(env: &Env, settings: &Settings, archive: Option<Arc<Archive>>) -> Arc<Self> {
+        let heard = Heard {
+            news: ArchiveNews::default(),
+            from: None,
+            at: env.now(),
+        };
+        Arc::new(Self {
+            env: env.clone(),
+            interval: Duration::from_millis(settings.archive_interval_ms),
+            archive,
+            heard: Watched::new(heard),
+            lower_heard: Watched::new(None),
+            demands: Watched::new(0),
+        })
+    }
+
+    /// Takes the times of a head, until an archiver tells better ones.
+    pub(super) fn begin_with(&self, head: &Head) {
+        self.heard.change(|heard| {
+            if heard.from.is_none() {
+                heard.news.strong_ms = head.strong_ms;
+                heard.news.eventual_ms = head.eventual_ms;
+            }
+        });
+    }
+
+    pub(super) fn hear(&self, news: ArchiveNews, from: NodeNumber, me: NodeNumber) {
+        let at = self.env.now();
+        if from < me {
+            self.lower_heard.replace(Some(at));
+        }
+        self.heard.replace(Heard {
+            news,
+            from: Some(from),
+            at,
+        });
+    }
+
+    /// The last news. `None` if the cluster has no archive.
+    fn current(&self) -> Option<Heard> {
+        let heard = self.heard.get();
+        let is_fresh = heard.from.is_some() && self.age(&heard) < NEWS_LIFETIME;
+        (self.archive.is_some() || is_fresh).then_some(heard)
+    }
+
+    pub(crate) fn check_exists(&self) -> Result<()> {
+        let text = "the cluster has no archive: give its nodes the setting archive";
+        self.current().map(drop).ok_or_else(|| Error::invalid(text))
+    }
+
+    fn age(&self, heard: &Heard) -> Duration {
+        self.env.now().saturating_duration_since(heard.at)
+    }
+
+    pub(crate) fn lag(&self) -> ArchiveLag {
+        let Some(Heard { news, .. }) = self.current() else {
+            return ArchiveLag::default();
+        };
+        let now_ms = self.env.unix_ms();
+        ArchiveLag {
+            strong_ms: news.strong_ms.map(|ms| now_ms.saturating_sub(ms)),
+            eventual_ms: news.eventual_ms.map(|ms| now_ms.saturating_sub(ms)),
+        }
+    }
+
+    /// Says why the archive lacks more writes than usual, if it does.
+    pub(crate) fn problem(&self) -> Option<String> {
+        let heard = self.current()?;
+        let ArchiveLag {
+            strong_ms,
+            eventual_ms,
+        } = self.lag();
+        let is_late = |lag_ms: u64, interval: Duration| {
+            Duration::from_millis(lag_ms) > 2 * interval + LAG_ALLOWANCE
+        };
+        let state = match (strong_ms, eventual_ms) {
+            _ if heard.from.is_none() && self.age(&heard) < LAG_ALLOWANCE => return None,
+            (Some(lag_ms), _) if is_late(lag_ms, self.interval) => {
+                format!("lacks the writes of the last {} s", lag_ms / 1_000)
+            }
+            (_, Some(lag_ms)) if is_late(lag_ms, EVENTUAL_INTERVALS * self.interval) => format!(
+                "lacks the writes to eventual buckets of the last {} s",
+                lag_ms / 1_000
+            ),
+            (Some(_), Some(_)) if heard.news.failure.is_none() => return None,
+            (Some(_), Some(_)) => "fails".to_owned(),
+            _ => "is not complete yet".to_owned(),
+        };
+        let cause = match &heard.news.failure {
+            Some(error) => error.message(),
+            None => "wait for it with \"ringkeep archive wait\" before you stop several nodes",
+        };
+        Some(format!("the archive {state}: {cause}"))
+    }
+
+    /// The error for an operation on a cluster that has not loaded its archive yet.
+    pub(crate) fn opening_obstacle(&self) -> Error {
+        let ArchiveNews {
+            failure, activity, ..
+        } = self.heard.get().news;
+        let (kind, cause) = match &failure {
+            Some(error) if is_permanent(error) => (error.kind(), error.message()),
+            Some(error) => (ErrorKind::QuorumUnavailable, error.message()),
+            None if activity.is_empty() => (ErrorKind::QuorumUnavailable, "it is reading the head"),
+            None => (ErrorKind::QuorumUnavailable, activity.as_str()),
+        };
+        Error::new(
+            kind,
+            format!("the cluster has not loaded its archive: {cause}"),
+        )
+    }
+
+    pub(crate) fn metrics(&self) -> Vec<(&'static str, f64)> {
+        #[expect(clippy::cast_precision_loss, reason = "a gauge needs 53 bits at most")]
+        let gauge = |value: u64| value as f64;
+        let mut metrics = Vec::new();
+        let lag = self.lag();
+        if let Some(lag_ms) = lag.strong_ms {
+            metrics.push(("archive_lag_seconds", gauge(lag_ms) / 1_000.0));
+        }
+        if let Some(lag_ms) = lag.eventual_ms {
+            metrics.push(("archive_eventual_lag_seconds", gauge(lag_ms) / 1_000.0));
+        }
+        let traffic = self.archive.as_deref().map(Archive::traffic);
+        let traffic = traffic.unwrap_or_default();
+        metrics.extend([
+            ("archive_uploads", gauge(traffic.uploads)),
+            ("archive_uploaded_bytes", gauge(traffic.uploaded_bytes)),
+            ("archive_downloads", gauge(traffic.downloads)),
+            ("archive_downloaded_bytes", gauge(traffic.downloaded_bytes)),
+        ]);
+        metrics
+    }
+}

@@ -1,0 +1,199 @@
+//! Uploads the changes of strong shards. Each is one state of the keys that have changed since the shard's mark,
+//! so the archive never has half a transaction. A mark only rises, in the order of positions.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+
+use super::head::HeadWriter;
+use super::poll::{Poll, shards_of, too_few_owners};
+use super::upload::Upload;
+use ringkeep_archive::{Change, Content, Head, Mark};
+use ringkeep_base::ids::Time;
+use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_peers::TransactRequest;
+use ringkeep_ring::Kind;
+use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_strong::ShardSnapshot;
+use ringkeep_wire::control::ArchiveMarks;
+use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
+
+/// The shards whose first pages are fetched together. Most have only one.
+const SHARDS_AT_ONCE: usize = 4;
+
+/// The source of the pages of one snapshot.
+enum Pages {
+    /// The shard's leader, which answers once the state is committed.
+    Leader { cursor: Time },
+    /// This node's own replica.
+    Own(ShardSnapshot),
+}
+
+/// A snapshot of the keys of a shard that have changed since its mark.
+struct Snapshot<'a> {
+    writer: &'a HeadWriter,
+    shard: ShardId,
+    since: Position,
+    pages: Pages,
+}
+
+fn marks(head: &Head) -> BTreeMap<ShardId, Position> {
+    let mut marks = BTreeMap::new();
+    for (shard, mark) in &head.marks {
+        if let Mark::Position(position) = mark {
+            marks.insert(*shard, *position);
+        }
+    }
+    marks
+}
+
+fn mark_of(head: &Head, shard: ShardId) -> Position {
+    match head.marks.get(&shard) {
+        Some(Mark::Position(position)) => *position,
+        _ => Position::default(),
+    }
+}
+
+/// Adds the changes of all strong shards, as their leaders have them.
+pub(super) async fn add_committed(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+    let marks = ArchiveMarks::Strong(marks(&upload.base));
+    let poll = Poll::run(writer, &marks, upload.base.epoch).await?;
+    let mut changed = Vec::new();
+    for shard in poll.shards(writer, Kind::Strong) {
+        let owners = poll.owners(shard);
+        let mut answers = owners.answers.iter();
+        if owners.answers.len() < owners.needed {
+            upload.leave_out(too_few_owners(shard));
+        } else if answers.any(|(_, answer)| answer.ahead.contains_key(&shard)) {
+            changed.push(shard);
+        }
+    }
+    for shards in changed.chunks(SHARDS_AT_ONCE) {
+        let mut snapshots = Vec::new();
+        for shard in shards {
+            snapshots.push(Snapshot {
+                writer,
+                shard: *shard,
+                since: mark_of(&upload.base, *shard),
+                pages: Pages::Leader { cursor: Time(0) },
+            });
+        }
+        let first_pages = join_all(snapshots.iter_mut().map(Snapshot::next_page)).await;
+        for (snapshot, first_page) in snapshots.into_iter().zip(first_pages) {
+            snapshot.add_to(upload, first_page).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Adds the changes of this node's replicas that are ahead of their marks. Their last batches may not be committed.
+pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+    let strong = &writer.core.serving()?.strong;
+    let ahead = strong.ahead_of(&marks(&upload.base)).await?;
+    let ahead = BTreeMap::from_iter(ahead);
+    for shard in shards_of(writer, &*writer.topology()?, Kind::Strong) {
+        let since = mark_of(&upload.base, shard);
+        if !ahead.contains_key(&shard) {
+            continue;
+        }
+        let Some(own) = strong.own_snapshot(shard, since)? else {
+            continue;
+        };
+        let mut snapshot = Snapshot {
+            writer,
+            shard,
+            since,
+            pages: Pages::Own(own),
+        };
+        let first_page = snapshot.next_page().await;
+        snapshot.add_to(upload, first_page).await?;
+    }
+    Ok(())
+}
+
+/// The marks of a cluster that has just loaded the shards of a head, and has changed nothing since.
+pub(super) async fn present_marks(
+    writer: &HeadWriter,
+    head: &Head,
+) -> Result<Vec<(ShardId, Mark)>> {
+    let no_marks = ArchiveMarks::Strong(BTreeMap::new());
+    let poll = Poll::run(writer, &no_marks, head.epoch).await?;
+    let mut present = Vec::new();
+    for shard in marks(head).into_keys() {
+        let owners = poll.owners(shard);
+        let mut positions = Vec::new();
+        for (_, answer) in &owners.answers {
+            let position = answer.ahead.get(&shard).copied();
+            positions.extend(position.unwrap_or(Some(Position::default())));
+        }
+        if positions.len() < owners.needed {
+            return Err(too_few_owners(shard));
+        }
+        let latest = positions.into_iter().max().unwrap_or_default();
+        present.push((shard, Mark::Position(latest)));
+    }
+    Ok(present)
+}
+
+impl Snapshot<'_> {
+    async fn next_page(&mut self) -> Result<SnapshotPage> {
+        let cursor = match &mut self.pages {
+            Pages::Own(snapshot) => return snapshot.next_page(),
+            Pages::Leader { cursor } => cursor,
+        };
+        let core = &self.writer.core;
+        let call = snapshot_call(*cursor, self.since);
+        let deadline = core.env.deadline(core.settings.timeout());
+        let request = TransactRequest::new(self.shard, [call], deadline, core.env.trace());
+        let outcome = core.transact_anywhere(&request).await?.only()?.outcome;
+        let Some(found) = outcome.into_found() else {
+            let text = format!(
+                "partition {} got another leader while it was read",
+                self.shard.partition
+            );
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        };
+        *cursor = found.version;
+        SnapshotPage::decode(found.value)
+    }
+
+    async fn add_to(mut self, upload: &mut Upload<'_>, first: Result<SnapshotPage>) -> Result<()> {
+        match first {
+            Ok(page) if page.position > self.since => {
+                upload.begin_shard(self.shard, page.is_whole);
+                let read = self.add_pages(upload, page).await;
+                return upload.end_shard(self.shard, read).await;
+            }
+            // No leader of the same history has an earlier term and a later version.
+            Ok(page) if page.position.version > self.since.version => {
+                upload.leave_out(Error::invalid(
+                    "it is newer than the directories of this cluster: give the cluster another prefix, or start \
+                    all nodes on empty directories to continue with the archived data",
+                ));
+            }
+            Ok(_) => {}
+            Err(error) => upload.leave_out(error),
+        }
+        Ok(())
+    }
+
+    async fn add_pages(&mut self, upload: &mut Upload<'_>, mut page: SnapshotPage) -> Result<Mark> {
+        loop {
+            for (key, found) in page.items {
+                let change = match found {
+                    Some(found) => Change::Put(Content::Value {
+                        bytes: found.value,
+                        expires: found.expires,
+                    }),
+                    None => Change::Delete,
+                };
+                upload.add(&key, change).await?;
+            }
+            if !page.more {
+                return Ok(Mark::Position(page.position));
+            }
+            tokio::task::yield_now().await;
+            page = self.next_page().await?;
+        }
+    }
+}

@@ -1,0 +1,135 @@
+//! Uploads the changes of shards as runs, and moves their marks in the head. A long upload commits after each
+//! interval, so that another member can go on from there.
+
+use std::sync::Arc;
+
+use super::head::{HeadChange, HeadWriter, is_restoring};
+use ringkeep_archive::{Change, Head, Mark, RunWriter};
+use ringkeep_base::env::Deadline;
+use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_ring::shard::ShardId;
+
+/// The changes of some shards since one head.
+pub(super) struct Upload<'a> {
+    writer: &'a HeadWriter,
+    /// The head whose marks the changes continue.
+    pub(super) base: Arc<Head>,
+    run: RunWriter,
+    /// The new marks of the shards in the run.
+    marks: Vec<(ShardId, Mark)>,
+    /// When the run is committed, even if further shards follow.
+    commit_due: Deadline,
+    /// Whether a segment could not be uploaded, which spoils the run.
+    is_broken: bool,
+    /// Why the first of the shards that are missing was left out.
+    left_out: Option<Error>,
+}
+
+fn overtaken() -> Error {
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "another member has archived the same shards meanwhile",
+    )
+}
+
+impl<'a> Upload<'a> {
+    pub(super) fn new(writer: &'a HeadWriter, base: Arc<Head>) -> Self {
+        Self {
+            run: writer.archive.writer(&base),
+            base,
+            marks: Vec::new(),
+            commit_due: writer.core.env.deadline(writer.interval()),
+            is_broken: false,
+            left_out: None,
+            writer,
+        }
+    }
+
+    /// Begins a shard. Shards come in ascending order. With `is_whole`, its changes replace all earlier ones.
+    pub(super) fn begin_shard(&mut self, shard: ShardId, is_whole: bool) {
+        // Old runs may have keys of a shard that has lost its mark.
+        let clears = is_whole || !self.base.marks.contains_key(&shard);
+        self.run.begin_shard(shard, clears);
+    }
+
+    pub(super) async fn add(&mut self, key: &[u8], change: Change) -> Result<()> {
+        let added = self.run.add(key, change).await;
+        self.is_broken |= added.is_err();
+        added
+    }
+
+    /// Ends the shard that was begun: with its new mark, or with the reason why it could not be read.
+    pub(super) async fn end_shard(&mut self, shard: ShardId, read: Result<Mark>) -> Result<()> {
+        match read {
+            Ok(mark) => self.marks.push((shard, mark)),
+            Err(error) if self.is_broken => return Err(error),
+            Err(error) => {
+                self.run.discard_shard();
+                self.leave_out(error);
+            }
+        }
+        if self.commit_due.passed() && self.has_changes() {
+            self.commit(&|_| Ok(())).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes that a shard is missing. The others are still committed.
+    pub(super) fn leave_out(&mut self, error: Error) {
+        self.left_out.get_or_insert(error);
+    }
+
+    pub(super) fn has_changes(&self) -> bool {
+        !self.marks.is_empty()
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.left_out.is_none()
+    }
+
+    /// Commits the rest. If no shard is missing, `completion` changes the head, too.
+    pub(super) async fn finish(mut self, completion: HeadChange<'_>) -> Result<()> {
+        let Some(error) = self.left_out.take() else {
+            return self.commit(completion).await;
+        };
+        if self.has_changes() {
+            self.commit(&|_| Ok(())).await?;
+        }
+        Err(error)
+    }
+
+    async fn commit(&mut self, also: HeadChange<'_>) -> Result<()> {
+        let writer = self.writer;
+        let base = &self.base;
+        let run = std::mem::replace(&mut self.run, writer.archive.writer(base));
+        let run = run.finish().await?;
+        let marks = std::mem::take(&mut self.marks);
+        let change = |head: &mut Head| {
+            let topology = writer.topology()?;
+            let is_archived = |shard: &ShardId| {
+                let has_bucket = head.buckets.iter().any(|bucket| bucket.id == shard.bucket);
+                has_bucket && writer.kind_of(&topology, shard.bucket).is_some()
+            };
+            // The objects may have been deleted, and the archive created anew.
+            let is_lost = |shard: &ShardId| !head.marks.contains_key(shard) && is_archived(shard);
+            if is_restoring(head) || base.marks.keys().any(is_lost) {
+                return Err(overtaken());
+            }
+            let mut moved = Vec::new();
+            for (shard, mark) in marks.iter().filter(|(shard, _)| is_archived(shard)) {
+                if head.marks.get(shard) != base.marks.get(shard) {
+                    return Err(overtaken());
+                }
+                moved.push((*shard, mark.clone()));
+            }
+            head.marks.extend(moved);
+            if let Some(run) = &run {
+                head.append(run);
+            }
+            also(head)
+        };
+        writer.change(&change).await?;
+        self.commit_due = writer.core.env.deadline(writer.interval());
+        Ok(())
+    }
+}

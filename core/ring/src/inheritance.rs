@@ -1,0 +1,83 @@
+//! What a new cluster takes over from the one that has written its archive.
+
+use std::collections::BTreeMap;
+
+use super::bucket::BucketSettings;
+use super::next_epoch::NextEpoch;
+use super::topology::Topology;
+use ringkeep_base::ids::Time;
+use ringkeep_base::{ClusterId, Epoch, Result};
+
+/// Bucket numbers that a generation skips. The last one may have given them out after it last wrote the archive, and
+/// its clients would take a new bucket for the lost one.
+const BUCKETS_SKIPPED: u32 = 1_024;
+
+/// The part of a topology that outlives its cluster.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Inheritance {
+    /// See [`Topology::origin`].
+    pub origin: ClusterId,
+    /// The generation of the new cluster.
+    pub generation: u32,
+    /// The buckets. They keep their numbers, and so their keys keep their partitions.
+    pub buckets: Vec<BucketSettings>,
+    /// The number of the next new bucket.
+    pub next_bucket: u32,
+    /// See [`Topology::uses_redis`].
+    pub uses_redis: bool,
+    /// A time above all versions of the earlier generations.
+    pub floor: Time,
+}
+
+impl Topology {
+    /// Returns the buckets without the fields that only this cluster understands.
+    #[must_use]
+    pub fn archived_buckets(&self) -> Vec<BucketSettings> {
+        let archived = |bucket: &BucketSettings| BucketSettings {
+            changed: Epoch::default(),
+            earlier: BTreeMap::new(),
+            has_had_local_reads: false,
+            ..bucket.clone()
+        };
+        self.buckets.values().map(archived).collect()
+    }
+}
+
+impl NextEpoch {
+    /// Returns the next epoch of a cluster without data, with the buckets of an archive in place of its own.
+    ///
+    /// # Errors
+    /// `InvalidArgument` for invalid buckets, or replicas in a data centre without members. `VersionMismatch` if a
+    /// member lacks the commands of Redis.
+    pub fn with_inheritance(mut self, inheritance: &Inheritance) -> Result<Topology> {
+        self.buckets.clear();
+        for bucket in &inheritance.buckets {
+            self.check_places(bucket)?;
+            let bucket = BucketSettings {
+                changed: self.epoch,
+                earlier: BTreeMap::new(),
+                has_had_local_reads: bucket.local_reads,
+                ..bucket.clone()
+            };
+            self.buckets.insert(bucket.id, bucket);
+        }
+        self.next_bucket = inheritance.next_bucket.saturating_add(BUCKETS_SKIPPED);
+        self.origin = inheritance.origin;
+        self.generation = inheritance.generation;
+        self.version_floor = self.version_floor.max(inheritance.floor);
+        self.check_buckets()?;
+        if inheritance.uses_redis {
+            return self.with_redis();
+        }
+        Ok(self.0)
+    }
+
+    /// Returns the next epoch, from which the cluster serves applications.
+    #[must_use]
+    pub fn with_opening_ended(self) -> Topology {
+        Topology {
+            opening: false,
+            ..self.0
+        }
+    }
+}

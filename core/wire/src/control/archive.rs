@@ -1,0 +1,96 @@
+//! Messages between the archiver and the other members.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::PolledCopies;
+use crate::layout::extensible::{extensible, messages};
+use crate::message::KEY_BYTES_MAX;
+use ringkeep_base::Error;
+use ringkeep_base::ids::Epoch;
+use ringkeep_ring::shard::{Position, ShardId};
+
+/// The most shards in a message. A frame has no room for more.
+const SHARDS_MAX: usize = 1 << 22;
+/// The most roots of one shard.
+const ROOTS: (usize, ()) = (64, ());
+
+/// The states of the shards of one kind that the archive has.
+#[derive(Clone, Debug)]
+pub enum ArchiveMarks {
+    /// The position of each shard.
+    Strong(BTreeMap<ShardId, Position>),
+    /// The Merkle roots of copies of each shard.
+    Eventual(BTreeMap<ShardId, Vec<u128>>),
+}
+
+extensible! {
+    enum ArchiveMarks {
+        0 => Strong(positions: (SHARDS_MAX, (), ())),
+        1 => Eventual(roots: (SHARDS_MAX, (), ROOTS)),
+    }
+}
+
+messages! {
+    /// Asks a member for its replicas that differ from the archive.
+    pub struct PollArchive {
+        /// The sender's epoch. A receiver that is behind updates itself first.
+        epoch: Epoch,
+        /// What the archive has.
+        marks: ArchiveMarks,
+    }
+
+    /// The replicas of a member that differ from the archive.
+    #[derive(Default)]
+    pub struct PolledArchive {
+        /// The member's epoch before it looked at them.
+        epoch: Epoch,
+        /// Its epoch afterwards.
+        last_epoch: Epoch,
+        /// The strong ones, with their positions. One without a position may lack data.
+        ahead: BTreeMap<ShardId, Option<Position>> = (SHARDS_MAX, (), ()),
+        /// The eventual ones.
+        copies: PolledCopies,
+    }
+
+    /// Asks an owner for a page of the changed records of an eventual shard.
+    pub struct FetchChanges {
+        /// The shard.
+        shard: ShardId,
+        /// The root that the copy had before the changes. `None` for all records.
+        since: Option<u128>,
+        /// The last key of the previous page.
+        after: Option<Bytes> = KEY_BYTES_MAX,
+    }
+
+    /// Tells a member how far the archive reaches. Answered by an `ArchiveTicket` without a demand.
+    #[derive(Default)]
+    pub struct ArchiveNews {
+        /// The random number of the archiver's process.
+        nonce: u64,
+        /// The archive has all writes to strong buckets before this time, in Unix milliseconds.
+        strong_ms: Option<u64>,
+        /// The same for eventual buckets.
+        eventual_ms: Option<u64>,
+        /// The archive has all writes before the archiver's demand with this number.
+        served: u64,
+        /// What a cluster that is opening waits for.
+        activity: String,
+        /// Why the archive cannot be read or written.
+        failure: Option<Error>,
+        /// Whether a later cluster has taken the archive over, so that this one must stop.
+        is_succeeded: bool,
+    }
+
+    /// Asks the archiver to archive all writes now.
+    pub struct HurryArchive {}
+
+    /// Identifies a `HurryArchive` in later news.
+    pub struct ArchiveTicket {
+        /// The random number of the archiver's process.
+        nonce: u64,
+        /// The number of the demand.
+        demand: u64,
+    }
+}
