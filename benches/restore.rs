@@ -1,4 +1,4 @@
-//! Measures how fast a cluster of three restores the backups of another one. The nodes run in this process and
+//! Measures how fast a cluster of three restores the backup of another one. The nodes run in this process and
 //! store their data on disk. Usage: `restore [megabytes]`.
 
 #![expect(clippy::print_stdout, reason = "a benchmark prints its figures")]
@@ -8,15 +8,13 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ringkeep::{Kind, Settings};
+use ringkeep::{Kind, ScanOptions, Settings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 const NODES: usize = 3;
 const VALUE_BYTES: usize = 1_000;
 /// Values in a megabyte, which one call writes.
 const CONCURRENCY: u32 = 1_000;
-/// A restore waits until the backups are older than the clock skew that the cluster allows.
-const CLOCK_SKEW_MS: u64 = 1_000;
 
 fn main() {
     let megabytes = std::env::args()
@@ -39,11 +37,10 @@ fn main() {
 }
 
 async fn cluster(kind: Kind, path: &Path) -> Cluster {
-    let mut settings = Settings {
+    let settings = Settings {
         kind,
         ..Settings::default()
     };
-    settings.limits.clock_skew_ms = CLOCK_SKEW_MS;
     Cluster::start(ClusterOptions {
         size: NODES,
         n: 3,
@@ -64,30 +61,19 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
             stored.unwrap();
         }
     }
-    let backups: Vec<_> = (0..NODES)
-        .map(|node| directory.path().join(format!("backup-{node}")))
-        .collect();
-    for (node, backup) in backups.iter().enumerate() {
-        old.node(node)
-            .unwrap()
-            .backup(backup, &|_, _| {})
-            .await
-            .unwrap();
-    }
+    let file = directory.path().join("backup");
+    let backup = old.node(0).unwrap().backup_file(&file).await.unwrap();
+    backup.wait(None).await.unwrap();
     old.close().await.unwrap();
 
     let new = cluster(kind, &directory.path().join("new")).await;
-    tokio::time::sleep(Duration::from_millis(2 * CLOCK_SKEW_MS)).await;
     let began = Instant::now();
-    // Spawned, like the task that `ringkeep restore` starts.
     let node = new.node(0).unwrap();
-    let restoring = tokio::spawn(async move { node.restore(&backups, &|_, _| {}).await });
-    let restored = restoring.await.unwrap().unwrap();
+    let restore = node.restore_file(&file).await.unwrap();
+    restore.wait(None).await.unwrap();
     let took = began.elapsed();
-    assert!(
-        restored.records >= u64::from(megabytes * CONCURRENCY),
-        "{restored:?}"
-    );
+    let keys = node.default_bucket().count(ScanOptions::default()).await;
+    assert_eq!(keys.unwrap(), u64::from(megabytes * CONCURRENCY));
     new.close().await.unwrap();
     took
 }

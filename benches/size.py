@@ -7,7 +7,6 @@ rows. They run in the given order, and each finds the ring as the last one left 
 
 import asyncio
 import collections
-import contextlib
 import json
 import multiprocessing
 import os
@@ -53,9 +52,6 @@ class Ring:
         self.uri = f"ringkeep://{','.join(self.addresses[:3])}"
         self.nodes = {}
         self.peak_bytes = 0
-        library = self.directory / "slow_disk.so"
-        subprocess.run(["cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_disk.c")], check=True)
-        self.environment = {**os.environ, "LD_PRELOAD": str(library)}
         # The data in the ring besides the megabytes that it was filled with.
         self.more_bytes = 0
 
@@ -64,7 +60,7 @@ class Ring:
         command = [PROGRAM, "serve", "--path", self.path(node), "--listen", self.addresses[node], *joins]
         command += ["--admin", self.admins[node], "--set", f"memory_bytes={MEMORY_BYTES}"]
         with open(self.directory / f"{node}.log", "a") as log:
-            self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log, env=self.environment)
+            self.nodes[node] = subprocess.Popen(command, stdout=log, stderr=log)
 
     def path(self, node):
         return self.directory / str(node)
@@ -265,22 +261,6 @@ def leaders(ring):
     return ", ".join(map(str, led)), max(led) <= 1.1 * min(led)
 
 
-def backup(ring, load, name, seconds=None):
-    """Backs up the first node, for at most `seconds`. The name of the directory matters to slow_disk.c."""
-    load.take()
-    time.sleep(10)
-    _, usual, _ = load.take()
-    # Another file system, so that the tables are copied.
-    with tempfile.TemporaryDirectory(name, dir=os.environ.get("BENCH_BACKUPS", "/dev/shm")) as target:
-        began, command = time.monotonic(), [PROGRAM, "backup", f"{target}/0", "--path", ring.path(0)]
-        with contextlib.suppress(subprocess.TimeoutExpired):
-            subprocess.run(command, check=True, capture_output=True, timeout=seconds)
-        failed, p99, _ = load.take()
-        speed = sum(file.stat().st_size for file in Path(target).rglob("*")) / (time.monotonic() - began)
-    text = f"{speed / MB:.0f} MB/s, {failed} requests failed, p99 {p99 / usual:.1f} times that at rest"
-    return text, not failed and p99 <= 2 * usual
-
-
 def drops(ring, db):
     ring.run("buckets", "create", "small")
     fill(db.bucket("small"), "key", 1000)
@@ -349,8 +329,6 @@ def measure(ring):
         "pauses": ("a follower pauses for 10 s under a hot counter", lambda: pauses(ring, db)),
         "restart": ("rolling restart", lambda: rolling_restart(ring, load)),
         "leaders": ("leaders a minute later", lambda: leaders(ring)),
-        "backup": ("backup to another disk", lambda: backup(ring, load, "-fast-disk")),
-        "slow": ("the first minute of a backup to a slow disk", lambda: backup(ring, load, "-slow-disk", 60)),
         "drop": ("dropping a bucket of 1,000 keys", lambda: drops(ring, db)),
         "expiry": ("50 expiring keys a second", lambda: expires(ring, db)),
         "head": ("the first key behind 50,000 deleted ones", lambda: queue_head(db)),

@@ -714,12 +714,11 @@ void rk_op_free(rk_op *op);
      "detail", "state": "running" | "done" | "failed", "error"}. All commands that change something do. */
 rk_status rk_admin(rk_store *s, const char *command, const char *json, rk_entry **out, rk_error *err);
 
-/* Starts a long operation; command and json as for rk_admin. Only a node accepts backup. Commands:
+/* Starts a long operation; command and json as for rk_admin. Commands:
    - repair {"bucket": "carts"}: compares and repairs the replicas of an eventual bucket; json NULL: of all.
    - drop_bucket {"name": "carts"}: deletes a bucket and its data.
    - leave {"node_id": "..."}: the member hands over its data and leaves the cluster; json NULL: this node.
    - remove {"node_id": "...", "force": false}: removes a dead member permanently.
-   - backup {"path": "..."}: copies this node's data to a new directory on its machine.
    - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
    - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster. */
 rk_status rk_task_start(rk_store *s, const char *command, const char *json, rk_task **out, rk_error *err);

@@ -381,7 +381,7 @@ export interface OpenOptions extends Abortable {
   replace?: string | undefined
   /**
    * Shares one node between all processes that open the same path. If its process ends, another one takes
-   * over. Only the process with the node can call `backup` and `leave`.
+   * over. Only the process with the node can call `leave`.
    */
   attach?: boolean | undefined
   /** `cloud/region/zone`. */

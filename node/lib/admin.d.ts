@@ -168,12 +168,6 @@ export interface ClusterAdmin {
    */
   repair(bucket?: string, o?: Abortable): Promise<Task>
   /**
-   * Backs up the data of this node to a new or empty directory on its machine, while it keeps serving. To
-   * back up a cluster, call this on every node. Clients cannot call it. After a cancelled task the directory
-   * is no valid backup.
-   */
-  backup(path: string | URL, o?: Abortable): Promise<Task>
-  /**
    * Backs up the whole cluster to one file, while writes go on. Transactions are whole in it. The task runs in
    * this process, and ends if the store closes. The file appears when the task is done.
    */

@@ -59,10 +59,6 @@ class ClusterAdmin {
     return this.#start('repair', bucket === undefined ? {} : { bucket }, o)
   }
 
-  async backup(path, o) {
-    return this.#start('backup', { path: pathText(path) }, o)
-  }
-
   async backupFile(path, o) {
     return this.#start('backup_file', { path: pathText(path) }, o)
   }

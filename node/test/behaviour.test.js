@@ -160,7 +160,6 @@ const TASKS = {
   drop_bucket: (store, { name }) => store.cluster.dropBucket(name),
   leave: (store) => store.cluster.leave(),
   remove: (store, { node_id, ...options }) => store.cluster.remove(node_id, options),
-  backup: (store, { path }) => store.cluster.backup(path),
   backup_file: (store, { path }) => store.cluster.backupFile(path),
   restore_file: (store, { path, merge }) => store.cluster.restoreFile(path, { merge })
 }

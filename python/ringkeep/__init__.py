@@ -149,7 +149,7 @@ def open(
 
     - `attach` shares one node between all processes that open the same `path` with it. The first process runs
       the node and the others are its clients. If its process ends, another one takes over. Only the process
-      with the node can call `cluster.backup` and `cluster.leave`.
+      with the node can call `cluster.leave`.
     - `replace` is the id of a dead member that this node replaces when it joins.
     - `config` is a mapping with settings, or the path of a TOML file. Arguments take precedence over it.
     """

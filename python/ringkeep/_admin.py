@@ -292,14 +292,6 @@ class ClusterAdmin:
         """
         return self._store._start_task("repair", _repair(bucket))
 
-    def backup(self, path: PathLike) -> Task:
-        """Backs up the data of this node to a new or empty directory on its machine, while it keeps serving.
-
-        To back up a cluster, call this on every node. Clients cannot call it. After a cancelled task the
-        directory is no valid backup.
-        """
-        return self._store._start_task("backup", to_json({"path": path_text(path)}))
-
     def backup_file(self, path: PathLike) -> Task:
         """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
 
@@ -408,14 +400,6 @@ class AioClusterAdmin:
         The task waits for members that are down. Strong buckets need no repair.
         """
         return await self._store._start_task("repair", _repair(bucket))
-
-    async def backup(self, path: PathLike) -> AioTask:
-        """Backs up the data of this node to a new or empty directory on its machine, while it keeps serving.
-
-        To back up a cluster, call this on every node. Clients cannot call it. After a cancelled task the
-        directory is no valid backup.
-        """
-        return await self._store._start_task("backup", to_json({"path": path_text(path)}))
 
     async def backup_file(self, path: PathLike) -> AioTask:
         """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.

@@ -45,7 +45,7 @@ pub enum TopologyChange {
     Restart(String, bool),
     /// Ends the report of data that was lost with removed members.
     AcceptLoss,
-    /// Begins a restore of the backups that this number identifies. `None` ends it. Later versions
+    /// Begins a restore of the backup that this number identifies. `None` ends it. Later versions
     /// exceed the time.
     Restoring(Option<u64>, Time),
     /// Changes the capacity or location of the member with this id.
@@ -145,9 +145,9 @@ impl TopologyChange {
             Self::Restart(id, ephemeral) => Ok(topology.next().with_restart(id, *ephemeral)),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
-            Self::Restoring(backups, _) if topology.restoring == *backups => Ok(None),
-            Self::Restoring(backups, floor) => {
-                Ok(Some(topology.next().with_restoring(*backups, *floor)))
+            Self::Restoring(backup, _) if topology.restoring == *backup => Ok(None),
+            Self::Restoring(backup, floor) => {
+                Ok(Some(topology.next().with_restoring(*backup, *floor)))
             }
             Self::Alter(id, capacity, location) => {
                 let next = topology

@@ -19,7 +19,6 @@ mod lifecycle;
 mod requests;
 mod topology;
 
-pub use administration::{BackedUp, OnProgress, Restored, verify_backup};
 pub use ephemeral::check_reached_by_sigterm;
 pub use gateways::Gateway;
 pub use health::{Operation, OperationLatency, PeerLoad};

@@ -66,11 +66,6 @@ pub enum AdminOperation {
         #[serde(default)]
         force: bool,
     },
-    /// Copies the data of this node to a local directory. Only the node itself can start it.
-    Backup {
-        /// Target directory, which must be empty or missing.
-        path: PathBuf,
-    },
     /// Reads the whole cluster into one file. The task runs in the process that starts it.
     BackupFile {
         /// The file, or `-` for standard output.
@@ -121,7 +116,6 @@ impl AdminOperation {
             Self::Sweep { .. } => "sweep",
             Self::Leave { .. } => "leave",
             Self::Remove { .. } => "remove",
-            Self::Backup { .. } => "backup",
             Self::BackupFile { .. } => "backup_file",
             Self::RestoreFile { .. } => "restore_file",
             Self::WaitArchived {} => "wait_archived",
@@ -145,10 +139,6 @@ impl AdminOperation {
         match self {
             Self::Leave { node_id: None } => Err(Error::invalid(
                 "a client is not a member: call leave in the process of the node that should leave",
-            )),
-            Self::Backup { .. } => Err(Error::invalid(
-                "a client stores no data: call backup_file, or call backup in the process of each node, with a \
-                path on its machine",
             )),
             Self::BackupFile { .. } | Self::RestoreFile { .. } => Err(Error::invalid(format!(
                 "{} runs only in the process that starts it",

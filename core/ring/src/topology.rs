@@ -146,7 +146,7 @@ pub struct Topology {
     /// Partitions whose owners were all removed as dead, so that their data was lost. Empty again once an
     /// operator has accepted the loss.
     pub lost: BTreeSet<PartitionId>,
-    /// Identifies the backups of a restore that has begun but not ended. Some of their keys may be missing.
+    /// Identifies the backup of a restore that has begun but not ended. Some of its keys may be missing.
     pub restoring: Option<u64>,
     /// Members issue versions above this one. A restore sets it, so that fences exceed those of the old cluster.
     pub version_floor: Time,

@@ -3,7 +3,6 @@
 //! waits until it is durable. All calls block, except for the futures that wait for durability or damage.
 
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -472,14 +471,6 @@ pub trait Engine: Send + Sync + fmt::Debug {
     /// `Closed`.
     fn reclaim(&self) -> Result<()>;
 
-    /// Writes a checkpoint: an independent copy that opens as an engine of its own. The directory must not
-    /// exist yet. The checkpoint contains at least every batch applied before the call. Other calls do not wait
-    /// for it. `go_on` gets the bytes that are copied and their total, and cancels by returning false.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if the directory exists or the engine is in memory, `Canceled`, `Io`, `StorageFull`.
-    fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()>;
-
     /// The most bytes of values that caches may keep without filling the disk or the memory, if they have `held` now.
     fn room_for_caches(&self, _held: u64) -> u64 {
         u64::MAX
@@ -513,9 +504,6 @@ pub trait Engine: Send + Sync + fmt::Debug {
     fn damaged(&self) -> BoxFuture<'_, Vec<Lost>> {
         Box::pin(std::future::pending())
     }
-
-    /// Starts a check of all tables in the background, for callers that found a file damaged.
-    fn suspect_damage(&self) {}
 
     /// Continues without the data that `damaged` reported. Call it once the affected copies are durably
     /// marked as incomplete. Resolves when the damaged tables have been replaced.

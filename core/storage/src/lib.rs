@@ -3,7 +3,6 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-pub mod backup;
 pub mod disk;
 pub mod engine;
 pub mod key;

@@ -4,7 +4,6 @@
 
 use std::collections::VecDeque;
 use std::ops::Bound;
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -446,10 +445,6 @@ impl Engine for MemoryEngine {
     fn reclaim(&self) -> Result<()> {
         // Dropped ranges are deleted at once.
         Ok(())
-    }
-
-    fn checkpoint(&self, _directory: &Path, _go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
-        Err(Error::invalid("an engine in memory has no checkpoints"))
     }
 
     fn room_for_caches(&self, held: u64) -> u64 {

@@ -29,7 +29,6 @@ enum Step {
     Flush,
     /// Drops the key range of the current generation and starts the next one.
     Drop,
-    Checkpoint,
     Close,
     Kill,
     Crash(u64),
@@ -47,7 +46,6 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         3 => Just(Step::Sync),
         5 => Just(Step::Flush),
         1 => Just(Step::Drop),
-        1 => Just(Step::Checkpoint),
         2 => Just(Step::Close),
         3 => Just(Step::Kill),
         2 => any::<u64>().prop_map(Step::Crash),
@@ -62,13 +60,10 @@ trait Ground {
     fn kill(&mut self, engine: Arc<dyn Engine>);
     /// Crashes the machine, if the environment can simulate that.
     fn crash(&mut self, engine: Arc<dyn Engine>, random: u64);
-    /// Opens a checkpoint of the engine, if it supports checkpoints.
-    fn checkpoint(&mut self, engine: &dyn Engine) -> Option<Box<dyn Engine>>;
 }
 
 struct OnDisk {
     directory: tempfile::TempDir,
-    checkpoints: u32,
 }
 
 fn disk_settings() -> DiskSettings {
@@ -92,21 +87,6 @@ impl Ground for OnDisk {
     fn crash(&mut self, engine: Arc<dyn Engine>, _random: u64) {
         drop(engine);
     }
-
-    fn checkpoint(&mut self, engine: &dyn Engine) -> Option<Box<dyn Engine>> {
-        self.checkpoints += 1;
-        let path = self
-            .directory
-            .path()
-            .join(format!("checkpoint-{}", self.checkpoints));
-        engine.checkpoint(&path, &|_, _| true).unwrap();
-        let copy = DiskEngine::open(&path, disk_settings()).unwrap();
-        assert!(
-            copy.opening().may_have_forgotten(),
-            "a restored copy lacks later writes"
-        );
-        Some(Box::new(copy))
-    }
 }
 
 struct InMemory(MemoryDisk);
@@ -122,10 +102,6 @@ impl Ground for InMemory {
 
     fn crash(&mut self, _engine: Arc<dyn Engine>, random: u64) {
         self.0.crash(random);
-    }
-
-    fn checkpoint(&mut self, _engine: &dyn Engine) -> Option<Box<dyn Engine>> {
-        None
     }
 }
 
@@ -184,12 +160,6 @@ fn run(ground: &mut dyn Ground, steps: Vec<Step>, crashes: bool) {
                 after_crash(&*engine, &mut model);
             }
             Step::Crash(_) => {}
-            Step::Checkpoint => {
-                if let Some(copy) = ground.checkpoint(&*engine) {
-                    model.sync();
-                    compare(&*copy, &model);
-                }
-            }
             step => live(&*engine, &mut model, step),
         }
     }
@@ -354,6 +324,6 @@ proptest! {
     #[test]
     fn the_disk_engine_keeps_to_the_model(steps in steps()) {
         let directory = tempfile::tempdir().unwrap();
-        run(&mut OnDisk { directory, checkpoints: 0 }, steps, false);
+        run(&mut OnDisk { directory }, steps, false);
     }
 }

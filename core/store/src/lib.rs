@@ -31,7 +31,6 @@ mod version;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::{Backend, Control, Readiness};
-pub use backup::check_buckets;
 pub use batches::Replied;
 pub use bucket::Bucket;
 pub use clear::Clear;

@@ -191,7 +191,6 @@ fn name_of(watch: &TaskWatch) -> &'static str {
         "drop_bucket" => "drop_bucket",
         "leave" => "leave",
         "remove" => "remove",
-        "backup" => "backup",
         "backup_file" => "backup_file",
         "restore_file" => "restore_file",
         _ => "task",

@@ -51,7 +51,6 @@ mod replicate;
 mod sender;
 mod shard;
 mod snapshot;
-mod stored;
 mod sweep;
 mod transact;
 mod transfer;
@@ -83,7 +82,6 @@ use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::BucketSettings;
 use ringkeep_storage::Engine;
 use ringkeep_wire::strong::UPDATE_PARTS_MAX;
-pub use stored::StoredShard;
 pub use transact::{Leader, Shards};
 
 /// The engine of strong buckets on one node.

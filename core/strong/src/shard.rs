@@ -451,11 +451,7 @@ impl State {
 ///
 /// # Errors
 /// `Corruption`, and errors from the storage engine.
-pub(crate) fn load_backlog(
-    id: ShardId,
-    hard_state: &HardState,
-    engine: &dyn Engine,
-) -> Result<Backlog> {
+fn load_backlog(id: ShardId, hard_state: &HardState, engine: &dyn Engine) -> Result<Backlog> {
     if hard_state.replica_state == ReplicaState::Incomplete {
         return Ok(Backlog::default());
     }

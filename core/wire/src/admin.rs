@@ -88,7 +88,6 @@ mod tests {
     fn a_node_starts_its_own_operations_for_no_other() {
         for operation in [
             r#"{"leave":{}}"#,
-            r#"{"backup":{"path":"/there"}}"#,
             r#"{"backup_file":{"path":"/there"}}"#,
             r#"{"restore_file":{"path":"/there"}}"#,
         ] {

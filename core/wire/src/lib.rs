@@ -63,8 +63,8 @@ pub use secret::certificates;
 pub use server::{Serving, serve};
 pub use shipment::{SHIPMENT_OWNERS_MAX, Shipment, ShippedBatch};
 pub use tcp::{
-    LocalTransport, SecurePort, SecureStream, SocketPath, TcpTransport, close_in_children,
-    close_inherited, configure, leaves_descriptors,
+    LocalTransport, SecurePort, SecureStream, TcpTransport, close_in_children, close_inherited,
+    configure, leaves_descriptors,
 };
 pub use tokens::{Tokens, hash};
 pub use transport::{Arriving, Duplex, FrameReceiver, FrameSender, Listener, Transport};

@@ -18,7 +18,7 @@ use super::grant::Grant;
 use super::limits::Limits;
 use super::transport::{Arriving, Duplex, Listener, Transport};
 pub use inherited::{close_in_children, close_inherited};
-pub use local::{LocalTransport, SocketPath};
+pub use local::LocalTransport;
 use outbox::Socket;
 use plain::Plain;
 use ringkeep_base::env::{BoxFuture, Env};

@@ -53,9 +53,9 @@ pub(super) enum Command {
     Certs(Certs),
     /// Create a token for clients without a certificate, and print it.
     Token(Token),
-    /// Back up the whole cluster to one file, or with --path one node to a directory.
+    /// Back up the whole cluster to one file.
     Backup(Backup),
-    /// Load a backup file into an empty cluster, or with --path the backups of all nodes.
+    /// Load a backup file into an empty cluster.
     Restore(Restore),
     /// Explain an error and what to do about it.
     Error(Kind),
@@ -443,27 +443,21 @@ pub(super) struct Token {
 
 #[derive(Args, Debug)]
 pub(super) struct Backup {
-    /// The file, or - for standard output. With --path, a new directory.
+    /// The file, or - for standard output.
     #[arg(value_parser = path())]
     pub(super) file: PathBuf,
-    /// Back up only the node that runs on this machine with this data directory.
-    #[arg(long, value_name = "DIR", value_parser = path())]
-    pub(super) path: Option<PathBuf>,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Restore {
-    /// The file, or - for standard input. With --path, the directories of all nodes' backups.
-    #[arg(required = true, value_name = "FILE", value_parser = path())]
-    pub(super) files: Vec<PathBuf>,
+    /// The file, or - for standard input.
+    #[arg(value_parser = path())]
+    pub(super) file: PathBuf,
     /// Load the file into a cluster that is in use. Keys that exist there keep their values.
-    #[arg(long, conflicts_with = "path")]
+    #[arg(long)]
     pub(super) merge: bool,
-    /// Load the backups of nodes through the node that runs on this machine with this data directory.
-    #[arg(long, value_name = "DIR", value_parser = path())]
-    pub(super) path: Option<PathBuf>,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }

@@ -1,21 +1,17 @@
-//! `ringkeep backup` and `restore`. This process reads or writes the file of a whole cluster. With `--path`, a node
-//! on this machine does the work instead.
+//! `ringkeep backup` and `restore`. This process reads or writes the file of a whole cluster.
 
 use std::path::Path;
 
-use ringkeep::{AdminOperation, Error};
+use ringkeep::AdminOperation;
 use ringkeep_store::Replacement;
 use tokio::runtime::Builder;
 
 use super::arguments::{Backup, Restore};
 use super::outcome::{Failure, Outcome};
 use super::output::Output;
-use super::{INTERRUPTED, connect, local, tasks};
+use super::{INTERRUPTED, connect, tasks};
 
-pub(super) fn backup(Backup { file, path, client }: &Backup) -> Outcome {
-    if let Some(path) = path {
-        return local::backup(path, client, file);
-    }
+pub(super) fn backup(Backup { file, client }: &Backup) -> Outcome {
     let is_stream = file == Path::new("-") || !Replacement::suits(file);
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let out = Output::new(client.json);
@@ -32,21 +28,11 @@ pub(super) fn backup(Backup { file, path, client }: &Backup) -> Outcome {
 
 pub(super) fn restore(
     Restore {
-        files,
+        file,
         merge,
-        path,
         client,
     }: &Restore,
 ) -> Outcome {
-    let file = match (path, &files[..]) {
-        (Some(path), _) => return local::restore(path, client, files),
-        (None, [file]) => file,
-        _ => {
-            return Err(
-                Error::invalid("give one file, or the backups of nodes with --path").into(),
-            );
-        }
-    };
     Builder::new_current_thread()
         .enable_all()
         .build()?

@@ -12,7 +12,6 @@ mod demo;
 mod duration;
 mod errors;
 mod keys;
-mod local;
 mod lock;
 mod notify;
 mod outcome;

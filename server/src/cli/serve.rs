@@ -17,7 +17,6 @@ use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::arguments::Serve;
-use super::local;
 use super::notify;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, complain};
@@ -256,18 +255,8 @@ impl Ends {
 
 async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
     let mut ends = Ends::new()?;
-    let path = settings.path.clone();
     let patience = Duration::from_millis(settings.timeouts.close_ms);
     let (node, Ports { page, gateway }) = ringkeep_gateway::open(settings, env).await?;
-    if let Some(path) = path.as_deref()
-        && let Err(error) = local::listen(&node, path)
-    {
-        log.say(
-            "local_socket",
-            &format!("`ringkeep backup` will not work: {error}"),
-            json!({}),
-        );
-    }
     let outcome = tokio::select! {
         biased;
         () = ends.asked() => Ok(()),

@@ -321,6 +321,11 @@ fn an_unfinished_restore_of_a_file_is_reported_and_can_be_repeated() {
     }));
     assert_eq!(new.terminate(), Some(0));
     let new = Serving::start(&["--path", path]);
+    old.run(&["put", "k", "later"]).ok();
+    let other = old.run(&["backup", "-"]).ok();
+    old.run(&["delete", "k"]).ok();
+    let refused = new.run_with(&["restore", "-"], other.as_bytes());
+    contains(&refused.err, &["with the same backup"]);
     new.run_with(&["restore", "-"], file.as_bytes()).ok();
     assert_eq!(contents(&new), contents(&old));
     new.until_healthy(1);

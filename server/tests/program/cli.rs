@@ -204,10 +204,10 @@ fn a_ring_is_looked_into_and_members_come_and_go() {
 }
 
 #[test]
-fn a_bucket_is_exported_and_a_node_backed_up_and_restored() {
+fn a_bucket_is_exported_and_imported() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).to_str().unwrap().to_owned();
-    let mut node = Serving::start(&["--create", "--path", &path("data")]);
+    let node = Serving::start(&["--create", "--path", &path("data")]);
     node.run(&["put", "a", "1"]).ok();
     node.run(&["put", "b", "2"]).ok();
     let lines = node.run(&["export"]).ok();
@@ -222,33 +222,7 @@ fn a_bucket_is_exported_and_a_node_backed_up_and_restored() {
         0o600,
         "only the owner can read exported values"
     );
-    contains(
-        &node
-            .run(&["backup", &path("backup"), "--path", &path("data")])
-            .ok(),
-        &["files with"],
-    );
-    let again = node.run(&["backup", &path("backup"), "--path", &path("data")]);
-    assert_eq!(again.code, 2, "{again:?}");
-    assert_eq!(node.terminate(), Some(0));
-    let nobody = node.run(&["backup", &path("more"), "--path", &path("data")]);
-    assert_eq!(nobody.code, 3);
-    contains(&nobody.err, &["no node on this machine"]);
-    // A backup can be restored only once it is older than the maximum clock skew, so lower that limit.
-    let other = Serving::start(&[
-        "--create",
-        "--path",
-        &path("other"),
-        "--set",
-        "limits.clock_skew_ms=1",
-    ]);
-    contains(
-        &other
-            .run(&["restore", &path("backup"), "--path", &path("other")])
-            .ok(),
-        &["2 records"],
-    );
-    assert_eq!(other.run(&["scan"]).ok(), "a\t1\nb\t2\n");
+    let other = Serving::start(&["--create"]);
     other.run(&["buckets", "create", "copy"]).ok();
     let done = other
         .run_with(&["import", "-b", "copy", "--json"], lines.as_bytes())
@@ -766,20 +740,11 @@ fn long_operations_report_their_progress() {
         assert!(known.is_sorted(), "{long}: {known:?}");
     }
     assert_eq!(
-        progress(&node, &["backup", &path("backup"), "--path", &path("data")]).last(),
+        progress(&node, &["backup", &path("backup")]).last(),
         Some(&1.0)
     );
-    let other = Serving::start(&[
-        "--create",
-        "--path",
-        &path("other"),
-        "--set",
-        "limits.clock_skew_ms=1",
-    ]);
-    progress(
-        &other,
-        &["restore", &path("backup"), "--path", &path("other")],
-    );
+    let other = Serving::start(&["--create"]);
+    progress(&other, &["restore", &path("backup")]);
     for way in ["leave", "remove"] {
         let mut second = Serving::start(&["--seeds", &node.address]);
         node.until_healthy(2);

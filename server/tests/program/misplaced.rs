@@ -51,9 +51,7 @@ fn no_message_shows_a_secret_that_was_given_in_the_wrong_place() {
 fn a_url_is_refused_as_a_path() {
     let (node, directory) = (Serving::start(&["--create"]), tempfile::tempdir().unwrap());
     for arguments in [
-        &["backup", "--path", "data", "s3://x/y"][..],
-        &["restore", "--path", "data", "s3://x/y"],
-        &["backup", "s3://x/y"],
+        &["backup", "s3://x/y"][..],
         &["serve", "--path", "s3://x/y"],
         &["certs", "s3://x/y"],
         &["export", "s3://x/y"],

@@ -2,7 +2,7 @@
 //! a majority of the nodes for good, from which commands alone recover the cluster.
 
 use std::io::Read;
-use std::os::unix::net::UnixStream;
+use std::net::TcpStream;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -60,17 +60,15 @@ fn backups_are_possible_after_a_moment_without_file_descriptors() {
     };
     limit("1");
     // The node cannot accept this connection. Wait until it has tried.
-    let mut waiting = UnixStream::connect(path("data/ringkeep.sock")).unwrap();
+    let mut waiting = TcpStream::connect(&node.address).unwrap();
     waiting
         .set_read_timeout(Some(Duration::from_millis(300)))
         .unwrap();
     let _unanswered = waiting.read(&mut [0]);
     limit("1024");
     contains(
-        &node
-            .run(&["backup", &path("backup"), "--path", &path("data")])
-            .ok(),
-        &["files with"],
+        &node.run(&["backup", &path("backup")]).ok(),
+        &["backup done"],
     );
 }
 

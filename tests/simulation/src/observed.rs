@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -251,10 +250,6 @@ impl Engine for Observed {
         self.inner.drop_range(from, to)?;
         self.damage.dropped(from, to);
         Ok(())
-    }
-
-    fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
-        self.inner.checkpoint(directory, go_on)
     }
 
     fn stats(&self) -> EngineStats {

@@ -20,14 +20,14 @@ pub(super) const LOOKUPS_MAX: usize = 32;
 
 /// Collects records into batches.
 #[derive(Debug, Default)]
-pub struct Batcher {
+pub(super) struct Batcher {
     open: Option<Ingest>,
     bytes: usize,
 }
 
 impl Batcher {
     /// Adds a record that was read at `captured`. Returns the previous batch if the record begins a new one.
-    pub fn add(
+    pub(super) fn add(
         &mut self,
         route: Route,
         captured: Time,
@@ -55,19 +55,19 @@ impl Batcher {
 
     /// Whether the open batch has no room for any record. Send it before the next one is read, which may be large.
     #[must_use]
-    pub fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.open.is_some() && self.bytes >= BATCH_BYTES
     }
 
     /// Returns the last batch.
-    pub fn finish(&mut self) -> Option<Ingest> {
+    pub(super) fn finish(&mut self) -> Option<Ingest> {
         self.open.take()
     }
 }
 
 /// An owner's answer to a batch.
 #[derive(Debug)]
-pub enum Delivery {
+pub(crate) enum Delivery {
     /// For each record, whether the owner has it. An owner ignores a record that it has just collected.
     Stored(Vec<bool>),
     /// The records were read too long ago. This is the owner's clock.
@@ -79,7 +79,7 @@ impl Exchange {
     ///
     /// # Errors
     /// `Corruption` for an invalid record, and errors of the engine. Some of the records may be stored then.
-    pub async fn ingest(&self, batch: &Ingest) -> Result<Delivery> {
+    pub(crate) async fn ingest(&self, batch: &Ingest) -> Result<Delivery> {
         loop {
             match self.store(batch).await {
                 Ok(confirmed) => return Ok(Delivery::Stored(confirmed)),
@@ -130,7 +130,7 @@ impl Exchange {
     ///
     /// # Errors
     /// Errors of the request and of the owner. `QuorumUnavailable` if the owners have changed.
-    pub async fn deliver(&self, owner: NodeNumber, batch: Ingest) -> Result<Delivery> {
+    pub(crate) async fn deliver(&self, owner: NodeNumber, batch: Ingest) -> Result<Delivery> {
         if owner == self.context.replica.number() {
             return self.ingest(&batch).await;
         }

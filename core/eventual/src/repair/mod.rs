@@ -29,6 +29,6 @@ pub use exchange::{Exchange, Exchanged};
 pub use gc_participant::GcParticipant;
 pub use handoff::{Handoff, Round};
 pub use handoff_scheduler::{Comparison, HandoffScheduler};
-pub use ingest::{Batcher, Delivery};
+pub(crate) use ingest::Delivery;
 pub use rebalance::Rebalance;
 pub use sweep::Sweep;

@@ -105,7 +105,6 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
             node_id,
             force: true,
         } => format!("remove {node_id} by force"),
-        AdminOperation::Backup { path } => format!("backup {}", path.display()),
         AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => return None,
         AdminOperation::Restoring {
             checksum: Some(_), ..

@@ -1,29 +1,24 @@
-//! Administration: buckets, members, repairs and backups. Each operation is a task, and the audit log says who
-//! started it. `restore` loads backups through the node's own reads and writes.
+//! Administration: buckets, members and repairs. Each operation is a task, and the audit log says who started it.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod audit;
-mod backup;
-mod backup_set;
 mod buckets;
 mod departing;
 mod parts;
 mod repairing;
-mod restore;
-mod restore_strong;
+mod restoring;
 mod tasks;
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::health::NodeClock;
 use super::topology::{Agreement, Moves, NodeTopology};
 use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 pub(super) use audit::{AuditLog, THIS_PROCESS};
-pub use backup::{BackedUp, OnProgress, Restored, verify_backup};
+pub(crate) use restoring::version_floor;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::BucketId;
@@ -47,7 +42,6 @@ pub(super) struct Administration {
     /// The stable id of this node.
     id: String,
     engine: Arc<dyn Engine>,
-    clock: Arc<NodeClock>,
     peers: Arc<Peers>,
     serving: Arc<OnceLock<Serving>>,
     topology: Arc<NodeTopology>,
@@ -74,7 +68,6 @@ impl Administration {
             settings: Arc::clone(&context.settings),
             id: context.identity.id.clone(),
             engine: Arc::clone(&context.engine),
-            clock: Arc::clone(&context.clock),
             peers: Arc::clone(&context.peers),
             serving: Arc::clone(&context.serving),
             topology: Arc::clone(topology),
@@ -157,7 +150,6 @@ impl Administration {
             AdminOperation::Remove { node_id, force } => {
                 self.remove_body(node_id, force, deadline).await?
             }
-            AdminOperation::Backup { path } => self.backup_body(path)?,
             AdminOperation::WaitArchived {} => unimplemented!(),
             AdminOperation::Restoring { checksum, taken_ms } => {
                 self.agreement

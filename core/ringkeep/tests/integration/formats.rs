@@ -1,21 +1,18 @@
-//! Compatibility with the data of every release. The repository keeps a data directory and a backup of each
-//! one. The tests open a copy of each directory, restore each backup, and check every key. `UPDATE_VECTORS=1`
-//! creates those of this version, if there are none yet.
+//! Compatibility with the data of every release. The repository keeps a data directory of each one. The test opens
+//! a copy of each directory, and checks every key. `UPDATE_VECTORS=1` creates that of this version, if there is
+//! none yet. Another test restores the golden backup file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep::{Env, Node, ScanOptions, Settings};
-use ringkeep_base::env::{SystemClock, WallClock};
+use ringkeep::{Env, Node, Settings};
 use ringkeep_causality::{Payload, Record, decode};
 use ringkeep_ring::{BucketSettings, Consistency, Replicas, Resolver};
 use ringkeep_storage::key::{DATA, HINTS, split_data_key};
 use ringkeep_storage::{DiskEngine, DiskSettings, Engine};
 use ringkeep_testing::{Cluster, ClusterOptions};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -60,10 +57,9 @@ fn bytes_of(hex: &str) -> Bytes {
 }
 
 /// The directory with the files of this release.
-fn own(what: &str) -> PathBuf {
+fn own() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests/vectors")
-        .join(what)
+        .join("../../tests/vectors/data")
         .join(RELEASE)
 }
 
@@ -85,11 +81,11 @@ fn all(own: &Path) -> Vec<PathBuf> {
 }
 
 /// The expected contents, as recorded when the release was made.
-fn contents<T: DeserializeOwned>(release: &Path) -> T {
+fn contents(release: &Path) -> Contents {
     serde_json::from_str(&std::fs::read_to_string(release.join("contents.json")).unwrap()).unwrap()
 }
 
-fn write_contents(release: &Path, contents: &impl Serialize) {
+fn write_contents(release: &Path, contents: &Contents) {
     let text = serde_json::to_string_pretty(contents).unwrap() + "\n";
     std::fs::write(release.join("contents.json"), text).unwrap();
 }
@@ -254,7 +250,7 @@ async fn serves(directory: &Path, contents: &Contents) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_of_every_release_is_read() {
-    let own = own("data");
+    let own = own();
     if is_wanted(&own) {
         make(&own).await;
     }
@@ -262,113 +258,24 @@ async fn a_data_directory_of_every_release_is_read() {
         let work = tempfile::tempdir().unwrap();
         let directory = work.path().join("node");
         copy(&release.join("node"), &directory);
-        let contents: Contents = contents(&release);
+        let contents = contents(&release);
         assert!(!contents.hints.is_empty());
         assert_eq!(Contents::of(&directory), contents, "{}", release.display());
         serves(&directory, &contents).await;
     }
 }
 
-/// The values that readers see, by bucket and key, and whether each value expires. Keys and values
-/// are hexadecimal digits.
-type Shown = BTreeMap<String, BTreeMap<String, Vec<(String, bool)>>>;
-
-async fn shown(node: &Node) -> Shown {
-    let mut shown = Shown::new();
-    for bucket in ["default", "carts", "sessions"] {
-        let (mut scan, mut keys) = (
-            node.bucket(bucket).scan(ScanOptions::default()),
-            BTreeMap::new(),
-        );
-        while let Some(item) = scan.next().await.unwrap() {
-            let values = item.entry.siblings().iter();
-            let values = values.map(|value| (hex(&value.bytes), value.expires.is_some()));
-            keys.insert(hex(&item.key), values.collect());
-        }
-        shown.insert(bucket.to_owned(), keys);
-    }
-    shown
-}
-
-/// A clock that starts in January 2025. The backup is then older than any restore, whatever
-/// the machine's clock shows.
-#[derive(Debug)]
-struct Then {
-    began_ms: u64,
-}
-
-impl WallClock for Then {
-    fn unix_ms(&self) -> u64 {
-        1_735_689_600_000 + SystemClock.unix_ms().saturating_sub(self.began_ms)
-    }
-}
-
-async fn back_up(directory: &Path) {
-    let work = tempfile::tempdir().unwrap();
-    let path = Some(work.path().join("node"));
-    let then = Then {
-        began_ms: SystemClock.unix_ms(),
-    };
-    let env = Env::system(tokio::runtime::Handle::current())
-        .unwrap()
-        .with_wall(Arc::new(then));
-    let node = Node::open(Settings { path, ..settings() }, env)
-        .await
-        .unwrap();
-    fill(&node).await;
-    change(&node).await;
-    node.backup(&directory.join("node"), &|_, _| {})
-        .await
-        .unwrap();
-    write_contents(directory, &shown(&node).await);
-    node.close(None).await.unwrap();
-}
-
-/// Restores a backup into a new cluster of two nodes, and returns what readers see.
-async fn restored(backup: PathBuf) -> Shown {
-    let options = ClusterOptions {
-        size: 2,
-        settings: settings(),
-        ..crate::eventual_cluster()
-    };
-    let cluster = Cluster::start(options).await.unwrap();
-    let restored = cluster
-        .node(0)
-        .unwrap()
-        .restore(&[backup], &|_, _| {})
-        .await
-        .unwrap();
-    assert!(
-        restored.buckets == 2 && restored.notes.is_empty(),
-        "{restored:?}"
-    );
-    let shown = shown(&cluster.node(1).unwrap()).await;
-    cluster.close().await.unwrap();
-    shown
-}
-
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_every_release_is_restored() {
-    let own = own("backup");
-    if is_wanted(&own) {
-        back_up(&own).await;
-    }
-    for release in all(&own) {
-        let contents: Shown = contents(&release);
-        assert!(
-            contents["default"].len() == 21 && contents["carts"].len() == 6,
-            "{contents:?}"
-        );
-        assert!(
-            contents["carts"].values().any(|values| values.len() > 1),
-            "no key has siblings"
-        );
-        assert_eq!(contents["sessions"].len(), 1);
-        assert_eq!(
-            restored(release.join("node")).await,
-            contents,
-            "{}",
-            release.display()
-        );
-    }
+async fn the_golden_backup_is_restored() {
+    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors/backup.jsonl");
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = Node::open(Settings::default(), env).await.unwrap();
+    let restore = node.restore_file(file).await.unwrap();
+    restore.wait(Some(crate::TIMEOUT)).await.unwrap();
+    let plain = node.default_bucket();
+    assert_eq!(plain.get("a").await.unwrap().unwrap(), "1");
+    assert_eq!(plain.get("b").await.unwrap(), None, "it was discarded");
+    let cart = node.bucket("carts").get(&b"\xff"[..]).await.unwrap();
+    assert_eq!(cart, Some(Bytes::new()));
+    node.close(None).await.unwrap();
 }

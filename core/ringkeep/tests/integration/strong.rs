@@ -542,24 +542,16 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
         .await
         .unwrap();
     let backup = folder.path().join("backup");
-    old.backup(&backup, &|_, _| {}).await.unwrap();
+    let task = old.backup_file(&backup).await.unwrap();
+    task.wait(Some(crate::TIMEOUT)).await.unwrap();
     accounts.incr("visits", 1).await.unwrap();
     // After a restart, versions are ahead of the clock.
     old.close(None).await.unwrap();
     let old = open("old").await;
     let fence = old.default_bucket().lock("report").await.unwrap().fence();
     let new = open("new").await;
-    // The clock of the new cluster must be past that of the backup.
-    let restored = loop {
-        match new.restore(std::slice::from_ref(&backup), &|_, _| {}).await {
-            Err(error) if error.kind() == ErrorKind::ClockSkew => tokio::task::yield_now().await,
-            ended => break ended.unwrap(),
-        }
-    };
-    assert_eq!(
-        (restored.records, restored.notes),
-        (301, Vec::<String>::new())
-    );
+    let task = new.restore_file(&backup).await.unwrap();
+    task.wait(Some(crate::TIMEOUT)).await.unwrap();
     assert_eq!(
         new.default_bucket()
             .count(ScanOptions::default())

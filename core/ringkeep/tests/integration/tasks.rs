@@ -6,7 +6,6 @@ use std::time::Duration;
 use crate::TIMEOUT;
 use bytes::Bytes;
 use ringkeep::{ErrorKind, Node, Settings};
-use ringkeep_node::verify_backup;
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_store::{AdminOperation, Task};
 use ringkeep_testing::{Cluster, ClusterOptions};
@@ -99,7 +98,7 @@ async fn a_short_operation_has_ended_when_its_task_is_returned() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_has_a_member_leave_and_follows_it_to_the_end() {
-    let cluster = four(None).await;
+    let cluster = four().await;
     let leaver = cluster.node(3).unwrap();
     let operation = AdminOperation::Leave {
         node_id: Some(leaver.id()),
@@ -242,7 +241,7 @@ async fn a_wait_ends_with_its_store_and_the_task_goes_on_without_its_handle() {
 }
 
 /// Starts four nodes with few partitions, and writes to them. On disk if there is a path.
-async fn four(path: Option<&std::path::Path>) -> Cluster {
+async fn four() -> Cluster {
     let settings = Settings {
         partitions: 16,
         ..crate::eventual()
@@ -250,7 +249,7 @@ async fn four(path: Option<&std::path::Path>) -> Cluster {
     let options = ClusterOptions {
         size: 4,
         n: 3,
-        path: path.map(Into::into),
+        path: None,
         settings,
     };
     let cluster = Cluster::start(options).await.unwrap();
@@ -285,7 +284,7 @@ async fn served_without(node: &Node, gone: &str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leave_ends_once_all_data_is_handed_over() {
-    let cluster = four(None).await;
+    let cluster = four().await;
     let client = cluster.client().await.unwrap();
     let refused = client
         .start_task(AdminOperation::Leave { node_id: None })
@@ -326,7 +325,7 @@ async fn a_leave_ends_once_all_data_is_handed_over() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remove_ends_once_others_have_taken_over_the_partitions() {
-    let cluster = four(None).await;
+    let cluster = four().await;
     let lost = cluster.node(2).unwrap().id();
     let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
     cluster.kill(2).await.unwrap();
@@ -349,7 +348,7 @@ async fn a_remove_ends_once_others_have_taken_over_the_partitions() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() {
-    let cluster = four(None).await;
+    let cluster = four().await;
     let node = cluster.node(0).unwrap();
     let topology = node.topology().unwrap();
     let votes = |index: &usize| {
@@ -375,26 +374,5 @@ async fn a_remove_that_is_canceled_stops_waiting_and_the_member_stays_removed() 
     cluster.restart(away).await.unwrap();
     node.moved(TIMEOUT).await.unwrap();
     served_without(&node, &lost).await;
-    cluster.close().await.unwrap();
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_is_a_node_s_own_and_is_whole_when_its_task_has_ended() {
-    let directory = tempfile::tempdir().unwrap();
-    let cluster = four(Some(&directory.path().join("nodes"))).await;
-    let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
-    let path = directory.path().join("backup");
-    let backup = || AdminOperation::Backup { path: path.clone() };
-    let refused = client.start_task(backup()).await.unwrap_err();
-    assert_eq!(refused.kind(), ErrorKind::InvalidArgument, "{refused}");
-    assert!(!path.exists());
-    let task = node.start_task(backup()).await.unwrap();
-    task.wait(Some(TIMEOUT)).await.unwrap();
-    assert!((task.progress() - 1.0).abs() < f64::EPSILON);
-    let manifest = verify_backup(&path, &|_, _| {}).await.unwrap();
-    assert_eq!(manifest.id, node.id());
-    let full = node.start_task(backup()).await.unwrap_err();
-    assert_eq!(full.kind(), ErrorKind::InvalidArgument, "{full}");
-    assert!(full.message().contains("not empty"), "{full}");
     cluster.close().await.unwrap();
 }

@@ -96,7 +96,7 @@ impl Shared {
         })
     }
 
-    pub(super) fn suspect_damage(&self) {
+    fn suspect_damage(&self) {
         let number = self.tables.view().number;
         let known = |state: &State| {
             state.suspected || !state.found.is_empty() || state.in_vain == Some(number)

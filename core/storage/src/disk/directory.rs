@@ -8,7 +8,6 @@ use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
 use super::lock::{LOCK, Lock, OWNER};
-use crate::backup::RESTORING;
 use crate::engine::{Lsn, Opening};
 use crate::unreadable::is_unreadable;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -100,7 +99,6 @@ impl Directory {
             synced: false,
         };
         directory.check_format()?;
-        directory.clear_restores();
         if directory.path.join(ERASING).exists() {
             directory.erase()?;
         }
@@ -240,21 +238,6 @@ impl Directory {
         }
     }
 
-    /// Removes leftovers of an interrupted restore.
-    fn clear_restores(&self) {
-        let Ok(entries) = fs::read_dir(&self.path) else {
-            return;
-        };
-        for entry in entries
-            .flatten()
-            .filter(|entry| is_restoring(&entry.file_name()))
-        {
-            if let Err(error) = fs::remove_dir_all(entry.path()) {
-                tracing::warn!(path = %entry.path().display(), %error, "cannot remove an interrupted restore");
-            }
-        }
-    }
-
     fn check_format(&self) -> Result<()> {
         let path = self.path.join(FORMAT);
         match fs::read_to_string(&path) {
@@ -274,33 +257,6 @@ impl Directory {
             Err(error) => Err(Error::io(path.display(), error)),
         }
     }
-}
-
-/// Creates the folders of a new data directory, which must not exist yet.
-pub(super) fn prepare(path: &Path) -> Result<()> {
-    for folder in [
-        path.to_path_buf(),
-        path.join(LOG),
-        path.join(TABLES),
-        path.join(OWN),
-    ] {
-        fs::DirBuilder::new()
-            .mode(0o700)
-            .create(&folder)
-            .map_err(|error| match error.kind() {
-                IoErrorKind::AlreadyExists => Error::invalid(format!(
-                    "{} exists already: choose a new directory",
-                    folder.display()
-                )),
-                _ => Error::io(folder.display(), error),
-            })?;
-    }
-    Ok(())
-}
-
-/// Makes a prepared directory valid. This is the last step, so `open` refuses an incomplete one.
-pub(super) fn complete(path: &Path) -> Result<()> {
-    write_whole(path, FORMAT, FORMAT_TEXT.as_bytes())
 }
 
 impl LastRun {
@@ -351,11 +307,6 @@ pub(super) fn write_whole(directory: &Path, name: &str, content: &[u8]) -> Resul
         Error::io(format_args!("{} in {}", name, directory.display()), error)
     })?;
     sync_directory(directory)
-}
-
-fn is_restoring(name: &std::ffi::OsStr) -> bool {
-    name.to_str()
-        .is_some_and(|name| name.starts_with(RESTORING))
 }
 
 /// Rejects a directory that contains foreign files.

@@ -201,11 +201,8 @@ impl Shared {
             Vec::new()
         };
         if !ids.is_empty() {
-            // The drop must be on disk before its tables go, also in a checkpoint. Otherwise a part of the range would
-            // reappear after a crash.
-            let Some(_no_checkpoint) = self.checkpointing.try_write() else {
-                return Ok(false);
-            };
+            // The drop must be on disk before its tables go. Otherwise a part of the range would reappear after a
+            // crash.
             self.sync_log()?;
             self.tables.remove(&ids)?;
             return Ok(true);

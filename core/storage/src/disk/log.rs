@@ -255,12 +255,6 @@ impl Log {
         }
     }
 
-    /// A copy of the node metadata for a checkpoint, and the last batch in it.
-    pub(super) fn own_snapshot(&self) -> (MetadataFiles, Lsn) {
-        let writer = self.writer.lock();
-        (writer.metadata.snapshot(), Lsn(writer.next.0 - 1))
-    }
-
     /// Deletes the segments whose batches are all in tables, up to `flushed`.
     pub(super) fn release(&self, flushed: Lsn) {
         self.synced.fetch_max(flushed.0, Ordering::AcqRel);

@@ -178,7 +178,7 @@ impl Recalled {
 
 /// The pair of files being written.
 #[derive(Debug)]
-pub(super) struct Open {
+struct Open {
     files: Vec<(Arc<LogFile>, Framing)>,
     /// Size of each file in bytes.
     bytes: u64,
@@ -291,26 +291,14 @@ impl MetadataFiles {
     fn begin(&mut self, lsn: Lsn) -> io::Result<()> {
         let first = self.next_number;
         self.next_number += FILES;
-        self.open = Some(self.create(&self.folder, first, lsn)?);
+        self.open = Some(self.create(first, lsn)?);
         self.remove_before(first);
         Ok(())
     }
 
-    /// A copy of the metadata that later batches do not change.
-    pub(super) fn snapshot(&self) -> Self {
-        let known = NodeMetadata(Arc::new(RwLock::new(self.known.0.read().clone())));
-        Self {
-            known,
-            ..Self::new(
-                self.folder.clone(),
-                Recalled::default(),
-                self.faults.clone(),
-            )
-        }
-    }
-
     /// Writes new files with a snapshot of the metadata as of batch `lsn`. Durable on return.
-    pub(super) fn create(&self, folder: &Path, first: u64, lsn: Lsn) -> io::Result<Open> {
+    fn create(&self, first: u64, lsn: Lsn) -> io::Result<Open> {
+        let folder = &self.folder;
         let mut open = Open {
             files: Vec::new(),
             bytes: HEADER_BYTES as u64,

@@ -53,7 +53,7 @@ mod thread_tests;
 mod vector_tests;
 mod view;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -272,33 +272,6 @@ impl Engine for DiskEngine {
         self.shared.reclaim()
     }
 
-    fn checkpoint(&self, directory: &Path, go_on: &dyn Fn(u64, u64) -> bool) -> Result<()> {
-        let shared = &self.shared;
-        let view = {
-            let _keeps_tables = shared.checkpointing.read();
-            shared.flush().map(|()| shared.tables.view())
-        };
-        // A dropped range may have waited for the lock.
-        shared.request_merge();
-        let view = view?;
-        let (metadata, lsn) = shared.log.own_snapshot();
-        let own = directory.join(directory::OWN);
-        directory::prepare(directory)?;
-        let copied = shared
-            .tables
-            .checkpoint(view, &directory.join(directory::TABLES), go_on)
-            .and_then(|()| {
-                metadata
-                    .create(&own, 1, lsn)
-                    .map_err(|error| Error::io(own.display(), error))
-            })
-            .and_then(|_| directory::complete(directory));
-        copied.inspect_err(|_| {
-            // `open` refuses an incomplete checkpoint, so a leftover only costs space.
-            let _stays = std::fs::remove_dir_all(directory);
-        })
-    }
-
     /// Evicted values keep their space until a compaction, which needs as much again.
     fn room_for_caches(&self, _held: u64) -> u64 {
         self.shared.log.reserve.spare_bytes() / 3
@@ -337,10 +310,6 @@ impl Engine for DiskEngine {
         Box::pin(self.shared.damage.lost())
     }
 
-    fn suspect_damage(&self) {
-        self.shared.suspect_damage();
-    }
-
     fn accept_damage(&self, older: Older) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.shared.accept_damage(older))
     }
@@ -366,20 +335,6 @@ impl Engine for DiskEngine {
         self.shared.leave_no_damage();
         self.shared.finish_close()
     }
-}
-
-/// The table files of an engine that is not open: path within the directory, and xxh3-128 checksum.
-///
-/// # Errors
-/// `Corruption` if the table list is damaged, `Io`.
-pub(super) fn tables_in(directory: &Path) -> Result<Vec<(PathBuf, u128)>> {
-    let folder = Path::new(directory::TABLES);
-    let Some(list) = list::List::read(&directory.join(folder))? else {
-        return Ok(Vec::new());
-    };
-    let files = folder.join(manifest::FILES);
-    let table = |table: &list::Listed| (files.join(table.id.to_string()), table.checksum);
-    Ok(list.tables().map(table).collect())
 }
 
 impl Drop for DiskEngine {

@@ -70,8 +70,6 @@ pub(super) struct Shared {
     pub(super) flushing: Mutex<()>,
     /// Held during a step of compaction or repair, which expects that only flushes change the tables.
     pub(super) merging: Mutex<()>,
-    /// Shared by checkpoints, from their flush until they have a view.
-    pub(super) checkpointing: RwLock<()>,
     pub(super) flush_pace: Arc<Pace>,
     pub(super) merge_pace: Arc<Pace>,
     pub(super) stack: RwLock<Stack>,
@@ -110,7 +108,6 @@ impl Shared {
             metadata,
             flushing: Mutex::new(()),
             merging: Mutex::new(()),
-            checkpointing: RwLock::new(()),
             flush_pace: Arc::default(),
             merge_pace: Arc::default(),
             sealed: AtomicUsize::new(stack.sealed.len()),

@@ -1,4 +1,4 @@
-//! Tests that costs follow the change, not the size of the data: dropped ranges, deleted keys, checkpoints and the
+//! Tests that costs follow the change, not the size of the data: dropped ranges, deleted keys, snapshots and the
 //! scrub. They count bytes and entries. Small tables give a few megabytes the shape of a large database.
 
 use std::cell::Cell;
@@ -11,10 +11,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
 use super::scrub::Scrub;
-use super::tests::{compact_all, files, key, put, settings, settle, wait};
+use super::tests::{compact_all, key, put, settings, settle, wait};
 use super::{DiskEngine, DiskSettings};
 use crate::engine::{Batch, Engine};
-use ringkeep_base::error::ErrorKind;
 
 const TABLE_BYTES: u64 = 64 << 10;
 
@@ -284,35 +283,6 @@ fn a_scan_finds_each_key_that_was_put_among_deleted_ones_during_other_scans() {
         }
         assert_eq!(missed, 0);
     });
-}
-
-#[test]
-fn writes_flushes_and_compactions_go_on_during_a_checkpoint() {
-    let (_directory, engine) = filled(300);
-    let target = tempfile::tempdir().unwrap();
-    let meanwhile = |_, _| {
-        write(&engine, 0..300, None);
-        engine.flush().and_then(|()| compact_all(&engine)).is_ok()
-    };
-    engine
-        .checkpoint(&target.path().join("copy"), &meanwhile)
-        .unwrap();
-    assert_eq!(
-        (
-            count(&open(&target.path().join("copy")), 0..300),
-            engine.stats().tables
-        ),
-        (300, 0)
-    );
-
-    put(&engine, 0).unwrap();
-    let canceled = engine
-        .checkpoint(&target.path().join("canceled"), &|_, _| false)
-        .unwrap_err();
-    assert_eq!(
-        (canceled.kind(), files(target.path()).len()),
-        (ErrorKind::Canceled, 1)
-    );
 }
 
 #[test]

@@ -106,7 +106,8 @@ impl Tables {
             *number,
             old.flushed.max(flushed),
         ));
-        self.list_of(&new).write(&self.folder)?;
+        let next_number = self.files.next.load(Ordering::Acquire);
+        new.list(next_number).write(&self.folder)?;
         manifest::keep_spare(&self.folder);
         manifest::remove_old_lists(&self.folder, new.number);
         let kept: BTreeSet<u64> = new.iter().map(|table| table.id()).collect();
@@ -119,10 +120,6 @@ impl Tables {
         // The last user of a view deletes obsolete files, which takes a while.
         drop(number);
         Ok(())
-    }
-
-    fn list_of(&self, view: &View) -> List {
-        view.list(self.files.next.load(Ordering::Acquire))
     }
 
     /// Stores the present estimates of garbage.
@@ -220,43 +217,6 @@ impl Tables {
                 .map(|run| run.iter().filter_map(replaced).collect())
                 .collect()
         })
-    }
-
-    /// Copies the tables of a view to another folder, by hard links if possible. This holds no lock: a table's
-    /// file stays for as long as it is in use. `go_on` gets the bytes that are done and their total.
-    pub(super) fn checkpoint(
-        &self,
-        view: Arc<View>,
-        to: &Path,
-        go_on: &dyn Fn(u64, u64) -> bool,
-    ) -> Result<()> {
-        let fault = |error| Error::io(format_args!("checkpoint {}", to.display()), error);
-        let list = self.list_of(&view);
-        let total = view.bytes;
-        let mut done = 0;
-        // Each table is released once it is copied. The newest come first, as compactions replace them soonest.
-        let tables: Vec<_> = view.iter().cloned().collect();
-        drop(view);
-        let folder = to.join(FILES);
-        fs::create_dir_all(&folder).map_err(fault)?;
-        for table in tables.into_iter().rev() {
-            if !go_on(done, total) {
-                return Err(Error::new(
-                    ErrorKind::Canceled,
-                    "the checkpoint was canceled",
-                ));
-            }
-            let source = &*table.table.path;
-            let target = folder.join(table.id().to_string());
-            if fs::hard_link(source, &target).is_err() {
-                fs::copy(source, &target)
-                    .and_then(|_| fs::File::open(&target)?.sync_all())
-                    .map_err(fault)?;
-            }
-            done += table.bytes();
-        }
-        sync_directory(&folder)?;
-        list.write(to)
     }
 }
 

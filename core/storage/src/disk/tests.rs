@@ -454,26 +454,6 @@ fn a_range_that_only_the_log_has_as_dropped_is_not_discarded_from_tables() {
 }
 
 #[test]
-fn a_checkpoint_has_no_table_that_is_being_written() {
-    let (directory, path) = killed(0..50);
-    let engine = open(&path).unwrap();
-    engine.flush().unwrap();
-    let begun = path.join("tables/tables/999999");
-    fs::write(&begun, "half a ta").unwrap();
-    let copy = directory.path().join("copy");
-    engine.checkpoint(&copy, &|_, _| true).unwrap();
-    assert!(
-        !copy.join("tables/tables/999999").exists()
-            && !files(&copy.join("tables/tables")).is_empty()
-    );
-    fs::write(&begun, "half a table, and the rest").unwrap();
-    let copied = open(&copy).unwrap();
-    assert_eq!(copied.get(&key(49)).unwrap(), Some(value(49)));
-    copied.close().unwrap();
-    engine.close().unwrap();
-}
-
-#[test]
 fn an_engine_says_when_writers_would_wait_for_its_flushes() {
     let folder = tempfile::tempdir().unwrap();
     let engine = open(&folder.path().join("data")).unwrap();

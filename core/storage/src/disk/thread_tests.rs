@@ -1,5 +1,5 @@
 //! Stress test with real threads. Each worker writes its own keys and verifies them, while other threads
-//! flush, compact and take checkpoints. `RINGKEEP_STEPS` sets the steps per worker; `make soak` runs many.
+//! flush, compact and take snapshots. `RINGKEEP_STEPS` sets the steps per worker; `make soak` runs many.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -133,7 +133,7 @@ fn threads_see_their_own_changes_during_flushes_and_merges() {
         ..settings()
     };
     let engine = DiskEngine::open(&path, small()).unwrap();
-    // Written once and never changed, so every checkpoint must contain them.
+    // Written once and never changed, so every snapshot must contain them.
     let kept = |number: u32| Bytes::from([&[DATA, WORKERS][..], &number.to_be_bytes()].concat());
     let mut batch = Batch::new();
     (0..1_000).for_each(|number| batch.put(kept(number), Bytes::from_static(b"kept")));
@@ -163,19 +163,10 @@ fn threads_see_their_own_changes_during_flushes_and_merges() {
             }
         });
         scope.spawn(|| {
-            for copy in 0.. {
-                if ended.load(Ordering::Acquire) {
-                    break;
-                }
-                let path = directory.path().join(format!("copy-{copy}"));
-                engine.checkpoint(&path, &|_, _| true).unwrap();
-                let copied = DiskEngine::open(&path, small()).unwrap();
-                let page = copied
-                    .scan(&kept(0), &kept(u32::MAX), usize::MAX, usize::MAX)
-                    .unwrap();
-                assert_eq!(page.items.len(), 1_000);
-                drop(copied);
-                std::fs::remove_dir_all(&path).unwrap();
+            while !ended.load(Ordering::Acquire) {
+                let snapshot = engine.snapshot(&kept(0), &kept(u32::MAX)).unwrap();
+                let items: Vec<_> = snapshot.map(Result::unwrap).collect();
+                assert_eq!(items.len(), 1_000);
             }
         });
         let models: Vec<_> = workers

@@ -15,7 +15,6 @@ use std::time::Duration;
 use super::handle::Store;
 use super::options::ReadOptions;
 use super::task::{Progress, Task, closed};
-pub use restore::check_buckets;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::check_path;

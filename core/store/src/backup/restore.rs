@@ -113,7 +113,7 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
     let metadata = file.metadata().map_err(fault)?;
     if metadata.is_dir() {
         let text = format!(
-            "{} is a directory: restore the backups of nodes with --path",
+            "{} is a directory: give the file of a backup",
             path.display()
         );
         return Err(Error::invalid(text));
@@ -199,7 +199,7 @@ impl Read for Tee<'_> {
 ///
 /// # Errors
 /// The same as for the creation of a bucket.
-pub fn check_buckets<'a>(
+fn check_buckets<'a>(
     buckets: impl IntoIterator<Item = &'a BucketSettings>,
     here: &Topology,
 ) -> Result<()> {

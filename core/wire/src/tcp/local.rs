@@ -27,7 +27,7 @@ const OPEN_FILES: &str = "/proc/self/fd";
 
 /// A path for binding or connecting a Unix socket, which works around the length limit of such paths.
 #[derive(Debug)]
-pub struct SocketPath {
+struct SocketPath {
     path: PathBuf,
     // Keeps the path valid.
     _directory: Option<ShortDirectory>,
@@ -47,7 +47,7 @@ impl SocketPath {
     ///
     /// # Errors
     /// The error of opening the directory or of creating a link to it.
-    pub fn new(path: &Path) -> io::Result<Self> {
+    fn new(path: &Path) -> io::Result<Self> {
         let (Some(directory), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };

@@ -1,0 +1,33 @@
+//! The members' part of a restore: they note that it has begun or ended, and raise their versions above those of
+//! the old cluster. So fences keep rising.
+
+use super::Administration;
+use ringkeep_base::env::Env;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::Time;
+use ringkeep_base::settings::Settings;
+use ringkeep_membership::chain::TopologyChange;
+
+impl Administration {
+    /// The change that begins or ends the restore of a file.
+    ///
+    /// # Errors
+    /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
+    pub(super) fn restoring(&self, checksum: Option<u64>, taken_ms: u64) -> Result<TopologyChange> {
+        let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
+        if ahead_ms > self.settings.limits.clock_skew_ms {
+            let text =
+                format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
+            return Err(Error::new(ErrorKind::ClockSkew, text));
+        }
+        let floor = version_floor(&self.settings, &self.env, taken_ms);
+        Ok(TopologyChange::Restoring(checksum, floor))
+    }
+}
+
+/// A time above all versions that the old cluster may have issued since its backup. Its clocks may have been
+/// ahead by the allowed skew, and its versions by a lease more after a restart.
+pub(crate) fn version_floor(settings: &Settings, env: &Env, backup_ms: u64) -> Time {
+    let ahead_ms = settings.limits.clock_skew_ms + 2 * settings.storage.clock_lease_ms;
+    Time::from_unix_ms(backup_ms.max(env.unix_ms()) + ahead_ms)
+}
