@@ -45,7 +45,7 @@ pub enum TopologyChange {
     Restart(String, bool),
     /// Ends the report of data that was lost with removed members.
     AcceptLoss,
-    /// Begins a restore of the backups that this number identifies. `None` ends it. Later versions
+    /// Begins a restore of the backup that this number identifies. `None` ends it. Later versions
     /// exceed the time.
     Restoring(Option<u64>, Time),
     /// Gives a cluster that is opening the buckets of its archive.
@@ -149,9 +149,9 @@ impl TopologyChange {
             Self::Restart(id, ephemeral) => Ok(topology.next().with_restart(id, *ephemeral)),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
-            Self::Restoring(backups, _) if topology.restoring == *backups => Ok(None),
-            Self::Restoring(backups, floor) => {
-                Ok(Some(topology.next().with_restoring(*backups, *floor)))
+            Self::Restoring(backup, _) if topology.restoring == *backup => Ok(None),
+            Self::Restoring(backup, floor) => {
+                Ok(Some(topology.next().with_restoring(*backup, *floor)))
             }
             Self::Inherit(_) if !topology.opening || topology.generation > 1 => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),

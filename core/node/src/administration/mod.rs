@@ -1,31 +1,26 @@
-//! Administration: buckets, members, repairs and backups. Each operation is a task, and the audit log says who
-//! started it. `restore` loads backups through the node's own reads and writes.
+//! Administration: buckets, members and repairs. Each operation is a task, and the audit log says who started it.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod audit;
-mod backup;
-mod backup_set;
 mod buckets;
 mod departing;
 mod parts;
 mod repairing;
-mod restore;
-mod restore_strong;
+mod restoring;
 mod tasks;
 
 use std::fmt::Display;
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use super::health::NodeClock;
 use super::topology::{Agreement, Moves, NodeTopology};
 use crate::NodeCore;
 use crate::archive::{ArchiveStatus, await_archived};
 use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
 pub(super) use audit::{AuditLog, THIS_PROCESS};
-pub use backup::{BackedUp, OnProgress, Restored, verify_backup};
+pub(crate) use restoring::version_floor;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::BucketId;
@@ -52,7 +47,6 @@ pub(super) struct Administration {
     /// The stable id of this node.
     id: String,
     engine: Arc<dyn Engine>,
-    clock: Arc<NodeClock>,
     peers: Arc<Peers>,
     serving: Arc<OnceLock<Serving>>,
     topology: Arc<NodeTopology>,
@@ -81,7 +75,6 @@ impl Administration {
             settings: Arc::clone(&context.settings),
             id: context.identity.id.clone(),
             engine: Arc::clone(&context.engine),
-            clock: Arc::clone(&context.clock),
             peers: Arc::clone(&context.peers),
             serving: Arc::clone(&context.serving),
             topology: Arc::clone(topology),
@@ -176,7 +169,6 @@ impl Administration {
             AdminOperation::Remove { node_id, force } => {
                 self.remove_body(node_id, force, deadline).await?
             }
-            AdminOperation::Backup { path } => self.backup_body(path)?,
             AdminOperation::WaitArchived {} => self.wait_archived_body()?,
             AdminOperation::Restoring { checksum, taken_ms } => {
                 self.agreement
