@@ -5,7 +5,6 @@
 //! The transactions of a request are all applied first. So they share a write to the log, and a message to each
 //! follower.
 
-use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,32 +13,33 @@ use smallvec::{SmallVec, smallvec};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::append::{Appender, Unstored, UnstoredBatch};
+use super::append::{Appender, Unstored};
 use super::elect::Elections;
-use super::execute::{LeaderParts, WriteSet, execute_at, reserve, too_many_replies};
+use super::execute::too_many_replies;
 use super::leading::Leading;
 use super::local_reads::LocalReads;
-use super::outcomes::RequestState;
 use super::replicas::LocalReplicas;
 use super::replicate::Replicator;
 use super::shard::{Shard, State};
 use super::snapshot::Snapshots;
+use super::waiters;
 use super::{Limits, StrongDeps};
-use super::{keys, waiters};
 use ringkeep_base::budget;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
-use ringkeep_base::planted;
-use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX, Reply, ShardRules, number};
+use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::strong::{
-    Answer, Answers, Early, RequestId, Transact, Transacted, Transaction, Transactions,
+    Answer, Answers, Early, Transact, Transacted, Transaction, Transactions,
 };
+
+mod apply;
+mod settle;
 
 /// The bytes of an answer besides its values, for each transaction, which may have an error. No transaction is executed
 /// whose answer would not fit into a message.
@@ -519,144 +519,6 @@ impl Leader {
         }))
     }
 
-    /// Runs the commands of a transaction and stores their changes, unless it is a retry.
-    fn apply_transaction(
-        &self,
-        run: &mut Run<'_>,
-        shard: &Arc<Shard>,
-        state: &mut State,
-        transaction: &Transaction,
-        elected_ms: u64,
-    ) -> Result<Result<Outcome, LeaseNeeded>> {
-        let Transaction {
-            id,
-            again,
-            seen,
-            calls,
-            ..
-        } = transaction;
-        let writes = transaction.writes();
-        let cancels = is_only(transaction, Command::Cancel);
-        // Requests without an id are never retried.
-        let identified = writes && *id != RequestId::default();
-        if identified && let Some(known) = Self::recognise(state, transaction, cancels)? {
-            let reserved = match &known {
-                Outcome::Done { replies, .. } => replies
-                    .iter()
-                    .try_for_each(|reply| reserve(&mut run.room, reply)),
-                Outcome::Refused { found, .. } => {
-                    reserve(&mut run.room, &Reply::found(found.clone()))
-                }
-                Outcome::Forgotten { .. } | Outcome::Unknown => Ok(()),
-            };
-            return reserved
-                .map(|()| Ok(known))
-                .map_err(|error| error.maybe_applied_if(true));
-        }
-        let (mut outcome, changes) = match calls.first() {
-            Some(call) if is_only(transaction, Command::Snapshot) => {
-                let cursor = number(call.argument(0)).and_then(|cursor| u64::try_from(cursor).ok());
-                (
-                    self.snapshots
-                        .read(shard.id, state, Time(cursor.unwrap_or(0)), &self.deps)?,
-                    WriteSet::default(),
-                )
-            }
-            _ => self.execute(run, shard, state, calls, elected_ms)?,
-        };
-        let is_retried_write = writes && *again;
-        planted!(ForgetsRefusals => let is_retried_write = false);
-        if changes.0.is_empty() && !is_retried_write {
-            if let Some(leading) = &mut state.leading {
-                leading.begin_read(transaction.sender);
-            }
-            return Ok(Ok(outcome));
-        }
-        let version = match self
-            .appender
-            .next_version(state.backlog.position().version.max(*seen))
-        {
-            Ok(version) => version,
-            Err(needed) => return Ok(Err(needed)),
-        };
-        date(&mut outcome, version, changes.0.is_empty() && !cancels);
-        // A canceled attempt is refused if it arrives late.
-        let kept = if cancels {
-            &Outcome::Refused {
-                index: 0,
-                found: None,
-            }
-        } else {
-            &outcome
-        };
-        let kept = identified.then(|| state.outcomes.encode(id.token, kept, version));
-        let kept = kept.as_deref().map(|kept| (*id, kept));
-        let shares_write = run.request.transactions.len() > 1;
-        if let Some((lsn, position)) =
-            self.appender
-                .write(shard.id, state, version, changes, kept, shares_write)?
-        {
-            run.unstored.batches.push(UnstoredBatch {
-                shard: Arc::clone(shard),
-                lsn,
-                position,
-            });
-        }
-        Ok(Ok(outcome))
-    }
-
-    /// Runs commands on the leader's view of a shard.
-    fn execute(
-        &self,
-        run: &mut Run<'_>,
-        shard: &Arc<Shard>,
-        state: &mut State,
-        calls: &Calls,
-        elected_ms: u64,
-    ) -> Result<(Outcome, WriteSet)> {
-        // The clocks are read under the lock of the shard, so that no stored time is later.
-        let policy = LazyCell::new(|| self.replicas.expiry_policy(elected_ms));
-        let generation = state.hard_state.generation;
-        let engine = self.deps.engine();
-        let mut read = |key: &[u8]| keys::read(shard.id, generation, key, engine);
-        let scan = |from: &[u8], to: &[u8], limit| {
-            keys::scan(shard.id, generation, from, to, limit, engine)
-        };
-        let topology = run.topology;
-        let extension = &*self.deps.extension;
-        let rules = ShardRules {
-            env: &self.deps.env,
-            colocated: run.bucket.colocated,
-            scripts: run.bucket.scripts,
-            is_restoring: topology.restoring.is_some(),
-            key_bytes_max: self.limits.key_bytes_max,
-            script_bytes_max: self.limits.script_bytes_max,
-            has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,
-        };
-        let lines = state.leading.as_mut().map(|leading| &mut leading.lines);
-        let leader = lines.map(|lines| LeaderParts {
-            scan: &scan,
-            lines,
-            extension,
-            rules,
-        });
-        let rules = self.limits.rules(run.bucket);
-        let executed = execute_at(leader, calls, &|| *policy, rules, &mut run.room, &mut read);
-        if let Some(leading) = &mut state.leading {
-            waiters::start_timers(&self.deps.env, shard, leading);
-        }
-        let (outcome, mut changes) = executed?;
-        let measures = || calls.iter().any(|call| call.command == Command::Measure);
-        if let Some(max_bytes) = run.bucket.max_bytes
-            && (!changes.0.is_empty() || measures())
-        {
-            self.replicas
-                .caches
-                .count(shard.id, generation, max_bytes, &mut changes)?;
-        }
-        Ok((outcome, changes))
-    }
-
     /// The answer to a request whose earlier attempts the shard has forgotten.
     fn answer_unknown(&self, state: &State) -> Answer {
         // It is later than all versions in the shard. Some may come from a leader with a wrong clock, so only a client
@@ -696,129 +558,8 @@ impl Leader {
         }
         Ok(())
     }
-
-    /// The outcome of an earlier attempt of this transaction, if there was one.
-    fn recognise(
-        state: &State,
-        transaction: &Transaction,
-        cancels: bool,
-    ) -> Result<Option<Outcome>> {
-        let Transaction {
-            id, seen, again, ..
-        } = *transaction;
-        match state.outcomes.recognise(id, seen, again) {
-            RequestState::New => Ok(None),
-            RequestState::Answered(_, kept) => Ok(match state.outcomes.decode(id.token, kept)? {
-                Outcome::Done { .. } | Outcome::Forgotten { .. } if cancels => {
-                    Some(Outcome::Done {
-                        version: None,
-                        replies: smallvec![Reply::Ok],
-                    })
-                }
-                _ if cancels => None,
-                outcome => Some(outcome),
-            }),
-            RequestState::Unknown => Ok(Some(Outcome::Unknown)),
-            RequestState::Foreign => Err(Error::invalid(
-                "the request belongs to another token: repeat it with that token",
-            )),
-            RequestState::Over => Err(Error::invalid(
-                "the client has already received the answer to this request",
-            )),
-        }
-    }
-
-    /// Waits until the transactions of a request are committed, and their leaders are confirmed. Replaces the
-    /// answers of those that fail.
-    async fn settle(
-        self: &Arc<Self>,
-        run: &mut Run<'_>,
-        answers: &mut [Answer],
-        deadline: Deadline,
-    ) {
-        let Run {
-            request,
-            waiting,
-            unstored,
-            ..
-        } = run;
-        let mut fail = |index: usize, error: Error| {
-            let writes = request.transactions[index].writes();
-            answers[index] = Answer::Failed(error.maybe_applied_if(writes));
-        };
-        let ended = deadline.limit(async {
-            let mut settled = std::pin::pin!(async {
-                while let Some(last) = waiting.last_mut() {
-                    if (&mut last.settled).await.is_err() {
-                        fail(last.index, stepped_down());
-                    }
-                    waiting.pop();
-                }
-            });
-            // The followers alone may be a majority, so this does not wait for a local disk that is slow or hangs.
-            tokio::select! {
-                biased;
-                stored = unstored.store() => stored?,
-                () = &mut settled => return Ok(()),
-            }
-            settled.await;
-            Ok(())
-        });
-        let (error, is_late) = match ended.await {
-            Ok(Ok(())) => return,
-            Ok(Err(error)) => (error, false),
-            Err(late) if !unstored.batches.is_empty() => (late, false),
-            Err(_) => (
-                Error::new(
-                    ErrorKind::Timeout,
-                    "no majority of the key's owners answered in time. Check the members with `ringkeep \
-                    status`, or raise the timeout",
-                ),
-                true,
-            ),
-        };
-        for Waiting {
-            index,
-            shard,
-            mut settled,
-        } in waiting.drain(..)
-        {
-            if settled.try_recv().is_err() {
-                let now = self.deps.env.now();
-                let longest = self.limits.peer_timeout;
-                shard
-                    .state
-                    .lock()
-                    .leading
-                    .take_if(|leading| is_late && leading.is_stuck(now, longest));
-                fail(index, error.clone());
-            }
-        }
-    }
-}
-
-fn stepped_down() -> Error {
-    Error::new(
-        ErrorKind::QuorumUnavailable,
-        "the key's leader has stepped down: no majority of the owners follows it. Check the members \
-            with `ringkeep status`",
-    )
 }
 
 fn is_only(transaction: &Transaction, command: Command) -> bool {
     matches!(&*transaction.calls, [call] if call.command == command)
-}
-
-/// Fills in the version of values that the transaction wrote.
-fn date(outcome: &mut Outcome, batch: Time, unchanged: bool) {
-    let Outcome::Done { version, replies } = outcome else {
-        return;
-    };
-    *version = if unchanged { None } else { Some(batch) };
-    for reply in replies {
-        reply.for_each_mut(&mut |reply| match reply {
-            Reply::Value(found) if found.version == Time(0) => found.version = batch,
-            _ => {}
-        });
-    }
 }
