@@ -16,7 +16,7 @@ use tokio::sync::oneshot;
 use super::backlog::{self, Backlog};
 use super::catch_up::PAGE_BYTES;
 use super::channel::Lane;
-use super::leases::{GRANTED, Holders};
+use super::leases::Holders;
 use super::replicate::bytes_of;
 use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
@@ -24,14 +24,14 @@ use ringkeep_commands::Lines;
 use ringkeep_ring::majority;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, Term};
-use ringkeep_wire::strong::{LeaseHolder, Progress, Sender};
+use ringkeep_wire::strong::{Progress, Sender};
+
+mod granting;
 
 /// A follower that lacks this many bytes of a shard may count as behind, and one that lacks twice as many does.
 const LAG_BYTES_MAX: usize = 4 << 20;
 /// The most bytes that writers may get ahead of a catch-up. From half of this on, its pages are urgent.
 const DEBT_BYTES_MAX: usize = 4 << 20;
-/// A follower that takes longer to store a batch gets no lease, so that it cannot hold up writes for good.
-const HOLDER_LAG_MAX: Duration = Duration::from_millis(250);
 /// The most batches that early answers carry to a follower before it has to acknowledge one. With more than the backlog
 /// keeps, all replicas would note the changed keys for it.
 const CARRIED_BATCHES_MAX: usize = backlog::STORED / 4;
@@ -596,58 +596,6 @@ impl Leading {
         self.release();
     }
 
-    /// Whether commits wait for another owner that may hold a lease.
-    pub(crate) fn has_holders(&self) -> bool {
-        !self.holders.is_empty()
-    }
-
-    /// Takes over the leases of earlier terms, before the first batch.
-    pub(crate) fn inherit_leases(&mut self, mut named: Vec<LeaseHolder>, now: Duration) {
-        named.retain(|holder| holder.node != self.term.leader);
-        self.holders.adopt(&named, now);
-    }
-
-    /// Grants a lease if the follower keeps up. `latest` is the version of the last batch.
-    pub(crate) fn grant_lease(
-        &mut self,
-        node: NodeNumber,
-        process: u64,
-        latest: Time,
-        now: Duration,
-    ) -> bool {
-        self.expire_leases(now);
-        let Some(follower) = self.follower(node) else {
-            return false;
-        };
-        if follower.stored >= follower.offered.version {
-            follower.offered = Offer {
-                version: latest,
-                uptime: now,
-            };
-        }
-        let is_cut_off = follower.is_failing && follower.stored < latest;
-        let keeps_up = follower.is_following()
-            && !is_cut_off
-            && now < follower.offered.uptime + HOLDER_LAG_MAX;
-        planted!(StuckHoldersRenew => let keeps_up = true);
-        if keeps_up {
-            self.holders.add(node, process, now + GRANTED);
-        }
-        keeps_up
-    }
-
-    /// Stops waiting for the holders whose leases have ended.
-    pub(crate) fn expire_leases(&mut self, now: Duration) {
-        self.holders.expire(now);
-        self.release();
-    }
-
-    /// Stops waiting for a holder that has returned its lease.
-    pub(crate) fn release_lease(&mut self, node: NodeNumber, process: u64) {
-        self.holders.release(node, process);
-        self.release();
-    }
-
     /// Whether a request has waited for longer than `longest`. The leader then cannot reach a
     /// majority, but another owner may be able to. No other would do better while a catch-up advances.
     pub(crate) fn is_stuck(&self, now: tokio::time::Instant, longest: Duration) -> bool {
@@ -705,104 +653,4 @@ impl Leading {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn leading(sets: &[&[u32]]) -> Leading {
-        leading_in(Term::JOINT_ROUND, sets)
-    }
-
-    fn leading_in(round: u32, sets: &[&[u32]]) -> Leading {
-        let sets = sets
-            .iter()
-            .map(|set| set.iter().map(|node| NodeNumber(*node)).collect())
-            .collect();
-        let term = Term {
-            leader: NodeNumber(1),
-            round,
-            ..Term::default()
-        };
-        Leading::new(term, Time(1), Position::default(), sets, 0)
-    }
-
-    #[tokio::test]
-    async fn a_batch_is_committed_by_a_majority_of_each_set() {
-        let mut alone = leading(&[&[1]]);
-        assert!(!alone.is_settled(Time(1)));
-        alone.stored(Time(1));
-        assert!(alone.is_settled(Time(1)));
-        let mut joint = leading(&[&[1, 2, 3], &[1, 3, 4]]);
-        joint.stored(Time(5));
-        let at = |version| Position {
-            term: Term::default(),
-            version: Time(version),
-        };
-        joint.followed(NodeNumber(2), at(5), 0);
-        assert_eq!(
-            joint.committed,
-            Time(0),
-            "the next owners have confirmed nothing"
-        );
-        joint.followed(NodeNumber(4), at(3), 0);
-        assert_eq!(joint.committed, Time(3));
-        joint.followed(NodeNumber(3), at(4), 0);
-        assert_eq!(joint.committed, Time(4));
-    }
-
-    #[test]
-    fn learners_count_only_after_their_promotion() {
-        let mut leading = leading_in(1, &[&[1], &[1, 2, 3]]);
-        leading.first = Time(3);
-        leading.stored(Time(5));
-        assert!(leading.is_settled(Time(5)) && !leading.depends_on(NodeNumber(2)));
-        leading.followed(
-            NodeNumber(2),
-            Position {
-                term: leading.term,
-                version: Time(1),
-            },
-            0,
-        );
-        assert!(
-            !leading.may_promote(|node| node != NodeNumber(3)),
-            "it has only the first of the old batches"
-        );
-        leading.followed(
-            NodeNumber(2),
-            Position {
-                term: leading.term,
-                version: Time(5),
-            },
-            0,
-        );
-        assert!(
-            !leading.may_promote(|_| true),
-            "the other learner is up, and lacks the data"
-        );
-        assert!(leading.may_promote(|node| node != NodeNumber(3)));
-    }
-
-    #[tokio::test]
-    async fn a_read_waits_for_a_confirmation_from_after_its_arrival() {
-        let mut leading = leading(&[&[1, 2, 3]]);
-        leading.stored(Time(1));
-        let at = Position {
-            term: leading.term,
-            version: Time(1),
-        };
-        leading.followed(NodeNumber(2), at, leading.read_index());
-        assert!(leading.is_settled(Time(1)));
-        let earlier = leading.read_index();
-        leading.next_read_index();
-        assert!(!leading.is_settled(Time(1)));
-        let env = ringkeep_base::Env::system(tokio::runtime::Handle::current()).unwrap();
-        let mut done = leading.wait(Time(1), env.now());
-        leading.followed(NodeNumber(3), at, earlier);
-        assert!(
-            done.try_recv().is_err(),
-            "the update started before the read, so it cannot confirm it"
-        );
-        leading.followed(NodeNumber(2), at, leading.read_index());
-        done.try_recv().unwrap();
-    }
-}
+mod tests;

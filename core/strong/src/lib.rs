@@ -10,8 +10,8 @@
 //!
 //! - `replicas` loads each `shard`: a log position, a vote, and the recent batches in its `backlog`.
 //! - `follow` applies a leader's updates, and saves a round trip if this node is the `sender` of a request.
-//! - `replicate` sends updates to the other owners, and tells them what is `committed`. For replicas that lack more
-//!   than the backlog, `catch_up` builds pages from the keys that `changed` lists.
+//! - `replicate` sends the updates that `source` builds to the other owners, and tells them what is `committed`. For
+//!   replicas that lack more than the backlog, `catch_up` builds pages from the keys that `changed` lists.
 //! - `local_reads` answers `reads` without a message, also under the `leases` that other owners grant.
 //! - `append` stores the batches of a leader.
 //! - `elect` finds or elects the leader.
@@ -51,6 +51,7 @@ mod replicate;
 mod sender;
 mod shard;
 mod snapshot;
+mod source;
 mod stored;
 mod sweep;
 mod transact;
