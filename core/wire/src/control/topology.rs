@@ -43,6 +43,7 @@ extensible! {
         sealed,
         lost: PARTITIONS,
         restoring,
+        opening,
         version_floor,
         moved,
         uses_redis,

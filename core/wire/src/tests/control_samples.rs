@@ -146,6 +146,7 @@ pub(super) fn topology() -> Topology {
         sealed: true,
         lost: [PartitionId(3), PartitionId(7)].into(),
         restoring: Some(0x1122_3344),
+        opening: true,
         version_floor: Time(77),
         moved: true,
         version: 2,
