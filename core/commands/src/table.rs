@@ -157,8 +157,8 @@ table! {
     /// The outcome has a version if the attempt was canceled. From then on, the id stands for the new commands of a
     /// client that has seen this version.
     Cancel("cancel", 1, None, Write, keys::left_to_leader),
-    /// Reads the next page of a snapshot of the shard. The only command of its transaction. The argument is the
-    /// cursor, or 0 for a new snapshot. The reply is a value with an encoded `Listed`, whose version is the next
+    /// Reads the next page of a snapshot of the shard. The only command of its transaction. The argument is an
+    /// encoded `SnapshotRequest`. The reply is a value with an encoded `SnapshotPage`, whose version is the next
     /// cursor. Refused if this leader does not have the snapshot.
     Snapshot("snapshot", 2, None, Admin, keys::snapshot),
     /// Returns the value of a key.

@@ -259,6 +259,9 @@ pub struct SmallPage {
 /// The keys and values that a range had at one moment, in key order.
 pub type Snapshot = Box<dyn Iterator<Item = Result<(Bytes, Bytes)>> + Send>;
 
+/// Some keys, each with the value that it had at one moment.
+pub type KeysSnapshot = Box<dyn Iterator<Item = Result<(Bytes, Option<Bytes>)>> + Send>;
+
 /// Data that was on disk and has become unreadable.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Lost {
@@ -451,6 +454,20 @@ pub trait Engine: Send + Sync + fmt::Debug {
                 .into_iter()
                 .map(Ok),
         ))
+    }
+
+    /// Takes a snapshot of these keys, and keeps their order. The caller prevents writes to them during the call. It
+    /// does not read the disk: the snapshot holds the values that are in memory, and looks up each other one in turn.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn snapshot_keys(&self, keys: Vec<Bytes>) -> Result<KeysSnapshot> {
+        let mut entries = Vec::with_capacity(keys.len());
+        for key in keys {
+            let value = self.get(&key)?;
+            entries.push((key, value));
+        }
+        Ok(Box::new(entries.into_iter().map(Ok)))
     }
 
     /// Estimates the size of the tables with `from <= key < to`, without reading them. 0 for an engine in memory.

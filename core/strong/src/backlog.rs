@@ -11,6 +11,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::unarchived::UnarchivedKeys;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_ring::shard::Position;
@@ -29,7 +30,7 @@ pub(crate) const KEPT_CATCHING_UP: usize = 1 << 16;
 pub(crate) const RECORD_BYTES: usize = 128;
 
 /// The last batches of a shard, oldest first.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// The position just before the oldest batch.
     base: Position,
@@ -42,6 +43,8 @@ pub(crate) struct Backlog {
     pub(crate) bytes_max: Option<usize>,
     /// The entries before this number are gone from the disk.
     first_stored: u64,
+    /// Continues the backlog into the past, for the archive.
+    pub(crate) unarchived: UnarchivedKeys,
 }
 
 impl Backlog {
@@ -142,6 +145,20 @@ impl Backlog {
         (before.map_or(self.base, BatchInfo::position) == position).then_some(later)
     }
 
+    /// The keys that changed after a position, sorted and each once. `None` if the position is not in this replica's
+    /// history, or if some of them are forgotten.
+    pub(crate) fn keys_since(&self, position: Position) -> Option<Vec<&[u8]>> {
+        let mut keys = Vec::new();
+        if self.since(position).is_none() {
+            keys.extend(self.unarchived.since(position)?);
+        }
+        keys.extend(self.later_than(position.version).flat_map(BatchInfo::keys));
+        // This sort makes use of the parts that are in order already.
+        keys.sort();
+        keys.dedup();
+        Some(keys)
+    }
+
     /// The last position of each term, latest first.
     pub(crate) fn ends(&self) -> Vec<Position> {
         let mut ends: Vec<Position> = Vec::new();
@@ -186,6 +203,7 @@ impl Backlog {
     fn pop(&mut self) {
         if let Some(oldest) = self.batches.pop_front() {
             self.bytes -= bytes_of(&oldest);
+            self.unarchived.note(self.base, &oldest);
             self.base = oldest.position();
         }
     }

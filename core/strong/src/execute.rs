@@ -266,7 +266,8 @@ impl ShardView<'_> {
             commands::Expiry::Bucket => self.rules.ttl_ms.map(after),
             commands::Expiry::Never => None,
             commands::Expiry::AfterMs(ttl_ms) => Some(after(ttl_ms)),
-            commands::Expiry::AtMs(at_ms) => Some(at(at_ms.max((self.policy)().now_ms))),
+            // A time that has passed stays as it is, so that no slower clock finds the value alive. 0 would mean never.
+            commands::Expiry::AtMs(at_ms) => Some(at(at_ms.max(1))),
             commands::Expiry::ElapsedMs(ttl_ms) => Some((self.policy)().countdown(ttl_ms)),
             commands::Expiry::Keep => match self.record(key)? {
                 Some(record) => record.expiry,
@@ -628,6 +629,29 @@ mod tests {
             ("DEL soon; INCR soon", Some(1_090)),
         ] {
             assert_eq!(expires(&calls(lines)), expected, "{lines}");
+        }
+    }
+
+    #[test]
+    fn a_restore_stores_its_record_even_if_that_has_expired_and_changes_no_other() {
+        let page = Inner::Page.key(b"a", [1]).unwrap();
+        for key in ["old".into(), "new".into(), page] {
+            let restore = Call {
+                expiry: AtMs(500),
+                ..Command::Restore.call([key.clone(), "1".into()])
+            };
+            let record = Record {
+                version: Time(0),
+                expiry: Some(Expiry {
+                    at_ms: 500,
+                    countdown: None,
+                }),
+                value: "1".into(),
+            };
+            assert_eq!(
+                run(RULES, &[restore]).unwrap().1.0[..],
+                [(key, Some(record))]
+            );
         }
     }
 

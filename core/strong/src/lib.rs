@@ -16,12 +16,14 @@
 //! - `append` stores the batches of a leader.
 //! - `elect` finds or elects the leader.
 //! - `transact` serves requests at the leader: `execute` runs their commands, `outcomes` recognises repeated ones,
-//!   `waiters` wait, `list` scans, and `snapshot` reads a whole shard for a backup.
+//!   `waiters` wait, `list` scans, and `snapshot` reads a shard or its changes for a backup or the archive.
 //! - `maintain` elects leaders in the background after members have joined, left or failed. It also drives the
 //!   `sweep` of expired values, the checkpoints of `locks`, `moves` to new owners and the `transfer` of leaders.
 //! - `cache` evicts old values of buckets with `max_bytes`.
+//! - `archiving` tells the archive which replicas have changed. Their `unarchived` keys continue each backlog.
 
 mod append;
+mod archiving;
 mod backlog;
 mod barrier;
 mod cache;
@@ -56,6 +58,7 @@ mod stored;
 mod sweep;
 mod transact;
 mod transfer;
+mod unarchived;
 mod waiters;
 
 use std::sync::Arc;
@@ -84,6 +87,7 @@ use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::BucketSettings;
 use ringkeep_storage::Engine;
 use ringkeep_wire::strong::UPDATE_PARTS_MAX;
+pub use snapshot::ShardSnapshot;
 pub use stored::StoredShard;
 pub use transact::{Leader, Shards};
 

@@ -1,7 +1,7 @@
 //! The replicas on this node: which are loaded, which may lack data, and which role the topology gives them.
 //! All other parts build on this one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -13,7 +13,8 @@ use super::cache::Caches;
 use super::keys::{self, HardState};
 use super::outcomes::Outcomes;
 use super::record::{self, ExpiryPolicy};
-use super::shard::{Shard, State, load_sections};
+use super::shard::{Shard, State, load_backlog, load_sections};
+use super::unarchived::ListMemory;
 use super::{Limits, StrongDeps};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId};
@@ -21,7 +22,7 @@ use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
-use ringkeep_ring::shard::{ReplicaState, ShardId};
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
 use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::Bounds;
@@ -40,6 +41,13 @@ pub struct LocalReplicas {
     pub caches: Caches,
     /// The memory for the backlogs of all replicas.
     backlog_bytes: usize,
+    /// The memory for the unarchived keys of all replicas.
+    pub(crate) list_memory: Arc<ListMemory>,
+    /// Whether the cluster has an archive, as far as this node knows.
+    has_archive: AtomicBool,
+    archives_caches: bool,
+    /// The results of `whole_position` for replicas that are not loaded. Changed only under the lock of `shards`.
+    unloaded_positions: Mutex<BTreeMap<ShardId, Option<Position>>>,
     /// See `Countdown::timer`.
     pub(crate) timer: u64,
     /// The replicas that are in use. The others are on disk. The order of this map is never used.
@@ -64,6 +72,10 @@ impl LocalReplicas {
         let replicas = Self {
             caches: Caches::new(&deps, size(memory.recency)),
             backlog_bytes: size(memory.backlogs),
+            list_memory: ListMemory::new(size(memory.unarchived)),
+            has_archive: AtomicBool::new(settings.archive.is_some()),
+            archives_caches: settings.archive_caches,
+            unloaded_positions: Mutex::default(),
             limits: Limits::of(settings),
             outcomes: Outcomes::new(size(memory.outcomes), size(memory.writer / 4)),
             timer: ringkeep_ring::token(BucketId(0), deps.timer.as_bytes()),
@@ -119,16 +131,18 @@ impl LocalReplicas {
             shard.used.store(true, Ordering::Relaxed);
             return Ok(Arc::clone(shard));
         }
+        let list_memory = self.is_archived(id).then_some(&self.list_memory);
         let mut shards = self.shards.write();
         if let Some(shard) = shards.get(&id) {
             return Ok(Arc::clone(shard));
         }
         let shard = Arc::new(Shard::load(id, self.deps.engine(), &self.outcomes)?);
-        shard
-            .state
-            .lock()
-            .backlog
-            .limit_to(self.backlog_bytes / shards.len().max(USUAL_SHARDS));
+        {
+            let backlog = &mut shard.state.lock().backlog;
+            backlog.unarchived.set_memory(list_memory);
+            backlog.limit_to(self.backlog_bytes / shards.len().max(USUAL_SHARDS));
+        }
+        self.unloaded_positions.lock().remove(&id);
         shards.insert(id, Arc::clone(&shard));
         Ok(shard)
     }
@@ -201,6 +215,54 @@ impl LocalReplicas {
         Ok(state.hard_state.replica_state == ReplicaState::Whole && !state.is_partial())
     }
 
+    /// See `State::whole_position`. Loads no replica, and reads each backlog on disk only once.
+    pub(crate) fn whole_position(&self, id: ShardId) -> Result<Option<Position>> {
+        // The lock prevents that another task loads and writes the replica meanwhile.
+        let shards = self.shards.read();
+        if let Some(shard) = shards.get(&id).cloned() {
+            drop(shards);
+            return Ok(shard.state.lock().whole_position());
+        }
+        if let Some(position) = self.unloaded_positions.lock().get(&id) {
+            return Ok(*position);
+        }
+        let engine = self.deps.engine();
+        let hard_state = HardState::load(id, engine)?;
+        let is_partial = !load_sections(id, &hard_state, engine)?.is_empty();
+        let position = if hard_state.replica_state == ReplicaState::Whole && !is_partial {
+            Some(load_backlog(id, &hard_state, engine)?.position())
+        } else {
+            None
+        };
+        self.unloaded_positions.lock().insert(id, position);
+        Ok(position)
+    }
+
+    /// Records that the cluster has an archive, although the settings of this node may name none.
+    pub(crate) fn note_archive(&self) {
+        self.has_archive.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the archive is expected to read a shard. Nothing would ever prune the unarchived keys of another one.
+    pub(crate) fn is_archived(&self, id: ShardId) -> bool {
+        let is_cache = || {
+            self.deps.source.current().is_some_and(|topology| {
+                let bucket = topology.buckets.get(&id.bucket);
+                bucket.is_some_and(|bucket| bucket.max_bytes.is_some())
+            })
+        };
+        self.has_archive.load(Ordering::Relaxed) && (self.archives_caches || !is_cache())
+    }
+
+    /// Whether the cluster has still to load its archive. Only requests may change records until then, so that the
+    /// archive is a copy of the loaded shards.
+    pub(crate) fn is_opening(&self) -> bool {
+        self.deps
+            .source
+            .current()
+            .is_some_and(|topology| topology.opening)
+    }
+
     /// Deletes a replica that this node no longer owns, or whose bucket was dropped.
     pub(crate) fn drop_shard(&self, id: ShardId) -> Result<()> {
         let mut shards = self.shards.write();
@@ -220,6 +282,7 @@ impl LocalReplicas {
         if let Some(shard) = shards.get(&id) {
             shard.end();
         }
+        self.unloaded_positions.lock().remove(&id);
         Shard::delete(id, self.deps.engine())?;
         shards.remove(&id);
         self.has_dropped.store(true, Ordering::Release);
@@ -308,6 +371,7 @@ impl LocalReplicas {
                 {
                     // The write lock prevents that the replica is loaded meanwhile.
                     let shards = self.shards.write();
+                    self.unloaded_positions.lock().remove(&id);
                     match shards.get(&id) {
                         Some(shard) => {
                             shard.doubt(ReplicaState::Incomplete, self.deps.engine())?;

@@ -154,7 +154,7 @@ impl Shard {
         // Keep the replica loaded until its batches are on disk. After a reload, it would answer
         // without waiting for them.
         let is_durable = state.term_lsn.max(state.written) <= Some(synced);
-        !was_used && is_durable && state.leading.is_none()
+        !was_used && is_durable && state.leading.is_none() && !state.backlog.unarchived.has_keys()
     }
 
     /// Locks the state for a change that is written to disk.
@@ -176,6 +176,7 @@ impl Shard {
     pub(crate) fn end(&self) {
         let mut state = self.state.lock();
         state.dropped = true;
+        state.backlog.unarchived.clear();
         state.leading = None;
     }
 
@@ -431,6 +432,12 @@ impl State {
     /// Whether the replica has all records of one position.
     pub(crate) fn is_consistent(&self) -> bool {
         self.hard_state.replica_state != ReplicaState::Incomplete && !self.is_partial()
+    }
+
+    /// The position of the replica, unless it may lack something that it has acknowledged, or is partial.
+    pub(crate) fn whole_position(&self) -> Option<Position> {
+        let is_whole = self.hard_state.replica_state == ReplicaState::Whole && !self.is_partial();
+        is_whole.then(|| self.backlog.position())
     }
 
     /// The stored record of a key.

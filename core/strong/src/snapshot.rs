@@ -1,121 +1,211 @@
-//! Snapshots of whole shards, which backups read page by page. The leader takes one between two transactions, and
-//! answers like any read: once that state is committed. Writers do not wait for the pages.
+//! Snapshots of shards, which backups and the archive read page by page: all keys, or those that have changed since a
+//! position. The leader takes one between two transactions, and answers like any read: once that state is committed.
+//! Writers do not wait for the pages.
 
 use std::iter::Peekable;
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use super::StrongDeps;
+use super::execute::reserve;
 use super::keys;
 use super::record::Record;
 use super::shard::State;
 use ringkeep_base::budget;
-use ringkeep_base::env::Deadline;
-use ringkeep_base::error::Result;
+use ringkeep_base::env::{Deadline, Env};
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{FoundValue, Outcome, Reply};
-use ringkeep_ring::shard::ShardId;
-use ringkeep_storage::engine::Snapshot;
-use ringkeep_wire::listing::Listed;
+use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_storage::Engine;
+use ringkeep_storage::engine::KeysSnapshot;
+use ringkeep_wire::snapshot::{PAGE_ITEMS_MAX, SnapshotPage, SnapshotRequest};
 
-/// The most keys and bytes in a page. A larger value has its own. It fits into the smallest frame.
-const PAGE: (usize, usize) = (4_096, 512 << 10);
+/// The most bytes of keys and records in a page. A larger value has its own. It fits into the smallest frame.
+const PAGE_BYTES: usize = 512 << 10;
 /// The most open snapshots of a node. Another one replaces the one that was read least recently.
-const OPEN_MAX: usize = 4;
+const OPEN_MAX: usize = 8;
 /// How long a snapshot waits for the request of its next page.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The unread rest of a snapshot.
-struct Open {
+/// The unread rest of one state of a shard.
+pub struct ShardSnapshot {
+    position: Position,
+    is_whole: bool,
+    records: Peekable<KeysSnapshot>,
+    /// After an error, further pages would lack keys.
+    failure: Option<Error>,
+}
+
+impl std::fmt::Debug for ShardSnapshot {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ShardSnapshot")
+            .field("position", &self.position)
+            .field("is_whole", &self.is_whole)
+            .finish_non_exhaustive()
+    }
+}
+
+impl ShardSnapshot {
+    /// Takes a snapshot of the keys that changed after `since`, or of all keys if the replica does not know these.
+    pub(crate) fn take(
+        id: ShardId,
+        state: &State,
+        since: Position,
+        engine: &dyn Engine,
+    ) -> Result<Self> {
+        let generation = state.hard_state.generation;
+        let changed = if since == Position::default() {
+            None
+        } else {
+            state.backlog.keys_since(since)
+        };
+        let is_whole = changed.is_none();
+        let records: KeysSnapshot = if let Some(changed) = changed {
+            let changed = changed.iter().map(|key| keys::record(id, generation, key));
+            engine.snapshot_keys(changed.collect())?
+        } else {
+            let bounds = keys::records(id, generation);
+            let all = engine.snapshot(&bounds.from, &bounds.to)?;
+            Box::new(all.map(|item| item.map(|(key, record)| (key, Some(record)))))
+        };
+        Ok(Self {
+            position: state.backlog.position(),
+            is_whole,
+            records: records.peekable(),
+            failure: None,
+        })
+    }
+
+    /// Reads the next page, which may take reads of the disk. Only the last page can be empty.
+    ///
+    /// # Errors
+    /// `Corruption`, and errors from the storage engine. All later calls fail, too.
+    pub fn next_page(&mut self) -> Result<SnapshotPage> {
+        if let Some(failure) = &self.failure {
+            return Err(failure.clone());
+        }
+        let items = self
+            .next_items()
+            .inspect_err(|error| self.failure = Some(error.clone()))?;
+        Ok(SnapshotPage {
+            position: self.position,
+            is_whole: self.is_whole,
+            items,
+            more: self.records.peek().is_some(),
+        })
+    }
+
+    fn next_items(&mut self) -> Result<Vec<(Bytes, Option<FoundValue>)>> {
+        let mut items = Vec::new();
+        let mut bytes = 0;
+        while let Some(item) = self.records.next_if(|item| {
+            if let Ok((key, record)) = item {
+                bytes += key.len() + record.as_ref().map_or(0, Bytes::len);
+            }
+            items.is_empty() || items.len() < PAGE_ITEMS_MAX && bytes <= PAGE_BYTES
+        }) {
+            let (key, record) = item?;
+            let record = record.as_ref().map(Record::decode).transpose()?;
+            items.push((keys::user_key(key), record.map(Record::into_found)));
+        }
+        Ok(items)
+    }
+}
+
+/// A snapshot that a client reads.
+#[derive(Debug)]
+pub(crate) struct Reading {
     shard: ShardId,
+    /// The cursor that asks for the next page. 0 before the first one.
     cursor: Time,
-    records: Peekable<Snapshot>,
+    snapshot: ShardSnapshot,
+    /// The next page, if an answer had no room for it.
+    unsent: Option<SnapshotPage>,
     expires: Deadline,
 }
 
-/// The open snapshots of a node, least recently read first.
-#[derive(Default)]
-pub(crate) struct Snapshots(Mutex<Vec<Open>>);
-
-impl std::fmt::Debug for Snapshots {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Snapshots").finish_non_exhaustive()
-    }
-}
+/// The open snapshots of a node, least recently read first. One with a single page never gets here.
+#[derive(Debug, Default)]
+pub(crate) struct Snapshots(Mutex<Vec<Reading>>);
 
 impl Snapshots {
     /// Frees the snapshots whose reader has gone.
     pub(crate) fn expire(&self) {
-        self.0.lock().retain(|open| !open.expires.passed());
+        self.0.lock().retain(|reading| !reading.expires.passed());
     }
 
-    fn take(&self, shard: ShardId, cursor: Time) -> Option<Peekable<Snapshot>> {
-        let mut snapshots = self.0.lock();
-        let index = snapshots
-            .iter()
-            .position(|open| (open.shard, open.cursor) == (shard, cursor))?;
-        Some(snapshots.remove(index).records)
-    }
-
-    fn keep(&self, open: Open) {
-        let mut snapshots = self.0.lock();
-        if snapshots.len() == OPEN_MAX {
-            snapshots.remove(0);
-        }
-        snapshots.push(open);
-    }
-
-    /// Runs `Command::Snapshot`. The caller holds the lock of the shard.
-    pub(crate) fn read(
+    /// Takes a new snapshot, or finds an open one. `None` if that was lost. The caller holds the lock of the shard.
+    pub(crate) fn find(
         &self,
         shard: ShardId,
         state: &State,
-        cursor: Time,
+        request: SnapshotRequest,
         deps: &StrongDeps,
-    ) -> Result<Outcome> {
-        budget::take(2 * PAGE.1)?;
-        let mut records = if cursor == Time(0) {
-            let bounds = keys::records(shard, state.hard_state.generation);
-            deps.engine.snapshot(&bounds.from, &bounds.to)?.peekable()
-        } else if let Some(records) = self.take(shard, cursor) {
-            records
-        } else {
-            return Ok(Outcome::Refused {
-                index: 0,
-                found: None,
-            });
-        };
-        let mut page = Listed::default();
-        let mut bytes = 0;
-        while let Some(item) = records.next_if(|item| {
-            bytes += item
-                .as_ref()
-                .map_or(0, |(key, record)| key.len() + record.len());
-            page.items.is_empty() || page.items.len() < PAGE.0 && bytes <= PAGE.1
-        }) {
-            let (key, record) = item?;
-            page.items
-                .push((keys::user_key(key), Record::decode(&record)?.into_found()));
-        }
-        page.more = records.peek().is_some();
-        // Each page has a new cursor, so that a repeated request cannot skip a page.
-        let cursor = Time(deps.env.random() >> 1 | 1);
-        if page.more {
-            self.keep(Open {
+    ) -> Result<Option<Reading>> {
+        let SnapshotRequest { cursor, since } = request;
+        if cursor == Time(0) {
+            // The size of the page does not show the work of copying the memtables.
+            budget::work(2 * PAGE_BYTES);
+            return Ok(Some(Reading {
                 shard,
                 cursor,
-                records,
+                snapshot: ShardSnapshot::take(shard, state, since, deps.engine())?,
+                unsent: None,
                 expires: deps.env.deadline(IDLE_TIMEOUT),
-            });
+            }));
         }
-        let found = FoundValue {
+        let mut open = self.0.lock();
+        let index = open
+            .iter()
+            .position(|reading| (reading.shard, reading.cursor) == (shard, cursor));
+        Ok(index.map(|index| open.remove(index)))
+    }
+
+    /// Answers with the next page, and takes its size from `room`. The caller has released the lock of the shard.
+    pub(crate) fn read(
+        &self,
+        mut reading: Reading,
+        room: &mut usize,
+        env: &Env,
+    ) -> Result<Outcome> {
+        let page = match reading.unsent.take() {
+            Some(page) => page,
+            None => budget::read_disk(|| reading.snapshot.next_page())?,
+        };
+        // Each page has a new cursor, so that a repeated request cannot skip a page.
+        let cursor = Time(env.random() >> 1 | 1);
+        let reply = Reply::Value(FoundValue {
             version: cursor,
             expires: None,
             value: page.encode(),
-        };
+        });
+        if let Err(error) = reserve(room, &reply) {
+            // The request is repeated with more room.
+            if reading.cursor != Time(0) {
+                reading.unsent = Some(page);
+                self.keep(reading, env);
+            }
+            return Err(error);
+        }
+        if page.more {
+            reading.cursor = cursor;
+            self.keep(reading, env);
+        }
         Ok(Outcome::Done {
             version: None,
-            replies: [Reply::Value(found)].into(),
+            replies: [reply].into(),
         })
+    }
+
+    fn keep(&self, mut reading: Reading, env: &Env) {
+        reading.expires = env.deadline(IDLE_TIMEOUT);
+        let mut open = self.0.lock();
+        if open.len() == OPEN_MAX {
+            open.remove(0);
+        }
+        open.push(reading);
     }
 }

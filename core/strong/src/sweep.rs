@@ -124,6 +124,9 @@ impl Sweeper {
     /// # Errors
     /// Errors from the storage engine, and of deletions that were not committed. Their entries are due again later.
     pub(crate) async fn sweep(&self) -> Result<()> {
+        if self.replicas.is_opening() {
+            return Ok(());
+        }
         // An error ends the purge. Its entries then stay until they are due.
         let _purged = self.purge().await;
         for _ in 0..PAGES {

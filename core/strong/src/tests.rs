@@ -22,7 +22,7 @@ use ringkeep_wire::strong::{Answer, BatchInfo, RequestId, Transact, Transaction,
 use ringkeep_wire::{Expiry, Hello, TcpTransport};
 
 #[derive(Debug)]
-pub(super) struct Clock(AtomicU64);
+pub(super) struct Clock(pub(super) AtomicU64);
 
 impl WallClock for Clock {
     fn unix_ms(&self) -> u64 {
@@ -53,6 +53,15 @@ fn alone_on(disk: &MemoryDisk) -> (Arc<Strong>, Arc<Clock>) {
 }
 
 fn alone_with(disk: &MemoryDisk, durability: Durability) -> (Arc<Strong>, Arc<Clock>) {
+    alone_in(disk, durability, |_| {})
+}
+
+/// Like `alone`, with a changed topology.
+pub(super) fn alone_in(
+    disk: &MemoryDisk,
+    durability: Durability,
+    change: impl FnOnce(&mut Topology),
+) -> (Arc<Strong>, Arc<Clock>) {
     let clock = Arc::new(Clock(AtomicU64::new(1_000_000)));
     let wall: Arc<dyn WallClock> = Arc::<Clock>::clone(&clock);
     let env = Env::new(tokio::runtime::Handle::current(), wall, 1, String::new());
@@ -81,8 +90,9 @@ fn alone_with(disk: &MemoryDisk, durability: Durability) -> (Arc<Strong>, Arc<Cl
     );
     let bucket = BucketSettings::named("default", Replicas::Count(1));
     let member = Member::named("a");
-    let topology =
+    let mut topology =
         Topology::found(ClusterId([1; 16]), [2; 16], 16, bucket, vec![member], true).unwrap();
+    change(&mut topology);
     let deps = StrongDeps {
         sessions: ringkeep_engines::Sessions::new(&env, &settings),
         throttle: Arc::new(Throttle::new(env.clone())),
@@ -108,7 +118,7 @@ pub(super) fn shard(partition: u16) -> ShardId {
 }
 
 /// Runs a transaction in a shard.
-async fn run(strong: &Arc<Strong>, shard: ShardId, calls: Vec<Call>) -> Result<Answer> {
+pub(super) async fn run(strong: &Arc<Strong>, shard: ShardId, calls: Vec<Call>) -> Result<Answer> {
     strong
         .leader
         .transact_own(

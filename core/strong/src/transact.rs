@@ -29,11 +29,13 @@ use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
+use ringkeep_base::sync::MutexGuard;
 use ringkeep_commands::{Calls, Command, Outcome, RESERVATION_MS_MAX};
 use ringkeep_peers::{current, gone};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Topology};
+use ringkeep_wire::snapshot::SnapshotRequest;
 use ringkeep_wire::strong::{
     Answer, Answers, Early, Transact, Transacted, Transaction, Transactions,
 };
@@ -435,6 +437,9 @@ impl Leader {
             let text = "the key's shard changes faster than one of its replicas catches up: try again, and write less";
             return Err(Error::new(ErrorKind::Overloaded, text));
         }
+        if is_only(transaction, Command::Snapshot) {
+            return self.start_snapshot(run, index, transaction, &shard, guard);
+        }
         if is_empty {
             leading.probe();
         }
@@ -517,6 +522,43 @@ impl Leader {
             })),
             answer => answer,
         }))
+    }
+
+    /// Runs `Command::Snapshot` as a read. It releases the lock of the shard before it reads the page.
+    fn start_snapshot(
+        &self,
+        run: &mut Run<'_>,
+        index: usize,
+        transaction: &Transaction,
+        shard: &Arc<Shard>,
+        mut state: MutexGuard<'_, State>,
+    ) -> Result<Started> {
+        let request = SnapshotRequest::of(&transaction.calls[0])?;
+        let version = state.backlog.position().version;
+        let reading = self.snapshots.find(shard.id, &state, request, &self.deps)?;
+        let Some(leading) = &mut state.leading else {
+            return Ok(Started::Follows);
+        };
+        leading.begin_read(transaction.sender);
+        if !leading.is_settled(version) {
+            self.replicator.notify(shard, leading);
+            run.waiting.push(Waiting {
+                index,
+                shard: Arc::clone(shard),
+                settled: leading.wait(version, run.arrived),
+            });
+        }
+        drop(state);
+        let outcome = match reading {
+            Some(reading) => self
+                .snapshots
+                .read(reading, &mut run.room, &self.deps.env)?,
+            None => Outcome::Refused {
+                index: 0,
+                found: None,
+            },
+        };
+        Ok(Started::Answered(self.answer(outcome)))
     }
 
     /// The answer to a request whose earlier attempts the shard has forgotten.

@@ -36,6 +36,7 @@ mod scratch;
 mod secret;
 mod server;
 mod shipment;
+pub mod snapshot;
 pub mod strong;
 mod tcp;
 mod tokens;

@@ -93,26 +93,6 @@ impl Listed {
         self
     }
 
-    /// Encodes the list as a page of a snapshot.
-    #[must_use]
-    pub fn encode(&self) -> Bytes {
-        let mut bytes = Vec::new();
-        let last = self.put(&mut bytes);
-        bytes.extend_from_slice(last);
-        bytes.into()
-    }
-
-    /// Decodes the output of `encode`.
-    ///
-    /// # Errors
-    /// `Corruption` if the bytes are invalid.
-    pub fn decode(bytes: Bytes) -> Result<Self> {
-        let mut reader = Reader::new(bytes);
-        let listed = Self::read(&mut reader)?;
-        reader.end()?;
-        Ok(listed)
-    }
-
     /// Encodes everything except the last value, which it returns.
     pub(super) fn put(&self, head: &mut Vec<u8>) -> &Bytes {
         head.put_u64_le(self.now.0);

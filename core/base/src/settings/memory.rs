@@ -37,6 +37,8 @@ pub struct MemoryShares {
     pub outcomes: u64,
     /// The keys of recent batches. They take up to twice as much while an owner lacks them.
     pub backlogs: u64,
+    /// The keys of strong buckets that have changed since they were archived.
+    pub unarchived: u64,
     /// The times at which the values of caches were read.
     pub recency: u64,
     /// The deleted keys of eventual buckets that wait for their collection.
@@ -94,6 +96,7 @@ impl Settings {
             hints: sixteenth.max(MIB),
             outcomes: (sixteenth / 4).max(MIB),
             backlogs: sixteenth.max(4 * MIB),
+            unarchived: (sixteenth / 2).max(MIB),
             recency: sixteenth / 4,
             collection: sixteenth.max(MIB),
             trees: sixteenth,

@@ -260,6 +260,10 @@ impl Engine for DiskEngine {
         self.shared.snapshot(from, to)
     }
 
+    fn snapshot_keys(&self, keys: Vec<Bytes>) -> Result<crate::engine::KeysSnapshot> {
+        self.shared.snapshot_keys(keys)
+    }
+
     fn drop_range(&self, from: &[u8], to: &[u8]) -> Result<()> {
         self.shared.drop_range(from, to)
     }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::runs::{Runs, into_entry};
 use super::shared::Shared;
 use super::table::{Entry, MemoryTable};
-use crate::engine::{ScanPage, Snapshot};
+use crate::engine::{Cached, KeysSnapshot, ScanPage, Snapshot};
 use crate::key::after;
 use crate::merge::refill;
 use ringkeep_base::error::Result;
@@ -188,6 +188,27 @@ impl Shared {
             Err(error) => Some(Err(error)),
         });
         Ok(Box::new(values))
+    }
+
+    /// See `Engine::snapshot_keys`.
+    pub(super) fn snapshot_keys(self: &Arc<Self>, keys: Vec<Bytes>) -> Result<KeysSnapshot> {
+        let cached: Vec<Cached> = keys.iter().map(|key| self.get_cached(key)).collect();
+        // A closed engine calls all keys unknown, although its memtables may have them.
+        self.check_open()?;
+        // Memory first: a memtable that is flushed in between is in the view taken afterwards.
+        let view = self.tables.view();
+        let shared = Arc::downgrade(self);
+        let entry = move |(key, cached): (Bytes, Cached)| {
+            if let Cached::Hit(value) = cached {
+                return Ok((key, value));
+            }
+            let read = view.get(&key).map(|value| (key, value));
+            match shared.upgrade() {
+                Some(shared) => shared.noting(read),
+                None => read,
+            }
+        };
+        Ok(Box::new(keys.into_iter().zip(cached).map(entry)))
     }
 
     /// Returns a page of a scan. If it ends before a value above `value_bytes_max`, returns that key, too.

@@ -332,6 +332,32 @@ fn a_snapshot_keeps_its_state_through_writes_flushes_and_compactions() {
     assert!(snapshot.map(Result::unwrap).eq(before));
 }
 
+#[test]
+fn a_snapshot_of_keys_keeps_their_state_through_writes_flushes_and_compactions() {
+    let (_directory, engine) = filled(300);
+    write(&engine, 10..20, None);
+    write(&engine, 250..900, Some(7));
+    let keys: Vec<_> = (0..1_000).step_by(3).map(key).collect();
+    let before: Vec<_> = keys
+        .iter()
+        .map(|key| (key.clone(), engine.get(key).unwrap()))
+        .collect();
+    let snapshot = engine.snapshot_keys(keys).unwrap();
+    write(&engine, 0..600, None);
+    write(&engine, 600..1_000, Some(9));
+    engine.flush().and_then(|()| compact_all(&engine)).unwrap();
+    assert!(snapshot.map(Result::unwrap).eq(before));
+}
+
+#[test]
+fn a_snapshot_of_a_small_range_reads_no_other_entries() {
+    let (_directory, engine) = filled(300);
+    write(&engine, 0..5_000, Some(7));
+    let before = ENTRIES_READ.get();
+    assert_eq!(engine.snapshot(&key(5), &key(8)).unwrap().count(), 3);
+    assert!(ENTRIES_READ.get() - before < 10);
+}
+
 fn damage_oldest_table(engine: &DiskEngine) -> u64 {
     let view = engine.shared.tables.view();
     let table = view.iter().min_by_key(|table| table.id()).unwrap();

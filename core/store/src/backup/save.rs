@@ -18,11 +18,11 @@ use crate::task::Progress;
 use crate::{Replacement, ScanOptions, Store};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_commands::{Call, Command, Outcome};
+use ringkeep_commands::{Call, Outcome};
 use ringkeep_peers::TransactRequest;
-use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_ring::{BucketSettings, Kind};
-use ringkeep_wire::listing::Listed;
+use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
 
 /// Bytes that are written at a time.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -147,12 +147,15 @@ impl Backup {
     async fn snapshot(&mut self, shard: ShardId) -> Result<bool> {
         let mut cursor = Time(0);
         loop {
-            let next = Command::Snapshot.call([cursor.0.to_string().into()]);
+            let next = snapshot_call(cursor, Position::default());
             let Some(found) = transact(&self.store, shard, &[next]).await?.into_found() else {
                 return Ok(false);
             };
-            let page = Listed::decode(found.value)?;
+            let page = SnapshotPage::decode(found.value)?;
             for (key, found) in page.items {
+                let found = found.ok_or_else(|| {
+                    Error::corrupt("the snapshot of a whole shard has a deleted key")
+                })?;
                 self.key(
                     &key,
                     &[Value {

@@ -179,7 +179,13 @@ impl Evictor {
                 .get(&bucket.id)
                 .map_or(0, |inflow| inflow.bytes);
             self.hands.entry(bucket.id).or_default();
-            caches.push((bucket, inflow, self.measure(bucket, topology)?));
+            // While the archive is loaded, a cache counts as empty. The passes go on, because writers wait for them.
+            let cache = if topology.opening {
+                Cache::default()
+            } else {
+                self.measure(bucket, topology)?
+            };
+            caches.push((bucket, inflow, cache));
         }
         self.caches().bytes.store(
             caches.iter().map(|(.., cache)| cache.led_bytes).sum(),

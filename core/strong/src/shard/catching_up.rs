@@ -309,6 +309,8 @@ impl State {
         self.changed.add(void);
         self.outcomes.replace(&backlog);
         backlog.bytes_max = self.backlog.bytes_max;
+        backlog.unarchived = std::mem::take(&mut self.backlog.unarchived);
+        backlog.unarchived.clear();
         backlog.trim(Time(0), |_, _| false);
         self.hard_state = hard_state;
         self.backlog = backlog;

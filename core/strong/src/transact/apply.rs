@@ -16,7 +16,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_commands::{Calls, Command, Outcome, Reply, ShardRules, number};
+use ringkeep_commands::{Calls, Command, Outcome, Reply, ShardRules};
 use ringkeep_wire::strong::{RequestId, Transaction};
 
 impl Leader {
@@ -54,17 +54,7 @@ impl Leader {
                 .map(|()| Ok(known))
                 .map_err(|error| error.maybe_applied_if(true));
         }
-        let (mut outcome, changes) = match calls.first() {
-            Some(call) if is_only(transaction, Command::Snapshot) => {
-                let cursor = number(call.argument(0)).and_then(|cursor| u64::try_from(cursor).ok());
-                (
-                    self.snapshots
-                        .read(shard.id, state, Time(cursor.unwrap_or(0)), &self.deps)?,
-                    WriteSet::default(),
-                )
-            }
-            _ => self.execute(run, shard, state, calls, elected_ms)?,
-        };
+        let (mut outcome, changes) = self.execute(run, shard, state, calls, elected_ms)?;
         let is_retried_write = writes && *again;
         planted!(ForgetsRefusals => let is_retried_write = false);
         if changes.0.is_empty() && !is_retried_write {
@@ -129,7 +119,7 @@ impl Leader {
             env: &self.deps.env,
             colocated: run.bucket.colocated,
             scripts: run.bucket.scripts,
-            is_restoring: topology.restoring.is_some(),
+            is_restoring: topology.restoring.is_some() || topology.opening,
             key_bytes_max: self.limits.key_bytes_max,
             script_bytes_max: self.limits.script_bytes_max,
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,
@@ -151,6 +141,12 @@ impl Leader {
         if let Some(max_bytes) = run.bucket.max_bytes
             && (!changes.0.is_empty() || measures())
         {
+            // The archive may have a value from before the limit was lowered. It is evicted later.
+            let max_bytes = if topology.opening {
+                u64::MAX
+            } else {
+                max_bytes
+            };
             self.replicas
                 .caches
                 .count(shard.id, generation, max_bytes, &mut changes)?;
