@@ -10,18 +10,20 @@
 //!
 //! - `replicas` loads each `shard`: a log position, a vote, and the recent batches in its `backlog`.
 //! - `follow` applies a leader's updates, and saves a round trip if this node is the `sender` of a request.
-//! - `replicate` sends updates to the other owners, and tells them what is `committed`. For replicas that lack more
-//!   than the backlog, `catch_up` builds pages from the keys that `changed` lists.
+//! - `replicate` sends the updates that `source` builds to the other owners, and tells them what is `committed`. For
+//!   replicas that lack more than the backlog, `catch_up` builds pages from the keys that `changed` lists.
 //! - `local_reads` answers `reads` without a message, also under the `leases` that other owners grant.
 //! - `append` stores the batches of a leader.
 //! - `elect` finds or elects the leader.
 //! - `transact` serves requests at the leader: `execute` runs their commands, `outcomes` recognises repeated ones,
-//!   `waiters` wait, `list` scans, and `snapshot` reads a whole shard for a backup.
+//!   `waiters` wait, `list` scans, and `snapshot` reads a shard or its changes for a backup or the archive.
 //! - `maintain` elects leaders in the background after members have joined, left or failed. It also drives the
 //!   `sweep` of expired values, the checkpoints of `locks`, `moves` to new owners and the `transfer` of leaders.
 //! - `cache` evicts old values of buckets with `max_bytes`.
+//! - `archiving` tells the archive which replicas have changed. Their `unarchived` keys continue each backlog.
 
 mod append;
+mod archiving;
 mod backlog;
 mod barrier;
 mod cache;
@@ -51,9 +53,11 @@ mod replicate;
 mod sender;
 mod shard;
 mod snapshot;
+mod source;
 mod sweep;
 mod transact;
 mod transfer;
+mod unarchived;
 mod waiters;
 
 use std::sync::Arc;
@@ -82,6 +86,7 @@ use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::BucketSettings;
 use ringkeep_storage::Engine;
 use ringkeep_wire::strong::UPDATE_PARTS_MAX;
+pub use snapshot::ShardSnapshot;
 pub use transact::{Leader, Shards};
 
 /// The engine of strong buckets on one node.
