@@ -12,6 +12,7 @@ use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
 
 mod agreement;
+mod archive_changes;
 mod events;
 mod explain;
 mod gossip;
@@ -23,6 +24,9 @@ mod topology;
 pub use agreement::{
     Accept, Accepted, AskMoves, FetchTopology, Join, JoinReply, Learn, Peer, Prepare, Promise,
     TopologyReply,
+};
+pub use archive_changes::{
+    CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
 };
 pub use events::{ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest};
 pub use explain::{Explain, Explanation, HeldRecord, Inspect, KeyState, ReadAnswer, ReplicaInfo};

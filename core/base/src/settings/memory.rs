@@ -43,6 +43,8 @@ pub struct MemoryShares {
     pub collection: u64,
     /// The Merkle trees of one eventual bucket.
     pub trees: u64,
+    /// The changed keys of eventual buckets that the archive has yet to read.
+    pub unarchived_records: u64,
     /// The lists of all members that make up one page of a scan.
     pub page: u64,
     /// The records of eventual buckets that are on their way to new owners.
@@ -97,6 +99,7 @@ impl Settings {
             recency: sixteenth / 4,
             collection: sixteenth.max(MIB),
             trees: sixteenth,
+            unarchived_records: sixteenth / 2,
             page: sixteenth,
             script: (4 * sixteenth).clamp(16 * MIB, 64 * MIB),
             moves: 3 * sixteenth,

@@ -235,6 +235,11 @@ impl Rebalance {
         }
     }
 
+    /// Whether this node has copied a partition in its present joint stage.
+    pub(crate) fn has_copied(&self, topology: &Topology, partition: PartitionId) -> bool {
+        self.progress.lock().copied.get(&partition) == Some(&topology.changed_at(partition))
+    }
+
     /// Whether this node's copy of a partition holds only buckets that it owns there. False while that is
     /// unknown.
     fn holds_only_its_own(&self, topology: &Topology, partition: PartitionId) -> bool {

@@ -93,7 +93,10 @@ impl Replica {
             copy: open.state.actor,
         };
         if decode(&before)?.clock.get(present).is_none() {
+            // Before and after, because a poll in between would report the removal as a collection.
+            self.trees.hand_over(target.copy.partition, target.bucket);
             self.write(&open, target, Some(&before), None)?;
+            self.trees.hand_over(target.copy.partition, target.bucket);
         }
         Ok(())
     }

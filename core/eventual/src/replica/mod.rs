@@ -1,6 +1,7 @@
 //! One node's copies of partitions: reads, merges, mints and lists records, keeps Merkle trees, and stores
 //! hints for other owners. It knows nothing of quorums; the coordinator handles those.
 
+mod changes;
 mod clock;
 mod collect;
 mod copies;

@@ -42,6 +42,8 @@ pub struct Limits {
     pub fallback_bytes_max: u64,
     /// Most bytes of the Merkle trees of one bucket.
     pub tree_bytes_max: u64,
+    /// Most bytes of the changed keys that the archive has yet to read.
+    pub unarchived_bytes_max: u64,
     /// Most threads that read a slow disk at the same time.
     pub reading_threads: usize,
     /// Milliseconds after which a record in flight is refused as stale.
@@ -64,6 +66,7 @@ impl Limits {
             version_vector_entries_max: settings.limits.version_vector_entries as usize,
             fallback_bytes_max: settings.limits.fallback_bytes,
             tree_bytes_max: settings.memory().trees,
+            unarchived_bytes_max: settings.memory().unarchived_records,
             reading_threads: settings.memory().reading_threads,
             record_age_max_ms: settings.limits.record_age_ms,
             clock_skew_max_ms: settings.limits.clock_skew_ms,
@@ -190,12 +193,7 @@ impl Replica {
             clock: RecordClock::new(env.clone(), hlc, &limits),
             locks: KeyLocks::new(),
             unsynced: Unsynced::new(Arc::clone(&engine)),
-            trees: Trees::new(
-                partitions,
-                limits.tree_bytes_max,
-                Arc::clone(&copies),
-                stored,
-            ),
+            trees: Trees::new(partitions, &limits, Arc::clone(&copies), stored),
             gc_schedule: GcSchedule::new(env.clone(), partitions),
             sessions: None,
             engine,

@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
+use super::changes::{Checkpoints, KeyBudget};
 use super::copies::Copies;
 use super::copies::CopyState;
 use super::merkle::{BITS_MAX, BITS_MIN, Region, Tree, short};
 use super::page::PageQuery;
-use super::store::Replica;
+use super::store::{Limits, Replica};
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{BucketId, CopyNumber, PartitionId};
@@ -39,6 +40,7 @@ pub struct Trees {
     slots: Vec<Slot>,
     /// Trees grow no deeper. Their leaves then get more keys.
     bits_max: u8,
+    key_budget: Arc<KeyBudget>,
     /// Set when the trees are stored. Later writes are refused, as the stored trees would miss them.
     sealed: AtomicBool,
     built: AtomicU64,
@@ -59,6 +61,7 @@ struct State {
     /// `None` if the trees are unknown.
     ready: Option<Forest>,
     build: Option<Build>,
+    checkpoints: Checkpoints,
 }
 
 /// A build in progress. Keys up to the cursor are counted, and writes to them update the count.
@@ -105,7 +108,7 @@ impl Trees {
     /// Creates the trees of existing copies from those that were stored. The others are unknown.
     pub(super) fn new(
         partitions: u32,
-        bytes_max: u64,
+        limits: &Limits,
         copies: Arc<Copies>,
         mut stored: BTreeMap<PartitionId, (CopyNumber, Forest)>,
     ) -> Self {
@@ -119,14 +122,15 @@ impl Trees {
                 *slot.state.lock() = State {
                     generation: copy.generation,
                     ready,
-                    build: None,
+                    ..State::default()
                 };
             }
         }
         Self {
             copies,
             slots,
-            bits_max: Tree::bits_within(bytes_max / u64::from(partitions.max(1))),
+            bits_max: Tree::bits_within(limits.tree_bytes_max / u64::from(partitions.max(1))),
+            key_budget: Arc::new(KeyBudget::new(limits.unarchived_bytes_max)),
             sealed: AtomicBool::new(false),
             built: AtomicU64::new(0),
             wanted: Notify::new(),
@@ -162,15 +166,14 @@ impl Trees {
         };
         let mut state = slot.state.lock();
         state.meet(change.generation);
-        let followed = state.follow(change).unwrap_or(false);
+        let followed = state.follow(change, &self.key_budget).unwrap_or(false);
         let tree = state
             .ready
             .as_ref()
             .and_then(|ready| ready.get(&change.bucket));
         let crowded = tree.is_some_and(|tree| tree.crowded(self.bits_max));
         if !followed {
-            state.ready = None;
-            state.build = None;
+            state.doubt();
         }
         if !followed || crowded {
             self.wanted.notify_one();
@@ -180,11 +183,33 @@ impl Trees {
     /// Discards a copy's trees because they may be wrong. They are rebuilt.
     pub fn doubt(&self, partition: PartitionId) {
         if let Some(slot) = self.slot(partition) {
-            let mut state = slot.state.lock();
-            state.ready = None;
-            state.build = None;
+            slot.state.lock().doubt();
         }
         self.wanted.notify_one();
+    }
+
+    /// Calls `look` with a partition's checkpoints, and with its trees if they are known. Writes to the copy wait
+    /// meanwhile. Returns `None` if there is no such partition.
+    pub(super) fn with_checkpoints<T>(
+        &self,
+        partition: PartitionId,
+        look: impl FnOnce(&mut Checkpoints, Option<&Forest>) -> T,
+    ) -> Option<T> {
+        let held = self.held(partition)?;
+        let state = &mut *self.slot(partition)?.state.lock();
+        let Some(copy) = *held else {
+            state.checkpoints.meet(None);
+            return Some(look(&mut state.checkpoints, Some(&Forest::new())));
+        };
+        state.meet(copy.generation);
+        Some(look(&mut state.checkpoints, state.ready.as_ref()))
+    }
+
+    /// Discards the checkpoints of a bucket whose records belong to other nodes.
+    pub(super) fn hand_over(&self, partition: PartitionId, bucket: BucketId) {
+        if let Some(slot) = self.slot(partition) {
+            slot.state.lock().checkpoints.hand_over(bucket);
+        }
     }
 
     /// Locks a copy's trees, if they are known.
@@ -214,6 +239,7 @@ impl Trees {
         if let Some(build) = &mut state.build {
             build.forest.remove(&bucket);
         }
+        state.checkpoints.drop_bucket(bucket);
         Ok(())
     }
 
@@ -365,22 +391,28 @@ impl State {
     /// Checks which copy the trees describe. A copy started after the node did began empty.
     fn meet(&mut self, generation: CopyNumber) {
         if self.generation != generation {
-            *self = Self {
-                generation,
-                ready: Some(Forest::new()),
-                build: None,
-            };
+            self.generation = generation;
+            self.ready = Some(Forest::new());
+            self.build = None;
         }
+        self.checkpoints.meet(Some(generation));
     }
 
-    /// Updates the trees. Returns false if they must be wrong.
-    fn follow(&mut self, change: &RecordChange<'_>) -> Result<bool> {
+    fn doubt(&mut self) {
+        self.ready = None;
+        self.build = None;
+        self.checkpoints.doubt();
+    }
+
+    /// Updates the trees and the checkpoints. Returns false if the trees must be wrong.
+    fn follow(&mut self, change: &RecordChange<'_>, budget: &Arc<KeyBudget>) -> Result<bool> {
         let hash =
             |record: Option<&Bytes>| record.map(|bytes| encoding::hash_of(bytes)).transpose();
         let before = hash(change.before)?;
         let after = hash(change.after)?;
         let mut right = true;
         if let Some(ready) = &mut self.ready {
+            self.checkpoints.note(change, ready, budget);
             right &= count(ready, change.bucket, change.key, before, after);
         }
         if let Some(build) = &mut self.build

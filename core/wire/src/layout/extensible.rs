@@ -11,6 +11,7 @@ use crate::codec::Reader;
 use crate::failure;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_ring::shard::{Position, ShardId, Term};
 
 /// Each number has seven bits in a byte, the lowest first (LEB128). Topologies and gossip consist of small numbers.
 pub(crate) enum Varint {}
@@ -186,6 +187,7 @@ values! {
     u16: |number, out| put_varint(out, (*number).into()), |reader| narrowed(read_varint(reader)?);
     u32: |number, out| put_varint(out, (*number).into()), |reader| narrowed(read_varint(reader)?);
     u64: |number, out| put_varint(out, *number), |reader| read_varint(reader);
+    u128: |hash, out| out.put_u128_le(*hash), |reader| reader.u128();
     f64: |number, out| out.put_f64_le(*number), |reader| reader.array().map(f64::from_le_bytes);
     [u8; 16]: |bytes, out| out.put_slice(bytes), |reader| reader.array();
     ClusterId: |id, out| put(&id.0, out), |reader| read(reader, ()).map(ClusterId);
@@ -201,6 +203,14 @@ values! {
     Result<()>: |outcome, out| put(&outcome.clone().err(), out),
         |reader| read::<Option<Error>>(reader, ()).map(|error| error.map_or(Ok(()), Err));
 }
+
+extensible!(ShardId { partition, bucket });
+extensible!(Term {
+    epoch,
+    round,
+    leader
+});
+extensible!(Position { term, version });
 
 fn read_epoch(reader: &mut Reader) -> Result<Epoch> {
     let era = read(reader, ())?;
