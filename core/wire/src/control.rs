@@ -13,6 +13,7 @@ use ringkeep_ring::moves::Report;
 
 mod agreement;
 mod archive;
+mod archive_changes;
 mod events;
 mod explain;
 mod gossip;
@@ -28,6 +29,9 @@ pub use agreement::{
 pub use archive::{
     ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, PollArchive,
     PolledArchive,
+};
+pub use archive_changes::{
+    CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
 };
 pub use events::{ClusterEvent, EVENTS_PAGE_MAX, EventsPage, EventsRequest};
 pub use explain::{Explain, Explanation, HeldRecord, Inspect, KeyState, ReadAnswer, ReplicaInfo};
