@@ -16,6 +16,11 @@ const PIECE_REPLICAS: usize = 32;
 /// Replicas, each with its position unless it may lack data.
 type Ahead = Vec<(ShardId, Option<Position>)>;
 
+/// Whether a replica has batches that a mark lacks. With directories from an old image, it has an earlier term.
+fn is_newer(position: Position, mark: Position) -> bool {
+    position > mark || position.version > mark.version
+}
+
 impl Strong {
     /// Lists the replicas on this node whose position is greater than their mark in `archived`, with that position.
     /// Also lists, with `None`, those that this node owns and that may lack data. Forgets the keys that changed up to
@@ -44,7 +49,7 @@ impl Strong {
                         position => position?,
                     };
                     let is_listed = match position {
-                        Some(position) => position > mark.unwrap_or_default(),
+                        Some(position) => is_newer(position, mark.unwrap_or_default()),
                         None => replicas.is_owner(replicas.deps.number, id),
                     };
                     if is_listed {

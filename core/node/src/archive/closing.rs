@@ -87,12 +87,12 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
         }
         Ok(())
     };
-    let mut upload = Upload::new(writer, Arc::clone(&head));
-    eventual::add_own(writer, &mut upload).await?;
-    if upload.has_changes() || !upload.is_complete() {
-        upload.finish(&|_| Ok(())).await?;
-    }
+    // These come first, because they can drain into this node's own copies.
     let mut upload = Upload::new(writer, head);
+    eventual::add_fallbacks(writer, &mut upload).await?;
+    let mut upload = upload.begin_next().await?;
+    eventual::add_own(writer, &mut upload).await?;
+    let mut upload = upload.begin_next().await?;
     strong::add_own(writer, &mut upload).await?;
     upload.finish(&close).await
 }

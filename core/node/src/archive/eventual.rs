@@ -29,6 +29,8 @@ enum Source {
     Copy {
         owner: NodeNumber,
         since: Option<u128>,
+        /// The owners that have the same root, with this one.
+        copies: usize,
     },
     /// The records that this node holds for other owners.
     Fallbacks,
@@ -44,6 +46,8 @@ struct Plan {
     roots: Vec<u128>,
     /// Whether an owner may still need the old roots of the mark.
     keeps_roots: bool,
+    /// How many copies must have removed a key before the archive does. Fewer may only lack its next write.
+    removals_needed: usize,
 }
 
 /// The unread records of one source.
@@ -87,6 +91,16 @@ fn complete_copies<'a>(
     (complete.len() >= owners.needed).then_some(complete)
 }
 
+impl Source {
+    fn of_one(owner: NodeNumber, since: Option<u128>) -> Self {
+        Self::Copy {
+            owner,
+            since,
+            copies: 1,
+        }
+    }
+}
+
 impl Plan {
     /// Reads only the changed keys if `needed` owners know them. Otherwise it reads whole copies.
     fn of(copies: &[(NodeNumber, Option<&CopyChanges>)], needed: usize) -> Self {
@@ -99,6 +113,7 @@ impl Plan {
             .filter(|(_, changes)| changes.is_none_or(|changes| has_list(changes.root)));
         let mut plan = Self {
             is_whole: known.count() < needed,
+            removals_needed: needed,
             ..Self::default()
         };
         for (owner, changes) in copies {
@@ -106,14 +121,20 @@ impl Plan {
             let Some(changes) = changes else {
                 plan.keeps_roots = true;
                 if plan.is_whole {
-                    plan.sources.push(Source::Copy { owner, since: None });
+                    plan.sources.push(Source::of_one(owner, None));
                 }
                 continue;
             };
             let since = changes.since.filter(|_| !plan.is_whole);
             if (plan.is_whole || since.is_some()) && !plan.roots.contains(&changes.root) {
+                let changed = copies.iter().filter_map(|(_, changes)| *changes);
+                let copies = changed.filter(|other| other.root == changes.root).count();
                 plan.roots.push(changes.root);
-                plan.sources.push(Source::Copy { owner, since });
+                plan.sources.push(Source::Copy {
+                    owner,
+                    since,
+                    copies,
+                });
             }
         }
         plan
@@ -164,19 +185,30 @@ impl Plan {
                 return Ok(());
             };
             let mut records = Vec::new();
+            let mut removals = 0;
             for cursor in &mut cursors {
-                records.extend(cursor.take(&key));
+                let Some(changed) = cursor.take(&key) else {
+                    continue;
+                };
+                if changed.was_removed
+                    && let Source::Copy { copies, .. } = cursor.source
+                {
+                    removals += copies;
+                }
+                records.extend(changed.record);
             }
-            upload.add(&key, change_of(records)?).await?;
+            let was_removed = removals > 0 && removals >= self.removals_needed;
+            if let Some(change) = change_of(records, was_removed)? {
+                upload.add(&key, change).await?;
+            }
         }
     }
 }
 
 /// Combines what several owners have of one key.
-fn change_of(records: Vec<ChangedRecord>) -> Result<Change> {
-    let was_removed = records.iter().any(|changed| changed.was_removed);
+fn change_of(records: Vec<Bytes>, was_removed: bool) -> Result<Option<Change>> {
     let mut merged: Option<Bytes> = None;
-    for record in records.into_iter().filter_map(|changed| changed.record) {
+    for record in records {
         merged = Some(match merged {
             Some(other) if other != record => {
                 let both = encoding::decode(&other)?.merge(&encoding::decode(&record)?);
@@ -186,10 +218,10 @@ fn change_of(records: Vec<ChangedRecord>) -> Result<Change> {
         });
     }
     Ok(match merged {
-        None => Change::Delete,
+        None => was_removed.then_some(Change::Delete),
         // The archive may lack the tombstone that was collected, and this record does not cover the value before it.
-        Some(record) if was_removed => Change::Put(Content::Record(record)),
-        Some(record) => Change::Merge(record),
+        Some(record) if was_removed => Some(Change::Put(Content::Record(record))),
+        Some(record) => Some(Change::Merge(record)),
     })
 }
 
@@ -220,7 +252,7 @@ impl Cursor {
 
     async fn fetch(&self, writer: &HeadWriter, shard: ShardId) -> Result<ChangesPage> {
         let core = &writer.core;
-        let Source::Copy { owner, since } = self.source else {
+        let Source::Copy { owner, since, .. } = self.source else {
             let eventual = &core.serving()?.eventual;
             return eventual.fallback_page(shard, self.last_key.as_ref()).await;
         };
@@ -263,28 +295,36 @@ pub(super) async fn add_acknowledged(writer: &HeadWriter, upload: &mut Upload<'_
     Ok(())
 }
 
-/// Adds the records of this node that the archive may lack.
+/// Adds the records that this node holds for other owners.
+pub(super) async fn add_fallbacks(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+    let plan = Plan {
+        sources: vec![Source::Fallbacks],
+        keeps_roots: true,
+        ..Plan::default()
+    };
+    for shard in writer.core.serving()?.eventual.fallback_shards()? {
+        plan.add_to(writer, upload, shard).await?;
+    }
+    Ok(())
+}
+
+/// Adds the records of this node's copies that the archive may lack.
 pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
     let serving = writer.core.serving()?;
-    let owner = serving.number;
     let topology = writer.topology()?;
-    let eventual = &serving.eventual;
-    let copies = eventual.poll_changes(&topology, &marks(&upload.base)).await;
-    let fallbacks = eventual.fallback_shards()?;
+    let marks = marks(&upload.base);
+    let copies = serving.eventual.poll_changes(&topology, &marks).await;
     for shard in shards_of(writer, &topology, Kind::Eventual) {
         let mut plan = Plan {
             keeps_roots: true,
             ..Plan::default()
         };
-        if let Some(CopyChanges { root, since, .. }) = changes_of(&copies, shard) {
-            let since = *since;
-            plan.roots.push(*root);
-            plan.sources.push(Source::Copy { owner, since });
+        if let Some(changes) = changes_of(&copies, shard) {
+            plan.roots.push(changes.root);
+            plan.sources
+                .push(Source::of_one(serving.number, changes.since));
         } else if copies.unsure.contains(&shard.partition) {
-            plan.sources.push(Source::Copy { owner, since: None });
-        }
-        if fallbacks.binary_search(&shard).is_ok() {
-            plan.sources.push(Source::Fallbacks);
+            plan.sources.push(Source::of_one(serving.number, None));
         }
         plan.add_to(writer, upload, shard).await?;
     }
@@ -330,15 +370,19 @@ mod tests {
         Plan::of(&copies, 2)
     }
 
-    fn copy(owner: u32, since: Option<u128>) -> Source {
+    fn copy(owner: u32, since: Option<u128>, copies: usize) -> Source {
         let owner = NodeNumber(owner);
-        Source::Copy { owner, since }
+        Source::Copy {
+            owner,
+            since,
+            copies,
+        }
     }
 
     #[test]
     fn owners_with_the_same_root_are_read_once_and_only_their_changes() {
         let plan = plan([Some((7, None)), Some((7, Some(5))), Some((7, None))]);
-        assert_eq!(plan.sources, [copy(2, Some(5))]);
+        assert_eq!(plan.sources, [copy(2, Some(5), 3)]);
         assert!(!plan.is_whole);
         assert_eq!(plan.mark(Some(&Mark::Roots(vec![5]))), Mark::Roots(vec![7]));
     }
@@ -358,7 +402,7 @@ mod tests {
     #[test]
     fn whole_copies_replace_a_shard_whose_changes_no_majority_knows() {
         let plan = plan([Some((7, Some(5))), Some((8, None)), Some((8, None))]);
-        assert_eq!(plan.sources, [copy(1, None), copy(2, None)]);
+        assert_eq!(plan.sources, [copy(1, None, 1), copy(2, None, 2)]);
         assert!(plan.is_whole);
     }
 }

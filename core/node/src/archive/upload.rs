@@ -98,6 +98,20 @@ impl<'a> Upload<'a> {
         Err(error)
     }
 
+    /// Commits the rest, and begins an upload whose shards start from the first one again.
+    pub(super) async fn begin_next(self) -> Result<Self> {
+        if !self.has_changes() && self.is_complete() {
+            return Ok(Self::new(self.writer, self.base));
+        }
+        let writer = self.writer;
+        let base = Arc::clone(&self.base);
+        self.finish(&|_| Ok(())).await?;
+        Ok(Self::new(
+            writer,
+            writer.archive.known_head().unwrap_or(base),
+        ))
+    }
+
     async fn commit(&mut self, also: HeadChange<'_>) -> Result<()> {
         let writer = self.writer;
         let base = &self.base;

@@ -317,6 +317,8 @@ impl NodeCore {
                 self.topology.catch_up_or_refuse(epoch).await?;
                 self.handshakes
                     .check_sender(from_member, self.handshakes.speaker(hello))?;
+                // The last upload of a node that closes must have all that it has acknowledged.
+                drop(self.gate.enter()?);
                 self.name_changes(&updates);
                 self.serving()?
                     .strong
