@@ -1,59 +1,49 @@
-//! An archive: reads and swaps its head.
+//! An archive: reads and swaps its head. After each unclear answer it reads the head back, and looks for its write.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::{Head, Objects, Reader, RunWriter};
+use crate::envelope::{HEAD, Secrets};
+use crate::history::{HISTORY, copy_name};
+use crate::probe::{Conditions, probe};
+use crate::requests::{ATTEMPTS, RETRY, Requests, Traffic, is_passing, keeps_refusing};
+use crate::seal::DataKey;
+use crate::segment::SEGMENTS;
+use crate::{Condition, Head, ObjectVersion, Objects, Put, Reader, RunWriter};
+use ringkeep_base::Backoff;
 use ringkeep_base::env::{BoxFuture, Env};
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::settings::Secret;
+use ringkeep_base::sync::Mutex;
 use ringkeep_ring::shard::ShardId;
 
-/// One state of an archive.
+/// A change gives up after it has lost this many races. Each of them was won by another writer.
+const SWAPS_MAX: usize = 100;
+const CONFLICT: Backoff = Backoff::from_ms(20, 500);
+
+/// A change of the head.
+type Edit<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
+
+/// A head with its object.
 #[derive(Clone, Debug)]
-pub struct Point {
-    /// A head with the buckets and the runs of that state.
-    pub head: Arc<Head>,
-    /// It has no write after this time, in Unix milliseconds.
-    pub time_ms: u64,
-}
-
-/// The points in time that one head or copy of it has.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Span {
-    /// The generation of the cluster.
-    pub generation: u32,
-    /// The first point, in Unix milliseconds.
-    pub first_ms: u64,
-    /// The last point.
-    pub last_ms: u64,
-    /// The number of points.
-    pub points: usize,
-    /// The size of the segments of the last point.
-    pub stored_bytes: u64,
-    /// The names of the buckets.
-    pub buckets: Vec<String>,
-}
-
-/// The requests of an `Archive` so far.
-#[derive(Clone, Copy, Default, Debug)]
-pub struct Traffic {
-    /// Writes of objects.
-    pub uploads: u64,
-    /// Their bytes.
-    pub uploaded_bytes: u64,
-    /// Reads of objects or of their parts.
-    pub downloads: u64,
-    /// Their bytes.
-    pub downloaded_bytes: u64,
+struct StoredHead {
+    head: Arc<Head>,
+    bytes: Bytes,
+    version: ObjectVersion,
 }
 
 /// The archive below one prefix. Each request has a time limit, and is repeated a few times.
 #[derive(Debug)]
-pub struct Archive {}
+pub struct Archive {
+    pub(crate) requests: Arc<Requests>,
+    pub(crate) memory_bytes: u64,
+    secrets: Secrets,
+    known: Mutex<Option<StoredHead>>,
+    /// The result of the probe. Each write of the head holds this lock, so that a process does not race itself.
+    conditions: tokio::sync::Mutex<Option<Conditions>>,
+}
 
 impl Archive {
     /// Sends no request. Each of its writers and readers takes about `memory_bytes`, and one value.
@@ -64,7 +54,13 @@ impl Archive {
         secret: Option<&Secret>,
         memory_bytes: u64,
     ) -> Arc<Self> {
-        unimplemented!()
+        Arc::new(Self {
+            requests: Arc::new(Requests::new(env, objects)),
+            memory_bytes,
+            secrets: Secrets::new(secret),
+            known: Mutex::new(None),
+            conditions: tokio::sync::Mutex::new(None),
+        })
     }
 
     /// Reads the head. `None` only if the server says that there is none, and no segment or copy exists either.
@@ -72,21 +68,59 @@ impl Archive {
     /// # Errors
     /// `Unauthorized` for a wrong secret, `Corruption`, `VersionMismatch`, and errors of `Objects`.
     pub fn read_head(&self) -> BoxFuture<'_, Result<Option<Arc<Head>>>> {
-        unimplemented!()
+        Box::pin(async move {
+            if let Some(stored) = self.fetch().await? {
+                return Ok(Some(stored.head));
+            }
+            if self.requests.list(HISTORY).await?.is_empty()
+                && self.requests.list(SEGMENTS).await?.is_empty()
+            {
+                return Ok(None);
+            }
+            // Another process may have created the archive since the first read.
+            Ok(Some(self.fetch_existing().await?.head))
+        })
     }
 
     /// The head that was read or written last.
     #[must_use]
     pub fn known_head(&self) -> Option<Arc<Head>> {
-        unimplemented!()
+        let known = self.known.lock();
+        known.as_ref().map(|stored| Arc::clone(&stored.head))
     }
 
     /// Creates the archive with a new data key, unless it exists. Returns the head that it has then.
     ///
     /// # Errors
     /// `InvalidArgument` if the server ignores conditions, and the errors of `read_head`.
-    pub fn create(&self, head: Head) -> BoxFuture<'_, Result<Arc<Head>>> {
-        unimplemented!()
+    pub fn create(&self, mut head: Head) -> BoxFuture<'_, Result<Arc<Head>>> {
+        Box::pin(async move {
+            let env = &self.requests.env;
+            let mut conditions = self.conditions.lock().await;
+            if let Some(existing) = self.read_head().await? {
+                return Ok(existing);
+            }
+            self.probe_once(&mut conditions).await?;
+            let origin = Head::origin(DataKey::generate()?, env.unix_ms());
+            head.follow(&origin, origin.written_ms, env.random())?;
+            let bytes = self.secrets.seal(&head)?;
+            let head = Arc::new(head);
+            let mut backoff = RETRY;
+            let mut failure = keeps_refusing(HEAD);
+            for _ in 0..ATTEMPTS {
+                match self.put_head(&head, &bytes, Condition::Absent).await {
+                    Ok(Put::Stored(_)) => return Ok(head),
+                    Ok(Put::Refused) => {}
+                    Err(error) if is_passing(&error) => failure = error,
+                    Err(error) => return Err(error),
+                }
+                env.sleep(backoff.jittered(env)).await;
+                if let Some(stored) = self.fetch().await? {
+                    return Ok(stored.head);
+                }
+            }
+            Err(failure)
+        })
     }
 
     /// Changes the head by compare-and-swap, and returns the new one. If another writer came first, `change` runs
@@ -100,13 +134,26 @@ impl Archive {
         &'a self,
         change: &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync),
     ) -> BoxFuture<'a, Result<Arc<Head>>> {
-        unimplemented!()
+        Box::pin(async move {
+            let mut conditions = self.conditions.lock().await;
+            let is_exact = self.probe_once(&mut conditions).await? == Conditions::Exact;
+            let known = self.known.lock().clone();
+            if is_exact
+                && let Some(old) = known
+                && let Ok(new) = self.successor(&old.head, change)
+            {
+                return self.swap(old, new, change).await;
+            }
+            let old = self.fetch_existing().await?;
+            let new = self.successor(&old.head, change)?;
+            self.swap(old, new, change).await
+        })
     }
 
     /// Begins a run for a head of this archive.
     #[must_use]
     pub fn writer(self: &Arc<Self>, head: &Head) -> RunWriter {
-        unimplemented!()
+        RunWriter::new(self, head, 0)
     }
 
     /// Reads the marked shards of a head: all or those of one bucket, and only the keys after `after`.
@@ -117,62 +164,131 @@ impl Archive {
         bucket: Option<BucketId>,
         after: Option<(ShardId, Bytes)>,
     ) -> Reader {
-        unimplemented!()
-    }
-
-    /// Merges runs of the known head if there are too many, and returns whether it did. `stamp` runs in the change of
-    /// the head, and may refuse it. `rest` runs after each piece of work, with the time at which that began.
-    ///
-    /// # Errors
-    /// The errors of `Reader::next` and `change`.
-    pub fn compact<'a>(
-        self: &'a Arc<Self>,
-        stamp: &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync),
-        throttle: &'a ringkeep_base::throttle::Throttle,
-    ) -> BoxFuture<'a, Result<bool>> {
-        unimplemented!()
-    }
-
-    /// Deletes the copies of the head that are a day older than `keep`, and the segments that nothing names.
-    ///
-    /// # Errors
-    /// The errors of `read_head`. No segment is deleted unless all copies could be read.
-    pub fn collect(&self, keep: Duration) -> BoxFuture<'_, Result<()>> {
-        unimplemented!()
-    }
-
-    /// The points in time, oldest first.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if there is no archive, and the errors of `read_head`.
-    pub fn history(&self) -> BoxFuture<'_, Result<Vec<Span>>> {
-        unimplemented!()
-    }
-
-    /// The last complete point at or before a time in Unix milliseconds, or the newest.
-    ///
-    /// # Errors
-    /// `InvalidArgument` if there is none, with the time of the first. The errors of `read_head`.
-    pub fn point(&self, at_ms: Option<u64>) -> BoxFuture<'_, Result<Point>> {
-        unimplemented!()
-    }
-
-    /// Reads and authenticates all segments of these heads, or of all points. Reports its progress from 0 to 1.
-    /// Returns the number of segments.
-    ///
-    /// # Errors
-    /// The errors of `Reader::next`.
-    pub fn verify<'a>(
-        self: &'a Arc<Self>,
-        only: Option<&'a Head>,
-        progress: &'a (dyn Fn(f64) + Send + Sync),
-    ) -> BoxFuture<'a, Result<usize>> {
-        unimplemented!()
+        Reader::new(self, head, bucket, after)
     }
 
     /// The requests so far.
     #[must_use]
     pub fn traffic(&self) -> Traffic {
-        unimplemented!()
+        self.requests.traffic()
+    }
+
+    async fn probe_once(&self, conditions: &mut Option<Conditions>) -> Result<Conditions> {
+        match *conditions {
+            Some(known) => Ok(known),
+            None => Ok(*conditions.insert(probe(&self.requests).await?)),
+        }
+    }
+
+    fn successor(&self, old: &Head, change: Edit<'_>) -> Result<Arc<Head>> {
+        let env = &self.requests.env;
+        let mut new = old.clone();
+        change(&mut new)?;
+        new.follow(old, env.unix_ms(), env.random())?;
+        Ok(Arc::new(new))
+    }
+
+    /// Replaces `old` by `new`. If another writer comes first, it applies `change` to that writer's head.
+    async fn swap(
+        &self,
+        mut old: StoredHead,
+        mut new: Arc<Head>,
+        change: Edit<'_>,
+    ) -> Result<Arc<Head>> {
+        let mut backoff = CONFLICT;
+        for _ in 0..SWAPS_MAX {
+            let bytes = self.secrets.seal(&new)?;
+            if new.ledger.span != old.head.ledger.span {
+                let name = copy_name(&old.head, new.ledger.clock_ms);
+                self.requests.put_new(&name, old.bytes.clone()).await?;
+            }
+            match self.replace(&old, &new, &bytes, &mut backoff).await? {
+                None => return Ok(new),
+                Some(rival) => old = rival,
+            }
+            new = self.successor(&old.head, change)?;
+        }
+        Err(keeps_refusing(HEAD))
+    }
+
+    /// Repeats one write until the head is no longer `old`. Returns the present head if another write has won.
+    async fn replace(
+        &self,
+        old: &StoredHead,
+        new: &Arc<Head>,
+        bytes: &Bytes,
+        backoff: &mut Backoff,
+    ) -> Result<Option<StoredHead>> {
+        let env = &self.requests.env;
+        let mut version = old.version.clone();
+        let mut failure = keeps_refusing(HEAD);
+        for _ in 0..2 * ATTEMPTS {
+            match self.put_head(new, bytes, Condition::Version(version)).await {
+                Ok(Put::Stored(_)) => return Ok(None),
+                Ok(Put::Refused) => {}
+                Err(error) if is_passing(&error) => failure = error,
+                Err(error) => return Err(error),
+            }
+            env.sleep(backoff.jittered(env)).await;
+            let present = self.fetch_existing().await?;
+            if present.head.descends_from(new) {
+                return Ok(None);
+            }
+            if present.bytes != old.bytes {
+                return Ok(Some(present));
+            }
+            version = present.version;
+        }
+        Err(failure)
+    }
+
+    async fn put_head(&self, head: &Arc<Head>, bytes: &Bytes, condition: Condition) -> Result<Put> {
+        let before = self.known_head();
+        let answer = self.requests.put(HEAD, bytes.clone(), condition).await?;
+        if let Put::Stored(version) = &answer {
+            let stored = StoredHead {
+                head: Arc::clone(head),
+                bytes: bytes.clone(),
+                version: version.clone(),
+            };
+            self.remember(stored, before.as_ref());
+        }
+        Ok(answer)
+    }
+
+    async fn fetch(&self) -> Result<Option<StoredHead>> {
+        let before = self.known_head();
+        let Some(object) = self.requests.get(HEAD).await? else {
+            return Ok(None);
+        };
+        let stored = StoredHead {
+            head: Arc::new(self.secrets.open(&object.bytes)?),
+            bytes: object.bytes,
+            version: object.version,
+        };
+        self.remember(stored.clone(), before.as_ref());
+        Ok(Some(stored))
+    }
+
+    async fn fetch_existing(&self) -> Result<StoredHead> {
+        self.fetch().await?.ok_or_else(|| {
+            Error::corrupt(
+                "the head of the archive is missing: put it back, or copy the last object in history/ to its place. \
+                 To start again, use an empty prefix",
+            )
+        })
+    }
+
+    /// Keeps the answer to a request that began when `before` was known. An older head counts only if nothing has
+    /// overtaken the request: an operator has then replaced the archive.
+    fn remember(&self, stored: StoredHead, before: Option<&Arc<Head>>) {
+        let mut known = self.known.lock();
+        let is_late = known.as_ref().is_some_and(|known| {
+            let is_overtaken = before.is_none_or(|before| !Arc::ptr_eq(before, &known.head));
+            is_overtaken && known.head.counter > stored.head.counter
+        });
+        if !is_late {
+            *known = Some(stored);
+        }
     }
 }

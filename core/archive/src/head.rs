@@ -1,21 +1,23 @@
 //! The head: the only object of an archive that changes. A segment counts only once the head names it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use ringkeep_base::ids::{ClusterId, Time};
+use crate::ledger::Ledger;
+use crate::seal::DataKey;
+use crate::segment::Segment;
+use ringkeep_base::ids::{ClusterId, Epoch, Time};
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::{Position, ShardId};
 
 /// What the cluster of the head is doing.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum State {
-    /// It runs, or was killed.
+    /// It runs, has closed, or was killed.
     #[default]
     Open,
-    /// Its last members have closed. They may return with their disks.
-    Closed,
     /// It has lost a majority for good, and its survivors give it up.
     Abandoned,
     /// It loads the archive, and serves nobody yet.
@@ -34,6 +36,17 @@ pub enum Mark {
     Roots(Vec<u128>),
 }
 
+/// A member of the head's cluster.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Member {
+    /// Its id.
+    pub id: String,
+    /// Its address.
+    pub address: String,
+    /// The number of the start with which it has closed and uploaded everything.
+    pub closed_start: Option<u64>,
+}
+
 /// A run of a member's process.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Writer {
@@ -47,13 +60,29 @@ pub struct Writer {
 
 /// Changes in the order of their shards and keys. Later runs replace earlier ones.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Run {}
+pub struct Run {
+    /// The key of the archive for which it was written.
+    pub(crate) key: DataKey,
+    /// 0 for a new run. A merged one is a level above its inputs.
+    pub(crate) level: u8,
+    pub(crate) segments: Arc<[Segment]>,
+}
+
+impl Run {
+    /// The size of its segments in bytes.
+    #[must_use]
+    pub fn stored_bytes(&self) -> u64 {
+        self.segments.iter().map(|segment| segment.bytes).sum()
+    }
+}
 
 /// The description of an archive.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Head {
     /// The cluster that may write the archive.
     pub cluster: ClusterId,
+    /// The cluster of generation 1.
+    pub origin: ClusterId,
     /// The last clusters that it has succeeded, oldest first.
     pub predecessors: Vec<ClusterId>,
     /// The setting `cluster_name`.
@@ -74,8 +103,10 @@ pub struct Head {
     pub writer: Writer,
     /// That member's hybrid time.
     pub time: Time,
-    /// The addresses of the members.
-    pub addresses: Vec<String>,
+    /// The epoch of the topology from which the members and the buckets come.
+    pub epoch: Epoch,
+    /// The members.
+    pub members: Vec<Member>,
     /// The number of partitions.
     pub partitions: u32,
     /// The buckets with their numbers, in the order of these.
@@ -89,16 +120,21 @@ pub struct Head {
     pub strong_ms: Option<u64>,
     /// The same for eventual buckets.
     pub eventual_ms: Option<u64>,
-    /// The shards that have data. The runs may have others, which do not count.
+    /// The shards that have data. The runs may have others, which do not count. The run that comes
+    /// with a new mark must clear its shard, if that has had a mark before.
     pub marks: BTreeMap<ShardId, Mark>,
     /// The runs, oldest first.
     pub runs: Vec<Run>,
+    /// The data key and the points in time. `Archive` sets it.
+    pub ledger: Ledger,
 }
 
 impl Head {
     /// Adds the newest run, unless the head has it already. `Archive` stamps it with the time of the write.
     pub fn append(&mut self, run: &Run) {
-        unimplemented!()
+        if !self.runs.contains(run) {
+            self.runs.push(run.clone());
+        }
     }
 
     /// Whether the runs have had all shards at some time.
@@ -110,6 +146,11 @@ impl Head {
     /// The size of all segments in bytes.
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
-        unimplemented!()
+        self.runs.iter().map(Run::stored_bytes).sum()
+    }
+
+    /// The segments of all runs.
+    pub(crate) fn segments(&self) -> impl Iterator<Item = &Segment> {
+        self.runs.iter().flat_map(|run| run.segments.iter())
     }
 }

@@ -5,14 +5,37 @@
 //! `docs/decisions/0064-archive.md` has the design.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
-#![allow(unused, clippy::all)]
 
 mod archive;
+mod codec;
+mod compaction;
+mod cursor;
+mod directory;
+mod envelope;
+#[cfg(test)]
+mod fuzz;
 mod head;
+mod history;
+mod layout;
+mod ledger;
+mod memory;
 mod objects;
-mod runs;
+mod probe;
+mod reader;
+mod requests;
+mod seal;
+mod segment;
+#[cfg(test)]
+mod tests;
+mod writer;
 
-pub use archive::{Archive, Point, Span, Traffic};
-pub use head::{Head, Mark, Run, State, Writer};
+pub use archive::Archive;
+pub use head::{Head, Mark, Member, Run, State, Writer};
+pub use history::{Point, Span};
+pub use ledger::Ledger;
+#[doc(hidden)]
+pub use memory::{MemoryObjects, ObjectCounts, ObjectFaults};
 pub use objects::{Condition, Object, ObjectVersion, Objects, Put, open_objects};
-pub use runs::{Change, Content, Item, Reader, RunWriter};
+pub use reader::{Item, Reader};
+pub use requests::Traffic;
+pub use writer::{Change, Content, RunWriter};

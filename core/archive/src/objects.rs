@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::directory::Directory;
 use ringkeep_base::env::{BoxFuture, Env};
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, Result};
 
 /// Identifies the content that an object had when it was read or written.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -77,5 +78,18 @@ pub trait Objects: Send + Sync + Debug + 'static {
 /// # Errors
 /// `InvalidArgument` for an invalid URL, and for a cloud that this build does not support.
 pub fn open_objects(url: &str, env: &Env) -> Result<Arc<dyn Objects>> {
-    unimplemented!()
+    // No message repeats the URL, because it may contain credentials.
+    match url.split_once("://") {
+        Some(("file", path)) => Ok(Arc::new(Directory::open(path, env)?)),
+        Some(("s3" | "gs" | "az", _)) => open_cloud(url, env),
+        _ => Err(Error::invalid(
+            "the URL of the archive has no known scheme: start it with s3://, gs://, az:// or file://",
+        )),
+    }
+}
+
+fn open_cloud(_url: &str, _env: &Env) -> Result<Arc<dyn Objects>> {
+    Err(Error::invalid(
+        "this build has no archives in s3://, gs:// or az://: use file://, or enable the Cargo feature `cloud`",
+    ))
 }

@@ -1,0 +1,249 @@
+//! Objects as the files of a directory (`file://`). A write is a synced file that is renamed under a lock, so its
+//! condition holds across processes. The version of a file is the hash of its content.
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+use ring::digest::{SHA256, digest};
+
+use crate::envelope::HEAD;
+use crate::probe::scratch_name;
+use crate::{Condition, Object, ObjectVersion, Objects, Put};
+use ringkeep_base::env::{BoxFuture, Env};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::hex;
+
+const LOCK: &str = "lock";
+/// A write polls for the lock, so that a paused process cannot block its thread for good.
+const LOCK_POLL: Duration = Duration::from_millis(2);
+const LOCK_POLLS_MAX: usize = 2_500;
+
+#[derive(Debug)]
+pub(crate) struct Directory {
+    env: Env,
+    files: Arc<Files>,
+}
+
+#[derive(Debug)]
+struct Files {
+    root: PathBuf,
+    /// Whether the directory has been an archive. If it is gone or empty then, its volume may be unmounted.
+    was_present: AtomicBool,
+}
+
+impl Directory {
+    /// Takes the part of a URL after `file://`.
+    pub(crate) fn open(location: &str, env: &Env) -> Result<Self> {
+        let path = location.strip_prefix("localhost").unwrap_or(location);
+        let is_plain = path.starts_with('/') && !path.contains(['?', '#']);
+        let decoded = percent_decode_str(path).decode_utf8().ok();
+        let Some(root) = decoded.filter(|_| is_plain) else {
+            return Err(Error::invalid(
+                "the URL of the archive is no absolute path: write it as file:///var/lib/archive",
+            ));
+        };
+        let files = Files {
+            root: PathBuf::from(root.as_ref()),
+            was_present: AtomicBool::new(false),
+        };
+        Ok(Self {
+            env: env.clone(),
+            files: Arc::new(files),
+        })
+    }
+
+    /// Runs blocking work on the file or directory with this name.
+    fn run<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Files, &Path) -> io::Result<T> + Send + 'static,
+    ) -> BoxFuture<'_, Result<T>> {
+        let files = Arc::clone(&self.files);
+        let path = files.root.join(name);
+        let checked = move || {
+            let result = files.check_present().and_then(|()| work(&files, &path));
+            let result = result.and_then(|value| files.check_present().map(|()| value));
+            result.map_err(|error| convert(&path, error))
+        };
+        Box::pin(async move {
+            let result = self.env.aside(checked).await;
+            result.ok_or_else(|| Error::new(ErrorKind::Closed, "the runtime has ended"))?
+        })
+    }
+}
+
+impl Objects for Directory {
+    fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Object>>> {
+        self.run(name, |_, path| {
+            let content = unless_absent(fs::read(path))?;
+            Ok(content.map(|content| Object {
+                version: version_of(&content),
+                bytes: content.into(),
+            }))
+        })
+    }
+
+    fn get_range<'a>(
+        &'a self,
+        name: &'a str,
+        range: Range<u64>,
+    ) -> BoxFuture<'a, Result<Option<Bytes>>> {
+        self.run(name, move |_, path| {
+            let Some(mut file) = unless_absent(File::open(path))? else {
+                return Ok(None);
+            };
+            let end = range.end.min(file.metadata()?.len());
+            let length = end.saturating_sub(range.start);
+            let mut content = Vec::with_capacity(usize::try_from(length).unwrap_or(0));
+            file.seek(SeekFrom::Start(range.start))?;
+            file.take(length).read_to_end(&mut content)?;
+            Ok(Some(content.into()))
+        })
+    }
+
+    fn put<'a>(
+        &'a self,
+        name: &'a str,
+        bytes: Bytes,
+        condition: Condition,
+    ) -> BoxFuture<'a, Result<Put>> {
+        let temporary = self.files.root.join(scratch_name(&self.env));
+        self.run(name, move |files, path| {
+            create_directories(parent(path))?;
+            create_directories(parent(&temporary))?;
+            let file = File::create_new(&temporary)?;
+            let renamed = write_synced(file, &bytes)
+                .and_then(|()| files.rename_if(&temporary, path, &condition));
+            if !matches!(renamed, Ok(true)) {
+                let _left_to_the_collector = fs::remove_file(&temporary);
+            }
+            if renamed? {
+                Ok(Put::Stored(version_of(&bytes)))
+            } else {
+                Ok(Put::Refused)
+            }
+        })
+    }
+
+    fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>> {
+        let prefix = directory.to_owned();
+        self.run(directory, move |_, path| {
+            let mut names = Vec::new();
+            for entry in unless_absent(fs::read_dir(path))?.into_iter().flatten() {
+                names.push(format!("{prefix}/{}", entry?.file_name().display()));
+            }
+            Ok(names)
+        })
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>> {
+        self.run(name, |_, path| {
+            unless_absent(fs::remove_file(path)).map(drop)
+        })
+    }
+}
+
+impl Files {
+    fn check_present(&self) -> io::Result<()> {
+        let was_present = self.was_present.load(Ordering::Acquire);
+        if self.root.join(LOCK).try_exists()? || self.root.join(HEAD).try_exists()? {
+            self.was_present.store(true, Ordering::Release);
+        } else if was_present {
+            return Err(io::Error::other(
+                "the directory of the archive has disappeared. Mount it again",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the condition held.
+    fn rename_if(&self, temporary: &Path, path: &Path, condition: &Condition) -> io::Result<bool> {
+        let _lock = Lock::take(&self.root.join(LOCK))?;
+        let holds = match condition {
+            Condition::Absent => !path.try_exists()?,
+            Condition::Version(version) => {
+                unless_absent(fs::read(path))?.is_some_and(|old| version_of(&old) == *version)
+            }
+        };
+        if holds {
+            fs::rename(temporary, path)?;
+            File::open(parent(path))?.sync_all()?;
+        }
+        Ok(holds)
+    }
+}
+
+struct Lock(File);
+
+impl Lock {
+    fn take(path: &Path) -> io::Result<Self> {
+        let file = File::options().append(true).create(true).open(path)?;
+        for _ in 0..LOCK_POLLS_MAX {
+            match file.try_lock() {
+                Ok(()) => return Ok(Self(file)),
+                Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_POLL),
+                Err(TryLockError::Error(error)) => return Err(error),
+            }
+        }
+        Err(io::Error::other("another process keeps the archive locked"))
+    }
+}
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // Closing the file is not enough if a forked child has inherited it.
+        let _released_on_close = self.0.unlock();
+    }
+}
+
+fn write_synced(mut file: File, bytes: &[u8]) -> io::Result<()> {
+    file.write_all(bytes)?;
+    file.sync_all()
+}
+
+fn parent(path: &Path) -> &Path {
+    path.parent().unwrap_or(path)
+}
+
+/// Creates a directory and its parents, so that they survive a power loss.
+fn create_directories(path: &Path) -> io::Result<()> {
+    if path.try_exists()? {
+        return Ok(());
+    }
+    create_directories(parent(path))?;
+    fs::create_dir_all(path)?;
+    File::open(parent(path))?.sync_all()
+}
+
+fn version_of(content: &[u8]) -> ObjectVersion {
+    ObjectVersion {
+        e_tag: Some(hex::encode(digest(&SHA256, content).as_ref())),
+        version: None,
+    }
+}
+
+fn unless_absent<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+fn convert(path: &Path, error: io::Error) -> Error {
+    let context = format!("cannot use {}", path.display());
+    let kind = match error.kind() {
+        io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => {
+            ErrorKind::Unauthorized
+        }
+        io::ErrorKind::NotADirectory => ErrorKind::InvalidArgument,
+        _ => return Error::io(context, error),
+    };
+    Error::new(kind, format!("{context}: {error}")).with_source(error)
+}

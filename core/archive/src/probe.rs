@@ -1,0 +1,120 @@
+//! Tests the conditional writes of a server on a scratch object, before the head depends on them.
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use crate::requests::{ATTEMPTS, RETRY, Requests, is_passing, keeps_refusing};
+use crate::{Condition, Object, ObjectVersion, Put};
+use ringkeep_base::env::Env;
+use ringkeep_base::error::{Error, Result};
+
+/// The directory of short-lived objects. The collector deletes those that a crash has left.
+pub(crate) const SCRATCH: &str = "scratch";
+const RIVALS: [&str; 3] = ["first", "second", "third"];
+
+/// How a usable server treats conditions.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Conditions {
+    Exact,
+    /// It accepts any version for an absent object, as MinIO once did. A swap could then bring back the head of a
+    /// deleted archive, so each one reads the head first.
+    IgnoredIfAbsent,
+}
+
+pub(crate) fn scratch_name(env: &Env) -> String {
+    format!("{SCRATCH}/{:013}-{:016x}", env.unix_ms(), env.random())
+}
+
+/// The Unix time in a name from `scratch_name`.
+pub(crate) fn scratch_ms(name: &str) -> Option<u64> {
+    let file = name.strip_prefix(SCRATCH)?.strip_prefix('/')?;
+    let (unix_ms, random) = file.split_once('-')?;
+    u64::from_str_radix(random, 16).ok()?;
+    unix_ms.parse().ok()
+}
+
+/// Fails with `InvalidArgument` if the server stores a write whose condition does not hold.
+pub(crate) async fn probe(requests: &Requests) -> Result<Conditions> {
+    let name = scratch_name(&requests.env);
+    let probe = Probe {
+        requests,
+        name: &name,
+    };
+    let checked = probe.check().await;
+    // The collector deletes the object if this fails.
+    let is_deleted = requests.delete(&name).await.is_ok();
+    let condition = Condition::Version(checked?);
+    if is_deleted && matches!(probe.put("absent", &condition).await, Ok(Put::Refused)) {
+        return Ok(Conditions::Exact);
+    }
+    let _left_to_the_collector = requests.delete(&name).await;
+    Ok(Conditions::IgnoredIfAbsent)
+}
+
+struct Probe<'a> {
+    requests: &'a Requests,
+    name: &'a str,
+}
+
+impl Probe<'_> {
+    /// Returns the last version of the object.
+    async fn check(&self) -> Result<ObjectVersion> {
+        let created = self.store(&RIVALS, &Condition::Absent).await?;
+        if let Put::Stored(_) = self.put("again", &Condition::Absent).await? {
+            return Err(ignores("created an object that existed"));
+        }
+        let condition = Condition::Version(created.version);
+        let swapped = self.store(&["swapped"], &condition).await?;
+        if let Put::Stored(_) = self.put("stale", &condition).await? {
+            return Err(ignores("accepted an outdated version"));
+        }
+        Ok(swapped.version)
+    }
+
+    /// Sends these contents at the same time, until the object has one of them. A server may fail any of them.
+    async fn store(&self, contents: &[&'static str], condition: &Condition) -> Result<Object> {
+        let env = &self.requests.env;
+        let mut backoff = RETRY;
+        for _ in 0..ATTEMPTS {
+            let mut puts = Vec::new();
+            for content in contents {
+                puts.push(self.put(content, condition));
+            }
+            let mut winners = 0;
+            for answer in join_all(puts).await {
+                winners += usize::from(matches!(answer?, Put::Stored(_)));
+            }
+            if winners > 1 {
+                return Err(ignores("let several concurrent writes win"));
+            }
+            if let Some(object) = self.requests.get(self.name).await?
+                && contents.iter().any(|content| object.bytes == *content)
+            {
+                return Ok(object);
+            }
+            env.sleep(backoff.jittered(env)).await;
+        }
+        Err(keeps_refusing(self.name))
+    }
+
+    /// Repeats a write until the server gives an answer.
+    async fn put(&self, content: &'static str, condition: &Condition) -> Result<Put> {
+        let env = &self.requests.env;
+        let mut backoff = RETRY;
+        let mut attempts = 1;
+        loop {
+            let bytes = Bytes::from(content);
+            match self.requests.put(self.name, bytes, condition.clone()).await {
+                Err(error) if is_passing(&error) && attempts < ATTEMPTS => attempts += 1,
+                answer => return answer,
+            }
+            env.sleep(backoff.jittered(env)).await;
+        }
+    }
+}
+
+fn ignores(fault: &str) -> Error {
+    Error::invalid(format!(
+        "the server of the archive ignores conditional writes: it {fault}. Upgrade it, or use another one"
+    ))
+}
