@@ -24,7 +24,7 @@ const GARBAGE_BYTES_MIN: u64 = 64 << 20;
 /// Each run in a merge takes memory, so a longer backlog is first merged in parts.
 const INPUTS_MAX: usize = 256;
 
-/// What the policy knows of a run.
+/// A run as the policy sees it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RunSize {
     pub(crate) level: u8,

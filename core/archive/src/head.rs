@@ -12,7 +12,7 @@ use ringkeep_base::ids::{ClusterId, Epoch, Time};
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::{Position, ShardId};
 
-/// What the cluster of the head is doing.
+/// The state of the cluster of the head.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub enum State {
     /// It runs, has closed, or was killed.
@@ -89,7 +89,7 @@ pub struct Head {
     pub name: Option<String>,
     /// Counts the clusters that have written the archive, from 1.
     pub generation: u32,
-    /// What the cluster is doing.
+    /// The state of the cluster.
     pub state: State,
     /// Counts the writes of the head. `Archive` sets it.
     pub counter: u64,

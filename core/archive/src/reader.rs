@@ -137,7 +137,7 @@ fn select(run: &Run, shards: Option<&BTreeSet<ShardId>>) -> Vec<Segment> {
     selected
 }
 
-/// What all runs together say about one place.
+/// The merged entries of all runs for one place.
 #[derive(Debug)]
 pub(crate) struct Merged {
     pub(crate) place: Place,

@@ -60,7 +60,7 @@ pub(crate) struct Segment {
     pub(crate) first: ShardId,
 }
 
-/// What an entry does to its key.
+/// The effect of an entry on its key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Action {
     /// Removes the key. An entry without a key removes all keys of its shard.

@@ -34,7 +34,7 @@ pub enum Content {
     Record(Bytes),
 }
 
-/// What a run says about a key.
+/// The change of a key in a run.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
     /// Replaces what earlier runs have.

@@ -29,7 +29,7 @@ fn month(base_bytes: u64, bytes_max: u64, run_bytes: u64) -> Costs {
         uploaded_bytes += run_bytes;
         uploads += segments(&new(run_bytes)) + 1;
         // Merges take time, so the policy is asked only once a minute.
-        while count % 12 == 0
+        while count.is_multiple_of(12)
             && let Some(range) = plan(&runs)
         {
             let inputs = &runs[range.clone()];
