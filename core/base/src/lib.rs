@@ -9,6 +9,7 @@ mod backoff;
 pub mod budget;
 pub mod buffer;
 mod collect;
+pub mod dates;
 pub mod env;
 pub mod error;
 pub mod events;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::restore::run_all;
+use super::load::run_all;
 use crate::{Bucket, Store};
 use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Pages;

@@ -3,7 +3,9 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+mod archive;
 mod file;
+mod load;
 mod merge;
 mod restore;
 mod save;

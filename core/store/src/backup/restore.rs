@@ -8,34 +8,20 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bytes::Bytes;
-use futures_util::future::try_join_all;
-
 use super::file::{Contents, Reader};
+use super::load::{Item, load};
 use super::merge::Merge;
-use super::{STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
-use crate::batches::Many;
-use crate::entry::Value;
-use crate::many::CONCURRENCY;
-use crate::options::expiry;
+use super::{STANDARD_STREAM, aside, majority, retry, share, topology_and_time};
 use crate::task::{Progress, closed};
-use crate::{AdminOperation, Bucket, ScanOptions, Store, TimeLimit, Ttl, WriteOptions};
+use crate::{AdminOperation, Bucket, ScanOptions, Store};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_commands::{Call, Command, Reply, is_inner_key};
-use ringkeep_peers::Caller;
-use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
+use ringkeep_commands::is_inner_key;
+use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Topology};
 
 /// Bytes of the file that are loaded at a time.
 const CHUNK_BYTES: u64 = 2 << 20;
 /// The share of the progress that the check of the file has.
 const CHECK_SHARE: f64 = 0.1;
-
-/// A key with its values, and the index of its bucket in the file.
-struct Item {
-    bucket: usize,
-    key: Bytes,
-    values: Vec<Value>,
-}
 
 /// See `Store::restore_file`.
 pub(super) async fn restore(
@@ -72,15 +58,7 @@ pub(super) async fn restore(
         let known = Arc::clone(&contents);
         let (rest, items) = aside(&store, move || read_chunk(reader, &known, now_ms)).await?;
         reader = rest;
-        let groups: Vec<_> = items
-            .chunk_by(|one, next| one.bucket == next.bucket)
-            .collect();
-        for items in groups {
-            let bucket = items
-                .first()
-                .and_then(|item| contents.buckets.get(item.bucket));
-            load(&store, bucket.ok_or_else(changed)?, items, merge.as_mut()).await?;
-        }
+        load(&store, &contents.buckets, &items, merge.as_mut()).await?;
         keys += items.len();
         let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * share(reader.bytes, bytes);
         progress.set(done, format!("{keys} keys from {} bytes", reader.bytes));
@@ -316,145 +294,4 @@ fn read_chunk(
         }
     }
     Ok((reader, items))
-}
-
-/// Writes keys of one bucket.
-async fn load(
-    store: &Store,
-    settings: &BucketSettings,
-    items: &[Item],
-    merge: Option<&mut Merge>,
-) -> Result<()> {
-    let bucket = &store.bucket(&settings.name);
-    if settings.kind == Kind::Eventual {
-        let merges = merge.is_some();
-        for items in items.chunks(CONCURRENCY) {
-            try_join_all(
-                items
-                    .iter()
-                    .map(|item| retry(store, || put(bucket, settings.resolver, item, merges))),
-            )
-            .await?;
-        }
-        return Ok(());
-    }
-    let command = if merge.is_some() {
-        Command::Merge
-    } else {
-        Command::Restore
-    };
-    let mut calls = Vec::new();
-    for item in items {
-        for value in &item.values {
-            calls.push(Call {
-                expiry: expiry(Some(ttl_of(value))),
-                ..command.call([item.key.clone(), value.bytes.clone()])
-            });
-        }
-    }
-    match merge {
-        Some(merge) => merge.load(store, bucket, calls).await,
-        None => run_all(store, bucket, &calls).await.map(drop),
-    }
-}
-
-/// Runs commands that can be repeated, and returns their replies.
-pub(super) async fn run_all(store: &Store, bucket: &Bucket, calls: &[Call]) -> Result<Vec<Reply>> {
-    let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
-    let many = Many {
-        limit: TimeLimit(None),
-        caller: Caller::Thread,
-        stale: false,
-    };
-    let run = async || {
-        let results = bucket.run_each(resolved, calls, many).await;
-        results
-            .into_iter()
-            .map(|result| result.map(|(reply, _)| reply))
-            .collect()
-    };
-    retry(store, run).await
-}
-
-/// Writes the values of a key to an eventual bucket. It skips siblings that an earlier attempt has written.
-async fn put(
-    bucket: &Bucket,
-    resolver: Resolver,
-    Item { key, values, .. }: &Item,
-    merges: bool,
-) -> Result<()> {
-    let read = majority(Kind::Eventual);
-    let write = WriteOptions {
-        consistency: read.consistency,
-        sloppy: read.sloppy,
-        ..WriteOptions::default()
-    };
-    let held = match resolver {
-        Resolver::Lww if merges => return merge_last_write(bucket, key, values, write).await,
-        Resolver::Lww => Vec::new(),
-        Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
-    };
-    let is_newer = |held: &Value| values.iter().all(|value| value.bytes != held.bytes);
-    if merges && held.iter().any(is_newer) {
-        return Ok(());
-    }
-    for value in values {
-        if !held.iter().any(|held| held.bytes == value.bytes) {
-            let options = WriteOptions {
-                ttl: Some(ttl_of(value)),
-                ..write.clone()
-            };
-            bucket
-                .put(key.clone(), value.bytes.clone())
-                .options(options)
-                .await?;
-        }
-    }
-    Ok(())
-}
-
-/// Writes a value to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
-/// application in between stays as a sibling, and is then written again so that it wins.
-async fn merge_last_write(
-    bucket: &Bucket,
-    key: &Bytes,
-    values: &[Value],
-    write: WriteOptions,
-) -> Result<()> {
-    let Some(mut written) = values.last().cloned() else {
-        return Ok(());
-    };
-    let mut is_first = true;
-    loop {
-        let entry = bucket
-            .read(key.clone())
-            .options(majority(Kind::Eventual))
-            .await?;
-        let hidden = entry
-            .siblings
-            .iter()
-            .rfind(|sibling| sibling.bytes != written.bytes);
-        written = match (entry.value()?, hidden) {
-            (None, _) if is_first => written,
-            (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => {
-                hidden.clone()
-            }
-            _ => return Ok(()),
-        };
-        let context = Some(entry.context().clone());
-        let options = WriteOptions {
-            ttl: Some(ttl_of(&written)),
-            context,
-            ..write.clone()
-        };
-        bucket
-            .put(key.clone(), written.bytes.clone())
-            .options(options)
-            .await?;
-        is_first = false;
-    }
-}
-
-fn ttl_of(value: &Value) -> Ttl {
-    value.expires.map_or(Ttl::Never, Ttl::At)
 }

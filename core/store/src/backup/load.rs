@@ -1,0 +1,206 @@
+//! Writes the keys of a backup file or an archive to their buckets. Loading a key twice does no harm.
+
+use bytes::Bytes;
+use futures_util::future::try_join_all;
+
+use super::merge::Merge;
+use super::{deadline, majority, retry};
+use crate::batches::Many;
+use crate::entry::Value;
+use crate::many::CONCURRENCY;
+use crate::options::expiry;
+use crate::{Bucket, Store, TimeLimit, Ttl, WriteOptions};
+use ringkeep_base::error::{Error, Result};
+use ringkeep_commands::{Call, Command, Reply};
+use ringkeep_peers::{BATCH_CALLS_MAX, Caller};
+use ringkeep_ring::{BucketSettings, Kind, Resolver};
+
+/// The transactions that one shard gets at a time. They share the writes of its replicas.
+const TRANSACTIONS_MAX: usize = 8;
+
+/// A key with its values, and the index of its bucket among those of the backup.
+pub(super) struct Item {
+    pub(super) bucket: usize,
+    pub(super) key: Bytes,
+    pub(super) values: Vec<Value>,
+}
+
+/// Writes keys to the buckets with the names of these.
+pub(super) async fn load(
+    store: &Store,
+    buckets: &[BucketSettings],
+    items: &[Item],
+    mut merge: Option<&mut Merge>,
+) -> Result<()> {
+    let groups: Vec<_> = items
+        .chunk_by(|one, next| one.bucket == next.bucket)
+        .collect();
+    for items in groups {
+        let settings = items.first().and_then(|item| buckets.get(item.bucket));
+        let settings = settings.ok_or_else(no_bucket)?;
+        let bucket = &store.bucket(&settings.name);
+        match settings.kind {
+            Kind::Strong => load_strong(store, bucket, items, merge.as_deref_mut()).await?,
+            Kind::Eventual => {
+                load_eventual(store, bucket, settings.resolver, items, merge.is_some()).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn no_bucket() -> Error {
+    Error::corrupt("the backup has a key that belongs to none of its buckets")
+}
+
+async fn load_eventual(
+    store: &Store,
+    bucket: &Bucket,
+    resolver: Resolver,
+    items: &[Item],
+    merges: bool,
+) -> Result<()> {
+    let mut lanes = Vec::new();
+    for lane in items.chunks(items.len().div_ceil(CONCURRENCY).max(1)) {
+        lanes.push(async move {
+            for item in lane {
+                retry(store, || put(bucket, resolver, item, merges)).await?;
+            }
+            Ok(())
+        });
+    }
+    try_join_all(lanes).await.map(drop)
+}
+
+async fn load_strong(
+    store: &Store,
+    bucket: &Bucket,
+    items: &[Item],
+    merge: Option<&mut Merge>,
+) -> Result<()> {
+    let command = if merge.is_some() {
+        Command::Merge
+    } else {
+        Command::Restore
+    };
+    let mut calls = Vec::new();
+    for item in items {
+        for value in &item.values {
+            calls.push(Call {
+                expiry: expiry(Some(ttl_of(value))),
+                ..command.call([item.key.clone(), value.bytes.clone()])
+            });
+        }
+    }
+    if let Some(merge) = merge {
+        return merge.load(store, bucket, calls).await;
+    }
+    // Most keys are of the same shard, for which `run_all` sends one transaction after the other.
+    let lane_len = calls.len().div_ceil(TRANSACTIONS_MAX).max(BATCH_CALLS_MAX);
+    let mut lanes = Vec::new();
+    for lane in calls.chunks(lane_len) {
+        lanes.push(run_all(store, bucket, lane));
+    }
+    try_join_all(lanes).await.map(drop)
+}
+
+/// Runs commands that can be repeated, and returns their replies.
+pub(super) async fn run_all(store: &Store, bucket: &Bucket, calls: &[Call]) -> Result<Vec<Reply>> {
+    let resolved = &retry(store, || bucket.resolve_or_wait(deadline(store))).await?;
+    let many = Many {
+        limit: TimeLimit(None),
+        caller: Caller::Thread,
+        stale: false,
+    };
+    let run = async || {
+        let results = bucket.run_each(resolved, calls, many).await;
+        results
+            .into_iter()
+            .map(|result| result.map(|(reply, _)| reply))
+            .collect()
+    };
+    retry(store, run).await
+}
+
+/// Writes the values of a key to an eventual bucket. It skips siblings that an earlier attempt has written.
+async fn put(
+    bucket: &Bucket,
+    resolver: Resolver,
+    Item { key, values, .. }: &Item,
+    merges: bool,
+) -> Result<()> {
+    let read = majority(Kind::Eventual);
+    let write = WriteOptions {
+        consistency: read.consistency,
+        sloppy: read.sloppy,
+        ..WriteOptions::default()
+    };
+    let held = match resolver {
+        Resolver::Lww if merges => return merge_last_write(bucket, key, values, write).await,
+        Resolver::Lww => Vec::new(),
+        Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
+    };
+    let is_newer = |held: &Value| values.iter().all(|value| value.bytes != held.bytes);
+    if merges && held.iter().any(is_newer) {
+        return Ok(());
+    }
+    for value in values {
+        if !held.iter().any(|held| held.bytes == value.bytes) {
+            let options = WriteOptions {
+                ttl: Some(ttl_of(value)),
+                ..write.clone()
+            };
+            bucket
+                .put(key.clone(), value.bytes.clone())
+                .options(options)
+                .await?;
+        }
+    }
+    Ok(())
+}
+
+/// Writes a value to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
+/// application in between stays as a sibling, and is then written again so that it wins.
+async fn merge_last_write(
+    bucket: &Bucket,
+    key: &Bytes,
+    values: &[Value],
+    write: WriteOptions,
+) -> Result<()> {
+    let Some(mut written) = values.last().cloned() else {
+        return Ok(());
+    };
+    let mut is_first = true;
+    loop {
+        let entry = bucket
+            .read(key.clone())
+            .options(majority(Kind::Eventual))
+            .await?;
+        let hidden = entry
+            .siblings
+            .iter()
+            .rfind(|sibling| sibling.bytes != written.bytes);
+        written = match (entry.value()?, hidden) {
+            (None, _) if is_first => written,
+            (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => {
+                hidden.clone()
+            }
+            _ => return Ok(()),
+        };
+        let context = Some(entry.context().clone());
+        let options = WriteOptions {
+            ttl: Some(ttl_of(&written)),
+            context,
+            ..write.clone()
+        };
+        bucket
+            .put(key.clone(), written.bytes.clone())
+            .options(options)
+            .await?;
+        is_first = false;
+    }
+}
+
+fn ttl_of(value: &Value) -> Ttl {
+    value.expires.map_or(Ttl::Never, Ttl::At)
+}
