@@ -582,6 +582,10 @@ class Store : public Bucket {
         [&](rk_error *error) { return rk_admin(store_.get(), command.c_str(), json.c_str(), &raw, error); });
     return std::string(Entry(raw)[0]);
   }
+  // Waits until the archive has all writes that were acknowledged before.
+  void wait_archived(std::chrono::milliseconds timeout = std::chrono::minutes(1)) const {
+    admin("wait_archived", "{\"timeout_ms\": " + std::to_string(timeout.count()) + "}");
+  }
   // Starts a long operation, such as repair, backup_file or restore_file. Arguments in JSON, as for rk_task_start.
   Task start_task(const std::string &command, const std::string &json = "") const {
     rk_task *raw = nullptr;

@@ -23,6 +23,13 @@ export interface Status {
   partitions: number
   partitionsAvailable: number
   partitionsMoving: number
+  /**
+   * The archive has all writes to strong buckets except those of the last milliseconds. Undefined without an archive,
+   * and until it is complete.
+   */
+  archiveLag: number | undefined
+  /** The same for eventual buckets. */
+  archiveEventualLag: number | undefined
   members: Member[]
   /** Messages for the operator. */
   notes: string[]
@@ -162,6 +169,12 @@ export interface ClusterAdmin {
    * that answers does this.
    */
   recover(o?: Abortable): Promise<void>
+  /**
+   * Waits until the archive has all writes that were acknowledged before this call. They then survive the loss of all
+   * replicas. Rejects with an InvalidArgumentError if the cluster has no archive, and with a TimeoutError after
+   * `timeout`, by default a minute.
+   */
+  waitArchived(o?: { timeout?: number | undefined } & Abortable): Promise<void>
   /**
    * Repairs an eventual bucket, or all of them: compares the copies of all owners and resolves differences.
    * The task waits for members that are down. Strong buckets need no repair.

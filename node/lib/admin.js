@@ -3,7 +3,7 @@
 // share.
 
 const { loop, run, now, signalOf } = require('./operations.js')
-const { bucketSettings, checkNames, checkObject, pathText } = require('./options.js')
+const { bucketSettings, checkNames, checkObject, milliseconds, pathText } = require('./options.js')
 const { typeName } = require('./codec.js')
 const { Events } = require('./inquiry.js')
 const { invalid } = require('./errors.js')
@@ -68,6 +68,12 @@ class ClusterAdmin {
     return this.#start('restore_file', { path: pathText(path), merge }, rest)
   }
 
+  async waitArchived(o = {}) {
+    const { timeout, ...rest } = checkObject(o)
+    const ms = milliseconds('timeout', timeout)
+    await this.#ask('wait_archived', rest, JSON.stringify(ms === undefined ? {} : { timeout_ms: Math.ceil(ms) }))
+  }
+
   async alterBucket(name, o = {}) {
     const { signal, ...changes } = checkObject(o)
     const json = JSON.stringify({ name: checkName(name), ...JSON.parse(bucketSettings(changes)) })
@@ -104,7 +110,7 @@ function checkText(what, text) {
   throw invalid(`${what} must be a string, not ${typeName(text)}`)
 }
 
-function status({ health, available, epoch, partitions, partitions_available, partitions_moving, members, notes }) {
+function status({ health, available, epoch, partitions, partitions_available, partitions_moving, members, notes, ...lags }) {
   return {
     health,
     available,
@@ -112,6 +118,8 @@ function status({ health, available, epoch, partitions, partitions_available, pa
     partitions,
     partitionsAvailable: partitions_available,
     partitionsMoving: partitions_moving,
+    archiveLag: lags.archive_lag_ms ?? undefined,
+    archiveEventualLag: lags.archive_eventual_lag_ms ?? undefined,
     members: members.map(member),
     notes: notes ?? []
   }

@@ -247,6 +247,27 @@ export interface Settings {
    * accepted.
    */
   secret?: string | undefined
+  /**
+   * Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`, `gs://`, `az://` or
+   * `file:directory`. A new cluster loads it before it is ready. Each cluster needs its own prefix.
+   */
+  archive?: string | undefined
+  /** Encrypts the archive, in place of `secret`. Without the secret, nobody can read the archive. */
+  archive_secret?: string | undefined
+  /**
+   * How often the changes of strong buckets are archived. Eventual buckets follow every sixth time. A shorter time
+   * loses less if all replicas are killed, and costs more requests.
+   */
+  archive_interval_ms?: number | undefined
+  /** How far back in time the archive reaches. It stores all changes of this time, about three times. */
+  archive_keep_ms?: number | undefined
+  /**
+   * How long a cluster that has not closed must leave its archive unchanged before a new one takes it over. A shorter
+   * time restarts sooner after a kill of all replicas, but may replace a cluster that only pauses.
+   */
+  archive_silence_ms?: number | undefined
+  /** Archives the values of buckets that evict, too. Otherwise they come back empty. */
+  archive_caches?: boolean | undefined
   /** Allows unencrypted connections from other machines. Everyone on the network can then read and change the data. */
   insecure?: boolean | undefined
   /** Default time limit of an operation. Long enough for a failover, but still bearable for a person. */

@@ -210,6 +210,9 @@ const OPERATIONS = {
   async recover({ store }) {
     await this.store(store).cluster.recover()
   },
+  async wait_archived({ store }) {
+    await this.store(store).cluster.waitArchived()
+  },
   async ready({ store, options }) {
     await this.store(store).ready(this.options(options))
   },

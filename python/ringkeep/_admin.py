@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from ._events import AioEvents, ClusterEvent, Events, time_of
 from ._settings import milliseconds, path_text, to_json
-from ._types import BucketKind, Consistency, PathLike, Resolver
+from ._types import BucketKind, Consistency, PathLike, Resolver, Seconds
 from .errors import InvalidArgument
 
 if TYPE_CHECKING:
@@ -44,6 +44,9 @@ class Status:
 
     - `notes`: messages for the operator.
     - `available`: whether every partition has enough owners for the `r` and `w` of every bucket.
+    - `archive_lag`: the archive has all writes to strong buckets except those of the last seconds. None without an
+      archive, and until it is complete.
+    - `archive_eventual_lag`: the same for eventual buckets.
     """
 
     health: Literal["healthy", "degraded", "unavailable"]
@@ -54,6 +57,8 @@ class Status:
     members: Sequence[Member]
     notes: Sequence[str] = ()
     available: bool = False
+    archive_lag: float | None = None
+    archive_eventual_lag: float | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -203,6 +208,9 @@ _REQUIRED = [
 def _status(text: str) -> Status:
     fields = json.loads(text)
     members = [Member(**member) for member in fields.pop("members")]
+    for name in ("archive_lag", "archive_eventual_lag"):
+        ms = fields.pop(f"{name}_ms")
+        fields[name] = None if ms is None else ms / 1000
     return Status(members=members, **fields)
 
 
@@ -306,6 +314,14 @@ class ClusterAdmin:
         The task runs in this process. It refuses a truncated or damaged file before it changes anything.
         """
         return self._store._start_task("restore_file", to_json({"path": path_text(path), "merge": merge}))
+
+    def wait_archived(self, timeout: Seconds | None = None) -> None:
+        """Waits until the archive has all writes that were acknowledged before this call.
+
+        They then survive the loss of all replicas. Raises `InvalidArgument` if the cluster has no archive, and
+        `Timeout` after `timeout` seconds, by default a minute.
+        """
+        self._store._admin("wait_archived", to_json({"timeout_ms": milliseconds("timeout", timeout)}))
 
     def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.
@@ -415,6 +431,14 @@ class AioClusterAdmin:
         The task runs in this process. It refuses a truncated or damaged file before it changes anything.
         """
         return await self._store._start_task("restore_file", to_json({"path": path_text(path), "merge": merge}))
+
+    async def wait_archived(self, timeout: Seconds | None = None) -> None:
+        """Waits until the archive has all writes that were acknowledged before this call.
+
+        They then survive the loss of all replicas. Raises `InvalidArgument` if the cluster has no archive, and
+        `Timeout` after `timeout` seconds, by default a minute.
+        """
+        await self._store._admin("wait_archived", to_json({"timeout_ms": milliseconds("timeout", timeout)}))
 
     async def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.

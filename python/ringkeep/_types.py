@@ -268,6 +268,19 @@ class Settings(TypedDict, total=False):
     - `secret`: Encrypts and authenticates all connections, in place of the certificates in `tls`. `ringkeep
       secret` prints a new one. Everyone who has it has all rights. For a rotation, separate several by commas:
       the first is used, and all are accepted.
+    - `archive`: Keeps all data in object storage, so that it outlives all replicas: `s3://bucket/prefix`,
+      `gs://`, `az://` or `file:directory`. A new cluster loads it before it is ready. Each cluster needs its
+      own prefix.
+    - `archive_secret`: Encrypts the archive, in place of `secret`. Without the secret, nobody can read the
+      archive.
+    - `archive_interval_ms`: How often the changes of strong buckets are archived. Eventual buckets follow every
+      sixth time. A shorter time loses less if all replicas are killed, and costs more requests.
+    - `archive_keep_ms`: How far back in time the archive reaches. It stores all changes of this time, about
+      three times.
+    - `archive_silence_ms`: How long a cluster that has not closed must leave its archive unchanged before a new
+      one takes it over. A shorter time restarts sooner after a kill of all replicas, but may replace a cluster
+      that only pauses.
+    - `archive_caches`: Archives the values of buckets that evict, too. Otherwise they come back empty.
     - `timeout_ms`: Default time limit of an operation. Long enough for a failover, but still bearable for a
       person.
     - `slow_log_ms`: Operations that take at least this long are logged. 0 turns this off.
@@ -292,6 +305,12 @@ class Settings(TypedDict, total=False):
     n: int
     kind: BucketKind
     secret: str
+    archive: str
+    archive_secret: str
+    archive_interval_ms: int
+    archive_keep_ms: int
+    archive_silence_ms: int
+    archive_caches: bool
     timeout_ms: int
     slow_log_ms: int
     threads: int

@@ -140,6 +140,9 @@ class World(Expectations, WaitingSteps):
     def op_recover(self, step: dict[str, Any]) -> None:
         self.flavour.done(self.store(step).cluster.recover())
 
+    def op_wait_archived(self, step: dict[str, Any]) -> None:
+        self.flavour.done(self.store(step).cluster.wait_archived())
+
     def op_ready(self, step: dict[str, Any]) -> None:
         self.flavour.done(self.store(step).ready(**self.options(step)))
 

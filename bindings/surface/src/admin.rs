@@ -1,6 +1,7 @@
 //! Admin commands by name, with JSON arguments and JSON answers, identical in every language.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hex;
@@ -81,6 +82,16 @@ pub(crate) fn run(
             }),
             Err(error) => Op::ready(Err(error.during("events"))),
         },
+        "wait_archived" => match parse_json::<WaitArguments>(json) {
+            Ok(arguments) => {
+                let timeout = arguments.timeout_ms.map(Duration::from_millis);
+                Op::new(scope, Kind::Read, async move {
+                    store.wait_archived(timeout).await?;
+                    Ok("{}".to_owned())
+                })
+            }
+            Err(error) => Op::ready(Err(error.during("wait_archived"))),
+        },
         operation => match parse_operation(operation, json) {
             Ok(operation) => Op::new(scope, Kind::Write, async move {
                 Ok(report_text(store.start_task(operation).await?.report()))
@@ -123,6 +134,13 @@ fn parse_json<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T> {
     }
     let json = if json.trim().is_empty() { "{}" } else { json };
     serde_json::from_str(json).map_err(|error| Error::invalid(error.to_string()))
+}
+
+/// Arguments of `wait_archived`.
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct WaitArguments {
+    timeout_ms: Option<u64>,
 }
 
 /// Arguments of `explain`: the key as text or in hexadecimal.

@@ -12,6 +12,7 @@ use super::error::{Error, Result};
 use super::secrets::check_public;
 use super::settings_builder::SettingsBuilder;
 pub use address::{check_bound, is_loopback, parse_address};
+pub use archive::check_archive_url;
 pub use groups::{LimitSettings, RedisSettings, RepairSettings, StorageSettings, TimeoutSettings};
 pub use memory::MemoryShares;
 pub use path::check_path;
@@ -21,6 +22,7 @@ pub use table::{Group, Setting};
 pub use tls::{TlsSettings, pem_text};
 
 mod address;
+mod archive;
 #[cfg(test)]
 mod fuzz;
 mod groups;
@@ -272,6 +274,7 @@ impl Settings {
         self.check_ranges(&mut faults);
         self.check_network(&mut faults);
         self.check_encryption(&mut faults);
+        archive::check(self, &mut faults);
         let texts = [
             self.path
                 .as_deref()
@@ -457,7 +460,7 @@ pub fn parse_pairs(text: &str) -> Result<Vec<(String, String)>> {
             // A token with an unescaped `&` is split. The rest is secret, too, so do not show it.
             let secret = pairs
                 .iter()
-                .find(|(known, _)| known == "token" || known == "secret");
+                .find(|(known, _)| known == "token" || known.ends_with("secret"));
             let shown = secret.map_or_else(
                 || format!("{pair:?}"),
                 |(name, _)| format!("after the {name}"),

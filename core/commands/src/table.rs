@@ -270,7 +270,8 @@ table! {
     ExtensionRead("extensionread", -4, First, Read, keys::extension),
     /// Any command of the leader's `Extension`.
     ExtensionWrite("extensionwrite", -4, First, Write, keys::extension),
-    /// Frees pages of an anchor that no key has, at most as many as the packed number says.
+    /// Frees pages of an anchor that no key has, at most as many as the packed number says. The reply is 1 if
+    /// more may be left.
     Collect("collect", 3, First, Write, keys::extension),
     /// Like `Restore`, but a key that exists keeps its value, and a job is added to its queue.
     Merge("merge", 3, First, Write, keys::merge),

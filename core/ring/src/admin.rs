@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use crate::{BucketChanges, BucketSettings, Location};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::settings::Secret;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
@@ -79,16 +80,35 @@ pub enum AdminOperation {
         #[serde(default)]
         merge: bool,
     },
+    /// Loads a point in time of an archive in the same way.
+    RestoreArchive(RestoreArchive),
     /// Waits until the archive has all writes that were acknowledged before.
     WaitArchived {},
-    /// The members' part of `RestoreFile`: they note that it has begun or ended, and issue later versions than
+    /// The members' part of a restore: they note that it has begun or ended, and issue later versions than
     /// the old cluster.
     Restoring {
-        /// The checksum of the file, or `None` at the end.
+        /// Identifies the file or the point in time. `None` at the end.
         checksum: Option<u64>,
         /// When the backup was taken, in Unix milliseconds.
         taken_ms: u64,
     },
+}
+
+/// The arguments of a restore from an archive.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RestoreArchive {
+    /// The archive, as in the setting `archive`.
+    pub url: String,
+    /// The secret that encrypts it.
+    pub secret: Option<Secret>,
+    /// Loads the last point at or before this time, in Unix milliseconds. `None` loads the newest.
+    pub at_ms: Option<u64>,
+    /// Loads only this bucket. The others may then have keys.
+    pub bucket: Option<String>,
+    /// Allows buckets that are in use. Their keys keep their values.
+    #[serde(default)]
+    pub merge: bool,
 }
 
 impl AdminOperation {
@@ -118,6 +138,7 @@ impl AdminOperation {
             Self::Remove { .. } => "remove",
             Self::BackupFile { .. } => "backup_file",
             Self::RestoreFile { .. } => "restore_file",
+            Self::RestoreArchive(_) => "restore_archive",
             Self::WaitArchived {} => "wait_archived",
             Self::Restoring { .. } => "restoring",
         }
@@ -140,10 +161,12 @@ impl AdminOperation {
             Self::Leave { node_id: None } => Err(Error::invalid(
                 "a client is not a member: call leave in the process of the node that should leave",
             )),
-            Self::BackupFile { .. } | Self::RestoreFile { .. } => Err(Error::invalid(format!(
-                "{} runs only in the process that starts it",
-                self.kind()
-            ))),
+            Self::BackupFile { .. } | Self::RestoreFile { .. } | Self::RestoreArchive(_) => {
+                Err(Error::invalid(format!(
+                    "{} runs only in the process that starts it",
+                    self.kind()
+                )))
+            }
             _ => Ok(()),
         }
     }

@@ -26,7 +26,7 @@ mod vectors;
 pub mod versions;
 pub mod voters;
 
-pub use admin::AdminOperation;
+pub use admin::{AdminOperation, RestoreArchive};
 pub use bucket::{BucketChanges, BucketSettings, Kind, Replicas, Resolver};
 pub use hash::{partition, token};
 pub use level::{Consistency, Level, RequestedLevel, level_of, majority, need_of, scaled};

@@ -31,6 +31,7 @@ mod version;
 
 pub use admin::{MemberInfo, MemberStatus, Status};
 pub use backend::{Backend, Control, Readiness};
+pub use backup::open_archive;
 pub use batches::Replied;
 pub use bucket::Bucket;
 pub use clear::Clear;
@@ -57,6 +58,7 @@ pub use ringkeep_peers::{
     AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, ReadAnswer,
     ReplicaInfo, TaskId, TaskReport,
 };
+pub use ringkeep_ring::RestoreArchive;
 pub use scan::{Scan, ScanItem};
 pub use strong::{Append, Incr, Touch, Update};
 pub use task::Task;

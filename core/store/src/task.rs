@@ -193,6 +193,8 @@ fn name_of(watch: &TaskWatch) -> &'static str {
         "remove" => "remove",
         "backup_file" => "backup_file",
         "restore_file" => "restore_file",
+        "restore_archive" => "restore_archive",
+        "wait_archived" => "wait_archived",
         _ => "task",
     })
 }
@@ -213,6 +215,7 @@ impl Store {
             AdminOperation::BackupFile { path } => return self.backup_file(path),
             AdminOperation::RestoreFile { path, merge: false } => return self.restore_file(path),
             AdminOperation::RestoreFile { path, merge: true } => return self.merge_file(path),
+            AdminOperation::RestoreArchive(wanted) => return self.restore_archive(wanted.clone()),
             _ => {}
         }
         let store = Arc::clone(&self.0);

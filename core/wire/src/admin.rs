@@ -59,6 +59,7 @@ mod tests {
                 location: Some(Location::parse("eu/a").unwrap()),
             },
             AdminOperation::Recover {},
+            AdminOperation::WaitArchived {},
             AdminOperation::Repair { bucket: None },
             AdminOperation::Compare {
                 bucket: Some(name()),
@@ -90,6 +91,7 @@ mod tests {
             r#"{"leave":{}}"#,
             r#"{"backup_file":{"path":"/there"}}"#,
             r#"{"restore_file":{"path":"/there"}}"#,
+            r#"{"restore_archive":{"url":"file:///there"}}"#,
         ] {
             let message = StartTask {
                 operation: operation.to_owned(),

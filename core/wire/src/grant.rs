@@ -251,11 +251,21 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
                 | Kind::AwaitTask(_),
             ),
         ) => (AccessLevel::Reader, "read"),
+        (_, Some(Kind::StartTask(start))) if waits_for_archive(start) => {
+            (AccessLevel::Writer, "wait for the archive")
+        }
         (_, Some(Kind::StartTask(_) | Kind::CancelTask(_))) => {
             (AccessLevel::Admin, "change the cluster")
         }
         _ => (AccessLevel::Member, "send messages between members"),
     }
+}
+
+fn waits_for_archive(start: &control::StartTask) -> bool {
+    matches!(
+        AdminOperation::try_from(start),
+        Ok(AdminOperation::WaitArchived {})
+    )
 }
 
 fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
@@ -267,6 +277,7 @@ fn touched(request: &Request, message: Option<&Kind>) -> Result<Touched> {
         (Request::Feed(feed), _) => Touched::Bucket(feed.bucket),
         (Request::Scan(ScanPageRequest { bucket, .. }), _) => Touched::Bucket(*bucket),
         (_, Some(Kind::Explain(explain))) => Touched::Bucket(explain.bucket),
+        (_, Some(Kind::StartTask(start))) if waits_for_archive(start) => Touched::Nothing,
         (_, Some(Kind::StartTask(start))) => {
             let operation = AdminOperation::try_from(start)?;
             operation
@@ -312,6 +323,7 @@ mod tests {
                 control(Kind::Status(control::AskStatus::default())),
                 AccessLevel::Reader,
             ),
+            (start(&AdminOperation::WaitArchived {}), AccessLevel::Writer),
             (leave(), AccessLevel::Admin),
             (
                 control(Kind::GossipDelta(control::GossipDelta::default())),
@@ -371,6 +383,7 @@ mod tests {
         for allowed in [
             explain(1),
             create("carts"),
+            start(&AdminOperation::WaitArchived {}),
             control(Kind::Status(control::AskStatus::default())),
         ] {
             check(&grant, &allowed).unwrap();

@@ -19,7 +19,7 @@ enum Kind {
 }
 
 /// The metrics of the core: name, type and help text.
-const METRICS: [(&str, Kind, &str); 52] = [
+const METRICS: [(&str, Kind, &str); 58] = [
     (
         "anti_entropy_bytes",
         Counter,
@@ -49,6 +49,36 @@ const METRICS: [(&str, Kind, &str); 52] = [
         "anti_entropy_pushed",
         Counter,
         "Records that comparisons copied from this node to other owners",
+    ),
+    (
+        "archive_downloaded_bytes",
+        Counter,
+        "Bytes that this node read from the archive",
+    ),
+    (
+        "archive_downloads",
+        Counter,
+        "Requests with which this node read from the archive",
+    ),
+    (
+        "archive_eventual_lag_seconds",
+        Gauge,
+        "Age of the oldest write to an eventual bucket that the archive may lack",
+    ),
+    (
+        "archive_lag_seconds",
+        Gauge,
+        "Age of the oldest write to a strong bucket that the archive may lack",
+    ),
+    (
+        "archive_uploaded_bytes",
+        Counter,
+        "Bytes that this node wrote to the archive",
+    ),
+    (
+        "archive_uploads",
+        Counter,
+        "Requests with which this node wrote to the archive",
     ),
     (
         "background_share",
@@ -451,7 +481,15 @@ mod tests {
     #[tokio::test]
     async fn every_metric_of_the_core_is_served_once_with_its_help() {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-        let node = Node::open(Settings::default(), env).await.unwrap();
+        // Only a node with an archive has all metrics.
+        let archive = tempfile::tempdir().unwrap();
+        let settings = Settings {
+            archive: Some(format!("file://{}", archive.path().display())),
+            ..Settings::default()
+        };
+        let node = Node::open(settings, env).await.unwrap();
+        node.ready(None).await.unwrap();
+        node.wait_archived(None).await.unwrap();
         let known: Vec<_> = METRICS.iter().map(|(name, ..)| *name).collect();
         let counted = node.metrics();
         let labelled = |name: &&str| name.starts_with("refused_") || name.starts_with("problem_");

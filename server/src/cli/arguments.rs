@@ -7,6 +7,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use ringkeep_base::settings::check_path;
 
+use super::archive::{self, Archive, Moment};
 use super::buckets::Buckets;
 use super::duration;
 use super::keys::{Append, Delete, Get, Incr, Level, Put, Scan, Watch};
@@ -55,8 +56,10 @@ pub(super) enum Command {
     Token(Token),
     /// Back up the whole cluster to one file.
     Backup(Backup),
-    /// Load a backup file into an empty cluster.
+    /// Load a backup file, or a point in time of an archive.
     Restore(Restore),
+    /// List the points in time of an archive, verify them, or wait until all writes are archived.
+    Archive(Archive),
     /// Explain an error and what to do about it.
     Error(Kind),
     /// Print all settings of a node, with their defaults and trade-offs.
@@ -131,9 +134,9 @@ impl Command {
             | Self::Secret(common)
             | Self::Settings(common)
             | Self::Completions(Completions { common, .. }) => common.json,
-            Self::Backup(Backup { client, .. }) | Self::Restore(Restore { client, .. }) => {
-                client.json
-            }
+            Self::Backup(Backup { client, .. })
+            | Self::Restore(Restore { client, .. })
+            | Self::Archive(Archive { client, .. }) => client.json,
         }
     }
 }
@@ -452,10 +455,17 @@ pub(super) struct Backup {
 
 #[derive(Args, Debug)]
 pub(super) struct Restore {
-    /// The file, or - for standard input.
-    #[arg(value_parser = path())]
-    pub(super) file: PathBuf,
-    /// Load the file into a cluster that is in use. Keys that exist there keep their values.
+    /// The file, - for standard input, or the URL of an archive.
+    #[arg(value_name = "FILE|URL")]
+    pub(super) source: PathBuf,
+    /// Load the archive as it was at this time: 2026-03-01T14:05:00Z, or 10m for ten minutes ago. By default its
+    /// newest point.
+    #[arg(long, value_name = "TIME", value_parser = archive::moment)]
+    pub(super) at: Option<Moment>,
+    /// Load only this bucket of the archive. The other buckets may be in use.
+    #[arg(short, long, value_name = "NAME")]
+    pub(super) bucket: Option<String>,
+    /// Load into buckets that are in use. Keys that exist there keep their values.
     #[arg(long)]
     pub(super) merge: bool,
     #[command(flatten)]

@@ -1,5 +1,7 @@
 //! Commands that show the state of the cluster.
 
+use std::time::Duration;
+
 use ringkeep::Client;
 use ringkeep_store::{ClusterEvent, MemberInfo, ReplicaInfo, Status};
 use serde::Serialize;
@@ -80,8 +82,16 @@ pub(super) fn summary(status: &Status) -> String {
         0 => String::new(),
         moving => format!(", {moving} moving"),
     };
+    let archive = match (status.archive_lag_ms, status.archive_eventual_lag_ms) {
+        (Some(strong_ms), Some(eventual_ms)) => format!(
+            ", archive lag {:.1} s (eventual buckets {:.1} s)",
+            Duration::from_millis(strong_ms).as_secs_f64(),
+            Duration::from_millis(eventual_ms).as_secs_f64()
+        ),
+        _ => String::new(),
+    };
     format!(
-        "{}: epoch {}, {} partitions{moving}",
+        "{}: epoch {}, {} partitions{moving}{archive}",
         status.health, status.epoch, status.partitions
     )
 }

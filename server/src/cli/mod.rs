@@ -2,6 +2,7 @@
 //! Exit codes: 0 done, 1 the key is absent or a condition does not hold, 2 wrong usage or settings, 3 failed,
 //! 4 failed without effect and may succeed later.
 
+mod archive;
 mod arguments;
 mod backup;
 mod bench;
@@ -106,6 +107,7 @@ fn carry_out(command: Command) -> Outcome {
         Command::Token(token) => secrets::token(&token),
         Command::Backup(backup) => backup::backup(&backup),
         Command::Restore(restore) => backup::restore(&restore),
+        Command::Archive(archive) => archive::run(&archive),
         Command::Error(kind) => errors::tell(&kind),
         Command::Settings(common) => reference::print(&common),
         Command::Completions(asked) => {

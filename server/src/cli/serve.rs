@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use ringkeep::{Env, Error, ErrorKind, Node, Variables};
 use ringkeep_admin::Page;
+use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_gateway::{Gateway, Ports};
 use ringkeep_host::log::{self, LogLevel, LogRecord};
 use ringkeep_store::ClusterEvent;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
-use time::OffsetDateTime;
 use tokio::runtime::Builder;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
@@ -154,7 +154,7 @@ impl Log {
             for text in receiver {
                 let lost = lost.swap(0, Ordering::Relaxed);
                 if lost > 0 {
-                    let time = timestamp(env.unix_ms());
+                    let time = rfc3339_ms(env.unix_ms());
                     complain(&format!(
                         "{time} ringkeep: {lost} log lines are missing: they were read too slowly"
                     ));
@@ -187,7 +187,7 @@ impl Log {
             let time = if kind == "ready" {
                 String::new()
             } else {
-                timestamp(time_ms) + " "
+                rfc3339_ms(time_ms) + " "
             };
             return self.write(format!("{time}ringkeep: {text}"));
         }
@@ -203,7 +203,7 @@ impl Log {
             let text = || {
                 format!(
                     "{} {}",
-                    timestamp(event.time_ms),
+                    rfc3339_ms(event.time_ms),
                     super::cluster::event_line(event)
                 )
             };
@@ -220,14 +220,6 @@ impl Log {
         // The thread outlives all senders, so this cannot fail.
         let _waits = self.lines.send(line);
     }
-}
-
-/// Formats Unix milliseconds in UTC, as in RFC 3339.
-fn timestamp(unix_ms: u64) -> String {
-    let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(unix_ms) * 1_000_000);
-    let time = time.unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    let (hour, minute, second, ms) = time.to_hms_milli();
-    format!("{}T{hour:02}:{minute:02}:{second:02}.{ms:03}Z", time.date())
 }
 
 /// The signals that stop a service.
@@ -378,7 +370,7 @@ mod tests {
     #[test]
     fn times_are_in_utc_with_milliseconds() {
         assert_eq!(
-            super::timestamp(1_709_168_523_004),
+            super::rfc3339_ms(1_709_168_523_004),
             "2024-02-29T01:02:03.004Z"
         );
     }

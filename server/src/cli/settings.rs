@@ -40,7 +40,7 @@ impl Gathered {
     fn command_line(&mut self, serve: &Serve) {
         for pair in &serve.set {
             match pair.split_once('=') {
-                Some(("secret", _)) => self.refuse_visible("secret"),
+                Some((name @ ("secret" | "archive_secret"), _)) => self.refuse_visible(name),
                 Some(("tls.key", text)) if pem_text(Path::new(text)).is_some() => {
                     self.refuse_visible("tls.key");
                 }

@@ -5,6 +5,7 @@
     reason = "a test that finds something else than it expects fails"
 )]
 
+mod archive;
 mod backup;
 mod browser;
 mod changes;

@@ -34,6 +34,17 @@ impl Secret {
     /// # Errors
     /// `InvalidArgument`. The message contains no part of a secret.
     pub fn check(&self, tls: &TlsSettings) -> Result<()> {
+        self.check_length("secret")?;
+        if tls.cert.is_some() || tls.key.is_some() || tls.ca.is_some() {
+            return Err(Error::invalid(
+                "secret replaces tls.cert, tls.key and tls.ca: set either the secret or the certificates",
+            ));
+        }
+        tls.check_paths()
+    }
+
+    /// Checks the length and the number of the secrets in the setting with this name.
+    pub(super) fn check_length(&self, name: &str) -> Result<()> {
         let shortest = self
             .reveal()
             .map(|secret| secret.chars().count())
@@ -45,13 +56,10 @@ impl Secret {
             )
         } else if self.reveal().count() > SECRETS_MAX {
             format!("lists more than {SECRETS_MAX} secrets: remove the old ones")
-        } else if tls.cert.is_some() || tls.key.is_some() || tls.ca.is_some() {
-            "replaces tls.cert, tls.key and tls.ca: set either the secret or the certificates"
-                .to_owned()
         } else {
-            return tls.check_paths();
+            return Ok(());
         };
-        Err(Error::invalid(format!("secret {fault}")))
+        Err(Error::invalid(format!("{name} {fault}")))
     }
 }
 

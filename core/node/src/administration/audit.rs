@@ -105,7 +105,9 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
             node_id,
             force: true,
         } => format!("remove {node_id} by force"),
-        AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => return None,
+        AdminOperation::BackupFile { .. }
+        | AdminOperation::RestoreFile { .. }
+        | AdminOperation::RestoreArchive(_) => return None,
         AdminOperation::Restoring {
             checksum: Some(_), ..
         } => "begin restore_file".to_owned(),

@@ -108,7 +108,7 @@ impl Administration {
     ) -> Result<TaskWatch> {
         let kind = operation.kind();
         // Before the members agree on anything.
-        self.tasks.check_limit(&self.env)?;
+        self.tasks.check_limit(&self.env, kind)?;
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
                 self.agreement
@@ -157,7 +157,9 @@ impl Administration {
                     .await?;
                 return self.ended_task(kind);
             }
-            AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => {
+            AdminOperation::BackupFile { .. }
+            | AdminOperation::RestoreFile { .. }
+            | AdminOperation::RestoreArchive(_) => {
                 return Err(Error::invalid(format!(
                     "{kind} is a task of the store, not of a member"
                 )));

@@ -16,6 +16,8 @@ use ringkeep_peers::{TaskId, TaskReport, TaskWatch};
 
 /// Maximum number of running tasks. More would only wait for each other.
 const RUNNING_MAX: usize = 64;
+/// The kind of task that every writer may start. It has a limit of its own, so that it cannot keep an operator out.
+const WAIT_KIND: &str = "wait_archived";
 /// Maximum number of finished tasks that are remembered.
 const ENDED_MAX: usize = 256;
 /// How long finished tasks are remembered. Enough for a client to reconnect to this node.
@@ -91,7 +93,7 @@ impl Tasks {
         let progress = Progress(Arc::clone(&watch));
         let stop = CancellationToken::new();
         let mut table = self.0.lock();
-        check_limit(&mut table, env)?;
+        check_limit(&mut table, env, kind)?;
         table.insert(
             id.number,
             TaskEntry {
@@ -114,8 +116,8 @@ impl Tasks {
     ///
     /// # Errors
     /// `Overloaded` if too many tasks are running.
-    pub(super) fn check_limit(&self, env: &Env) -> Result<()> {
-        check_limit(&mut self.0.lock(), env)
+    pub(super) fn check_limit(&self, env: &Env, kind: &str) -> Result<()> {
+        check_limit(&mut self.0.lock(), env, kind)
     }
 
     /// Follows the reports of a task.
@@ -174,9 +176,15 @@ fn forget(table: &mut BTreeMap<u64, TaskEntry>, env: &Env) {
     }
 }
 
-fn check_limit(table: &mut BTreeMap<u64, TaskEntry>, env: &Env) -> Result<()> {
+fn check_limit(table: &mut BTreeMap<u64, TaskEntry>, env: &Env, kind: &str) -> Result<()> {
     forget(table, env);
-    let running = table.values().filter(|entry| !entry.has_ended()).count();
+    let competes = |report: &TaskReport| {
+        report.outcome.is_none() && (report.kind == WAIT_KIND) == (kind == WAIT_KIND)
+    };
+    let running = table
+        .values()
+        .filter(|entry| entry.progress.0.look(competes))
+        .count();
     if running >= RUNNING_MAX {
         let text = format!(
             "this node already runs {running} long operations, which is the limit: wait for one, or cancel \
@@ -278,6 +286,19 @@ mod tests {
             tasks.watch(3).unwrap_err().kind(),
             ErrorKind::InvalidArgument
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_for_the_archive_leave_room_for_other_tasks() {
+        let env = env();
+        let tasks = Tasks::default();
+        let wait = ringkeep_ring::AdminOperation::WaitArchived {}.kind();
+        for number in 0..RUNNING_MAX as u64 {
+            let for_ever = body(async |_| std::future::pending().await);
+            tasks.start(&env, id(number), wait, for_ever).unwrap();
+        }
+        assert!(tasks.check_limit(&env, wait).is_err());
+        tasks.check_limit(&env, "remove").unwrap();
     }
 
     #[tokio::test(start_paused = true)]

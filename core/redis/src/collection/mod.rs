@@ -559,7 +559,7 @@ pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
         }
         if found.len() == index(most) {
             pages.release(view)?;
-            return Ok(Reply::Ok);
+            return Ok(Reply::Integer(1));
         }
     }
     view.delete(call.key())?;

@@ -10,13 +10,16 @@ use crate::entry::Value;
 use crate::many::CONCURRENCY;
 use crate::options::expiry;
 use crate::{Bucket, Store, TimeLimit, Ttl, WriteOptions};
-use ringkeep_base::error::{Error, Result};
-use ringkeep_commands::{Call, Command, Reply};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_commands::collections::Pages;
+use ringkeep_commands::{Call, Command, Reply, is_inner_key, pack};
 use ringkeep_peers::{BATCH_CALLS_MAX, Caller};
 use ringkeep_ring::{BucketSettings, Kind, Resolver};
 
 /// The transactions that one shard gets at a time. They share the writes of its replicas.
 const TRANSACTIONS_MAX: usize = 8;
+/// The pages of a deleted collection that one command frees. A power of four.
+const FREED_PAGES_MAX: u64 = 64;
 
 /// A key with its values, and the index of its bucket among those of the backup.
 pub(super) struct Item {
@@ -92,6 +95,7 @@ async fn load_strong(
             });
         }
     }
+    free_old_pages(store, bucket, &calls).await?;
     if let Some(merge) = merge {
         return merge.load(store, bucket, calls).await;
     }
@@ -102,6 +106,38 @@ async fn load_strong(
         lanes.push(run_all(store, bucket, lane));
     }
     try_join_all(lanes).await.map(drop)
+}
+
+/// Frees the pages that large collections have left in this cluster since they were deleted. They would mix with the
+/// pages of the backup, which have the same keys. The leader keeps the pages of a collection that exists.
+async fn free_old_pages(store: &Store, bucket: &Bucket, calls: &[Call]) -> Result<()> {
+    let mut anchors = Vec::new();
+    for call in calls {
+        if !is_inner_key(call.key())
+            && let Some(pages) = Pages::of(call.argument(1))
+        {
+            anchors.push(pages.anchor(0)?);
+        }
+    }
+    let mut pages_max = FREED_PAGES_MAX;
+    while !anchors.is_empty() {
+        let mut collects = Vec::new();
+        for anchor in &anchors {
+            collects.push(Command::Collect.call([anchor.clone(), pack([pages_max])]));
+        }
+        match run_all(store, bucket, &collects).await {
+            Ok(replies) => {
+                let mut replies = replies.into_iter();
+                anchors.retain(|_| matches!(replies.next(), Some(Reply::Integer(1))));
+            }
+            // The pages are too large for one transaction.
+            Err(error) if error.kind() == ErrorKind::InvalidArgument && pages_max > 1 => {
+                pages_max /= 4
+            }
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(())
 }
 
 /// Runs commands that can be repeated, and returns their replies.

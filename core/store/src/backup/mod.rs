@@ -1,5 +1,6 @@
 //! Backups of a whole cluster in one file. Any store makes and restores them with ordinary requests, as a task in
-//! its own process. `docs/decisions/0051-backup-file.md` has the design.
+//! its own process. An archive is restored in the same way.
+//! `docs/decisions/0051-backup-file.md` has the design.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
@@ -17,6 +18,7 @@ use std::time::Duration;
 use super::handle::Store;
 use super::options::ReadOptions;
 use super::task::{Progress, Task, closed};
+pub use archive::open_archive;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::check_path;
@@ -48,14 +50,14 @@ impl Store {
     #[must_use]
     pub fn restore_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Task>> {
         self.start_here("restore_file", path.as_ref(), |store, path, progress| {
-            restore::restore(store, path, progress, None)
+            restore::restore_file(store, path, progress, None)
         })
     }
 
     /// Like `restore_file`, for a cluster that is in use.
     pub(crate) fn merge_file(&self, path: &Path) -> BoxFuture<'static, Result<Task>> {
         self.start_here("restore_file", path, |store, path, progress| {
-            restore::restore(store, path, progress, Some(merge::Merge::default()))
+            restore::restore_file(store, path, progress, Some(merge::Merge::default()))
         })
     }
 

@@ -1,86 +1,171 @@
-//! Restores a backup file. It reads the file twice: first to check all of it, then to write its values. Input from a
-//! pipe is copied to a temporary file for this.
+//! Restores a backup file or a point in time of an archive. It reads its source twice: first to check all of it, then
+//! to write its values. Input from a pipe is copied to a temporary file for this.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, BufReader, Read, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
+use super::archive::ArchivedKeys;
 use super::file::{Contents, Reader};
 use super::load::{Item, load};
 use super::merge::Merge;
 use super::{STANDARD_STREAM, aside, majority, retry, share, topology_and_time};
+use crate::entry::Value;
 use crate::task::{Progress, closed};
 use crate::{AdminOperation, Bucket, ScanOptions, Store};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_commands::is_inner_key;
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Topology};
 
-/// Bytes of the file that are loaded at a time.
-const CHUNK_BYTES: u64 = 2 << 20;
-/// The share of the progress that the check of the file has.
-const CHECK_SHARE: f64 = 0.1;
+/// Bytes of the source that are loaded at a time.
+pub(super) const CHUNK_BYTES: u64 = 2 << 20;
+/// The share of the progress that the check of the source has.
+pub(super) const CHECK_SHARE: f64 = 0.1;
+
+/// What a restore knows about its source once it has checked it.
+pub(super) struct Checked {
+    /// The buckets to restore.
+    pub(super) buckets: Vec<BucketSettings>,
+    /// Whether the other buckets of the cluster may have keys.
+    pub(super) is_partial: bool,
+    /// When the source was taken, in Unix milliseconds.
+    pub(super) taken_ms: u64,
+    /// Identifies the source in the topology while the restore is unfinished.
+    pub(super) checksum: u64,
+}
+
+/// The second reading of a source.
+pub(super) enum Source {
+    File(Box<FileKeys>),
+    Archive(Box<ArchivedKeys>),
+}
+
+/// The next keys of a source, and how far it has been read.
+pub(super) struct Chunk {
+    pub(super) items: Vec<Item>,
+    /// From 0 to 1.
+    pub(super) done: f64,
+    /// Names the source for people.
+    pub(super) origin: String,
+    pub(super) is_last: bool,
+}
+
+impl Source {
+    /// Reads the next keys, without values that have expired.
+    async fn next(self, store: &Store, now_ms: u64) -> Result<(Self, Chunk)> {
+        let (rest, mut chunk) = match self {
+            Self::File(mut keys) => {
+                let read = move || keys.next().map(|chunk| (Self::File(keys), chunk));
+                aside(store, read).await?
+            }
+            Self::Archive(mut keys) => {
+                let chunk = keys.next(store, now_ms).await?;
+                (Self::Archive(keys), chunk)
+            }
+        };
+        for item in &mut chunk.items {
+            item.values
+                .retain(|value| value.expires.is_none_or(|expires| expires > now_ms));
+        }
+        chunk.items.retain(|item| !item.values.is_empty());
+        Ok((rest, chunk))
+    }
+
+    /// Says how to finish the restore that the topology names.
+    fn remedy(&self, unfinished: u64) -> String {
+        let known = match self {
+            Self::File(_) => None,
+            Self::Archive(keys) => keys.remedy(unfinished),
+        };
+        known.unwrap_or_else(|| "Repeat the unfinished restore with the same backup".to_owned())
+    }
+}
 
 /// See `Store::restore_file`.
-pub(super) async fn restore(
+pub(super) async fn restore_file(
     store: Store,
     path: PathBuf,
     progress: Progress,
-    mut merge: Option<Merge>,
+    merge: Option<Merge>,
 ) -> Result<()> {
     let limits = store.default_bucket();
     let reported = progress.clone();
-    let (file, contents, bytes) =
-        aside(&store, move || check_file(&path, &limits, &reported)).await?;
-    let (topology, now_ms) = topology_and_time(&store).await?;
-    check_buckets(&contents.buckets, &topology)?;
+    let keys = aside(&store, move || check_file(&path, &limits, &reported)).await?;
+    let checked = Checked {
+        buckets: keys.contents.buckets.clone(),
+        is_partial: false,
+        taken_ms: keys.contents.taken_ms,
+        checksum: keys.contents.checksum.ok_or_else(changed)?,
+    };
+    let source = Source::File(Box::new(keys));
+    restore(&store, &checked, source, &progress, merge).await
+}
+
+/// Creates the buckets of a source, and loads its keys.
+pub(super) async fn restore(
+    store: &Store,
+    checked: &Checked,
+    mut source: Source,
+    progress: &Progress,
+    mut merge: Option<Merge>,
+) -> Result<()> {
+    let (topology, now_ms) = topology_and_time(store).await?;
+    check_buckets(&checked.buckets, &topology)?;
     // An interrupted restore may be repeated: loading a key twice does no harm.
-    if merge.is_none() && topology.restoring != contents.checksum {
-        check_empty(&store, &topology).await?;
+    if merge.is_none() && topology.restoring != Some(checked.checksum) {
+        let remedy = topology.restoring.map(|other| source.remedy(other));
+        check_empty(store, &topology, checked, remedy.as_deref()).await?;
     }
-    let checksum = contents.checksum;
-    let taken_ms = contents.taken_ms;
-    retry(&store, || {
-        store.run(AdminOperation::Restoring { checksum, taken_ms })
-    })
-    .await?;
-    for bucket in &contents.buckets {
+    announce(store, Some(checked.checksum), checked.taken_ms).await?;
+    for bucket in &checked.buckets {
         if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
-            retry(&store, || store.run(bucket_operation(bucket, &topology))).await?;
+            retry(store, || store.run(bucket_operation(bucket, &topology))).await?;
         }
     }
-    let contents = Arc::new(contents);
-    let mut reader = Reader::new(BufReader::new(file));
+    if checked.is_partial {
+        // The application may run. A lock that it takes or a key that it writes meanwhile must stay.
+        merge.get_or_insert_default();
+    }
     let mut keys = 0;
-    while reader.contents.checksum.is_none() {
-        let known = Arc::clone(&contents);
-        let (rest, items) = aside(&store, move || read_chunk(reader, &known, now_ms)).await?;
-        reader = rest;
-        load(&store, &contents.buckets, &items, merge.as_mut()).await?;
-        keys += items.len();
-        let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * share(reader.bytes, bytes);
-        progress.set(done, format!("{keys} keys from {} bytes", reader.bytes));
+    loop {
+        let (rest, chunk) = source.next(store, now_ms).await?;
+        source = rest;
+        load(store, &checked.buckets, &chunk.items, merge.as_mut()).await?;
+        keys += chunk.items.len();
+        let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * chunk.done;
+        progress.set(done, format!("{keys} keys from {}", chunk.origin));
+        if chunk.is_last {
+            return announce(store, None, checked.taken_ms).await;
+        }
     }
-    if reader.contents.checksum != checksum {
-        return Err(changed());
-    }
-    retry(&store, || {
-        store.run(AdminOperation::Restoring {
-            checksum: None,
-            taken_ms,
-        })
+}
+
+/// Tells the members that a restore begins, or without a checksum that it has ended.
+async fn announce(store: &Store, checksum: Option<u64>, taken_ms: u64) -> Result<()> {
+    retry(store, || {
+        store.run(AdminOperation::Restoring { checksum, taken_ms })
     })
     .await
+}
+
+/// Checks that a key and its values are within the limits of the store.
+pub(super) fn check_sizes(limits: &Bucket, key: &[u8], values: &[Value]) -> Result<()> {
+    if !is_inner_key(key) {
+        limits.check_key(key)?;
+    }
+    values
+        .iter()
+        .try_for_each(|value| limits.check_value(&value.bytes))
 }
 
 fn changed() -> Error {
     Error::corrupt("the backup has changed during the restore")
 }
 
-/// Reads the whole input. Returns a file at the start of the same bytes, their contents and their number.
-fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File, Contents, u64)> {
+/// Reads the whole input. Returns a reader at the start of the same bytes.
+fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<FileKeys> {
     let fault = |error| Error::io(path.display(), error);
     let opened = if path == Path::new(STANDARD_STREAM) {
         io::stdin().as_fd().try_clone_to_owned().map(File::from)
@@ -114,12 +199,7 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
         // The checksum is not known yet, so this may be damage, too.
         let at =
             |error: Error| Error::invalid(format!("line {}: {}", reader.line, error.message()));
-        if !is_inner_key(&key) {
-            limits.check_key(&key).map_err(at)?;
-        }
-        for value in &values {
-            limits.check_value(&value.bytes).map_err(at)?;
-        }
+        check_sizes(limits, &key, &values).map_err(at)?;
         if reader.bytes - reported >= CHUNK_BYTES {
             reported = reader.bytes;
             let done = if is_seekable {
@@ -138,7 +218,11 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<(File
     } = reader;
     let mut file = copy.unwrap_or(file);
     file.rewind().map_err(fault)?;
-    Ok((file, contents, bytes))
+    Ok(FileKeys {
+        reader: Reader::new(BufReader::new(file)),
+        contents,
+        bytes,
+    })
 }
 
 /// Creates a file without a name, which disappears even if this process is killed.
@@ -207,8 +291,37 @@ fn check_buckets<'a>(
     Ok(())
 }
 
-async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
+/// Checks that the cluster has no keys, or none in the buckets of a partial restore. `unfinished` says how to finish
+/// another restore, if there is one.
+async fn check_empty(
+    store: &Store,
+    topology: &Topology,
+    checked: &Checked,
+    unfinished: Option<&str>,
+) -> Result<()> {
+    if checked.is_partial
+        && let Some(remedy) = unfinished
+    {
+        // The end of this restore would hide that the other one is unfinished.
+        return Err(Error::invalid(format!(
+            "another restore has not finished. {remedy}, or go on without it with --merge"
+        )));
+    }
+    let scope = if checked.is_partial {
+        "bucket"
+    } else {
+        "cluster"
+    };
+    let remedy = match unfinished {
+        Some(remedy) => remedy,
+        None if checked.is_partial => "Empty it, or keep its keys with --merge",
+        None => "Create a new cluster, or keep its keys with --merge",
+    };
     for bucket in topology.buckets.values() {
+        let is_restored = checked.buckets.iter().any(|own| own.name == bucket.name);
+        if checked.is_partial && !is_restored {
+            continue;
+        }
         let first = || async {
             let options = ScanOptions {
                 limit: Some(1),
@@ -234,17 +347,13 @@ async fn check_empty(store: &Store, topology: &Topology) -> Result<()> {
             .find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0)
         {
             return Err(Error::invalid(format!(
-                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty cluster. Create a new one, or add --merge",
+                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty {scope}. {remedy}",
                 bucket.name
             )));
         }
         if let Some(key) = retry(store, first).await?.map(|item| item.key) {
-            let remedy = match topology.restoring {
-                Some(_) => "Repeat the unfinished restore with the same backup",
-                None => "Create a new cluster, or keep its keys with --merge",
-            };
             return Err(Error::invalid(format!(
-                "bucket {:?} already has data (key {:?}): restore needs an empty cluster. {remedy}",
+                "bucket {:?} already has data (key {:?}): restore needs an empty {scope}. {remedy}",
                 bucket.name, key
             )));
         }
@@ -271,27 +380,41 @@ fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperat
     }
 }
 
-type FileReader = Reader<BufReader<File>>;
+/// The second reading of a file.
+pub(super) struct FileKeys {
+    reader: Reader<BufReader<File>>,
+    /// The result of the first reading.
+    contents: Contents,
+    /// The size of the file.
+    bytes: u64,
+}
 
-/// Reads the next keys, without discarded ones and without values that have expired.
-fn read_chunk(
-    mut reader: FileReader,
-    contents: &Contents,
-    now_ms: u64,
-) -> Result<(FileReader, Vec<Item>)> {
-    let mut items = Vec::new();
-    let end = reader.bytes + CHUNK_BYTES;
-    while reader.bytes < end
-        && let Some((key, mut values)) = reader.next()?
-    {
-        values.retain(|value| value.expires.is_none_or(|expires| expires > now_ms));
-        if !values.is_empty() && !contents.is_discarded(reader.line) {
-            items.push(Item {
-                bucket: reader.contents.buckets.len() - 1,
-                key,
-                values,
-            });
+impl FileKeys {
+    /// Reads the next keys, without discarded ones.
+    fn next(&mut self) -> Result<Chunk> {
+        let reader = &mut self.reader;
+        let mut items = Vec::new();
+        let end = reader.bytes + CHUNK_BYTES;
+        while reader.bytes < end
+            && let Some((key, values)) = reader.next()?
+        {
+            if !self.contents.is_discarded(reader.line) {
+                items.push(Item {
+                    bucket: reader.contents.buckets.len() - 1,
+                    key,
+                    values,
+                });
+            }
         }
+        let is_last = reader.contents.checksum.is_some();
+        if is_last && reader.contents.checksum != self.contents.checksum {
+            return Err(changed());
+        }
+        Ok(Chunk {
+            items,
+            done: share(reader.bytes, self.bytes),
+            origin: format!("{} bytes", reader.bytes),
+            is_last,
+        })
     }
-    Ok((reader, items))
 }

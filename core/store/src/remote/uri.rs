@@ -220,6 +220,10 @@ mod tests {
             ("RINGKEEP_CLUSTER_NAME", "shop"),
             ("RINGKEEP_TIMEOUT_MS", "3000"),
             ("RINGKEEP_SEEDS", "a:1"),
+            // A node would refuse these. A client ignores them.
+            ("RINGKEEP_ARCHIVE", "s3://bucket/app"),
+            ("RINGKEEP_ARCHIVE_SECRET", "a"),
+            ("RINGKEEP_ARCHIVE_INTERVAL_MS", "60000"),
         ]);
         let options = |uri| {
             ConnectOptions::parse(uri)

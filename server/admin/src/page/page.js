@@ -20,6 +20,12 @@ function sentence({ health, members, notes, partitions, partitions_available: av
   return `${several(partitions - available, 'partition')} cannot be read and written: ${reason}`
 }
 
+/** Ends the summary with the lag of the archive, if there is one. */
+function archiveLag({ archive_lag_ms: strong, archive_eventual_lag_ms: eventual }) {
+  if (strong === null || eventual === null) return ''
+  return `, archive lag ${span(strong)} (eventual buckets ${span(eventual)})`
+}
+
 function actions(member, me) {
   const { id, number, state } = member
   const name = `n${number}`
@@ -85,7 +91,7 @@ function work({ tasks, partitions_moving: moving }) {
   const ended = { done: 'done', failed: 'failed: ' }
   // Hides this node's part of a repair if the list has the whole repair. Another member may have started it.
   const part = ({ state }) => tasks.some((task) => task.kind === 'repair' && (task.state === 'running' || state !== 'running'))
-  const shown = tasks.filter((task) => task.kind !== 'sweep' && (task.kind !== 'compare' || !part(task))).slice(-5)
+  const shown = tasks.filter((task) => !['sweep', 'wait_archived'].includes(task.kind) && (task.kind !== 'compare' || !part(task))).slice(-5)
   const title = (kind) => (kind === 'compare' ? 'part of a repair' : kind.replaceAll('_', ' '))
   const task = ({ kind, progress, detail, state, error }) =>
     bar(title(kind), progress, state === 'running' ? detail : `${ended[state]}${error ?? ''}`, state)
@@ -121,7 +127,7 @@ async function look() {
   find('health').textContent = sentence(status)
   const { partitions, partitions_available: available } = status
   find('summary').textContent =
-    `${several(status.members.length, 'member')}, ${amount(available)} of ${several(partitions, 'partition')} with a quorum, epoch ${status.epoch}`
+    `${several(status.members.length, 'member')}, ${amount(available)} of ${several(partitions, 'partition')} with a quorum, epoch ${status.epoch}${archiveLag(status)}`
   const own = status.members.find(({ id }) => id === status.id)
   find('seen-by').textContent = `as ${own ? `n${own.number}` : status.id} sees it at ${clock(status.time_ms)}`
   find('notes').replaceChildren(...status.notes.map((note) => element('li', {}, note)))

@@ -2,7 +2,18 @@
 
 use std::collections::BTreeSet;
 
-use super::talk::{Served, settings};
+use super::talk::{Answer, Served, settings};
+
+/// Returns the metrics of a node with an archive, which serves all of them.
+async fn all_metrics() -> Answer {
+    let archive = tempfile::tempdir().unwrap();
+    let mut settings = settings();
+    settings.archive = Some(format!("file://{}", archive.path().display()));
+    let served = Served::open(settings).await;
+    served.node.ready(None).await.unwrap();
+    served.node.wait_archived(None).await.unwrap();
+    served.get("/metrics").await
+}
 
 /// Returns all metric names in a text.
 fn named(text: &str) -> BTreeSet<&str> {
@@ -14,7 +25,7 @@ fn named(text: &str) -> BTreeSet<&str> {
 
 #[tokio::test]
 async fn the_dashboard_and_the_alarms_name_metrics_that_are_served() {
-    let metrics = Served::open(settings()).await.get("/metrics").await;
+    let metrics = all_metrics().await;
     assert!(
         metrics.head.contains("text/plain; version=0.0.4"),
         "{metrics:?}"
@@ -36,7 +47,7 @@ async fn the_dashboard_and_the_alarms_name_metrics_that_are_served() {
 #[tokio::test]
 async fn the_reference_explains_every_metric_that_is_served() {
     const REFERENCE: &str = include_str!("../../../../docs/METRICS.md");
-    let metrics = Served::open(settings()).await.get("/metrics").await;
+    let metrics = all_metrics().await;
     let helps = metrics
         .body
         .lines()

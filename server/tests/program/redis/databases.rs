@@ -523,6 +523,26 @@ async fn a_token_needs_the_bucket_of_its_database_and_a_reader_runs_no_script() 
 }
 
 #[tokio::test]
+async fn a_restored_collection_has_no_page_of_its_deleted_successor() {
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().join("backup");
+    let node = alone().await;
+    let gateway = databases(&node).await;
+    let mut talk = Talk::to(&gateway).await;
+    talk.ask(&long_list("list"), ":300\r\n").await;
+    let backup = node.backup_file(&path).await.unwrap();
+    backup.wait(None).await.unwrap();
+    // `SET` leaves the pages for an hour.
+    let changes = "LSET list 150 later\r\nSET list text\r\nDEL list\r\n";
+    talk.ask(changes, "+OK\r\n+OK\r\n:1\r\n").await;
+    let merge = ringkeep::AdminOperation::RestoreFile { path, merge: true };
+    let restore = node.start_task(merge).await.unwrap();
+    restore.wait(None).await.unwrap();
+    talk.ask("LREM list 0 later\r\nLLEN list\r\n", ":0\r\n:300\r\n")
+        .await;
+}
+
+#[tokio::test]
 async fn a_merged_backup_adds_whole_collections_and_keeps_newer_ones() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("backup");

@@ -22,7 +22,7 @@ use crate::{UNTIL, strong, waiting};
 pub(crate) async fn perform(world: &mut World, step: &Step) -> Result<Outcome, String> {
     let outcome = match step.op.as_str() {
         "open" | "connect" | "address" | "ready" | "close" | "write_file" | "buckets"
-        | "status" => about_stores(world, step).await?,
+        | "status" | "wait_archived" => about_stores(world, step).await?,
         "certificates" => certificates(world, step)?,
         "member" => member(world, step).await?,
         "create_bucket" | "alter_bucket" | "alter_member" | "recover" => {
@@ -118,6 +118,11 @@ async fn about_stores(world: &mut World, step: &Step) -> Result<Outcome, String>
                 "ready" => opened
                     .store()
                     .ready(read_options(step)?.timeout)
+                    .await
+                    .map(|()| Gave::Nothing),
+                "wait_archived" => opened
+                    .store()
+                    .wait_archived(None)
                     .await
                     .map(|()| Gave::Nothing),
                 "close" => opened.store().close(None).await.map(|()| Gave::Nothing),

@@ -1,0 +1,42 @@
+"""The archive: data that outlives the directory of its node."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+
+import ringkeep
+from conftest import TIMEOUT
+
+
+def test_a_node_that_has_lost_its_directory_returns_with_all_kinds_of_data(tmp_path: Path) -> None:
+    def start() -> ringkeep.Node:
+        db = ringkeep.open(tmp_path / "data", archive=(tmp_path / "archive").as_uri(), partitions=4, timeout_ms=60_000)
+        db.ready(TIMEOUT)
+        return db
+
+    with start() as db:
+        db.cluster.create_bucket("carts", kind="eventual", resolver="siblings")
+        db.put("session", "Ada", ttl=3600)
+        expires = db.read("session").expires
+        db.queue("mail").push("first")
+        with db.lock("report") as lock:
+            fence = lock.fence
+        db.cluster.wait_archived(TIMEOUT)
+        assert db.cluster.status().archive_lag is not None
+        # Only `close` archives these.
+        db.queue("mail").push("second")
+        for item in ("milk", "bread"):
+            db.bucket("carts").put("ada", item)
+    shutil.rmtree(tmp_path / "data")
+
+    with start() as db:
+        assert db["session"] == b"Ada" and db.read("session").expires == expires
+        assert sorted(db.bucket("carts").read("ada").siblings) == [b"bread", b"milk"]
+        values = []
+        while job := db.queue("mail").claim():
+            with job:
+                values.append(job.value)
+        assert values == [b"first", b"second"]
+        with db.lock("report") as lock:
+            assert lock.fence > fence

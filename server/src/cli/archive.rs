@@ -1,0 +1,169 @@
+//! `ringkeep archive`. Only `wait` needs a cluster: the other commands read the archive themselves.
+
+use std::sync::Arc;
+
+use clap::{Args, Subcommand};
+use ringkeep::{AdminOperation, Env, Error, Variables};
+use ringkeep_archive::Span;
+use ringkeep_base::dates::{parse_rfc3339, rfc3339_ms};
+use ringkeep_base::settings::Secret;
+use ringkeep_base::sync::Mutex;
+use serde_json::{Value, json};
+use tokio::runtime::{Builder, Handle};
+
+use super::arguments::ClientOptions;
+use super::outcome::Outcome;
+use super::output::{Output, Progress, printable};
+use super::{connect, duration, tasks};
+
+#[derive(Args, Debug)]
+pub(super) struct Archive {
+    #[command(subcommand)]
+    command: ArchiveCommand,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
+}
+
+#[derive(Debug, Subcommand)]
+enum ArchiveCommand {
+    /// List the points in time that `restore --at` can load.
+    List(Place),
+    /// Read and authenticate the segments of all points in time.
+    Verify(Place),
+    /// Wait until the archive has all writes that the cluster has acknowledged so far.
+    Wait,
+}
+
+#[derive(Args, Debug)]
+struct Place {
+    /// The archive. Its secret is RINGKEEP_ARCHIVE_SECRET, or else RINGKEEP_SECRET.
+    #[arg(env = "RINGKEEP_ARCHIVE", hide_env_values = true)]
+    url: String,
+}
+
+impl Place {
+    fn open(&self) -> Result<Arc<ringkeep_archive::Archive>, Error> {
+        let env = Env::system(Handle::current())?;
+        let secret = secret(&Variables::new(std::env::vars_os()));
+        ringkeep_store::open_archive(&self.url, secret.as_ref(), &env)
+    }
+}
+
+/// A time on the command line, in milliseconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Moment {
+    Unix(u64),
+    Ago(u64),
+}
+
+impl Moment {
+    pub(super) fn unix_ms(self, env: &Env) -> u64 {
+        match self {
+            Self::Unix(unix_ms) => unix_ms,
+            Self::Ago(ago_ms) => env.unix_ms().saturating_sub(ago_ms),
+        }
+    }
+}
+
+/// Parses a date with its zone, or a duration. A plain number could mean either, so it is refused.
+pub(super) fn moment(text: &str) -> Result<Moment, String> {
+    if let Some(unix_ms) = parse_rfc3339(text) {
+        return Ok(Moment::Unix(unix_ms));
+    }
+    let has_unit = text.ends_with(|last: char| last.is_ascii_lowercase());
+    match duration::milliseconds(text) {
+        Ok(ago_ms) if has_unit => Ok(Moment::Ago(ago_ms)),
+        _ => Err("expected a time with its zone, such as 2026-03-01T14:05:00Z, or 10m for ten minutes ago".to_owned()),
+    }
+}
+
+/// The secret with which a node with these variables encrypts its archive.
+pub(super) fn secret(variables: &Variables) -> Option<Secret> {
+    let own = variables.get("archive_secret");
+    own.or(variables.get("secret")).map(Secret::new)
+}
+
+pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
+    let out = Output::new(client.json);
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        match command {
+            ArchiveCommand::List(place) => list(place, out).await,
+            ArchiveCommand::Verify(place) => verify(place, out).await,
+            ArchiveCommand::Wait => {
+                let store = connect(client).await?;
+                let task = store.start_task(AdminOperation::WaitArchived {}).await?;
+                tasks::follow(task, out, client.timeout).await
+            }
+        }
+    })
+}
+
+async fn list(place: &Place, out: Output) -> Outcome {
+    let spans = place.open()?.history().await?;
+    if out.json {
+        let spans: Vec<_> = spans.iter().map(span_json).collect();
+        return Ok(out.value(&spans)?);
+    }
+    let heads = [
+        "first",
+        "last",
+        "points",
+        "generation",
+        "stored_bytes",
+        "buckets",
+    ];
+    let mut rows = vec![heads.map(str::to_owned)];
+    for span in &spans {
+        rows.push([
+            rfc3339_ms(span.first_ms),
+            rfc3339_ms(span.last_ms),
+            span.points.to_string(),
+            span.generation.to_string(),
+            span.stored_bytes.to_string(),
+            printable(&span.buckets.join(",")).into_owned(),
+        ]);
+    }
+    Ok(out.table(&rows)?)
+}
+
+fn span_json(span: &Span) -> Value {
+    json!({
+        "first": rfc3339_ms(span.first_ms),
+        "last": rfc3339_ms(span.last_ms),
+        "points": span.points,
+        "generation": span.generation,
+        "stored_bytes": span.stored_bytes,
+        "buckets": span.buckets,
+    })
+}
+
+async fn verify(place: &Place, out: Output) -> Outcome {
+    let archive = place.open()?;
+    let progress = Mutex::new(Progress::new(out));
+    let show = |done: f64| progress.lock().show(Some(done), "reading segments");
+    let segments = archive.verify(None, &show).await?;
+    progress.lock().end();
+    tasks::done(out, "verify", &format!("{segments} segments are intact"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_moment_is_a_date_with_a_zone_or_a_duration_with_a_unit() {
+        assert_eq!(moment("1970-01-01T01:00:02+01:00"), Ok(Moment::Unix(2_000)));
+        assert_eq!(moment("10m"), Ok(Moment::Ago(600_000)));
+        for wrong in [
+            "",
+            "2026",
+            "1700000000",
+            "2026-03-01",
+            "2026-03-01T14:05:00",
+            "yesterday",
+        ] {
+            assert!(moment(wrong).is_err(), "{wrong}");
+        }
+    }
+}
