@@ -237,6 +237,12 @@ int main() {
   } catch (const ringkeep::InvalidArgument &) {
   }
   good = good && canceled;
+  try {
+    client.wait_archived(std::chrono::seconds(120));
+    good = false;
+  } catch (const ringkeep::InvalidArgument &) {
+    // This cluster has no archive.
+  }
   if (!good) std::cerr << "got " << names << "\n";
   return good ? 0 : 1;
 }

@@ -178,7 +178,7 @@ impl Call {
             RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive
         ) || matches!(
             self.command,
-            Command::ExtensionRead | Command::ExtensionWrite | Command::Merge
+            Command::ExtensionRead | Command::ExtensionWrite | Command::Merge | Command::Collect
         ) || self.command == Command::DeleteQueue
     }
 

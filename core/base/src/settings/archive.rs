@@ -21,10 +21,10 @@ pub fn check_archive_url(url: &str) -> Result<()> {
         (Some(path), _) if !path.starts_with('/') => {
             "needs an absolute path: write file:///directory, with three slashes"
         }
-        (_, Some(rest)) if rest.contains(['@', '?', '#']) => {
-            "has credentials or parameters: give them in the variables of the cloud, such as AWS_ACCESS_KEY_ID"
+        (_, Some(rest)) if rest.contains('@') => {
+            "has credentials: give them in the variables of the cloud, such as AWS_ACCESS_KEY_ID"
         }
-        (_, Some(rest)) if rest.is_empty() || rest.starts_with('/') => {
+        (_, Some(rest)) if rest.is_empty() || rest.starts_with(['/', '?']) => {
             "names no bucket: write it like s3://bucket/prefix"
         }
         _ => return Ok(()),
@@ -101,7 +101,7 @@ mod tests {
             "archive=file:///srv/data-archive&path=/srv/data".to_owned(),
             "archive=file:///srv/data/../archive&path=/srv/data".to_owned(),
             "archive=file:///a&archive_interval_ms=100&archive_silence_ms=300".to_owned(),
-            "archive=az://container&insecure=true".to_owned(),
+            "archive=s3://bucket?region=eu-west-1&insecure=true".to_owned(),
             format!("archive=s3://bucket/app&secret={SECRET}"),
             format!("archive=gs://bucket/app&archive_secret={SECRET}"),
         ] {
@@ -118,7 +118,7 @@ mod tests {
             ("archive=file://archive", "absolute path"),
             ("archive=s3:///app", "names no bucket"),
             ("archive=s3://key:hor/horse@bucket/app", "has credentials"),
-            ("archive=az://container?sig=horse", "has credentials"),
+            ("archive=az://?horse", "names no bucket"),
             ("archive=s3://bucket/app", "would not be encrypted"),
             ("archive=file:///srv/data&path=/srv/data/", "inside path"),
             (

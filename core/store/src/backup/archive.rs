@@ -181,7 +181,7 @@ impl ArchivedKeys {
         let origin = format!(
             "the archive at {}, with all writes before {}",
             rfc3339_ms(point.time_ms),
-            rfc3339(complete_ms.fold(point.time_ms, u64::min))
+            rfc3339(complete_ms.min().unwrap_or(point.time_ms))
         );
         let url = wanted.url.trim_end_matches('/');
         let name = wanted.bucket.as_deref().unwrap_or_default();
