@@ -117,7 +117,7 @@ impl Administration {
     ) -> Result<TaskWatch> {
         let kind = operation.kind();
         // Before the members agree on anything.
-        self.tasks.check_limit(&self.env)?;
+        self.tasks.check_limit(&self.env, kind)?;
         let concerns_members = matches!(
             operation,
             AdminOperation::AlterMember { .. }
@@ -176,7 +176,9 @@ impl Administration {
                     .await?;
                 return self.ended_task(kind);
             }
-            AdminOperation::BackupFile { .. } | AdminOperation::RestoreFile { .. } => {
+            AdminOperation::BackupFile { .. }
+            | AdminOperation::RestoreFile { .. }
+            | AdminOperation::RestoreArchive(_) => {
                 return Err(Error::invalid(format!(
                     "{kind} is a task of the store, not of a member"
                 )));

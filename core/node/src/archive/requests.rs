@@ -16,6 +16,8 @@ use ringkeep_wire::{Request, Response};
 
 /// A caller asks the archiver again after this time. It may have handed its role to another member.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
+/// A wait ends after this time, because its caller may have gone. One that is still there begins another.
+const WAIT_MAX: Duration = Duration::from_secs(60);
 
 impl NodeCore {
     /// Sends a request about the archive to a member, which may be this node.
@@ -104,9 +106,11 @@ impl NodeCore {
 ///
 /// # Errors
 /// `InvalidArgument` without an archive, and the failures of the archive that only an operator can end.
+/// `Timeout` after a minute.
 pub(crate) async fn await_archived(core: Arc<NodeCore>, report: impl Fn(String)) -> Result<()> {
     let status: &ArchiveStatus = &core.archive_status;
     let mut ticket: Option<ArchiveTicket> = None;
+    let end = core.env.deadline(WAIT_MAX);
     loop {
         status.check_exists()?;
         let Heard { news, from, .. } = status.heard.get();
@@ -114,14 +118,19 @@ pub(crate) async fn await_archived(core: Arc<NodeCore>, report: impl Fn(String))
             let text = "this node is no longer a member: ask another one";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
-        match &news.failure {
+        let activity = match &news.failure {
             Some(error) if is_permanent(error) => {
                 let text = format!("the archive fails: {}", error.message());
                 return Err(Error::new(error.kind(), text));
             }
-            Some(error) => report(error.message().to_owned()),
-            None => report("the archiver uploads the last writes".to_owned()),
+            Some(error) => error.message(),
+            None => "the archiver uploads the last writes",
+        };
+        if end.passed() {
+            let text = format!("the archive still lacks writes: {activity}");
+            return Err(Error::new(ErrorKind::Timeout, text));
         }
+        report(activity.to_owned());
         let deadline = core.env.deadline(ASK_INTERVAL);
         let has_ticket = ticket.as_ref().is_some_and(|one| one.nonce == news.nonce);
         if let Some(archiver) = from
