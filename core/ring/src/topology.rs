@@ -148,6 +148,12 @@ pub struct Topology {
     pub lost: BTreeSet<PartitionId>,
     /// Identifies the backups of a restore that has begun but not ended. Some of their keys may be missing.
     pub restoring: Option<u64>,
+    /// Whether the cluster has still to load its archive. It serves no application until then.
+    pub opening: bool,
+    /// The first cluster that has had this data: this one, unless it was restored from its archive.
+    pub origin: ClusterId,
+    /// Counts the clusters since `origin`, from 1.
+    pub generation: u32,
     /// Members issue versions above this one. A restore sets it, so that fences exceed those of the old cluster.
     pub version_floor: Time,
     /// Whether preference lists have changed since data exists. Unlisted nodes may hold fallback copies then.
@@ -232,6 +238,9 @@ impl Topology {
             sealed,
             lost: BTreeSet::new(),
             restoring: None,
+            opening: false,
+            origin: cluster,
+            generation: 1,
             version_floor: Time(0),
             moved: false,
             version: 1,
