@@ -10,7 +10,7 @@ use super::administration::THIS_PROCESS;
 use super::health::{Operation, lacks_room};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, NodeNumber, Time};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::planted;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
@@ -135,6 +135,10 @@ impl Backend for NodeCore {
             self.latencies
                 .record(Operation::of(&request), request.deadline, written)
         })
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.serving.get().map(|serving| serving.cluster)
     }
 
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {

@@ -5,6 +5,7 @@ mod circuit;
 mod explanation;
 mod failures;
 mod feed;
+mod own_cluster;
 mod peers;
 mod pool;
 mod request;
@@ -18,6 +19,7 @@ mod transactions;
 
 pub use explanation::{ExplainRequest, ReadOutcome, ReplicaReply, role};
 pub use feed::Followers;
+pub use own_cluster::OwnCluster;
 pub use peers::{HealthObservation, Observer, Peers};
 pub use pool::{Check, Introduce, Pool};
 pub use request::{Caller, ReadRequest, ScanRequest, Scanned, ScannedPage, WriteRequest, Written};

@@ -11,6 +11,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::circuit::{Circuit, INITIAL_LATENCY};
+use super::own_cluster::{OwnCluster, in_cluster};
 use super::pool::{NoMember, Pool, closed};
 use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{Deadline, Env};
@@ -76,6 +77,7 @@ pub struct Peers {
     pool: Arc<Pool>,
     /// A node that forwards all requests, if there is one.
     relay: Option<Member>,
+    cluster: OwnCluster,
     members: RwLock<BTreeMap<NodeNumber, Member>>,
     /// How often an address was set or changed.
     address_changes: AtomicU64,
@@ -111,6 +113,7 @@ impl Peers {
             env,
             pool,
             relay: None,
+            cluster: OwnCluster::default(),
             members: RwLock::default(),
             address_changes: AtomicU64::new(0),
             origin,
@@ -137,6 +140,12 @@ impl Peers {
     #[must_use]
     pub fn relay(&self) -> Option<&str> {
         self.relay.as_ref().map(|relay| &*relay.address)
+    }
+
+    /// Returns the only cluster to which the requests of a client go.
+    #[must_use]
+    pub fn cluster(&self) -> &OwnCluster {
+        &self.cluster
     }
 
     /// Sets the callback for health changes. Call it once, before the first request.
@@ -366,7 +375,9 @@ impl Peers {
         let Some(Member { address, .. }) = self.member(node) else {
             return Err(no_address(node));
         };
-        self.pool.call(&address, request, deadline).await
+        let connection = self.pool.connection(&address, deadline).await?;
+        let connection = in_cluster(connection, self.cluster.check(), self.relay.is_some())?;
+        Pool::call_over(&connection, request, deadline).await
     }
 
     /// Remembers a connection that a member has opened, if this node cannot reach the member itself.
@@ -418,9 +429,12 @@ impl Peers {
         } else {
             Some(node)
         };
+        let cluster = self.cluster.check();
         // A new connection calls back on another task.
         let budget = Budget::current();
         self.pool.connect(&address, deadline, move |connected| {
+            let connected =
+                connected.and_then(|connection| in_cluster(connection, cluster, meant.is_none()));
             match connected.and_then(|connection| checked(connection, meant)) {
                 Ok(connection) => {
                     Budget::enter(budget, || connection.submit(&request, deadline, done));

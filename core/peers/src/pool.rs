@@ -199,6 +199,18 @@ impl Pool {
         deadline: Deadline,
     ) -> Result<Response> {
         let connection = self.connection(address, deadline).await?;
+        Self::call_over(&connection, request, deadline).await
+    }
+
+    /// Like `call`, for a caller that has checked who is at the other end of a connection.
+    ///
+    /// # Errors
+    /// The same as for `call`.
+    pub async fn call_over(
+        connection: &Arc<Connection>,
+        request: &Request,
+        deadline: Deadline,
+    ) -> Result<Response> {
         let reply = deadline.limit(connection.call(request, deadline)).await;
         reply.unwrap_or_else(|late| Err(late.maybe_applied_if(true)))
     }

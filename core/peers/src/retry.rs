@@ -4,12 +4,15 @@
 //! A repeated `update` or `transaction` runs its function again, which may lead to other commands. So it
 //! first cancels the earlier request. If that was not executed yet, the id then stands for the new
 //! commands.
+//!
+//! A name is valid only in its cluster. One that was restored from the archive may have the effect of a request, but
+//! never has its outcome.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use super::transactions::TransactRequest;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{PartitionId, Time};
+use ringkeep_base::ids::{ClusterId, PartitionId, Time};
 use ringkeep_commands::{Call, Command};
 use ringkeep_wire::strong::{RequestId, Transaction};
 
@@ -31,7 +34,11 @@ pub enum Naming {
 }
 
 /// Returns the name of a request: five hexadecimal numbers, at most 68 characters.
-pub(super) fn name(request: &TransactRequest, transaction: &Transaction) -> String {
+pub(super) fn name(
+    cluster: ClusterId,
+    request: &TransactRequest,
+    transaction: &Transaction,
+) -> String {
     let Transaction { id, seen, .. } = *transaction;
     let RequestId {
         client,
@@ -42,7 +49,7 @@ pub(super) fn name(request: &TransactRequest, transaction: &Transaction) -> Stri
     format!(
         "{client:x}-{slot:x}-{number:x}-{:x}-{:x}",
         seen.0,
-        checksum(request, transaction)
+        checksum(cluster, request, transaction)
     )
 }
 
@@ -56,13 +63,14 @@ pub(super) fn partition(name: &str) -> PartitionId {
     PartitionId(u16::try_from(last.unwrap_or_default() & PARTITION).unwrap_or_default())
 }
 
-/// Gives a transaction the id and the time in a name. It must have the bucket of the one that was named, and what
-/// its [`Naming`] says.
+/// Gives a transaction the id and the time in a name. It must have the cluster and the bucket of the one that was
+/// named, and what its [`Naming`] says.
 ///
 /// # Errors
 /// `InvalidArgument` for the name of another request, or a damaged one.
 pub(super) fn restore(
     name: &str,
+    cluster: ClusterId,
     request: &TransactRequest,
     transaction: &mut Transaction,
 ) -> Result<()> {
@@ -90,18 +98,20 @@ pub(super) fn restore(
         } else {
             0
         };
-        if checksum(request, transaction) | unknown == *sum | unknown {
+        if checksum(cluster, request, transaction) | unknown == *sum | unknown {
             transaction.again = request.canceled.is_none();
             transaction.seen = request.canceled.unwrap_or(Time(*seen));
             return Ok(());
         }
     }
     Err(Error::invalid(
-        "retry belongs to another call: repeat the call that failed, with the same arguments",
+        "retry belongs to another call: repeat the call that failed, with the same arguments. If the cluster \
+        was restored from its archive since, read the key to find out whether that call was carried out",
     ))
 }
 
 fn checksum(
+    cluster: ClusterId,
     request: &TransactRequest,
     Transaction {
         partition,
@@ -112,9 +122,9 @@ fn checksum(
     }: &Transaction,
 ) -> u64 {
     if request.naming == Naming::Commands {
-        return hash((request.bucket, calls, id, seen));
+        return hash((cluster, request.bucket, calls, id, seen));
     }
-    let mut sum = hash((request.bucket, request.naming, partition, id, seen));
+    let mut sum = hash((cluster, request.bucket, request.naming, partition, id, seen));
     if request.naming == Naming::Key {
         sum = sum & !KEY | hash(calls.first().map(Call::key)) & KEY;
     }
@@ -134,6 +144,8 @@ mod tests {
     use ringkeep_base::ids::{BucketId, TraceId};
     use ringkeep_ring::shard::ShardId;
 
+    const CLUSTER: ClusterId = ClusterId([1; 16]);
+
     fn delete(bucket: u32, partition: u16, key: &'static str) -> TransactRequest {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let shard = ShardId {
@@ -150,6 +162,7 @@ mod tests {
 
     fn named(request: &TransactRequest, id: RequestId, seen: Time) -> String {
         name(
+            CLUSTER,
             request,
             &Transaction {
                 id,
@@ -161,7 +174,7 @@ mod tests {
 
     fn find(name: &str, request: &TransactRequest) -> Result<(RequestId, bool, Time)> {
         let mut found = request.transactions[0].clone();
-        restore(name, request, &mut found).map(|()| (found.id, found.again, found.seen))
+        restore(name, CLUSTER, request, &mut found).map(|()| (found.id, found.again, found.seen))
     }
 
     #[tokio::test]
@@ -185,6 +198,20 @@ mod tests {
             "damaged"
         );
         assert!(find("", &delete(1, 0, "a")).is_err());
+    }
+
+    #[tokio::test]
+    async fn a_name_is_refused_in_another_cluster() {
+        for naming in [Naming::Commands, Naming::Key, Naming::Partition] {
+            let request = TransactRequest {
+                naming,
+                ..delete(1, 0, "a")
+            };
+            let name = named(&request, RequestId::default(), Time(4));
+            assert!(find(&name, &request).is_ok());
+            let mut repeated = request.transactions[0].clone();
+            assert!(restore(&name, ClusterId([2; 16]), &request, &mut repeated).is_err());
+        }
     }
 
     #[tokio::test]

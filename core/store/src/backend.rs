@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::admin::Status;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::ids::{ClusterId, NodeNumber, Time};
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, ReadRequest,
@@ -23,6 +23,8 @@ use ringkeep_wire::feed::{FeedPage, FeedRequest};
 pub trait Backend: Send + Sync + Debug + 'static {
     /// Returns the topology, or `None` before there is one.
     fn topology(&self) -> Option<Arc<Topology>>;
+    /// Returns the cluster that runs the operations, or `None` before there is one. It never changes.
+    fn cluster(&self) -> Option<ClusterId>;
     /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
     /// clock of the member that answered.
     fn read(

@@ -137,7 +137,7 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
-            let transacting = self.store.driver.transact(request);
+            let transacting = self.store.driver.transact_in(resolved.cluster(), request);
             timed(self, "transact", trace, deadline, transacting).await
         };
         match sending.await {

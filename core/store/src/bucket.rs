@@ -14,7 +14,7 @@ use super::options::{ReadOptions, ScanOptions, TimeLimit, WriteOptions, check_ti
 use super::scan::Scan;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, PartitionId};
+use ringkeep_base::ids::{BucketId, ClusterId, PartitionId};
 use ringkeep_causality::{ContextKey, Payload, Record, Sibling};
 use ringkeep_commands::{Call, Calls, check_key, check_value};
 use ringkeep_peers::{Caller, TransactRequest, no_cluster};
@@ -304,6 +304,10 @@ pub(crate) struct Resolved {
 impl Resolved {
     pub(crate) fn settings(&self) -> Option<&BucketSettings> {
         self.topology.buckets.get(&self.id)
+    }
+
+    pub(crate) fn cluster(&self) -> ClusterId {
+        self.topology.cluster
     }
 
     pub(crate) fn partition(&self, key: &[u8]) -> PartitionId {

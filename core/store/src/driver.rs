@@ -1,5 +1,8 @@
-//! Passes each operation of a store to its backend. With `attach` and for an ephemeral member, another backend can take
-//! the place of that one. An operation that has failed for this reason then runs again, unless it may have been applied.
+//! Passes each operation of a store to its backend. Unless that is a node that keeps its disk, another backend can take
+//! its place. An operation that has failed for this reason then runs again, unless it may have been applied.
+//!
+//! The next backend may belong to another cluster, which was restored from the archive. It gets no request that was built
+//! from a topology of the former one.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -9,14 +12,14 @@ use bytes::Bytes;
 
 use crate::{Backend, Control, Readiness, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
-use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{NodeNumber, Time};
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{ClusterId, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_commands::FoundValue;
 use ringkeep_peers::{
     AdminOperation, Caller, EventsPage, EventsRequest, ExplainRequest, Explanation, ReadRequest,
     ScanRequest, Scanned, TaskId, TaskWatch, TransactRequest, TransactResults, WriteRequest,
-    Written,
+    Written, no_cluster,
 };
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
@@ -28,7 +31,7 @@ pub type ReadyWait = Box<dyn Fn(Arc<dyn Control>) -> BoxFuture<'static, Result<(
 pub trait Succession: Send + Sync + Debug + 'static {
     /// The backend that runs operations now.
     fn backend(&self) -> Arc<dyn Backend>;
-    /// A random number of the node that serves it. `None` while there is none.
+    /// A number that tells it, or the node that serves it, from its successors. `None` while there is none.
     fn nonce(&self) -> Option<u64>;
     /// Waits for the node after the one with this nonce, at which an operation has failed. Returns the error for the
     /// caller if that node is still there, or if none follows in time.
@@ -53,9 +56,9 @@ pub trait Succession: Send + Sync + Debug + 'static {
 /// The receiver of a store's operations.
 #[derive(Debug)]
 pub enum Target {
-    /// A client, or a node that keeps its disk.
+    /// A node that keeps its disk.
     Fixed(Arc<dyn Backend>),
-    /// An attached store, or an ephemeral node.
+    /// A client, an attached store, or an ephemeral node.
     Changing(Arc<dyn Succession>),
 }
 
@@ -63,6 +66,23 @@ pub enum Target {
 enum Effect {
     Idempotent,
     Writes,
+}
+
+/// The error of a request whose cluster has a successor.
+pub(crate) fn replaced() -> Error {
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "a new cluster has taken the place of the former one: try again",
+    )
+}
+
+/// Checks that a backend belongs to the cluster of a request, if that has one.
+fn check_cluster(backend: &dyn Backend, meant: Option<ClusterId>) -> Result<()> {
+    match (meant, backend.cluster()) {
+        (Some(_), None) => Err(no_cluster()),
+        (Some(meant), Some(cluster)) if meant != cluster => Err(replaced()),
+        _ => Ok(()),
+    }
 }
 
 /// Runs the operations of a store. Only for the crates of Ringkeep.
@@ -108,6 +128,7 @@ impl Driver {
     fn run<R: Clone + Send + 'static, T: Send + 'static>(
         &self,
         effect: Effect,
+        cluster: Option<ClusterId>,
         deadline: Deadline,
         request: R,
         operation: impl Fn(Arc<dyn Backend>, R) -> BoxFuture<'static, Result<T>> + Send + 'static,
@@ -119,7 +140,12 @@ impl Driver {
         Box::pin(async move {
             loop {
                 let nonce = succession.nonce();
-                let error = match operation(succession.backend(), request.clone()).await {
+                let backend = succession.backend();
+                let result = match check_cluster(backend.as_ref(), cluster) {
+                    Ok(()) => operation(backend, request.clone()).await,
+                    Err(error) => Err(error),
+                };
+                let error = match result {
                     Err(error) if effect == Effect::Idempotent || !error.maybe_applied() => error,
                     result => return result.map_err(|error| succession.final_error(error)),
                 };
@@ -134,7 +160,7 @@ impl Driver {
         deadline: Deadline,
         operation: impl Fn(Arc<dyn Control>) -> BoxFuture<'static, Result<T>> + Send + 'static,
     ) -> BoxFuture<'static, Result<T>> {
-        self.run(effect, deadline, (), move |backend, ()| {
+        self.run(effect, None, deadline, (), move |backend, ()| {
             operation(backend.control())
         })
     }
@@ -165,47 +191,104 @@ impl Driver {
         match &self.target {
             Target::Fixed(backend) => backend.read_now(topology, bucket, key, caller),
             Target::Changing(succession) => {
-                succession.backend().read_now(topology, bucket, key, caller)
+                let backend = succession.backend();
+                if backend.cluster() != Some(topology.cluster) {
+                    return None;
+                }
+                backend.read_now(topology, bucket, key, caller)
             }
         }
     }
 
-    /// See [`Backend::transact`].
+    /// Like `transact_in`, in whichever cluster the store has. For requests that do no harm in another one.
     #[must_use]
     pub fn transact(
         &self,
         request: TransactRequest,
     ) -> BoxFuture<'static, Result<TransactResults>> {
-        self.run(Effect::Writes, request.deadline, request, Backend::transact)
+        self.run(
+            Effect::Writes,
+            None,
+            request.deadline,
+            request,
+            Backend::transact,
+        )
+    }
+
+    /// See [`Backend::transact`]. `cluster` is that of the topology from which the request was built.
+    pub(crate) fn transact_in(
+        &self,
+        cluster: ClusterId,
+        request: TransactRequest,
+    ) -> BoxFuture<'static, Result<TransactResults>> {
+        self.run(
+            Effect::Writes,
+            Some(cluster),
+            request.deadline,
+            request,
+            Backend::transact,
+        )
     }
 
     /// See [`Backend::read`].
     #[must_use]
-    pub fn read(&self, request: ReadRequest) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
-        self.run(Effect::Idempotent, request.deadline, request, Backend::read)
+    pub fn read(
+        &self,
+        cluster: ClusterId,
+        request: ReadRequest,
+    ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
+        self.run(
+            Effect::Idempotent,
+            Some(cluster),
+            request.deadline,
+            request,
+            Backend::read,
+        )
     }
 
     /// See [`Backend::write`].
     #[must_use]
-    pub fn write(&self, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
-        self.run(Effect::Writes, request.deadline, request, Backend::write)
+    pub fn write(
+        &self,
+        cluster: ClusterId,
+        request: WriteRequest,
+    ) -> BoxFuture<'static, Result<Written>> {
+        self.run(
+            Effect::Writes,
+            Some(cluster),
+            request.deadline,
+            request,
+            Backend::write,
+        )
     }
 
     /// See [`Backend::scan`].
     #[must_use]
-    pub fn scan(&self, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
-        self.run(Effect::Idempotent, request.deadline, request, Backend::scan)
+    pub fn scan(
+        &self,
+        cluster: ClusterId,
+        request: ScanRequest,
+    ) -> BoxFuture<'static, Result<Scanned>> {
+        self.run(
+            Effect::Idempotent,
+            Some(cluster),
+            request.deadline,
+            request,
+            Backend::scan,
+        )
     }
 
     /// See [`Backend::feed`].
     #[must_use]
     pub fn feed(
         &self,
+        cluster: ClusterId,
         request: FeedRequest,
         deadline: Deadline,
     ) -> BoxFuture<'static, Result<FeedPage>> {
         self.run(
             Effect::Writes,
+            Some(cluster),
             deadline,
             request,
             move |backend, request| backend.feed(request, deadline),

@@ -87,7 +87,7 @@ impl Bucket {
                 bucket: resolved.id,
             };
             let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
-            let answer = driver.transact(request);
+            let answer = driver.transact_in(resolved.cluster(), request);
             asked.push(async move {
                 budget::turn().await;
                 budget::work(budget::ELECTION_WORK);

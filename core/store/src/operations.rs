@@ -337,7 +337,11 @@ async fn fetch(bucket: &Bucket, key: &Bytes, options: &ReadOptions) -> Result<(R
         trace,
     };
     let span = tracing::debug_span!("read", %trace, bucket = bucket.name());
-    let reading = bucket.store.driver.read(request).instrument(span);
+    let reading = bucket
+        .store
+        .driver
+        .read(resolved.cluster(), request)
+        .instrument(span);
     let (record, now) = timed(bucket, "read", trace, deadline, reading).await?;
     let record = record.map(|bytes| encoding::decode(&bytes)).transpose()?;
     bucket.store.absorb(
@@ -427,7 +431,7 @@ async fn store_eventual(
         let writing = bucket
             .store
             .driver
-            .write(request.clone())
+            .write(resolved.cluster(), request.clone())
             .instrument(span.clone());
         let error = match timed(bucket, "write", request.trace, deadline, writing).await {
             Err(error) if error.kind() == ErrorKind::ClockSkew => error,

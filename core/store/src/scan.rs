@@ -326,7 +326,11 @@ async fn fetch(
     let span = tracing::debug_span!("scan", trace = %request.trace, bucket = bucket.name());
     let trace = request.trace;
     let deadline = request.deadline;
-    let scanning = bucket.store.driver.scan(request).instrument(span);
+    let scanning = bucket
+        .store
+        .driver
+        .scan(resolved.cluster(), request)
+        .instrument(span);
     let scanned = timed(bucket, "scan", trace, deadline, scanning).await?;
     match scanned {
         Scanned::Strong(Listed {

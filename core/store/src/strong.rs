@@ -160,7 +160,11 @@ pub(super) fn transact<'a>(
     // This is no async function, because its future would hold the request twice.
     let doing = checked.map(|()| {
         let span = tracing::debug_span!("transact", trace = %request.trace, bucket = bucket.name());
-        bucket.store.driver.transact(request).instrument(span)
+        bucket
+            .store
+            .driver
+            .transact_in(resolved.cluster(), request)
+            .instrument(span)
     });
     async move {
         executed(

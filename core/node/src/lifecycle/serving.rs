@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use crate::NodeCore;
 use ringkeep_base::error::Result;
-use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId};
 use ringkeep_engines::{BucketEngine, Quarantine};
 use ringkeep_eventual::{Eventual, EventualDeps};
 use ringkeep_peers::TopologySource;
@@ -17,6 +17,7 @@ use ringkeep_strong::{Strong, StrongDeps};
 /// The data of a member, and the tasks that keep it complete.
 #[derive(Debug)]
 pub(crate) struct Serving {
+    pub(crate) cluster: ClusterId,
     /// This node's number in the topology.
     pub(crate) number: NodeNumber,
     /// When the node began to serve.
@@ -43,6 +44,7 @@ impl Serving {
             core.engine.accept_opening()?;
         }
         let serving = Self {
+            cluster: topology.cluster,
             number,
             since: core.env.now(),
             strong,

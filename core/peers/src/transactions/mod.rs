@@ -93,7 +93,7 @@ impl Router {
         if let [transaction] = &mut *transactions
             && let Some(name) = &request.retry
         {
-            retry::restore(name, request, transaction)?;
+            retry::restore(name, sending.topology.cluster, request, transaction)?;
         } else if !request.is_forwarded {
             sending.identify(&mut transactions).await?;
         }
@@ -140,7 +140,12 @@ impl<'a> Sending<'a> {
     }
 
     fn routing(&self, transaction: Transaction) -> Routing<'a> {
-        Routing::new(self.request, &self.router.session, transaction)
+        Routing::new(
+            self.topology.cluster,
+            self.request,
+            &self.router.session,
+            transaction,
+        )
     }
 
     /// Carries out the steps of a transaction until it has ended.

@@ -12,7 +12,7 @@ use crate::router::{REFUSALS_MAX, behind, goes_elsewhere, unreachable_member};
 use crate::session::Session;
 use ringkeep_base::Backoff;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_commands::Outcome;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_wire::strong::{Answer, RequestId, Transacted, Transaction};
@@ -122,6 +122,7 @@ impl Default for Search {
 /// One transaction on its way to its leader.
 #[derive(Clone, Debug)]
 pub(super) struct Routing<'a> {
+    cluster: ClusterId,
     request: &'a TransactRequest,
     session: &'a Session,
     /// The next attempt.
@@ -133,11 +134,13 @@ pub(super) struct Routing<'a> {
 
 impl<'a> Routing<'a> {
     pub(super) fn new(
+        cluster: ClusterId,
         request: &'a TransactRequest,
         session: &'a Session,
         transaction: Transaction,
     ) -> Self {
         Self {
+            cluster,
             request,
             session,
             transaction,
@@ -207,7 +210,7 @@ impl<'a> Routing<'a> {
         let maybe_applied =
             (error.maybe_applied() || self.transaction.again) && self.transaction.writes();
         let name = if maybe_applied {
-            Some(retry::name(self.request, &self.transaction))
+            Some(retry::name(self.cluster, self.request, &self.transaction))
         } else {
             self.free_id();
             None

@@ -7,7 +7,7 @@ use super::routing::{Origin, Routing, Step, Target, View};
 use crate::session::Session;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber, PartitionId, Time};
 use ringkeep_commands::{Call, Outcome, Replies};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
@@ -175,7 +175,7 @@ async fn no_order_of_answers_repeats_a_write_under_another_id_or_hides_that_it_m
             seen: Time(1),
             ..request.transactions[0].clone()
         };
-        let mut routing = Routing::new(&request, &session, transaction);
+        let mut routing = Routing::new(ClusterId::default(), &request, &session, transaction);
         let scene = Scene {
             origin,
             answers_left: DEPTH,

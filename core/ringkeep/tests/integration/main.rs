@@ -17,6 +17,7 @@ mod ephemeral;
 mod feeds;
 mod formats;
 mod from_env;
+mod generations;
 mod gossip;
 mod handoff;
 mod hostile_gossip;

@@ -90,6 +90,11 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
             }
         }
     }
+    // The file would have parts of two clusters.
+    let now = backup.store.topology();
+    if now.is_some_and(|now| now.cluster != topology.cluster) {
+        return Err(crate::driver::replaced());
+    }
     backup.writer.end()?;
     backup.flush().await?;
     let Backup { store, path, .. } = backup;

@@ -345,7 +345,8 @@ impl Drop for Asleep<'_> {
     }
 }
 
-/// Fetches the signals of a shard while any waiter sleeps there. It does not keep the store open.
+/// Fetches the signals of a shard while any waiter sleeps there. It does not keep the store open. The leader of a
+/// restored cluster does not know the session, like any new leader, so the waiters try again.
 async fn poll(store: Weak<StoreInner>, env: Env, shard: ShardId, session: u64) {
     let mut backoff = BACKOFF;
     while let Some(next) = NextPoll::prepare(&store, shard, session) {

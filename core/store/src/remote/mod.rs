@@ -1,8 +1,10 @@
 //! The client: a store without data of its own. It learns the topology from any member, sends each operation
-//! to an owner of the key and fails over to another owner.
+//! to an owner of the key and fails over to another owner. It follows its cluster through a restore from the archive, and
+//! refuses all other clusters.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
+mod generations;
 mod source;
 mod uri;
 
@@ -14,10 +16,11 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{Backend, Control, Defaults, Driver, MemberStatus, Readiness, Status, Store, Target};
+use generations::Generations;
 use ringkeep_base::AccessLevel;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{Epoch, NodeNumber, Time};
+use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::{
@@ -29,10 +32,9 @@ use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
 use ringkeep_wire::{Hello, Limits, LocalTransport, TcpTransport, Transport};
-use source::{FetchedTopology, OwnCluster};
+use source::FetchedTopology;
 pub use uri::ConnectOptions;
 
-const FIRST_EPOCH: Epoch = Epoch { era: 0, number: 1 };
 /// How long `reconnect` waits for the topology.
 const RECONNECT_TIME: Duration = Duration::from_secs(1);
 
@@ -40,11 +42,12 @@ const RECONNECT_TIME: Duration = Duration::from_secs(1);
 #[derive(Clone, Debug)]
 pub struct Client {
     store: Store,
-    source: Arc<FetchedTopology>,
+    generations: Arc<Generations>,
 }
 
 impl Client {
-    /// Connects to a cluster. Returns once a member has sent the topology.
+    /// Connects to a cluster. Returns once a member has sent the topology. If the cluster still loads its archive,
+    /// the operations wait for that.
     ///
     /// # Errors
     /// `InvalidArgument` for an invalid connection string, and for `consistency` or `sloppy` if the default
@@ -68,7 +71,7 @@ impl Client {
     pub async fn connect_by(options: ConnectOptions, env: Env) -> Result<Self> {
         let (settings, transport) = Self::tcp(&options, &env)?;
         let client = Self::connect_with(options, settings, env, transport).await?;
-        client.source.check_one_cluster().await?;
+        client.source().check_one_cluster().await?;
         Ok(client)
     }
 
@@ -79,17 +82,14 @@ impl Client {
         let (settings, transport) = Self::tcp(&options, &env)?;
         let client = Self::over(options, settings, env.clone(), transport, None)?;
         match client
-            .source
-            .refresh(FIRST_EPOCH, env.deadline(RECONNECT_TIME))
+            .source()
+            .find_cluster(env.deadline(RECONNECT_TIME))
             .await
         {
             Err(error) if !error.retryable() => return Err(error),
             _ => {}
         }
-        env.spawn(FetchedTopology::follow(
-            Arc::downgrade(&client.source),
-            env.clone(),
-        ));
+        env.spawn(client.follow());
         Ok(client)
     }
 
@@ -121,13 +121,9 @@ impl Client {
         Box::pin(async move {
             let deadline = env.deadline(options.defaults.timeout.unwrap_or(settings.timeout()));
             let client = Self::over(options, settings, env, transport, None)?;
-            client.source.refresh(FIRST_EPOCH, deadline).await?;
+            client.source().find_cluster(deadline).await?;
             client.check_defaults()?;
-            let env = client.store.env();
-            env.spawn(FetchedTopology::follow(
-                Arc::downgrade(&client.source),
-                env.clone(),
-            ));
+            client.store.env().spawn(client.follow());
             Ok(client)
         })
     }
@@ -140,7 +136,7 @@ impl Client {
             sloppy,
             ..
         } = self.store.0.defaults;
-        let topology = self.source.current();
+        let topology = self.store.topology();
         let bucket = topology
             .as_ref()
             .and_then(|topology| topology.bucket_named(BUCKET_DEFAULT));
@@ -190,12 +186,7 @@ impl Client {
         let introduce: Introduce = Arc::new(move || hello.clone());
         let connect_timeout = Duration::from_millis(settings.timeouts.connect_ms);
         let limits = Limits::of(&settings);
-        let cluster = Arc::new(OwnCluster::default());
-        let expected = Arc::clone(&cluster);
-        let check = Arc::new(move |theirs: &Hello| {
-            expected.check(theirs.cluster)?;
-            theirs.check_cluster_name(&cluster_name)
-        });
+        let check = Arc::new(move |theirs: &Hello| theirs.check_cluster_name(&cluster_name));
         let pool = Pool::new(
             env.clone(),
             transport,
@@ -205,39 +196,20 @@ impl Client {
             limits,
             connect_timeout,
         );
-        let peers = Arc::new(match relay {
-            Some(address) => Peers::through(env.clone(), pool, address),
-            None => Peers::new(env.clone(), pool),
-        });
-        let source = Arc::new(FetchedTopology::new(
-            env.clone(),
-            Arc::clone(&peers),
-            options.addresses,
-            cluster,
-        ));
-        let try_timeout = Duration::from_millis(settings.timeouts.peer_ms);
-        let router = Router::new(
-            env.clone(),
-            Arc::clone(&peers),
-            Arc::clone(&source) as Arc<dyn TopologySource>,
+        let shared = Arc::new(Shared {
+            env: env.clone(),
+            settings: settings.clone(),
+            pool,
+            relay: relay.map(str::to_owned),
+            seeds: options.addresses,
             data_centre,
-            try_timeout,
-        );
-        let closed = AtomicBool::new(false);
-        let core = Arc::new(ClientCore {
-            env,
-            settings,
-            peers,
-            source,
-            router,
-            closed,
-            unready: Mutex::default(),
+            closed: AtomicBool::new(false),
         });
-        let source = Arc::clone(&core.source);
-        let driver = Driver::new(core.env.clone(), core.settings.clone(), Target::Fixed(core));
+        let generations = Generations::new(ClientCore::new(shared, 0));
+        let target = Target::Changing(Arc::clone(&generations) as _);
         Ok(Self {
-            store: Store::over(driver, options.defaults),
-            source,
+            store: Store::over(Driver::new(env, settings, target), options.defaults),
+            generations,
         })
     }
 
@@ -246,25 +218,28 @@ impl Client {
     /// # Errors
     /// `InvalidArgument` if the member is unknown, `QuorumUnavailable` if it does not answer.
     pub async fn member_status(&self, id: &str, timeout: Duration) -> Result<MemberStatus> {
-        let asked = self
-            .source
-            .member_status(id, self.store.env().deadline(timeout));
+        let source = self.source();
+        let asked = source.member_status(id, self.store.env().deadline(timeout));
         asked.await.map_err(|error| error.during("status"))
     }
 
     /// Returns the hello of the node at the socket, or `None` if there is no connection.
     pub fn relay(&self) -> Option<Hello> {
-        self.source.relay()
+        self.source().relay()
     }
 
     /// Keeps the topology of a client at a socket current. Never returns.
-    pub async fn follow(&self) {
-        FetchedTopology::follow(Arc::downgrade(&self.source), self.store.env().clone()).await;
+    pub fn follow(&self) -> impl Future<Output = ()> + Send + use<> {
+        Generations::follow(Arc::downgrade(&self.generations), self.store.env().clone())
     }
 
     /// Waits until the connection to the node at the socket has ended.
     pub async fn lost(&self) {
-        self.source.lost().await;
+        self.source().lost().await;
+    }
+
+    fn source(&self) -> Arc<FetchedTopology> {
+        Arc::clone(&self.generations.current().source)
     }
 
     /// Returns the store.
@@ -282,21 +257,109 @@ impl Deref for Client {
     }
 }
 
+/// The parts of a client that outlast a cluster.
 #[derive(Debug)]
-struct ClientCore {
+struct Shared {
     env: Env,
     settings: Settings,
+    pool: Arc<Pool>,
+    relay: Option<String>,
+    seeds: Vec<String>,
+    data_centre: Option<String>,
+    closed: AtomicBool,
+}
+
+/// The backend of a client, for one cluster.
+#[derive(Debug)]
+struct ClientCore {
+    shared: Arc<Shared>,
+    /// The number of clusters that the client has had before.
+    predecessors: u64,
     peers: Arc<Peers>,
     source: Arc<FetchedTopology>,
     router: Router,
-    closed: AtomicBool,
     /// The obstacle that the last wait for `ready` has found.
     unready: Mutex<Option<String>>,
 }
 
 impl ClientCore {
+    fn new(shared: Arc<Shared>, predecessors: u64) -> Self {
+        let env = &shared.env;
+        let pool = Arc::clone(&shared.pool);
+        let peers = Arc::new(match &shared.relay {
+            Some(address) => Peers::through(env.clone(), pool, address),
+            None => Peers::new(env.clone(), pool),
+        });
+        let source = Arc::new(FetchedTopology::new(
+            env.clone(),
+            Arc::clone(&peers),
+            shared.seeds.clone(),
+        ));
+        let router = Router::new(
+            env.clone(),
+            Arc::clone(&peers),
+            Arc::clone(&source) as Arc<dyn TopologySource>,
+            shared.data_centre.clone(),
+            Duration::from_millis(shared.settings.timeouts.peer_ms),
+        );
+        Self {
+            shared,
+            predecessors,
+            peers,
+            source,
+            router,
+            unready: Mutex::default(),
+        }
+    }
+
+    /// Creates the backend for the cluster that has taken the place of this one, if one was found.
+    fn next(&self) -> Option<Self> {
+        let successor = self.source.successor()?;
+        let next = Self::new(Arc::clone(&self.shared), self.predecessors + 1);
+        next.source
+            .take_from(successor.clone())
+            .expect("a new source takes any cluster");
+        Some(next)
+    }
+
+    fn deadline(&self) -> Deadline {
+        self.shared.env.deadline(self.shared.settings.timeout())
+    }
+
+    /// Asks once whether operations can be served, and notes the obstacle.
+    async fn is_ready(&self) -> Result<bool> {
+        self.open()?;
+        let deadline = self.deadline();
+        if !self.source.can_route()
+            && let Err(error) = self.source.fetch(deadline).await
+            && !error.retryable()
+        {
+            return Err(error);
+        }
+        let status = match self.source.status(deadline).await {
+            // Clients without permission to read the status can still read and write.
+            Err(error) if error.kind() == ErrorKind::Unauthorized => {
+                return Ok(self.source.can_route());
+            }
+            status => status?,
+        };
+        if self.source.is_opening() {
+            // Only this answer has the error of a cluster that can never load its archive.
+            let reason = self.source.unready(Readiness::Now, deadline).await?;
+            if !reason.is_empty() {
+                *self.unready.lock() = Some(reason);
+                return Ok(false);
+            }
+        }
+        if !status.available {
+            *self.unready.lock() = status.notes.into_iter().next();
+        }
+        Ok(status.available && self.source.can_route())
+    }
+
+    /// Fails if the client is closed. Also if this backend has a successor, with which the driver then goes on.
     fn open(&self) -> Result<()> {
-        if self.closed.load(Ordering::Acquire) {
+        if self.shared.closed.load(Ordering::Acquire) || self.source.successor().is_some() {
             return Err(Error::new(
                 ErrorKind::Closed,
                 "the store was closed: open it again",
@@ -315,6 +378,10 @@ const NO_MEMBER: &str = "a client never coordinates a request";
 impl Backend for ClientCore {
     fn topology(&self) -> Option<Arc<Topology>> {
         self.source.current()
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.peers.cluster().id()
     }
 
     fn transact(
@@ -396,17 +463,17 @@ impl Control for ClientCore {
         Box::pin(async move {
             loop {
                 self.open()?;
-                match self
-                    .source
-                    .unready(readiness, self.env.deadline(self.settings.timeout()))
-                    .await
-                {
+                let unready = self.source.unready(readiness, self.deadline()).await;
+                // The node has a new cluster, which the next attempt follows.
+                let is_outdated = self.source.is_opening() && self.source.current().is_some();
+                match unready {
+                    Ok(reason) if reason.is_empty() && is_outdated => {}
                     Ok(reason) if reason.is_empty() => return Ok(()),
                     Ok(reason) => *self.unready.lock() = Some(reason),
                     Err(error) if error.retryable() => {}
                     Err(error) => return Err(error),
                 }
-                self.env.sleep(READY_INTERVAL).await;
+                self.shared.env.sleep(READY_INTERVAL).await;
             }
         })
     }
@@ -414,26 +481,13 @@ impl Control for ClientCore {
     fn ready(self: Arc<Self>) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             loop {
-                let deadline = self.env.deadline(self.settings.timeout());
-                let status = async {
-                    // After `reconnect`, there may be no topology yet.
-                    if self.peers.relay().is_none() && self.source.current().is_none() {
-                        self.open()?;
-                        self.source.refresh(FIRST_EPOCH, deadline).await?;
-                    }
-                    Arc::clone(&self).status(deadline).await
-                };
-                match status.await {
-                    Ok(status) if !status.available => {
-                        *self.unready.lock() = status.notes.into_iter().next();
-                    }
+                match self.is_ready().await {
+                    Ok(true) => return Ok(()),
+                    Err(error) if !error.retryable() => return Err(error),
                     // Try again: another member may answer, or this one later.
-                    Err(error) if error.retryable() => {}
-                    // Clients without permission to read the status can still read and write.
-                    Err(error) if error.kind() == ErrorKind::Unauthorized => return Ok(()),
-                    ended => return ended.map(drop),
+                    _ => {}
                 }
-                self.env.sleep(READY_INTERVAL).await;
+                self.shared.env.sleep(READY_INTERVAL).await;
             }
         })
     }
@@ -465,10 +519,10 @@ impl Control for ClientCore {
     fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         Box::pin(async move {
             self.open()?;
-            let patience = self.settings.timeout();
+            let patience = self.shared.settings.timeout();
             tokio::select! {
                 biased;
-                () = self.env.stopping() => Err(Error::new(ErrorKind::Closed, "the store was closed: open it again")),
+                () = self.shared.env.stopping() => Err(Error::new(ErrorKind::Closed, "the store was closed: open it again")),
                 // `close` ends the connections first, so report `Closed` instead of their error.
                 page = self.source.events(&request, patience) => page.or_else(|error| self.open().and(Err(error))),
             }
@@ -484,7 +538,7 @@ impl Control for ClientCore {
             self.open()?;
             let report = self.source.start_task(&operation, deadline).await;
             let report = report.map_err(|error| self.source.with_cause(error))?;
-            Ok(follow(&self.env, &self.peers, report))
+            Ok(follow(&self.shared.env, &self.peers, report))
         })
     }
 
@@ -495,7 +549,7 @@ impl Control for ClientCore {
     ) -> BoxFuture<'static, Result<TaskWatch>> {
         Box::pin(async move {
             self.open()?;
-            find_task(&self.env, &self.peers, id, deadline).await
+            find_task(&self.shared.env, &self.peers, id, deadline).await
         })
     }
 
@@ -525,16 +579,16 @@ impl Control for ClientCore {
 
     fn close(self: Arc<Self>, _timeout: Duration) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
-            if !self.closed.swap(true, Ordering::AcqRel) {
+            if !self.shared.closed.swap(true, Ordering::AcqRel) {
                 self.peers.pool().close();
-                self.env.stop();
+                self.shared.env.stop();
             }
             Ok(())
         })
     }
 
     fn abandon(&self) {
-        self.closed.store(true, Ordering::Release);
-        self.env.stop();
+        self.shared.closed.store(true, Ordering::Release);
+        self.shared.env.stop();
     }
 }

@@ -1,12 +1,16 @@
 //! Fetches the topology and addresses for a client from any member, and sends its admin requests.
+//!
+//! A source belongs to the cluster of its first topology. It asks a node of another one only for its topology, to find out
+//! whether that is a later generation, and for its status while it is opening.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
+use crate::driver::replaced;
 use crate::{MemberStatus, Readiness, Status};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -15,15 +19,15 @@ use ringkeep_base::ids::{ClusterId, Epoch};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Peers, TaskReport,
-    TopologySource, task_report,
+    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Peers, Pool,
+    TaskReport, TopologySource, task_report,
 };
 use ringkeep_ring::Topology;
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::control::{
     FetchTopology, Peer, StartTask, StatusReply, TaskReply, TopologyReply,
 };
-use ringkeep_wire::{Hello, Request, Response};
+use ringkeep_wire::{Connection, Hello, Request, Response};
 
 /// How long a new client waits for its further seeds, to compare their clusters, and how many it asks.
 const COMPARISON_TIME: Duration = Duration::from_millis(250);
@@ -35,42 +39,57 @@ const FIRST_TIMEOUT: Duration = Duration::from_millis(500);
 /// Pause after an empty page of events. On busy connections, members do not wait for events.
 const EVENTS_PAUSE: Duration = Duration::from_millis(100);
 
-/// How often a client asks for the topology.
-const FOLLOW_INTERVAL: Duration = Duration::from_secs(3);
-
-/// The cluster of a client's first topology. It sends no request to another one, where the numbers of its buckets and
-/// members mean something else.
-#[derive(Debug, Default)]
-pub(super) struct OwnCluster {
-    id: OnceLock<ClusterId>,
-    /// Whether a node of another cluster has answered since the last topology of this one.
-    has_met_another: AtomicBool,
-    /// Set while a new client compares the clusters of its seeds. It then fails with the names of all of them.
-    is_comparing: AtomicBool,
+/// The kind of cluster that has answered last.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Met {
+    Own,
+    /// It loads its archive. Only then is it known whether the client may follow it.
+    Opening,
+    Another,
 }
 
-impl OwnCluster {
-    /// Checks the cluster of a node. `None` if it has none yet.
-    pub(super) fn check(&self, theirs: Option<ClusterId>) -> Result<()> {
-        match (self.id.get(), theirs) {
-            _ if self.is_comparing.load(Ordering::Acquire) => Ok(()),
-            (Some(ours), Some(theirs)) if *ours != theirs => {
-                self.has_met_another.store(true, Ordering::Relaxed);
-                Err(another_cluster(*ours))
-            }
-            _ => Ok(()),
-        }
-    }
+/// A connection, and what may be sent over it.
+enum Reached {
+    /// Any control message.
+    Member(Arc<Connection>),
+    /// Only a request for the status.
+    Opening(Arc<Connection>),
+}
 
-    /// Fails if another cluster has answered lately.
-    fn check_met_no_other(&self) -> Result<()> {
-        match self.id.get() {
-            Some(ours) if self.has_met_another.load(Ordering::Relaxed) => {
-                Err(another_cluster(*ours))
-            }
-            _ => Ok(()),
-        }
+/// The topology that a node has sent, with the nonce of that node.
+#[derive(Clone, Debug)]
+pub(super) struct Introduction {
+    reply: TopologyReply,
+    nonce: u64,
+}
+
+fn opening() -> Error {
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "a new cluster is loading its archive: wait for ready",
+    )
+}
+
+/// Sends a control message, and returns the response unless it is an error of the connection or the node.
+async fn send(connection: &Arc<Connection>, kind: Kind, deadline: Deadline) -> Result<Response> {
+    let request = Request::Control(control::encode(kind));
+    Pool::call_over(connection, &request, deadline)
+        .await?
+        .into_result()
+}
+
+/// Asks a node for its topology, whichever cluster it has.
+async fn any_topology(connection: &Arc<Connection>, deadline: Deadline) -> Result<TopologyReply> {
+    let fetch = Kind::FetchTopology(FetchTopology {
+        cluster: None,
+        have: Epoch::default(),
+    });
+    if let Response::Control(bytes) = send(connection, fetch, deadline).await?
+        && let Kind::TopologyReply(reply) = control::accept_reply(control::decode(&bytes)?)?
+    {
+        return Ok(reply);
     }
+    Err(control::unexpected_reply("a request for the topology"))
 }
 
 fn another_cluster(ours: ClusterId) -> Error {
@@ -86,7 +105,10 @@ pub(super) struct FetchedTopology {
     peers: Arc<Peers>,
     seeds: Vec<String>,
     current: Watched<Option<Arc<Topology>>>,
-    cluster: Arc<OwnCluster>,
+    met: Mutex<Met>,
+    successor: OnceLock<Introduction>,
+    /// Whether to begin with the seeds. If all members are gone, the time may end before the last has been tried.
+    prefers_seeds: AtomicBool,
     /// The error of the last fetch, if another cluster has answered it, and no member.
     refusal: Mutex<Option<Error>>,
 }
@@ -115,18 +137,15 @@ impl Reason {
 }
 
 impl FetchedTopology {
-    pub(super) fn new(
-        env: Env,
-        peers: Arc<Peers>,
-        seeds: Vec<String>,
-        cluster: Arc<OwnCluster>,
-    ) -> Self {
+    pub(super) fn new(env: Env, peers: Arc<Peers>, seeds: Vec<String>) -> Self {
         Self {
             env,
             peers,
             seeds,
             current: Watched::new(None),
-            cluster,
+            met: Mutex::new(Met::Own),
+            successor: OnceLock::new(),
+            prefers_seeds: AtomicBool::new(false),
             refusal: Mutex::default(),
         }
     }
@@ -145,15 +164,27 @@ impl FetchedTopology {
         }
     }
 
-    /// Keeps the topology current. Requests alone do not: the members that a client knows may serve it until the last
-    /// of them has been replaced.
-    pub(super) async fn follow(source: Weak<Self>, env: Env) {
-        loop {
-            env.sleep(FOLLOW_INTERVAL).await;
-            let Some(source) = source.upgrade() else {
-                return;
-            };
-            let _failed = source.fetch(env.deadline(FOLLOW_INTERVAL)).await;
+    /// Returns the cluster that has taken the place of this one, once it was found.
+    pub(super) fn successor(&self) -> Option<&Introduction> {
+        self.successor.get()
+    }
+
+    /// Whether only a cluster that loads its archive has answered lately.
+    pub(super) fn is_opening(&self) -> bool {
+        *self.met.lock() == Met::Opening
+    }
+
+    /// Whether there is a topology, and no sign that its cluster is being replaced.
+    pub(super) fn can_route(&self) -> bool {
+        self.current().is_some() && !self.is_opening()
+    }
+
+    /// Fails if another cluster has answered lately, which is no successor.
+    fn check_met_no_other(&self) -> Result<()> {
+        let has_met_another = *self.met.lock() == Met::Another && self.successor().is_none();
+        match self.peers.cluster().id() {
+            Some(ours) if has_met_another => Err(another_cluster(ours)),
+            _ => Ok(()),
         }
     }
 
@@ -186,6 +217,9 @@ impl FetchedTopology {
                 .cloned()
                 .collect::<Vec<_>>(),
         );
+        if self.prefers_seeds.load(Ordering::Relaxed) {
+            addresses.sort_by_key(|address| !self.seeds.contains(address));
+        }
         addresses
     }
 
@@ -202,7 +236,7 @@ impl FetchedTopology {
             let limit = || deadline.min(self.env.deadline(timeout));
             let answer = self.ask_each(self.addresses(), kind, limit).await;
             if answer.as_ref().is_err_and(Error::retryable) {
-                self.cluster.check_met_no_other()?;
+                self.check_met_no_other()?;
             }
             let nobody_was_late = self.env.now().saturating_duration_since(began) < timeout;
             match answer {
@@ -227,9 +261,12 @@ impl FetchedTopology {
         let mut members = 0;
         let mut is_unauthorized = false;
         let mut of_other_clusters = 0;
+        let mut opening_node = None;
         let mut addresses = VecDeque::from(addresses);
         let mut asked = BTreeSet::new();
-        while let Some(address) = addresses.pop_front() {
+        while self.successor().is_none()
+            && let Some(address) = addresses.pop_front()
+        {
             if maybe_applied || !reasons.is_empty() && changes && deadline().passed() {
                 // Do not repeat a change: it might undo what another client has done since.
                 break;
@@ -247,10 +284,16 @@ impl FetchedTopology {
                 }
             }
             members += 1;
-            self.close_unchecked(&address);
-            let request = Request::Control(control::encode(kind.clone()));
-            let reply = self.peers.pool().call(&address, &request, deadline()).await;
-            match reply.and_then(Response::into_result) {
+            let limit = deadline();
+            let reply = match self.reach(&address, limit).await {
+                Ok(Reached::Member(connection)) => send(&connection, kind.clone(), limit).await,
+                Ok(Reached::Opening(connection)) => {
+                    opening_node = Some(connection);
+                    Err(opening())
+                }
+                Err(error) => Err(error),
+            };
+            match reply {
                 Ok(Response::Control(bytes)) => {
                     match control::accept_reply(control::decode(&bytes)?) {
                         Err(error)
@@ -275,6 +318,18 @@ impl FetchedTopology {
                 }
             }
         }
+        if self.successor().is_some() {
+            return Err(replaced().maybe_applied_if(maybe_applied));
+        }
+        if let Some(connection) = opening_node {
+            *self.met.lock() = Met::Opening;
+            if matches!(kind, Kind::Status(_))
+                && let Ok(Response::Control(bytes)) =
+                    send(&connection, kind.clone(), deadline()).await
+            {
+                return control::accept_reply(control::decode(&bytes)?);
+            }
+        }
         // Another attempt would fail, too, if the token or the cluster name is wrong.
         let kind = if is_unauthorized {
             ErrorKind::Unauthorized
@@ -287,9 +342,50 @@ impl FetchedTopology {
         Err(error.maybe_applied_if(maybe_applied))
     }
 
+    /// Connects to a node. If its hello does not show that it belongs to this client's cluster, its topology decides.
+    async fn reach(&self, address: &str, deadline: Deadline) -> Result<Reached> {
+        self.close_unchecked(address);
+        let connection = self.peers.pool().connection(address, deadline).await?;
+        let hello = connection.hello();
+        let is_first = hello.cluster.is_some() && self.peers.cluster().id().is_none();
+        if is_first || self.peers.cluster().includes(hello) {
+            return Ok(Reached::Member(connection));
+        }
+        let reply = match any_topology(&connection, deadline).await {
+            Ok(reply) => reply,
+            // It still has no cluster.
+            Err(error)
+                if hello.cluster.is_none() && error.kind() == ErrorKind::QuorumUnavailable =>
+            {
+                return Ok(Reached::Member(connection));
+            }
+            Err(error) => return Err(error.maybe_applied_if(false)),
+        };
+        let Some(theirs) = reply.topology.clone() else {
+            return Err(control::unexpected_reply("a request for the topology"));
+        };
+        let introduction = Introduction {
+            reply,
+            nonce: hello.nonce,
+        };
+        match self.current() {
+            None if theirs.opening => Ok(Reached::Member(connection)),
+            Some(_) if theirs.opening => Ok(Reached::Opening(connection)),
+            Some(ours) if theirs.origin == ours.origin && theirs.generation > ours.generation => {
+                self.successor.get_or_init(|| introduction);
+                Err(replaced())
+            }
+            _ => {
+                self.take_from(introduction)
+                    .inspect_err(|_| connection.close())?;
+                Ok(Reached::Member(connection))
+            }
+        }
+    }
+
     /// Closes a connection that dates from before its node had a cluster. The next handshake checks that cluster.
     fn close_unchecked(&self, address: &str) {
-        if self.peers.relay().is_none() && self.cluster.id.get().is_some() {
+        if self.peers.relay().is_none() && self.peers.cluster().id().is_some() {
             self.peers
                 .pool()
                 .close_if(address, |hello| hello.cluster.is_none());
@@ -301,16 +397,57 @@ impl FetchedTopology {
         error.kind() == ErrorKind::Closed && self.peers.relay().is_none()
     }
 
-    async fn fetch(&self, deadline: Deadline) -> Result<()> {
+    /// Waits for the first topology, or for a cluster that is opening.
+    pub(super) async fn find_cluster(&self, deadline: Deadline) -> Result<()> {
+        let is_done = || self.current().is_some() || self.is_opening();
+        self.fetch_until(is_done, deadline).await
+    }
+
+    async fn fetch_until(
+        &self,
+        is_done: impl Fn() -> bool + Send + Sync,
+        deadline: Deadline,
+    ) -> Result<()> {
+        let mut reason = Reason::default();
+        loop {
+            let fetched = self.fetch(deadline).await;
+            if is_done() {
+                return Ok(());
+            }
+            let error = match fetched {
+                Err(error) => error,
+                Ok(()) if self.is_opening() => opening(),
+                Ok(()) => Error::new(
+                    ErrorKind::QuorumUnavailable,
+                    "no member belongs to a cluster yet: wait until the first nodes have found each other",
+                ),
+            };
+            // Wait only for errors that can pass, such as a starting member. A wrong address stays wrong.
+            let can_pass = error.retryable() && self.successor().is_none();
+            if deadline.remaining() <= ROUND_PAUSE || !can_pass {
+                return Err(reason.after(error));
+            }
+            reason.add(error);
+            self.env.sleep(ROUND_PAUSE).await;
+        }
+    }
+
+    /// Asks for a newer topology once.
+    pub(super) async fn fetch(&self, deadline: Deadline) -> Result<()> {
         let ours = self.current();
         let fetch = Kind::FetchTopology(FetchTopology {
             cluster: ours.as_ref().map(|topology| topology.cluster),
             have: ours.map(|topology| topology.epoch).unwrap_or_default(),
         });
         let answer = self.ask(&fetch, deadline).await;
+        if answer.is_ok() {
+            self.prefers_seeds.store(false, Ordering::Relaxed);
+        } else if deadline.passed() {
+            self.prefers_seeds.fetch_not(Ordering::Relaxed);
+        }
         *self.refusal.lock() = match &answer {
             Ok(_) => None,
-            Err(_) => self.cluster.check_met_no_other().err(),
+            Err(_) => self.check_met_no_other().err(),
         };
         match answer? {
             Kind::TopologyReply(reply) => self.take(reply),
@@ -318,20 +455,24 @@ impl FetchedTopology {
         }
     }
 
-    fn take(&self, reply: TopologyReply) -> Result<()> {
-        if let Some(topology) = reply.topology {
-            self.cluster.id.get_or_init(|| topology.cluster);
-            self.cluster.check(Some(topology.cluster))?;
-            self.current.change(|current| {
-                if current
-                    .as_ref()
-                    .is_none_or(|current| current.epoch < topology.epoch)
-                {
-                    *current = Some(topology);
-                }
-            });
+    /// Takes a topology that a node has sent on request. If that node is the relay, it gets data requests from now on.
+    pub(super) fn take_from(&self, Introduction { reply, nonce }: Introduction) -> Result<()> {
+        self.take(reply)?;
+        if self.peers.relay().is_some() {
+            self.peers.cluster().accept_relay(nonce);
         }
-        self.cluster.has_met_another.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Takes the addresses in a reply, and its topology unless that is opening. Fails for another cluster.
+    fn take(&self, reply: TopologyReply) -> Result<()> {
+        match reply.topology {
+            Some(topology) if topology.opening && self.current().is_some() => return Ok(()),
+            Some(topology) if topology.opening => *self.met.lock() = Met::Opening,
+            Some(topology) => self.adopt(topology)?,
+            None if self.current().is_some() => *self.met.lock() = Met::Own,
+            None => {}
+        }
         for Peer {
             number, address, ..
         } in reply.peers
@@ -341,6 +482,24 @@ impl FetchedTopology {
         if let Some(topology) = self.current() {
             self.peers.retain(|node| !topology.is_former(node));
         }
+        Ok(())
+    }
+
+    fn adopt(&self, topology: Arc<Topology>) -> Result<()> {
+        let ours = self.peers.cluster().adopt(topology.cluster);
+        if ours != topology.cluster {
+            *self.met.lock() = Met::Another;
+            return Err(another_cluster(ours));
+        }
+        self.current.change(|current| {
+            if current
+                .as_ref()
+                .is_none_or(|current| current.epoch < topology.epoch)
+            {
+                *current = Some(topology);
+            }
+        });
+        *self.met.lock() = Met::Own;
         Ok(())
     }
 
@@ -454,15 +613,14 @@ impl FetchedTopology {
         }
     }
 
-    /// Rejects the status of a node that has joined another cluster since its handshake.
+    /// Rejects the status of another cluster that is available. It was opening, or its node had none, a moment ago.
     fn check_cluster(&self, reply: &StatusReply) -> Result<()> {
-        match self
-            .current()
-            .filter(|ours| reply.cluster.is_some_and(|cluster| cluster != ours.cluster))
-        {
-            None => Ok(()),
-            Some(ours) => Err(another_cluster(ours.cluster)),
+        let ours = self.peers.cluster().id();
+        if reply.status.available && ours.is_some() && reply.cluster != ours {
+            let text = "another cluster has just opened at this address: try again";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
+        Ok(())
     }
 
     /// Fails if the seeds lead to several clusters. Another environment may have taken over one of their addresses.
@@ -474,14 +632,12 @@ impl FetchedTopology {
             .await;
         let mut addresses = expanded.unwrap_or_default().concat();
         addresses.truncate(COMPARED_MAX);
-        self.cluster.is_comparing.store(true, Ordering::Release);
         join_all(
             addresses
                 .iter()
                 .map(|address| pool.connection(address, deadline)),
         )
         .await;
-        self.cluster.is_comparing.store(false, Ordering::Release);
         pool.check_one_cluster(&addresses)
     }
 
@@ -527,30 +683,7 @@ impl TopologySource for FetchedTopology {
     }
 
     fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
-        Box::pin(async move {
-            let mut reason = Reason::default();
-            loop {
-                let fetched = self.fetch(deadline).await;
-                if self
-                    .current()
-                    .is_some_and(|topology| topology.epoch >= least)
-                {
-                    return Ok(());
-                }
-                let error = fetched.err().unwrap_or_else(|| {
-                    Error::new(
-                        ErrorKind::QuorumUnavailable,
-                        "no member belongs to a cluster yet: wait until the first nodes have found each \
-                        other",
-                    )
-                });
-                // Wait only for errors that can pass, such as a starting member. A wrong address stays wrong.
-                if deadline.remaining() <= ROUND_PAUSE || !error.retryable() {
-                    return Err(reason.after(error));
-                }
-                reason.add(error);
-                self.env.sleep(ROUND_PAUSE).await;
-            }
-        })
+        let is_done = move || self.epoch().is_some_and(|epoch| epoch >= least);
+        Box::pin(self.fetch_until(is_done, deadline))
     }
 }

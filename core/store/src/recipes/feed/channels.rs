@@ -208,13 +208,14 @@ impl Bucket {
             with_prefixes,
         };
         let member = driver.home().ok_or_else(ringkeep_peers::no_cluster)?;
+        let resolved = self.resolve()?;
         let request = FeedRequest {
-            bucket: self.resolve()?.id,
+            bucket: resolved.id,
             member,
             action,
         };
         Ok(driver
-            .feed(request, self.deadline(None)?)
+            .feed(resolved.cluster(), request, self.deadline(None)?)
             .await?
             .subscribers)
     }
@@ -287,7 +288,7 @@ impl Publish {
                 member,
                 action: FeedAction::Publish { message },
             };
-            let Err(error) = driver.feed(request, deadline).await else {
+            let Err(error) = driver.feed(resolved.cluster(), request, deadline).await else {
                 return Ok(());
             };
             let is_final = matches!(

@@ -91,6 +91,13 @@ impl Coverage {
         coverage
     }
 
+    /// Forgets the members and the epochs, whose numbers begin again in a new cluster. A review must follow.
+    pub(super) fn forget_cluster(&mut self) {
+        self.links.clear();
+        self.epoch = Epoch::default();
+        self.owners_since.clear();
+    }
+
     /// Whether a member answers, and all that do have confirmed a revision under the known owners.
     pub(super) fn confirms(&self, revision: u64) -> bool {
         let mut up = self.links.values().filter(|link| !link.is_down).peekable();

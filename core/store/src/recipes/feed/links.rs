@@ -1,5 +1,6 @@
 //! The task of a feed. It keeps a session open at each member, passes the pages to the listeners, and follows the
-//! topology. After any error it opens a new session, so no page is ever repeated.
+//! topology. After any error it opens a new session, so no page is ever repeated. A session belongs to one cluster. In the
+//! next one, all listeners have missed something.
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -11,11 +12,12 @@ use futures_util::stream::FuturesUnordered;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
-use super::{Feed, Message, State, closed};
+use super::{Feed, Message, State, closed, only_partition};
 use ringkeep_base::Backoff;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::NodeNumber;
+use ringkeep_base::ids::{BucketId, ClusterId, NodeNumber};
 use ringkeep_peers::gone;
+use ringkeep_ring::Topology;
 use ringkeep_wire::feed::{FeedAction, FeedPage, FeedRequest, TOPICS_MAX};
 
 /// How long a poll waits for news. An idle mirror's age rises to this.
@@ -26,6 +28,13 @@ const BACKOFF: Backoff = Backoff::from_ms(20, 400);
 const REFRESH_BACKOFF: Backoff = Backoff::from_ms(10, 2_000);
 /// How long a feed stays without listeners, so that short subscriptions share their sessions.
 const LINGER: Duration = Duration::from_secs(3);
+
+/// The member of a session. Numbers begin again in each cluster.
+#[derive(Clone, Copy)]
+struct Member {
+    cluster: ClusterId,
+    number: NodeNumber,
+}
 
 /// Ends a feed when its task ends, also if the store stops all tasks.
 struct Running(Arc<Feed>);
@@ -141,14 +150,18 @@ impl Feed {
         member
     }
 
-    async fn run_session(&self, member: NodeNumber, session: u64) -> Result<Infallible> {
-        {
+    async fn run_session(&self, number: NodeNumber, session: u64) -> Result<Infallible> {
+        let member = {
             let state = &mut *self.state.lock();
             let unsent = state.unsent.entry(session).or_default();
             for entry in state.listeners.values() {
                 *unsent.entry(entry.topic.clone()).or_default() += 1;
             }
-        }
+            Member {
+                cluster: state.topology.cluster,
+                number,
+            }
+        };
         let mut sent = self.send_topics(member, session, true).await?;
         let revising = async {
             loop {
@@ -184,7 +197,7 @@ impl Feed {
     }
 
     /// Sends the changes of the topics to a session. Returns the revision that it has then.
-    async fn send_topics(&self, member: NodeNumber, session: u64, mut opens: bool) -> Result<u64> {
+    async fn send_topics(&self, member: Member, session: u64, mut opens: bool) -> Result<u64> {
         let (latest, mut unsent) = {
             let mut state = self.state.lock();
             let unsent = state.unsent.get_mut(&session).map(std::mem::take);
@@ -210,7 +223,7 @@ impl Feed {
         }
     }
 
-    async fn ask(&self, member: NodeNumber, action: FeedAction) -> Result<FeedPage> {
+    async fn ask(&self, member: Member, action: FeedAction) -> Result<FeedPage> {
         let wait_ms = if let FeedAction::Poll { wait_ms, .. } = action {
             wait_ms.into()
         } else {
@@ -221,18 +234,22 @@ impl Feed {
         ));
         let request = FeedRequest {
             bucket: self.bucket,
-            member,
+            member: member.number,
             action,
         };
-        deadline.limit(self.driver.feed(request, deadline)).await?
+        let asking = self.driver.feed(member.cluster, request, deadline);
+        deadline.limit(asking).await?
     }
 
     /// Passes a page to the listeners.
-    fn deliver(&self, member: NodeNumber, asked: Instant, page: FeedPage) -> Result<()> {
+    fn deliver(&self, member: Member, asked: Instant, page: FeedPage) -> Result<()> {
         let state = &mut *self.state.lock();
         self.review_if_moved(state);
         let left = || Error::new(ErrorKind::QuorumUnavailable, "the member has left");
-        let before = *state.coverage.links.get(&member).ok_or_else(left)?;
+        if member.cluster != state.topology.cluster {
+            return Err(left());
+        }
+        let before = *state.coverage.links.get(&member.number).ok_or_else(left)?;
         let complete = state.coverage.complete;
         let now = self.env().now();
         for (key, version) in &page.keys {
@@ -263,7 +280,11 @@ impl Feed {
             });
         }
         let is_ahead = page.epoch > state.coverage.epoch;
-        let link = state.coverage.links.get_mut(&member).ok_or_else(left)?;
+        let link = state
+            .coverage
+            .links
+            .get_mut(&member.number)
+            .ok_or_else(left)?;
         link.is_down = false;
         link.revision = page.revision;
         link.epoch = page.epoch;
@@ -315,23 +336,31 @@ impl Feed {
         if self
             .driver
             .topology()
-            .is_some_and(|topology| topology.epoch > state.coverage.epoch)
+            .is_some_and(|topology| state.is_behind(&topology))
         {
             self.review(state);
         }
     }
 
     /// Lets the watchers that may have missed a change read their keys again.
-    fn review(&self, state: &mut State) {
+    pub(super) fn review(&self, state: &mut State) {
         // An ephemeral node has no topology while it joins again.
         let newer = self
             .driver
             .topology()
-            .filter(|topology| topology.epoch > state.topology.epoch);
+            .filter(|topology| state.is_behind(topology));
         let topology = newer.unwrap_or_else(|| Arc::clone(&state.topology));
         let Some(bucket) = topology.buckets.get(&self.bucket) else {
             return self.end_locked(state, &gone(self.bucket));
         };
+        if topology.cluster != state.topology.cluster {
+            // If the archive lacks the bucket, another one may have its id.
+            let before = state.topology.buckets.get(&self.bucket);
+            if before.is_none_or(|before| before.name != bucket.name) {
+                return self.end_locked(state, &gone(self.bucket));
+            }
+            state.enter_cluster(&topology, self.bucket);
+        }
         let is_gone = |member: &NodeNumber| !topology.members.contains_key(member);
         if state
             .coverage
@@ -354,6 +383,20 @@ impl Feed {
 }
 
 impl State {
+    /// Whether the store's topology is news. The store never returns to a former cluster.
+    fn is_behind(&self, topology: &Topology) -> bool {
+        topology.cluster != self.topology.cluster || topology.epoch > self.topology.epoch
+    }
+
+    /// Begins again in a new cluster, where any key may have another state.
+    fn enter_cluster(&mut self, topology: &Topology, bucket: BucketId) {
+        self.coverage.forget_cluster();
+        for entry in self.listeners.values_mut() {
+            entry.partition = only_partition(topology, bucket, &entry.topic);
+            entry.listener.missed(self.coverage.complete);
+        }
+    }
+
     fn miss_messages(&self) {
         for entry in self.listeners.values() {
             if entry.topic.is_channel {

@@ -100,6 +100,7 @@ struct State {
 #[derive(Debug)]
 struct Entry {
     topic: Topic,
+    /// The only partition with keys of the topic, if there is just one.
     partition: Option<PartitionId>,
     listener: Arc<dyn Listener>,
 }
@@ -109,8 +110,6 @@ struct Entry {
 struct Registration {
     feed: Arc<Feed>,
     revision: u64,
-    /// The only partition with keys of the topic, if there is just one.
-    partition: Option<PartitionId>,
 }
 
 impl Feeds {
@@ -147,23 +146,13 @@ impl Bucket {
             )));
         }
         let resolved = self.resolve_or_wait(deadline).await?;
-        let partition = if topic.is_prefix {
-            resolved
-                .topology
-                .partition_of_prefix(resolved.id, &topic.name)
-        } else {
-            Some(resolved.partition(&topic.name))
-        };
-        let entry = Entry {
-            topic,
-            partition,
-            listener,
-        };
         let mut open = self.store.feeds.open.lock();
         if open.is_closed {
             return Err(closed("store"));
         }
-        if let Some(Ok(registration)) = open.feeds.get(&resolved.id).map(|feed| feed.add(&entry)) {
+        if let Some(feed) = open.feeds.get(&resolved.id)
+            && let Ok(registration) = feed.add(&topic, &listener)
+        {
             return Ok(registration);
         }
         let feed = Feed::new(
@@ -174,7 +163,7 @@ impl Bucket {
         open.feeds
             .retain(|_, feed| feed.state.lock().ended.is_none());
         open.feeds.insert(resolved.id, Arc::clone(&feed));
-        let registration = feed.add(&entry);
+        let registration = feed.add(&topic, &listener);
         links::start(feed);
         registration
     }
@@ -209,27 +198,26 @@ impl Feed {
         self.driver.env()
     }
 
-    fn add(self: &Arc<Self>, entry: &Entry) -> Result<Registration> {
-        let Entry {
-            topic,
-            partition,
-            listener,
-        } = entry;
+    fn add(self: &Arc<Self>, topic: &Topic, listener: &Arc<dyn Listener>) -> Result<Registration> {
         let mut state = self.state.lock();
+        // In a new cluster, another bucket may have the id of this feed.
+        let topology = self.driver.topology();
+        if topology.is_some_and(|topology| topology.cluster != state.topology.cluster) {
+            self.review(&mut state);
+        }
         state.ended.clone().map_or(Ok(()), Err)?;
         let revision = self.revise(&mut state);
         let listeners = state.followers.add(topic, revision);
         state.announce(topic, listeners);
         let entry = Entry {
             topic: topic.clone(),
-            partition: *partition,
+            partition: only_partition(&state.topology, self.bucket, topic),
             listener: Arc::clone(listener),
         };
         state.listeners.insert(revision, entry);
         Ok(Registration {
             feed: Arc::clone(self),
             revision,
-            partition: *partition,
         })
     }
 
@@ -305,6 +293,14 @@ impl State {
         for unsent in self.unsent.values_mut() {
             unsent.insert(topic.clone(), listeners);
         }
+    }
+}
+
+fn only_partition(topology: &Topology, bucket: BucketId, topic: &Topic) -> Option<PartitionId> {
+    if topic.is_prefix {
+        topology.partition_of_prefix(bucket, &topic.name)
+    } else {
+        Some(topology.partition_of(bucket, &topic.name))
     }
 }
 

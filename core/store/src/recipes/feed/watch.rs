@@ -44,6 +44,8 @@ impl Bucket {
     /// Watches a key or a prefix. The watch returns the present values, and then the latest state of each key that
     /// changes. A key never goes back to an older state, but states in between may be skipped. There is no order
     /// between keys. The watch keeps the name and the version of each of its keys in memory.
+    ///
+    /// After a restore from the archive, the watch returns the restored state of its keys, which may be older.
     #[must_use]
     pub fn watch(&self, options: WatchOptions) -> BoxFuture<'static, Result<Watch>> {
         let bucket = self.clone();

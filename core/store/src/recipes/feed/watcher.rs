@@ -357,11 +357,7 @@ impl Task {
 
     /// Begins the next round of names and the next scan, if they are due. Returns why a scan cannot begin.
     fn take_work(&mut self) -> Option<Error> {
-        let Registration {
-            feed,
-            revision,
-            partition,
-        } = &self.registration;
+        let Registration { feed, revision } = &self.registration;
         let now = feed.env().now();
         let now_ms = feed.unix_ms();
         // Under the lock of the feed, no link can fail between the check and the start of the scan.
@@ -387,7 +383,11 @@ impl Task {
         if work.missed.is_none() || self.cursor.is_some() {
             return None;
         }
-        if !state.coverage.confirms(*revision) || !state.coverage.covers(*partition) {
+        let partition = state
+            .listeners
+            .get(revision)
+            .and_then(|entry| entry.partition);
+        if !state.coverage.confirms(*revision) || !state.coverage.covers(partition) {
             let silent = Error::new(ErrorKind::Timeout, "the deadline passed");
             return Some(unavailable(state.failure.as_ref().unwrap_or(&silent)));
         }
@@ -653,16 +653,19 @@ async fn read(
             .collect();
     }
     let read_key = |key: &Bytes| {
-        let reading = bucket.store.driver.read(ReadRequest {
-            bucket: resolved.id,
-            key: key.clone(),
-            level: QUORUM,
-            need: need_of(QUORUM),
-            sloppy: false,
-            deadline,
-            caller: Caller::Thread,
-            trace: bucket.env().trace(),
-        });
+        let reading = bucket.store.driver.read(
+            resolved.cluster(),
+            ReadRequest {
+                bucket: resolved.id,
+                key: key.clone(),
+                level: QUORUM,
+                need: need_of(QUORUM),
+                sloppy: false,
+                deadline,
+                caller: Caller::Thread,
+                trace: bucket.env().trace(),
+            },
+        );
         async move {
             let (record, now) = deadline.limit(reading).await??;
             Ok(record
@@ -683,20 +686,23 @@ async fn page(
     after: Option<Bytes>,
     deadline: Deadline,
 ) -> Result<(Vec<(Bytes, Option<Found>)>, Option<Bytes>)> {
-    let scanning = bucket.store.driver.scan(ScanRequest {
-        bucket: resolved.id,
-        inclusive: after.is_none(),
-        after: after.unwrap_or_else(|| prefix.clone()),
-        prefix: prefix.clone(),
-        end: Bytes::new(),
-        items_max: PAGE_KEYS,
-        level: QUORUM,
-        need: need_of(QUORUM),
-        sloppy: false,
-        deadline,
-        caller: Caller::Thread,
-        trace: bucket.env().trace(),
-    });
+    let scanning = bucket.store.driver.scan(
+        resolved.cluster(),
+        ScanRequest {
+            bucket: resolved.id,
+            inclusive: after.is_none(),
+            after: after.unwrap_or_else(|| prefix.clone()),
+            prefix: prefix.clone(),
+            end: Bytes::new(),
+            items_max: PAGE_KEYS,
+            level: QUORUM,
+            need: need_of(QUORUM),
+            sloppy: false,
+            deadline,
+            caller: Caller::Thread,
+            trace: bucket.env().trace(),
+        },
+    );
     Ok(match deadline.limit(scanning).await?? {
         Scanned::Strong(page) => {
             let last = page

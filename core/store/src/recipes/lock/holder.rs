@@ -16,6 +16,7 @@ use crate::strong::{no_reply, numbers, transact};
 use crate::version::Version;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
+use ringkeep_base::ids::ClusterId;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Backoff, inner};
 use ringkeep_commands::{self as commands, Call, Command, Ending, Expiry, LOCK_MARK, pack};
@@ -30,6 +31,9 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const BACKGROUND_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// How often a closing store looks whether its work has ended.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
+/// How often a holder looks whether its store has another cluster.
+const CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
+const UNCONFIRMED: &str = "the cluster was restored from its archive, which may lack it";
 const FOREIGN: &str = "another value was stored under its key";
 
 type GoesOn<'a> = &'a (dyn Fn(Option<&Bytes>) -> bool + Sync);
@@ -70,6 +74,8 @@ struct Holder {
 struct Progress {
     /// Whether the next attempt may take a place in the line.
     waits: bool,
+    /// The cluster that has last stored the lock.
+    cluster: Option<ClusterId>,
     /// Whether the background task runs.
     is_maintained: bool,
     /// The id of the claimed job, and its replies until the worker gets them.
@@ -255,6 +261,9 @@ impl Guard {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
+        if self.0.is_of_former_cluster() {
+            self.0.life.lock().lose(UNCONFIRMED, self.0.env().uptime());
+        }
         let text = match (self.0.status(), self.0.subject) {
             (Status::Held, _) => return Ok(()),
             (Status::Lost(reason), _) => return Err(self.0.lost(reason)),
@@ -342,6 +351,15 @@ impl Holder {
 
     fn is_running(&self) -> bool {
         self.progress.lock().is_running
+    }
+
+    /// Whether the store has a new cluster, which has not renewed the lock yet.
+    fn is_of_former_cluster(&self) -> bool {
+        let Some(topology) = self.bucket.store.driver.topology() else {
+            return false;
+        };
+        let stored_in = self.progress.lock().cluster;
+        stored_in.is_some_and(|cluster| cluster != topology.cluster)
     }
 
     fn abandon(&self) {
@@ -457,7 +475,13 @@ impl Holder {
             match next {
                 // The state machine has taken note of the failure.
                 Next::Send => drop(self.send(env.deadline(timeout)).await),
-                Next::Wait(pause) => drop(env.deadline(pause).limit(self.ended.notified()).await),
+                Next::Wait(pause) => {
+                    let pause = env.deadline(pause.min(CLUSTER_INTERVAL));
+                    let _passed = pause.limit(self.ended.notified()).await;
+                    if self.is_of_former_cluster() {
+                        self.life.lock().renew_now(env.uptime());
+                    }
+                }
                 Next::Finish => return,
             }
         }
@@ -608,6 +632,9 @@ impl Holder {
             }
             (Request::Delete(_), _) => self.progress.lock().is_finished = true,
             _ => {}
+        }
+        if matches!(request, Request::Take | Request::Renew(_)) {
+            self.progress.lock().cluster = Some(resolved.cluster());
         }
         if *request == Request::Take {
             self.waiter.place(shard, &commands::Reply::Null)?;

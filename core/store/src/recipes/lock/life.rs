@@ -157,6 +157,20 @@ impl Life {
         self.due = now;
     }
 
+    /// Lets a held lock be renewed without waiting for its time.
+    pub(super) fn renew_now(&mut self, now: Duration) {
+        if self.status(now) == Status::Held {
+            self.due = now;
+        }
+    }
+
+    /// Gives up a held lock that others may have taken.
+    pub(super) fn lose(&mut self, reason: &'static str, now: Duration) {
+        if self.status(now) == Status::Held {
+            self.phase = Phase::Lost(reason);
+        }
+    }
+
     /// Stops the holder, and leaves its key as it is.
     pub(super) fn abandon(&mut self, now: Duration) {
         self.end(now);

@@ -138,7 +138,8 @@ impl Lock {
         self.guard.begin_work();
     }
 
-    /// Checks that this process still holds the lock.
+    /// Checks that this process still holds the lock. It counts as lost if the store has found a cluster that was restored
+    /// from the archive, and that has not renewed it yet.
     ///
     /// # Errors
     /// `ConditionFailed` once the lock is lost or released, and from then on. Stop the protected work then.
