@@ -148,6 +148,8 @@ pub(super) fn topology() -> Topology {
         lost: [PartitionId(3), PartitionId(7)].into(),
         restoring: Some(0x1122_3344),
         opening: true,
+        origin: CLUSTER,
+        generation: 1,
         version_floor: Time(77),
         moved: true,
         version: 2,
