@@ -2,6 +2,8 @@
 //! that the checks can fail.
 
 #[cfg(test)]
+mod archive;
+#[cfg(test)]
 mod consensus;
 #[cfg(test)]
 mod epochs;
