@@ -14,6 +14,7 @@ use crate::ledger::DAY_MS;
 use crate::probe::{SCRATCH, scratch_ms};
 use crate::segment::{SEGMENTS, Segment, SegmentId};
 use crate::{Archive, Head};
+use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
@@ -180,8 +181,9 @@ impl Archive {
             }
             Err(Error::invalid(match self.history().await?.first() {
                 Some(first) => format!(
-                    "the archive has no point at or before {at_ms}: choose {} or later (Unix milliseconds)",
-                    first.first_ms
+                    "the archive has no point at or before {}: choose {} or later",
+                    rfc3339_ms(at_ms),
+                    rfc3339_ms(first.first_ms)
                 ),
                 None => "the archive has no complete point yet: wait until its cluster has written all data"
                     .to_owned(),

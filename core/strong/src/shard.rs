@@ -458,7 +458,11 @@ impl State {
 ///
 /// # Errors
 /// `Corruption`, and errors from the storage engine.
-fn load_backlog(id: ShardId, hard_state: &HardState, engine: &dyn Engine) -> Result<Backlog> {
+pub(crate) fn load_backlog(
+    id: ShardId,
+    hard_state: &HardState,
+    engine: &dyn Engine,
+) -> Result<Backlog> {
     if hard_state.replica_state == ReplicaState::Incomplete {
         return Ok(Backlog::default());
     }

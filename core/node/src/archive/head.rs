@@ -170,9 +170,11 @@ impl HeadWriter {
             }
             let peer = peers.iter().find(|peer| peer.number == *number);
             let before = head.members.iter().find(|before| before.id == member.id);
+            let address = peer.map(|peer| &peer.address);
+            let address = address.or(before.map(|before| &before.address));
             members.push(Member {
                 id: member.id.clone(),
-                address: peer.map(|peer| peer.address.clone()).unwrap_or_default(),
+                address: address.cloned().unwrap_or_default(),
                 closed_start: before.and_then(|before| before.closed_start),
             });
         }

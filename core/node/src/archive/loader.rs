@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{ClusterId, Time};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, ErrorKind, Result, Settings};
 use ringkeep_peers::{
@@ -58,6 +58,10 @@ impl Loader {
 impl Backend for Loader {
     fn topology(&self) -> Option<Arc<Topology>> {
         self.core.topology.current()
+    }
+
+    fn cluster(&self) -> Option<ClusterId> {
+        self.core.cluster()
     }
 
     fn read(

@@ -30,6 +30,7 @@ use archiver::Archiver;
 pub(crate) use closing::CLOSING_TIME;
 use head::HeadWriter;
 pub(crate) use requests::await_archived;
+use ringkeep_archive::Member;
 use ringkeep_base::{Error, Result};
 use ringkeep_peers::TopologySource;
 pub(crate) use status::{ArchiveStatus, is_permanent};
@@ -48,13 +49,8 @@ impl NodeCore {
         };
         if self.topology.current().is_some_and(|known| !known.opening) {
             let limit = self.env.deadline(FIRST_READ_TIMEOUT);
-            if let Ok(Ok(Some(head))) = limit.limit(writer.archive.read_head()).await {
-                if writer.is_succeeded(&head) {
-                    self.stop_as_succeeded();
-                } else if writer.check_own(&head).is_ok() {
-                    self.archive_status.begin_with(&head);
-                }
-            }
+            // The archiver reports an archive that cannot be used.
+            let _resumed = limit.limit(Box::pin(resume(&writer))).await;
         }
         self.env.spawn(Archiver::run(writer.clone()));
         if self.joins_again() {
@@ -88,4 +84,23 @@ impl NodeCore {
             self.gate.fence(&Error::invalid(text));
         }
     }
+}
+
+/// Checks that a member with a directory still belongs to the cluster of the archive, and records that it is back.
+async fn resume(writer: &HeadWriter) -> Result<()> {
+    let core = &writer.core;
+    let Some(head) = writer.archive.read_head().await? else {
+        return Ok(());
+    };
+    if writer.is_succeeded(&head) {
+        core.stop_as_succeeded();
+    }
+    writer.check_own(&head)?;
+    core.archive_status.begin_with(&head);
+    let is_closed =
+        |member: &Member| member.id == core.identity.id && member.closed_start.is_some();
+    if head.members.iter().any(is_closed) {
+        writer.change(&|_| Ok(())).await?;
+    }
+    Ok(())
 }

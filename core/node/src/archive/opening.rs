@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, try_join};
-use tokio::time::Instant;
 
 use super::head::{HeadWriter, is_closed, is_restoring};
 use super::loader::Loader;
@@ -184,8 +183,6 @@ struct Restore<'a> {
     loader: Arc<Loader>,
     /// The last key that is loaded.
     loaded: Mutex<Option<(ShardId, Bytes)>>,
-    /// When this member has last found that another one had written the head.
-    rival_seen: Mutex<Option<Instant>>,
 }
 
 impl<'a> Restore<'a> {
@@ -199,7 +196,6 @@ impl<'a> Restore<'a> {
             head,
             loader: Loader::new(&writer.core),
             loaded: Mutex::new(after),
-            rival_seen: Mutex::default(),
         }
     }
 
@@ -268,7 +264,8 @@ impl<'a> Restore<'a> {
             ));
         }
         if head.writer.id != self.writer.core.identity.id {
-            *self.rival_seen.lock() = Some(self.writer.core.env.now());
+            let core = &self.writer.core;
+            *core.archive_status.rival_seen.lock() = Some(core.env.now());
         }
         Ok(())
     }
@@ -276,7 +273,7 @@ impl<'a> Restore<'a> {
     /// For how long another member may still write keys. They would replace later writes of the application.
     fn rivals_left(&self) -> Duration {
         let core = &self.writer.core;
-        let Some(seen) = *self.rival_seen.lock() else {
+        let Some(seen) = *core.archive_status.rival_seen.lock() else {
             return Duration::ZERO;
         };
         let end = seen + self.lease() + core.settings.timeout();

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use ringkeep_archive::{Archive, Head};
+use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
 use ringkeep_wire::control::ArchiveNews;
@@ -45,6 +46,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) heard: Watched<Heard>,
     /// When a member with a lower number has last sent news.
     pub(super) lower_heard: Watched<Option<Instant>>,
+    /// When this member has last found that another one was loading the archive.
+    pub(super) rival_seen: Mutex<Option<Instant>>,
     /// Counts the callers that have asked this node's archiver to hurry.
     pub(super) demands: Watched<u64>,
 }
@@ -73,6 +76,7 @@ impl ArchiveStatus {
             archive,
             heard: Watched::new(heard),
             lower_heard: Watched::new(None),
+            rival_seen: Mutex::default(),
             demands: Watched::new(0),
         })
     }
