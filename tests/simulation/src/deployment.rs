@@ -1,13 +1,16 @@
 //! An orchestrator: starts, pauses and stops the replicas of an application. All have the same settings, and one
 //! name lists those that run. Each replica writes all the time, and `check` finds out whether anything was lost.
 
+mod archived;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use parking_lot::Mutex;
-use ringkeep::{Node, Settings, Store};
+use ringkeep::{Node, Result, Settings, Store};
+use ringkeep_archive::{MemoryObjects, Objects};
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::pause_switch::PauseSwitch;
 use ringkeep_base::{ClusterId, Env};
@@ -18,6 +21,7 @@ use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
 
 use crate::clock::{SkewedClock, Stopwatch};
 use crate::cluster::{address, host};
+use crate::journal::Journal;
 
 /// The only seed of all replicas.
 pub const NAME: &str = "app.internal:7400";
@@ -41,6 +45,8 @@ struct State {
     replicas: Vec<Replica>,
     listed: BTreeSet<String>,
     clusters: BTreeSet<ClusterId>,
+    /// Whether the application is that of the journal, which allows several generations.
+    uses_journal: bool,
     /// Keys whose write was acknowledged, with their buckets.
     written: BTreeSet<(&'static str, String)>,
     /// For each counter: increments that were acknowledged, and those that were or may have been applied.
@@ -56,7 +62,12 @@ pub struct Deployment {
     pub network: MemoryNetwork,
     /// Time since the start.
     pub stopwatch: Stopwatch,
-    settings: Settings,
+    /// The bucket of the replicas that have the setting `archive`.
+    pub objects: Arc<MemoryObjects>,
+    /// What the application of `run_archived` has written.
+    pub journal: Journal,
+    seed: u64,
+    settings: Arc<Mutex<Settings>>,
     state: Arc<Mutex<State>>,
 }
 
@@ -93,10 +104,13 @@ impl Deployment {
             network.set_name(NAME, BTreeSet::new());
             let stopwatch = Stopwatch::start(&env);
             let deployment = Self {
+                objects: MemoryObjects::new(&env, seed),
+                journal: Journal::new(&stopwatch),
                 env,
                 network,
                 stopwatch,
-                settings,
+                seed,
+                settings: Arc::new(Mutex::new(settings)),
                 state: Arc::default(),
             };
             deployment.env.spawn(deployment.clone().watch_topologies());
@@ -106,8 +120,9 @@ impl Deployment {
                 .into_iter()
                 .for_each(|replica| deployment.kill(replica));
             deployment.env.stop();
+            let state = deployment.state.lock();
             assert!(
-                deployment.state.lock().clusters.len() <= 1,
+                state.uses_journal || state.clusters.len() <= 1,
                 "seed {seed}: a second cluster was created"
             );
             result
@@ -200,6 +215,19 @@ impl Deployment {
 
     /// Like `start`, without a change of the name.
     pub async fn start_process(&self, replica: u32) {
+        self.try_start_process(replica)
+            .await
+            .expect("the node opens");
+    }
+
+    /// Like `start_process`, for a node that may refuse to open.
+    ///
+    /// # Errors
+    /// Those of `Node::open`.
+    pub async fn try_start_process(&self, replica: u32) -> Result<()> {
+        let settings = self.settings.lock().clone();
+        let objects: Arc<dyn Objects> = self.objects.handle();
+        let objects = settings.archive.is_some().then_some(objects);
         let (disk, pause_switch) =
             self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
         let env = || {
@@ -213,23 +241,27 @@ impl Deployment {
             .with_pause_switch(pause_switch.clone())
         };
         let engine =
-            MemoryEngine::open(&disk, self.settings.durability).expect("no process has the disk");
+            MemoryEngine::open(&disk, settings.durability).expect("no process has the disk");
         let parts = NodeParts {
             settings: Settings {
                 listen: Some(address(replica)),
-                ..self.settings.clone()
+                ..settings
             },
             env: env(),
             engine: Arc::new(engine),
             transport: self.network.transport(&host(replica)),
-            objects: None,
+            objects,
         };
-        let (node, application) = (Node::open_with(parts).await.expect("the node opens"), env());
-        application.spawn(
-            self.clone()
-                .write(node.store().clone(), application.clone()),
-        );
+        let (node, application) = (Node::open_with(parts).await?, env());
+        let store = node.store().clone();
+        let uses_journal = self.state.lock().uses_journal;
+        if uses_journal {
+            application.spawn(self.journal.clone().work(store, application.clone()));
+        } else {
+            application.spawn(self.clone().write(store, application.clone()));
+        }
         self.with(replica, |one| one.process = Some((node, application)));
+        Ok(())
     }
 
     /// Ends a process at once. The name still lists it.

@@ -17,6 +17,7 @@ pub mod feeds;
 mod founding;
 mod harm;
 pub mod history;
+pub mod journal;
 pub mod liveness;
 pub mod observed;
 mod operator;

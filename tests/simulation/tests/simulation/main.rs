@@ -3,6 +3,10 @@
 #![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
 
 mod application;
+mod archive;
+mod archive_costs;
+mod archive_faults;
+mod archive_seeds;
 mod availability;
 mod batches;
 mod buckets;

@@ -1,0 +1,356 @@
+//! The data outlives all replicas: clean stops, kills, and lost majorities, with the default timings of the archive.
+
+use std::time::Duration;
+
+use ringkeep::{BucketSettings, Replicas, Settings};
+use ringkeep_archive::State;
+use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
+use ringkeep_simulation::journal::{HOT_WHEEL, Load, Reach, STRONG};
+
+pub(crate) const SECOND: Duration = Duration::from_secs(1);
+/// The default of `archive_silence_ms`.
+const SILENCE: Duration = Duration::from_secs(45);
+
+#[derive(Clone, Copy, Debug)]
+enum Order {
+    Together,
+    OneByOne,
+    Random,
+}
+
+/// Runs a test on three ephemeral members.
+pub(crate) fn with_three(test: impl AsyncFnOnce(&Deployment)) {
+    Deployment::run_archived(1, 3, |_| {}, test);
+}
+
+fn keep_disks(settings: &mut Settings) {
+    settings.ephemeral = false;
+}
+
+/// Kills all replicas, starts three new ones, and checks their data. Returns how long they waited.
+pub(crate) async fn kill_all_and_restore(app: &Deployment) -> Duration {
+    let generation = app.head().await.generation;
+    app.lose(&app.running());
+    app.add_many(3).await;
+    app.await_generation(generation + 1).await
+}
+
+/// Allows the loss of the reported lag, which must be a usual one.
+pub(crate) async fn allow_usual_loss(app: &Deployment) {
+    let reach = app.allow_loss_of_lag().await;
+    let now_ms = app.stopwatch.elapsed_ms();
+    let is_usual = now_ms - reach.strong_ms <= 10_000 && now_ms - reach.eventual_ms <= 60_000;
+    app.require(
+        is_usual,
+        &format!("a lag of at most two intervals: {reach:?}"),
+    )
+    .await;
+}
+
+/// Allows only the loss of the writes that are acknowledged after the call of `wait_archived`.
+async fn wait_archived(app: &Deployment, replica: u32) {
+    let now_ms = app.stopwatch.elapsed_ms();
+    let waited = app.node(replica).wait_archived(Some(SECOND * 60)).await;
+    app.require(waited.is_ok(), &format!("wait_archived: {waited:?}"))
+        .await;
+    let reach = Reach {
+        strong_ms: now_ms,
+        eventual_ms: now_ms,
+    };
+    app.journal.allow_loss(app.head().await.cluster, reach);
+}
+
+async fn close_all(app: &Deployment, order: Order) {
+    let running = app.running();
+    match order {
+        Order::Together => app.stop(&running).await,
+        Order::OneByOne => {
+            for replica in running {
+                app.stop(&[replica]).await;
+                app.env.sleep(SECOND * 2).await;
+            }
+        }
+        Order::Random => {
+            let stop_later = async |replica: u32| {
+                app.env
+                    .sleep(Duration::from_millis(app.env.random_below(6_000)))
+                    .await;
+                app.stop(&[replica]).await;
+            };
+            futures_util::future::join_all(running.into_iter().map(stop_later)).await;
+        }
+    }
+}
+
+#[expect(clippy::print_stdout, reason = "a failure shows the steps before it")]
+fn close_in_each_order(tune: fn(&mut Settings)) {
+    for replicas in [1, 3, 5] {
+        Deployment::run_archived(u64::from(replicas), replicas, tune, async |app| {
+            app.journal.set_load(Load::Everything);
+            for (generation, order) in (2..).zip([Order::Together, Order::OneByOne, Order::Random])
+            {
+                println!("{replicas} replicas close: {order:?}");
+                app.env.sleep(SECOND * 7).await;
+                close_all(app, order).await;
+                app.add_many(replicas).await;
+                let waited = app.await_generation(generation).await;
+                app.require(
+                    waited < SECOND * 30,
+                    &format!("no wait after a clean stop: {waited:?}"),
+                )
+                .await;
+                app.settle().await;
+            }
+        });
+    }
+}
+
+#[test]
+fn ephemeral_members_close_in_any_order_and_lose_nothing() {
+    close_in_each_order(|_| {});
+}
+
+#[test]
+fn members_with_kept_disks_close_in_any_order_and_lose_nothing() {
+    close_in_each_order(keep_disks);
+}
+
+#[test]
+fn a_kill_of_all_loses_at_most_the_reported_lag() {
+    with_three(async |app| {
+        for _ in 0..2 {
+            app.env.sleep(SECOND * 37).await;
+            allow_usual_loss(app).await;
+            let waited = kill_all_and_restore(app).await;
+            let is_in_time = (SILENCE..SILENCE * 2).contains(&waited);
+            app.require(is_in_time, &format!("a wait of 45 s: {waited:?}"))
+                .await;
+        }
+    });
+}
+
+#[test]
+fn no_write_before_wait_archived_is_lost() {
+    with_three(async |app| {
+        wait_archived(app, 2).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_hot_key_is_archived_beyond_the_backlog() {
+    with_three(async |app| {
+        let node = app.node(1);
+        // The backlog has 128 batches, and these turns take less than two intervals.
+        for _ in 0..400 {
+            app.journal.turn(node.store(), HOT_WHEEL).await.unwrap();
+        }
+        app.env.sleep(SECOND * 11).await;
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn queues_expiry_and_settings_return_and_a_cache_is_empty() {
+    with_three(async |app| {
+        let old = app.node(0);
+        let cache = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(3))
+        };
+        old.create_bucket(cache).await.unwrap();
+        old.bucket("cache").put("page", "value").await.unwrap();
+        for name in [STRONG, EVENTUAL] {
+            let bucket = old.bucket(name);
+            bucket.put("short", "value").ttl(SECOND * 30).await.unwrap();
+            bucket
+                .put("long", "value")
+                .ttl(SECOND * 3_600)
+                .await
+                .unwrap();
+        }
+        let mut expiries = Vec::new();
+        for name in [STRONG, EVENTUAL] {
+            let entry = old.bucket(name).read("long").await.unwrap();
+            expiries.push(entry.value().unwrap().unwrap().expires);
+        }
+        let queue = old.default_bucket().queue("jobs");
+        for job in ["done", "first", "second"] {
+            queue.push(job).await.unwrap();
+        }
+        let claim = queue.claim().await.unwrap().unwrap();
+        claim.done().await.unwrap();
+        let buckets = old.buckets().unwrap();
+        wait_archived(app, 0).await;
+        kill_all_and_restore(app).await;
+        app.settle().await;
+
+        let new = app.oldest();
+        let restored = new.buckets().unwrap();
+        assert_eq!(restored.len(), buckets.len());
+        for bucket in &buckets {
+            let is_back = restored.iter().any(|other| other.same_as(bucket));
+            assert!(is_back, "{bucket:?} is not in {restored:?}");
+        }
+        assert_eq!(new.bucket("cache").get("page").await.unwrap(), None);
+        for (name, expires) in [STRONG, EVENTUAL].into_iter().zip(expiries) {
+            assert_eq!(new.bucket(name).get("short").await.unwrap(), None, "{name}");
+            let entry = new.bucket(name).read("long").await.unwrap();
+            assert_eq!(entry.value().unwrap().unwrap().expires, expires, "{name}");
+        }
+        let queue = new.default_bucket().queue("jobs");
+        queue.push("third").await.unwrap();
+        for job in ["first", "second", "third"] {
+            let claim = queue.claim().await.unwrap().unwrap();
+            assert_eq!(String::from_utf8_lossy(claim.value()), job);
+            claim.done().await.unwrap();
+        }
+        assert_eq!(queue.stats().await.unwrap().waiting, 0);
+    });
+}
+
+#[test]
+fn the_survivor_of_three_starts_again_from_the_archive() {
+    for lost in [[0, 1], [1, 2]] {
+        with_three(async |app| {
+            allow_usual_loss(app).await;
+            app.lose(&lost);
+            app.add_many(2).await;
+            let waited = app.await_generation(2).await;
+            let is_in_time = (SILENCE..SILENCE * 3).contains(&waited);
+            app.require(is_in_time, &format!("45 s without {lost:?}: {waited:?}"))
+                .await;
+            app.settle_and_check("the survivor has joined").await;
+        });
+    }
+}
+
+#[test]
+fn a_survivor_waits_ten_minutes_for_members_that_are_listed() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        let began = app.stopwatch.elapsed();
+        app.kill(1);
+        app.kill(2);
+        app.await_head("the survivor gives up", &|head| head.state != State::Open)
+            .await;
+        let waited = app.stopwatch.elapsed() - began;
+        let is_in_time = (590..660).contains(&waited.as_secs());
+        app.require(is_in_time, &format!("a wait of ten minutes: {waited:?}"))
+            .await;
+        app.lose(&[1, 2]);
+        app.add_many(2).await;
+        app.await_generation(2).await;
+    });
+}
+
+#[test]
+fn a_member_that_returns_in_time_keeps_the_generation() {
+    with_three(async |app| {
+        let cluster = app.head().await.cluster;
+        app.kill(1);
+        app.kill(2);
+        app.env.sleep(SECOND * 120).await;
+        app.start(1).await;
+        app.env.sleep(SECOND * 5).await;
+        app.lose(&[2]);
+        app.add().await;
+        app.env.sleep(SECOND * 60).await;
+        app.settle_and_check("a member has returned").await;
+        app.require(app.head().await.cluster == cluster, "the same cluster")
+            .await;
+    });
+}
+
+#[test]
+fn a_shard_without_a_majority_ends_the_generation() {
+    Deployment::run_archived(
+        1,
+        7,
+        |_| {},
+        async |app| {
+            let ring = app.node(0).ring().unwrap();
+            let owners = &ring[0][..2];
+            let mut lost = app.running();
+            lost.retain(|replica| owners.contains(&app.node(*replica).id()));
+            allow_usual_loss(app).await;
+            app.lose(&lost);
+            app.await_generation(2).await;
+            app.settle_and_check("all survivors have joined").await;
+        },
+    );
+}
+
+#[test]
+fn kept_disks_never_give_up_and_are_never_restored_over() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let cluster = app.head().await.cluster;
+        app.lose(&[1, 2]);
+        app.env.sleep(SILENCE * 3).await;
+        app.require(app.head().await.state == State::Open, "an open head")
+            .await;
+        app.kill(0);
+        app.env.sleep(SILENCE * 2).await;
+        for replica in 0..3 {
+            app.start(replica).await;
+        }
+        app.settle_and_check("all are back after a kill").await;
+        app.stop(&[0, 1, 2]).await;
+        for replica in 0..3 {
+            app.start(replica).await;
+        }
+        app.settle_and_check("all are back after a clean stop")
+            .await;
+        app.env.sleep(SECOND * 35).await;
+        app.require(app.head().await.cluster == cluster, "the same cluster")
+            .await;
+        allow_usual_loss(app).await;
+        let waited = kill_all_and_restore(app).await;
+        app.require(waited >= SILENCE, "the head no longer counts as closed")
+            .await;
+    });
+}
+
+#[test]
+fn a_stale_kept_disk_stops() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+        let mut started = app.try_start_process(0).await;
+        if started.is_ok() {
+            started = app.node(0).ready(None).await;
+            app.kill(0);
+        }
+        let error = started.unwrap_err();
+        assert!(error.message().contains("taken over"), "{error}");
+        app.settle_and_check("the stale member has stopped").await;
+    });
+}
+
+#[test]
+fn a_stale_ephemeral_disk_joins_the_new_generation() {
+    with_three(async |app| {
+        let stale_id = app.node(0).id();
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+        app.start(0).await;
+        app.settle_and_check("the stale member has joined").await;
+        assert_ne!(app.node(0).id(), stale_id);
+        assert_eq!(app.node(0).topology().unwrap().generation, 2);
+    });
+}
+
+#[test]
+fn the_archive_is_turned_on_for_a_running_cluster() {
+    let without_archive = |settings: &mut Settings| settings.archive = None;
+    Deployment::run_archived(1, 3, without_archive, async |app| {
+        app.configure(|settings| settings.archive = Some("s3://bucket/app".to_owned()));
+        for old in 0..3 {
+            app.ready(app.add().await).await;
+            app.stop(&[old]).await;
+        }
+        wait_archived(app, 5).await;
+        kill_all_and_restore(app).await;
+    });
+}

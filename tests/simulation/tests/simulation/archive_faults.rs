@@ -1,0 +1,300 @@
+//! Never empty by accident: outages of the bucket, wrong settings, damage, rivals, and failures during a restore.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use ringkeep::Secret;
+use ringkeep_archive::{Head, ObjectFaults, State};
+use ringkeep_simulation::deployment::{Deployment, GRACE};
+
+use crate::archive::{SECOND, allow_usual_loss, kill_all_and_restore, with_three};
+
+fn set_down(app: &Deployment, is_down: bool) {
+    app.objects.set_faults(ObjectFaults {
+        is_down,
+        ..ObjectFaults::default()
+    });
+}
+
+/// All objects except those with which a node probes the server.
+fn lasting_objects(app: &Deployment) -> BTreeMap<String, Bytes> {
+    let mut objects = app.objects.contents();
+    objects.retain(|name, _| !name.starts_with("scratch/"));
+    objects
+}
+
+/// Checks that a replica does not get ready, names the cause, and answers no read.
+async fn expect_unready(app: &Deployment, replica: u32, cause: &str) {
+    let node = app.node(replica);
+    let ready = node.ready(Some(SECOND * 60)).await;
+    let names_cause = ready
+        .as_ref()
+        .is_err_and(|error| error.message().contains(cause));
+    app.require(names_cause, &format!("an error with {cause:?}: {ready:?}"))
+        .await;
+    let read = node.default_bucket().get("key0").await;
+    app.require(read.is_err(), &format!("no answer to a read: {read:?}"))
+        .await;
+}
+
+/// Starts three replicas that must refuse the archive and leave it as it is.
+async fn expect_refusal(app: &Deployment, cause: &str) {
+    let before = lasting_objects(app);
+    app.add_many(3).await;
+    expect_unready(app, app.running()[1], cause).await;
+    app.require(lasting_objects(app) == before, "no object has changed")
+        .await;
+}
+
+/// Replaces the replicas that have refused the archive. The new ones must find all data.
+async fn expect_restore(app: &Deployment) {
+    app.lose(&app.running());
+    app.add_many(3).await;
+    app.await_generation(2).await;
+}
+
+#[test]
+fn a_cluster_outlasts_an_outage_and_catches_up() {
+    with_three(async |app| {
+        set_down(app, true);
+        app.env.sleep(SECOND * 40).await;
+        for replica in app.running() {
+            let status = app.node(replica).status().await.unwrap();
+            let has_note = status.notes.iter().any(|note| note.contains("archive"));
+            let is_reported = status.health == "degraded" && has_note;
+            app.require(is_reported, "all members report the outage")
+                .await;
+        }
+        app.ready(app.add().await).await;
+        app.stop(&[0]).await;
+        app.settle_and_check("the archiver was replaced during the outage")
+            .await;
+        set_down(app, false);
+        app.env.sleep(SECOND * 40).await;
+        let status = app.oldest().status().await.unwrap();
+        app.require(status.health == "healthy", "the cluster has caught up")
+            .await;
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn short_outages_leave_no_gap() {
+    with_three(async |app| {
+        for _ in 0..8 {
+            set_down(app, true);
+            app.env.sleep(SECOND * 2).await;
+            set_down(app, false);
+            app.env.sleep(SECOND * 2).await;
+        }
+        app.env.sleep(SECOND * 11).await;
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn close_fails_if_the_archive_cannot_be_written() {
+    with_three(async |app| {
+        set_down(app, true);
+        let closes = (0..3).map(|replica| app.node(replica).close(Some(GRACE)));
+        let closed = join_all(closes).await;
+        let mut errors = closed.iter().filter_map(|result| result.as_ref().err());
+        let is_told = errors.any(|error| error.message().contains("without archiving"));
+        assert!(is_told, "{closed:?}");
+    });
+}
+
+#[test]
+fn a_new_cluster_waits_for_a_bucket_that_is_down_or_denies_access() {
+    for (is_denied, cause) in [(false, "status 500"), (true, "denied")] {
+        with_three(async |app| {
+            app.stop(&[0, 1, 2]).await;
+            app.objects.set_faults(ObjectFaults {
+                is_down: true,
+                is_denied,
+                ..ObjectFaults::default()
+            });
+            expect_refusal(app, cause).await;
+            set_down(app, false);
+            app.await_generation(2).await;
+        });
+    }
+}
+
+#[test]
+fn a_wrong_secret_or_name_is_refused() {
+    with_three(async |app| {
+        app.stop(&[0, 1, 2]).await;
+        let mut secret = Some(Secret::new("another-secret-of-another-archive-0123456789"));
+        app.configure(|settings| std::mem::swap(&mut settings.archive_secret, &mut secret));
+        expect_refusal(app, "archive_secret").await;
+        app.lose(&app.running());
+        app.configure(|settings| {
+            settings.archive_secret = secret;
+            settings.cluster_name = Some("staging".to_owned());
+        });
+        expect_refusal(app, "cluster_name").await;
+        app.configure(|settings| settings.cluster_name = None);
+        expect_restore(app).await;
+    });
+}
+
+#[test]
+fn a_damaged_or_missing_segment_is_refused() {
+    with_three(async |app| {
+        app.add_ballast(64 << 10).await;
+        app.stop(&[0, 1, 2]).await;
+        // Members that overtake each other may leave segments that no head names, so this harms all.
+        let mut segments = app.objects.contents();
+        segments.retain(|name, _| name.starts_with("segments/"));
+        for (name, bytes) in &segments {
+            let mut damaged = bytes.to_vec();
+            damaged[bytes.len() / 2] ^= 1;
+            app.objects.overwrite(name, damaged.into());
+        }
+        expect_refusal(app, "segments/").await;
+        app.lose(&app.running());
+        for name in segments.keys() {
+            app.objects.remove(name);
+        }
+        expect_refusal(app, "segments/").await;
+        for (name, bytes) in segments {
+            app.objects.overwrite(&name, bytes);
+        }
+        expect_restore(app).await;
+    });
+}
+
+#[test]
+fn a_server_that_ignores_conditions_is_refused() {
+    with_three(async |app| {
+        app.stop(&[0, 1, 2]).await;
+        app.objects.set_faults(ObjectFaults {
+            ignores_conditions: true,
+            ..ObjectFaults::default()
+        });
+        expect_refusal(app, "conditional writes").await;
+    });
+}
+
+#[test]
+fn a_second_set_leaves_the_archive_of_a_living_one_alone() {
+    with_three(async |app| {
+        let cluster = app.head().await.cluster;
+        let others = app.add_other_set().await;
+        app.env.sleep(SECOND * 40).await;
+        expect_unready(app, others[1], "its own archive").await;
+        app.require(
+            app.head().await.cluster == cluster,
+            "the first set has the head",
+        )
+        .await;
+        app.lose(&others);
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_set_that_was_succeeded_during_a_pause_joins_its_successor() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        for replica in 0..3 {
+            app.pause_switch(replica).begin();
+            app.list(replica, false);
+        }
+        app.add_many(3).await;
+        app.await_generation(2).await;
+        for replica in 0..3 {
+            app.list(replica, true);
+            app.pause_switch(replica).end();
+        }
+        app.env.sleep(SECOND * 30).await;
+        app.settle_and_check("the first set has joined the second")
+            .await;
+        assert_eq!(app.node(0).topology().unwrap().generation, 2);
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn another_member_continues_a_restore() {
+    for is_paused in [false, true] {
+        with_three(async |app| {
+            app.add_ballast(10 << 20).await;
+            app.stop(&[0, 1, 2]).await;
+            // The restore must last long enough to record its progress.
+            app.objects.set_faults(ObjectFaults {
+                latency: SECOND * 8,
+                ..ObjectFaults::default()
+            });
+            app.add_many(3).await;
+            let has_progress =
+                |head: &Head| matches!(head.state, State::Restoring { after: Some(_) });
+            let begun = app
+                .await_head("the restore records its progress", &has_progress)
+                .await;
+            let is_loader = |replica: &u32| app.node(*replica).id() == begun.writer.id;
+            let loader = app.running().into_iter().find(is_loader).unwrap();
+            if is_paused {
+                app.pause_switch(loader).begin();
+            } else {
+                app.lose(&[loader]);
+            }
+            app.objects.set_faults(ObjectFaults::default());
+            app.add().await;
+            let is_open = |head: &Head| match (&head.state, &begun.state) {
+                (State::Restoring { after }, State::Restoring { after: before }) => {
+                    assert!(
+                        after >= before,
+                        "the restore went back from {before:?} to {after:?}"
+                    );
+                    false
+                }
+                _ => true,
+            };
+            app.await_head("another member ends the restore", &is_open)
+                .await;
+            // The application deletes restored keys meanwhile, which the first loader must not bring back.
+            app.env.sleep(SECOND * 20).await;
+            app.pause_switch(loader).end();
+            app.env.sleep(SECOND * 10).await;
+            app.settle_and_check(&format!("the restore has ended, paused: {is_paused}"))
+                .await;
+            app.require(app.head().await.generation == 2, "one restore was enough")
+                .await;
+        });
+    }
+}
+
+#[test]
+fn the_waits_outlast_processes_that_live_for_thirty_seconds() {
+    for lost in [&[0_u32, 1, 2][..], &[1, 2][..]] {
+        with_three(async |app| {
+            allow_usual_loss(app).await;
+            app.lose(lost);
+            app.add_many(u32::try_from(lost.len()).unwrap()).await;
+            let deadline = app.env.deadline(SECOND * 240);
+            loop {
+                app.env.sleep(SECOND * 30).await;
+                if app.head().await.generation == 2 {
+                    break;
+                }
+                app.require(
+                    !deadline.passed(),
+                    &format!("a new generation without {lost:?}"),
+                )
+                .await;
+                for replica in app.running() {
+                    app.kill(replica);
+                    app.start(replica).await;
+                }
+            }
+            app.await_generation(2).await;
+        });
+    }
+}

@@ -1,0 +1,141 @@
+//! A careless platform, total losses and lost majorities, with a bucket that is slow, fails and loses its answers.
+//! `RINGKEEP_SEEDS=n` sets the number of runs, and `RINGKEEP_SEED_FIRST=s` the first one.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use ringkeep_archive::ObjectFaults;
+use ringkeep_simulation::deployment::{Deployment, GRACE};
+use ringkeep_simulation::platform::Platform;
+
+use crate::archive::SECOND;
+use crate::seeds::{on_all_threads, seeds};
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Roll,
+    BadRelease,
+    LoseMachine,
+    CloseAll,
+    KillAll,
+    LoseMajority,
+}
+
+const DEPLOYMENTS: [Step; 3] = [Step::Roll, Step::BadRelease, Step::LoseMachine];
+const DISASTERS: [Step; 3] = [Step::CloseAll, Step::KillAll, Step::LoseMajority];
+
+fn index_below(app: &Deployment, bound: usize) -> usize {
+    usize::try_from(app.env.random_below(bound as u64)).unwrap()
+}
+
+fn random_faults(app: &Deployment) -> ObjectFaults {
+    ObjectFaults {
+        latency: Duration::from_millis(app.env.random_below(800)),
+        fail_percent: app.env.random_below(15),
+        lost_answer_percent: app.env.random_below(15),
+        late_percent: app.env.random_below(10),
+        late_by: Duration::from_millis(app.env.random_below(60_000)),
+        conflict_percent: app.env.random_below(10),
+        ..ObjectFaults::default()
+    }
+}
+
+/// Closes all replicas. Only an error of `close` excuses a loss.
+async fn close_all(app: &Deployment) {
+    let cluster = app.head().await.cluster;
+    let reach = app.reported_reach().await;
+    let close = async |replica: u32| {
+        app.env
+            .sleep(Duration::from_millis(app.env.random_below(3_000)))
+            .await;
+        let closed = app.node(replica).close(Some(GRACE)).await;
+        app.lose(&[replica]);
+        closed
+    };
+    let closed = join_all(app.running().into_iter().map(close)).await;
+    if closed.iter().any(Result::is_err) {
+        app.journal.allow_loss(cluster, reach);
+    }
+}
+
+/// Kills all replicas but this many.
+async fn kill_all_but(app: &Deployment, survivors: usize) {
+    app.allow_loss_of_lag().await;
+    let mut lost = app.running();
+    for _ in 0..survivors {
+        lost.remove(index_below(app, lost.len()));
+    }
+    app.lose(&lost);
+}
+
+async fn take(app: &Deployment, step: Step) {
+    let replicas = app.running().len();
+    let generation = app.head().await.generation;
+    let platform = Platform::new(app);
+    match step {
+        Step::Roll => return platform.roll().await,
+        Step::BadRelease => return platform.ship_bad_release().await,
+        Step::LoseMachine => return platform.lose_machine().await,
+        Step::CloseAll => close_all(app).await,
+        Step::KillAll => kill_all_but(app, 0).await,
+        Step::LoseMajority => kill_all_but(app, 1).await,
+    }
+    let missing = replicas - app.running().len();
+    app.add_many(u32::try_from(missing).unwrap()).await;
+    app.await_generation(generation + 1).await;
+}
+
+/// Returns the history of the application, and the names and sizes of all objects.
+#[expect(clippy::print_stdout, reason = "a failure shows the steps before it")]
+fn run(seed: u64, rounds: u32) -> String {
+    let replicas = 3 + u32::try_from(seed % 3).unwrap();
+    Deployment::run_archived(
+        seed,
+        replicas,
+        |_| {},
+        async |app| {
+            for _ in 0..rounds {
+                for steps in [DEPLOYMENTS, DISASTERS] {
+                    let step = steps[index_below(app, steps.len())];
+                    let faults = random_faults(app);
+                    println!(
+                        "seed {seed}, at {:?}: {step:?} with {faults:?}",
+                        app.stopwatch.elapsed()
+                    );
+                    app.objects.set_faults(faults);
+                    Box::pin(take(app, step)).await;
+                    app.settle_and_check(&format!("{step:?} has ended")).await;
+                    app.env
+                        .sleep(SECOND * 2 + Duration::from_millis(app.env.random_below(15_000)))
+                        .await;
+                }
+            }
+            let mut history = app.journal.history();
+            for (name, bytes) in app.objects.contents() {
+                history += &format!("\n{name}: {} bytes", bytes.len());
+            }
+            history
+        },
+    )
+}
+
+#[test]
+fn a_careless_platform_and_a_faulty_bucket_lose_at_most_the_lag() {
+    let failed = on_all_threads(seeds(3, 24), |seed| {
+        std::panic::catch_unwind(|| run(seed, 2))
+            .is_err()
+            .then_some(seed)
+    });
+    let failed: Vec<_> = failed.into_iter().flatten().collect();
+    assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+#[test]
+fn the_same_seed_gives_the_same_history() {
+    let first = run(3, 1);
+    let second = run(3, 1);
+    for (number, (one, other)) in first.lines().zip(second.lines()).enumerate() {
+        assert_eq!(one, other, "line {number}");
+    }
+    assert_eq!(first.len(), second.len());
+}
