@@ -9,7 +9,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 .PHONY: help demo test test-all lint docs build install dist bench soak fmt clean
 
 help:
-	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, and replace each one'
+	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, replace each, delete all'
 	@echo 'make test             test all languages; scripts/test NAME runs one suite'
 	@echo 'make test-all         also the browser, the suites of other projects, the packages and further seeds'
 	@echo 'make lint             check formatting, lints and licences'

@@ -2,6 +2,7 @@
 
 Each new member has a new address and an empty directory. Two old ones stop gracefully, and one is killed. The files
 are in an eventual bucket, so each member can answer from its own copy. A counter in a strong bucket counts them.
+At the end, all members stop and lose their disks. New ones load the archive, which is a directory here.
 
 Usage: `demo.py [DATA...]`. Stores all files in these directories under their paths. The default is the Python
 standard library and this repository. `make demo` builds the required programs.
@@ -45,6 +46,7 @@ VARIABLES = {
     # Shorter than the defaults, so that the demonstration is.
     "RINGKEEP_PROBATION_MS": "2000",
     "RINGKEEP_REMOVE_AFTER_MS": "5000",
+    "RINGKEEP_ARCHIVE_INTERVAL_MS": "1000",
     # Enough for a busy machine.
     "RINGKEEP_TIMEOUT_MS": "60000",
     "RINGKEEP_TIMEOUTS_CLOSE_MS": "120000",
@@ -68,9 +70,11 @@ class Member:
 
     def __init__(self, name: str, folder: Path, address: str, seeds: list[str]) -> None:
         self.name, self.address = name, address
-        own = {"RINGKEEP_LISTEN": address, "RINGKEEP_SEEDS": ",".join(seeds)}
+        self.directory = tempfile.mkdtemp(dir=folder)
+        archive = (folder / "archive").as_uri()
+        own = {"RINGKEEP_LISTEN": address, "RINGKEEP_SEEDS": ",".join(seeds), "RINGKEEP_ARCHIVE": archive}
         others = {key: value for key, value in os.environ.items() if not key.startswith("RINGKEEP_")}
-        arguments = [*COMMANDS[name], tempfile.mkdtemp(dir=folder)]
+        arguments = [*COMMANDS[name], self.directory]
         self.process = subprocess.Popen(
             arguments, env=others | VARIABLES | own, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         )
@@ -96,6 +100,10 @@ class Member:
         """Asks the member to close, without waiting for it."""
         assert self.process.stdin is not None
         self.process.stdin.close()
+
+    def wait_until_closed(self) -> None:
+        if self.process.wait() != 0:
+            raise Failed(f"the {self.name} member did not close")
 
 
 def is_free(port: int) -> bool:
@@ -140,6 +148,26 @@ def say(text: str) -> None:
     print(f"\r\x1b[K{text}" if sys.stderr.isatty() else text, file=sys.stderr, flush=True)
 
 
+def start_cluster(members: list[Member], folder: Path) -> None:
+    """Starts a member in each language. They create a cluster once a majority of them runs."""
+    seeds = free_addresses(len(COMMANDS))
+    members.extend(Member(name, folder, address, seeds) for name, address in zip(COMMANDS, seeds, strict=True))
+    for member in members:
+        member.wait_until_ready()
+        print(f"{member.name} member serves at {member.address}", flush=True)
+
+
+def delete_cluster(members: list[Member]) -> None:
+    """Stops all members at once, and deletes their directories."""
+    for member in members:
+        member.stop()
+    for member in members:
+        member.wait_until_closed()
+        shutil.rmtree(member.directory)
+    members.clear()
+    print("All three members have stopped, and their disks are deleted", flush=True)
+
+
 def replace(old: Member, members: list[Member], folder: Path) -> None:
     """Starts a new member, and stops the old one once the new one is ready."""
     new = Member(old.name, folder, free_addresses(1)[0], [member.address for member in members])
@@ -151,8 +179,7 @@ def replace(old: Member, members: list[Member], folder: Path) -> None:
         end = "gets SIGKILL"
     else:
         old.stop()
-        if old.process.wait() != 0:
-            raise Failed(f"the {old.name} member did not close")
+        old.wait_until_closed()
         end = "has left"
     members.remove(old)
     say(f"A new {new.name} member is ready at {new.address}; the old one {end}")
@@ -269,6 +296,15 @@ def count_mismatches(expected: dict[str, str], seen: dict[str, str]) -> int:
     return sum(seen.get(key) != digest for key, digest in expected.items())
 
 
+def check_restored(uri: str, expected: dict[str, str]) -> int:
+    """Returns how many files a restored cluster lacks, plus how far its counter is off."""
+    missing = count_mismatches(expected, read_by_python(uri, list(expected)))
+    with ringkeep.connect(uri, secret=SECRET) as client:
+        counted = int(client.get("files") or 0)
+    print(f"Archive: the new cluster has {len(expected) - missing} of {len(expected)} files, and its counter is {counted}")
+    return missing + abs(counted - len(expected))
+
+
 def wait_until_it_serves(member: Member, expected: dict[str, str]) -> int:
     """Waits until a member has the latest writes.
 
@@ -288,13 +324,10 @@ def wait_until_it_serves(member: Member, expected: dict[str, str]) -> int:
 
 
 def run(files: list[Path], folder: Path) -> int:
-    started, seeds = time.monotonic(), free_addresses(len(COMMANDS))
-    # The members create the cluster once a majority of them runs.
-    members = [Member(name, folder, address, seeds) for name, address in zip(COMMANDS, seeds, strict=True)]
+    started = time.monotonic()
+    members: list[Member] = []
     try:
-        for member in members:
-            member.wait_until_ready()
-            print(f"{member.name} member serves at {member.address}")
+        start_cluster(members, folder)
         show_owners(uri_of(members), members)
         create_bucket(uri_of(members))
         skipped, retries = store_files(members, folder, files)
@@ -307,6 +340,9 @@ def run(files: list[Path], folder: Path) -> int:
         served = wait_until_it_serves(members[1], expected)
         print(f"Eventual bucket: the new {members[1].name} member serves {served} files from its own copy")
         mismatches += len(expected) - served
+        delete_cluster(members)
+        start_cluster(members, folder)
+        mismatches += check_restored(uri_of(members), expected)
         seconds = time.monotonic() - started
         for path, reason in skipped.items():
             print(f"  not stored ({reason}): {path}")

@@ -24,6 +24,7 @@ def run(command: str, text: str = "", **environment: str) -> str:
 def test_the_demo_loses_no_file_and_prints_commands_that_work() -> None:
     shown = run("scripts/demo core")
     assert shown.endswith("mismatches 0\n")
+    assert re.search(r"disks are deleted\n(.*\n){3}Archive: the new cluster has ([1-9]\d*) of \2 files", shown)
     demo, serve, shell = re.findall(r"^  (build/prefix/bin/ringkeep .*?)  ", shown, re.MULTILINE)
     run(demo, "q")
     # On free ports, because the usual ones may be in use.
