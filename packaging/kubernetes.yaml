@@ -104,6 +104,14 @@ spec:
               value: /tls/tls.key
             - name: RINGKEEP_TLS_CA
               value: /tls/ca.crt
+            # To keep the data if the volumes are lost, add an archive (docs/guides/archive.md):
+            # - name: RINGKEEP_ARCHIVE
+            #   value: s3://your-bucket/ringkeep
+            # - name: RINGKEEP_ARCHIVE_SECRET
+            #   valueFrom:
+            #     secretKeyRef:
+            #       name: ringkeep-archive
+            #       key: secret
             # Used by `ringkeep status` and other commands in the pod.
             - name: RINGKEEP_CONNECT
               value: "ringkeep://$(RINGKEEP_ADVERTISE)?tls.cert=/tls/tls.crt&tls.key=/tls/tls.key&tls.ca=/tls/ca.crt"

@@ -3,7 +3,7 @@ FROM python:3.13-slim
 WORKDIR /app
 COPY app.py ringkeep-*.whl ./
 RUN pip install --no-cache-dir gunicorn==27.0.1 ./ringkeep-*.whl \
-    && useradd --create-home --uid 7400 app && install --directory --owner app --mode 700 /data
+    && useradd --create-home --uid 7400 app && install --directory --owner app --mode 700 /data /archive
 USER 7400
 ENV RINGKEEP_PATH=/data
 # Without a shell, so that gunicorn gets SIGTERM. Its workers have 50 s to hand over the data.

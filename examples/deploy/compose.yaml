@@ -12,6 +12,8 @@ services:
       RINGKEEP_SEEDS: app:7400
       RINGKEEP_SECRET: ${RINGKEEP_SECRET:?run ringkeep secret}
       RINGKEEP_EPHEMERAL: "true"
+      # Outlives the containers. To outlive the machine, use a bucket: s3://your-bucket/app
+      RINGKEEP_ARCHIVE: file:///archive
       RINGKEEP_TIMEOUTS_CLOSE_MS: "45000"
     # Passes once this container has its data and any one other container may stop.
     healthcheck:
@@ -26,3 +28,6 @@ services:
     # Each container gets a volume of its own. Compose passes it on when it recreates the container.
     volumes:
       - /data
+      - archive:/archive
+volumes:
+  archive:

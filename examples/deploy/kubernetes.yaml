@@ -1,5 +1,7 @@
 # Three replicas of the example that share their data. docs/guides/deploying.md explains this file.
 #
+# Put your bucket into RINGKEEP_ARCHIVE below. Keep a copy of the secret: it encrypts the archive.
+#
 #     ringkeep secret | kubectl create secret generic app --from-file=ringkeep=/dev/stdin
 #     kubectl apply --filename kubernetes.yaml
 apiVersion: v1
@@ -86,6 +88,10 @@ spec:
                   key: ringkeep
             - name: RINGKEEP_EPHEMERAL
               value: "true"
+            # Outlives all pods. The credentials come from the service account, or from variables such as
+            # AWS_ACCESS_KEY_ID. Each cluster needs its own prefix.
+            - name: RINGKEEP_ARCHIVE
+              value: s3://your-bucket/app
             - name: RINGKEEP_TIMEOUTS_CLOSE_MS
               value: "45000"
           # The application answers only once from_env has returned, so this holds the deployment back.

@@ -57,6 +57,9 @@ class Replica:
         self.web = free_address()
         own = {"SECRET": SECRET, "PATH": directory, "LISTEN": self.address, "TIMEOUT_MS": "60000"}
         own |= {"SEEDS": seed or self.address, "EXPECT": "1", "REMOVE_AFTER_MS": "3600000"}
+        # The long silence keeps the archive from making up for a handover that has failed.
+        own |= {"ARCHIVE": pathlib.Path(directory).with_name("archive").as_uri(), "ARCHIVE_SILENCE_MS": "3600000"}
+        assert "RINGKEEP_ARCHIVE" in variables
         self.environment = os.environ | variables | {f"RINGKEEP_{name}": value for name, value in own.items()}
         self.log = tempfile.TemporaryFile("w+")
         self.process = subprocess.Popen(self.local(COMMAND), cwd=EXAMPLE, env=self.environment, stderr=self.log)
