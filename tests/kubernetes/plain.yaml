@@ -1,4 +1,4 @@
-# All that the README asks for: three variables, a headless service, and the application's own probe.
+# All that the README asks for: its variables, a headless service, and the application's own probe. Scenes add the archive.
 apiVersion: v1
 kind: Service
 metadata: {name: app-peers}

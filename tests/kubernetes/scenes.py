@@ -14,6 +14,7 @@ import tempfile
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
 from pathlib import Path
 
 import yaml
@@ -43,6 +44,24 @@ LATE_CRASHES = {
     "threading.Timer({seconds}, os._exit, [1]).start(); server.make_server('', 8000, scene.app).serve_forever()",
     "node": "import('./scene.mjs').then(() => setTimeout(process.abort, {seconds} * 1000))",
 }
+#: Programs that serve until the file /shared/crash exists. From then on, each start lasts three seconds.
+TRIGGERED_CRASHES = {
+    "python": """
+import os, threading, time, wsgiref.simple_server as server
+def crash():
+    time.sleep({seconds})
+    while not os.path.exists('/shared/crash'):
+        time.sleep(0.1)
+    os._exit(1)
+threading.Thread(target=crash, daemon=True).start()
+import scene
+server.make_server('', 8000, scene.app).serve_forever()
+""",
+    "node": "const crash = () => require('fs').existsSync('/shared/crash') && process.abort();"
+    "setTimeout(() => setInterval(crash, 100).unref(), {seconds} * 1000); import('./scene.mjs')",
+}
+#: A process 1 that ignores SIGTERM. It is no shell, so Ringkeep does not refuse it.
+DEAF_PARENT = ["python", "-c", "import subprocess, sys; sys.exit(subprocess.call(sys.argv[1:]))"]
 INTERPRETERS = {"python": ["python", "-c"], "node": ["./node", "-e"]}
 #: The steps in which nothing goes wrong, so that no warning is expected.
 HEALTHY_STEPS = {"restart", "scale"}
@@ -54,10 +73,38 @@ def all_scenes():
         for rest in ("3:1000:restart", "12:100:restart", f"3:100:{crashes}", "3:100:cron,secret,evict,scale"):
             yield f"{manifest}:{language}:{rest}"
     yield "servers:rust:3:100:restart,evict"
+    yield from archive_scenes()
+
+
+def archive_scenes():
+    for steps in ("restart,delete,recreate,zero,force", "kill_two,kill_all,deaf", "crash_all"):
+        yield f"plain+archive:python:3:20:{steps}"
+        yield f"shipped+archive:node:3:20:{steps}"
 
 
 def say(text):
     print(f"{time.strftime('%T')} {text}\n", end="", flush=True)
+
+
+@dataclass(frozen=True)
+class Write:
+    """An acknowledged request, with the value of the counter that it returned."""
+
+    key: str
+    count: int
+    began: float
+    ended: float
+
+
+@dataclass(frozen=True)
+class Kill:
+    """The time in which writes may be lost: from the last reported reach of the archive until the pods were dead."""
+
+    archived: float
+    ended: float
+
+    def may_lose(self, write):
+        return write.ended >= self.archived and write.began <= self.ended
 
 
 class Writer(threading.Thread):
@@ -68,9 +115,7 @@ class Writer(threading.Thread):
         self.namespace = namespace
         self.call = call
         self.client = Client(namespace)
-        self.keys = []
-        self.count = 0
-        self.setbacks = 0
+        self.writes = []
         self.errors = collections.Counter()
         self.stop = threading.Event()
 
@@ -86,14 +131,13 @@ class Writer(threading.Thread):
     def write(self, turn):
         addresses = [pod.address for pod in self.namespace.ready().values()] or ["no-ready-pod"]
         key = f"/{turn}"
+        began = time.monotonic()
         count = self.client.call(self.call, addresses[turn % len(addresses)], key)
-        self.setbacks += count <= self.count
-        self.count = count
-        self.keys.append(key)
+        self.writes.append(Write(key, count, began, time.monotonic()))
 
     def wait_for_writes(self):
-        goal = len(self.keys) + 50
-        until("further writes", lambda: len(self.keys) >= goal, 120)
+        goal = len(self.writes) + 50
+        until("further writes", lambda: len(self.writes) >= goal, 120)
 
 
 class Application:
@@ -108,6 +152,7 @@ class Application:
         self.manifest = manifest
         self.language = language
         self.replicas = replicas
+        self.kills = []
 
     def install(self):
         """Applies the manifest, and returns the specification of a pod for clients."""
@@ -119,10 +164,15 @@ class Application:
         container.update(image=IMAGE, command=COMMANDS[self.manifest, self.language])
         # One machine holds all pods. Their limits stay.
         container.setdefault("resources", {})["requests"] = {"memory": "64Mi"}
+        self.set_archive(deployment["template"]["spec"], container)
         self.variables = container["env"]
         self.namespace.apply(*objects)
         connect = {"name": "RINGKEEP_CONNECT", "value": "ringkeep://app-peers:7400?timeout=60s"}
         return pod_spec(["sleep", "infinity"], [*self.variables, connect])
+
+    def set_archive(self, _pod, container):
+        """Removes the archive, which could make up for a handover that has failed."""
+        container["env"] = [variable for variable in container["env"] if variable["name"] != "RINGKEEP_ARCHIVE"]
 
     def start(self):
         self.run_pod("client", self.install())
@@ -184,11 +234,14 @@ class Application:
         secret = {"name": "RINGKEEP_SECRET", "value": secrets.token_hex(32), "valueFrom": None}
         self.ship({"env": [secret]}, has_said_why)
 
+    def release(self, container):
+        patch = {"spec": {"template": {"spec": {"containers": [{"name": "app", **container}]}}}}
+        self.kubectl(f"patch {self.workload} --patch", json.dumps(patch))
+
     def ship(self, container, has_failed):
         """Ships a bad release, and rolls it back once it has failed."""
         good = set(self.namespace.ready())
-        patch = {"spec": {"template": {"spec": {"containers": [{"name": "app", **container}]}}}}
-        self.kubectl(f"patch {self.workload} --patch", json.dumps(patch))
+        self.release(container)
         until("the failure of the release", has_failed, 600)
         time.sleep(10)
         # By default, a quarter of the pods stops before any new one is ready.
@@ -208,6 +261,111 @@ class Application:
         self.kubectl("wait --for jsonpath={.status.phase}=Failed --timeout 120s pod/patient")
         if "RINGKEEP_CONNECT" not in self.kubectl("logs patient"):
             raise Failed("the job does not name the remedy")
+
+
+class ArchivedApplication(Application):
+    """An application with an archive in a directory of the node. Its further steps end most pods at once."""
+
+    def set_archive(self, pod, container):
+        super().set_archive(pod, container)
+        volume = {"name": "shared", "hostPath": {"path": f"/var/lib/{self.namespace.name}", "type": "DirectoryOrCreate"}}
+        mount = {"name": "shared", "mountPath": "/shared"}
+        pod.setdefault("volumes", []).append(volume)
+        container.setdefault("volumeMounts", []).append(mount)
+        container["env"].append({"name": "RINGKEEP_ARCHIVE", "value": "file:///shared/archive"})
+        owner = pod_spec(["sleep", "infinity"], []) | {"volumes": [volume], "securityContext": {"runAsUser": 0}}
+        owner["containers"][0]["volumeMounts"] = [mount]
+        self.run_pod("shared", owner)
+        self.kubectl("exec shared -- chown 7400:7400 /shared")
+
+    def archived_until(self):
+        """Returns the time up to which the cluster says that the archive has all writes."""
+        asked = time.monotonic()
+        lag = self.client.call("status")["lag"]
+        if lag is None:
+            raise Failed("the status has no lag of the archive")
+        return asked - lag
+
+    def wait_until_gone(self, pods):
+        until("the end of the old pods", lambda: set(pods).isdisjoint(dict(self.namespace.pods)))
+
+    def delete(self, pods, *options):
+        self.kubectl("delete pods", *pods, *options)
+        self.wait_until_gone(pods)
+
+    def kill(self, count, *options):
+        archived = self.archived_until()
+        self.delete(list(self.namespace.ready())[:count], *options)
+        self.kills.append(Kill(archived, time.monotonic()))
+
+    def set_strategy(self, strategy):
+        patch = [{"op": "replace", "path": "/spec/strategy", "value": strategy}]
+        self.kubectl(f"patch {self.workload} --type json --patch", json.dumps(patch))
+
+    def deafen(self):
+        """Lets no SIGTERM reach the application for the rest of the scene. Kubernetes always sends one first."""
+        self.release({"command": [*DEAF_PARENT, *COMMANDS[self.manifest, self.language]]})
+        self.settle()
+
+    def step_delete(self):
+        self.delete(list(self.namespace.ready()))
+
+    def step_recreate(self):
+        usual = json.loads(self.kubectl(f"get {self.workload} --output json"))["spec"]["strategy"]
+        self.set_strategy({"type": "Recreate"})
+        self.step_restart()
+        self.settle()
+        self.set_strategy(usual)
+
+    def step_zero(self):
+        pods = list(self.namespace.ready())
+        self.kubectl(f"scale {self.workload} --replicas 0")
+        self.wait_until_gone(pods)
+        self.kubectl(f"scale {self.workload} --replicas {self.replicas}")
+
+    def step_force(self):
+        self.kill(self.replicas, "--force", "--grace-period=0")
+
+    def step_kill_two(self):
+        self.deafen()
+        self.kill(2, "--grace-period=1")
+
+    def step_kill_all(self):
+        self.deafen()
+        self.kill(self.replicas, "--grace-period=1")
+
+    def step_deaf(self):
+        self.deafen()
+        pods = list(self.namespace.ready())
+        archived = self.archived_until()
+        self.step_restart()
+        # The old pods run until their grace period ends. Only reports before the first kill count.
+        while True:
+            try:
+                reported = self.archived_until()
+            except Failed:
+                break
+            running = {name for name, pod in dict(self.namespace.pods).items() if pod.state in ("ready", "stopping")}
+            if not running.issuperset(pods):
+                break
+            archived = reported
+            time.sleep(1)
+        self.wait_until_gone(pods)
+        self.kills.append(Kill(archived, time.monotonic()))
+
+    def step_crash_all(self):
+        """Ships a release that replaces all pods and crashes only then, and rolls it back."""
+        self.release({"command": self.program(TRIGGERED_CRASHES, 3)})
+        self.settle()
+        pods = list(self.namespace.ready())
+        archived = self.archived_until()
+        self.kubectl("exec shared -- touch /shared/crash")
+        until("two crashes of each pod", lambda: all(self.namespace.pods[name].restarts >= 2 for name in pods), 600)
+        self.kubectl(f"rollout undo {self.workload}")
+        until("a good pod that is ready", lambda: set(self.namespace.ready()).difference(pods), 600)
+        self.kills.append(Kill(archived, time.monotonic()))
+        self.wait_until_gone(pods)
+        self.kubectl("exec shared -- rm /shared/crash")
 
 
 class Servers(Application):
@@ -259,26 +417,35 @@ def play_step(application, writer, step, megabytes):
     application.settle()
     took = time.monotonic() - began
     writer.wait_for_writes()
-    keys = list(writer.keys)
+    writes = [write for write in list(writer.writes) if not any(kill.may_lose(write) for kill in application.kills)]
+    keys = [write.key for write in writes]
     lost = application.client.call("count_lost", megabytes, keys)
-    if lost or writer.setbacks:
-        raise Failed(f"{step}: {lost} values are lost, and the counter went back {writer.setbacks} times")
+    setbacks = sum(later.count <= write.count for write, later in itertools.pairwise(writes))
+    if lost or setbacks:
+        raise Failed(f"{step}: {lost} values are lost, and the counter went back {setbacks} times")
     warnings = sorted(application.namespace.warnings() - earlier)
     # A handover that does not fit into the grace period must be reported, even if no data is lost.
     was_foreseen = any("timeouts.close_ms" in note for note in application.client.call("status")["notes"])
     if warnings and step in HEALTHY_STEPS and not was_foreseen:
         raise Failed(f"{step}: nothing is lost, but a healthy deployment has logged {warnings[0]}")
-    return f"{step} took {took:.0f} s; {len(keys)} writes kept; {len(warnings)} warnings; failed: {dict(writer.errors)}"
+    kept = f"{len(keys)} writes kept"
+    if application.kills and application.kills[-1].ended > began:
+        risked = [write.key for write in list(writer.writes) if application.kills[-1].may_lose(write)]
+        kept += f"; {application.client.call('count_lost', 0, risked)} of {len(risked)} within the lag lost"
+    return f"{step} took {took:.0f} s; {kept}; {len(warnings)} warnings; failed: {dict(writer.errors)}"
 
 
 def play(scene, options):
     """Returns whether the scene has passed."""
     manifest, language, replicas, megabytes, steps = scene.split(":")
+    kind = Servers if manifest == "servers" else Application
+    if manifest.endswith("+archive"):
+        kind = ArchivedApplication
+        manifest = manifest.removesuffix("+archive")
     # A namespace of its own, so that no scene sees the DNS answers of another.
     name = f"{manifest}-{language}-{secrets.token_hex(3)}"
     try:
         with Namespace(options.context, name, options.logs / name) as namespace:
-            kind = Servers if manifest == "servers" else Application
             application = kind(namespace, manifest, language, int(replicas))
             say(f"{scene}: begins in {name}")
             application.start()
@@ -319,6 +486,7 @@ def build_images(options):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("scenes", nargs="*", help="each MANIFEST:LANGUAGE:REPLICAS:MEGABYTES:STEP,…; by default all")
+    parser.add_argument("--archive", action="store_true", help="by default, only the scenes with an archive")
     parser.add_argument("--context", required=True, help="the context of kubectl")
     parser.add_argument("--image", required=True, help="a program that builds NAME:TAG from CONTEXT for the nodes")
     parser.add_argument("--base", help="the context of a stand-in for python:3.13-slim")
@@ -328,8 +496,9 @@ def main():
     options = parser.parse_args()
     options.logs.mkdir(parents=True, exist_ok=True)
     build_images(options)
+    scenes = options.scenes or (archive_scenes() if options.archive else all_scenes())
     with ThreadPoolExecutor(options.at_once) as pool:
-        verdicts = list(pool.map(lambda scene: play(scene, options), options.scenes or all_scenes()))
+        verdicts = list(pool.map(lambda scene: play(scene, options), scenes))
     print(f"{verdicts.count(True)} passed, {verdicts.count(False)} failed. The logs are in {options.logs}")
     return 0 if all(verdicts) else 1
 

@@ -46,7 +46,7 @@ def count_lost(megabytes, keys):
 def status():
     with connect() as db:
         found = db.cluster.status()
-    return {"health": found.health, "members": len(found.members), "notes": list(found.notes)}
+    return {"health": found.health, "members": len(found.members), "notes": list(found.notes), "lag": found.archive_lag}
 
 
 def visit(address, key):
