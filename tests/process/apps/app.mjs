@@ -9,6 +9,7 @@ async function answer(action, key, body) {
   if (action === 'put') return db.put(key, body).then(() => '')
   if (action === 'incr') return String(await db.incr(key))
   if (action === 'startup') return db.ready({ timeout: 1000 }).then(() => '')
+  if (action === 'archived') return db.cluster.waitArchived().then(() => '')
   if (action === 'scan') {
     let lines = ''
     for await (const [found, value] of db.scan({ prefix: key })) lines += `${found} ${value}\n`

@@ -14,6 +14,9 @@ def answer(action, key, body):
         return str(db.incr(key))
     if action == "scan":
         return "".join(f"{key.decode()} {value.decode()}\n" for key, value in db.scan(prefix=key))
+    if action == "archived":
+        db.cluster.wait_archived()
+        return ""
     if action == "startup":
         db.ready(1)
         return ""

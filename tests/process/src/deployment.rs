@@ -1,8 +1,8 @@
 //! A small orchestrator, in the manner of Kubernetes. It runs replicas of a web application from `apps/`, all with
 //! the same environment. Each has a new address and an empty directory, and one name lists those that run.
 //!
-//! The applications serve HTTP on a Unix socket: `/put/KEY` with a body, `/incr/KEY`, `/scan/PREFIX`, `/status/` and
-//! the probe `/startup/`. After an error they answer 503, or 500 if the write may have been applied.
+//! The applications serve HTTP on a Unix socket: `/put/KEY` with a body, `/incr/KEY`, `/scan/PREFIX`, `/status/`,
+//! `/archived/` and the probe `/startup/`. After an error they answer 503, or 500 if the write may have been applied.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -131,7 +131,7 @@ pub struct Deployment {
     /// Changed in place, because the replicas have mounted it.
     hosts: File,
     apps: Vec<App>,
-    settings: Vec<(&'static str, &'static str)>,
+    settings: Vec<(&'static str, String)>,
     /// The replicas that have passed their startup probe, and were not stopped or paused.
     pub service: Service,
 }
@@ -144,10 +144,14 @@ impl Deployment {
     pub fn new(
         folder: &Path,
         apps: &[App],
-        settings: &[(&'static str, &'static str)],
+        settings: &[(&'static str, &str)],
     ) -> Result<Self, Failure> {
         let (network, hosts) = (Network::new(0)?, File::create(folder.join("hosts"))?);
-        let (folder, apps, settings) = (folder.to_owned(), apps.to_vec(), settings.to_vec());
+        let (folder, apps) = (folder.to_owned(), apps.to_vec());
+        let settings = settings
+            .iter()
+            .map(|(name, value)| (*name, (*value).to_owned()))
+            .collect();
         Ok(Self {
             replicas: BTreeMap::new(),
             network,
@@ -243,7 +247,7 @@ impl Deployment {
             .envs(std::env::var("PATH").map(|path| ("PATH", path)));
         command
             .envs(ENVIRONMENT)
-            .envs(self.settings.iter().copied())
+            .envs(self.settings.iter().cloned())
             .current_dir(self.directory(host));
         let child = command
             .stdin(Stdio::null())

@@ -203,7 +203,7 @@ fn write(
 type Step = (&'static str, fn(&mut Deployment) -> Result<(), Failure>);
 
 /// Runs steps under constant writes, then checks what every replica reads.
-fn run_steps(deployment: &mut Deployment, steps: &[Step]) -> Result<(), Failure> {
+fn run_steps(deployment: &mut Deployment, steps: &[Step]) -> Result<History, Failure> {
     let writers = Writers::start(&deployment.service)?;
     for (name, step) in steps {
         let began = now();
@@ -224,6 +224,11 @@ fn run_steps(deployment: &mut Deployment, steps: &[Step]) -> Result<(), Failure>
         .iter()
         .take(20)
         .for_each(|error| println!("  {error}"));
+    verify_replicas(deployment, &history)?;
+    Ok(history)
+}
+
+fn verify_replicas(deployment: &Deployment, history: &History) -> Result<(), Failure> {
     deployment
         .replicas()
         .into_iter()
@@ -322,6 +327,45 @@ fn killed_and_paused_replicas_lose_no_write() -> Result<(), Failure> {
         ],
         &steps,
     )
+}
+
+/// Stops all replicas under constant writes. Then kills two of their three successors.
+fn stop_all_and_kill_two(deployment: &mut Deployment) -> Result<(), Failure> {
+    let steps: [Step; 2] = [
+        ("3 replicas at once", |deployment| deployment.start(3)),
+        ("all stop, and new ones start", |deployment| {
+            deployment.stop(&deployment.replicas())?;
+            deployment.start(3)
+        }),
+    ];
+    let history = run_steps(deployment, &steps)?;
+    // The survivor runs gunicorn, so a second worker is attached to its node.
+    let [first, survivor, last] = deployment.replicas()[..] else {
+        return Err("there are not three replicas".into());
+    };
+    deployment.ask(first, "/archived/", |_| true)?;
+    deployment.kill(first)?;
+    deployment.kill(last)?;
+    deployment.start(2)?;
+    deployment.settle()?;
+    verify_replicas(deployment, &history)?;
+    deployment.ask(survivor, "/incr/after", |_| true).map(drop)
+}
+
+#[test]
+#[ignore = "needs root, ip and nft"]
+fn the_archive_outlives_all_replicas_and_a_lost_majority() -> Result<(), Failure> {
+    let folder = tempfile::tempdir()?;
+    let archive = format!("file://{}/archive", folder.path().display());
+    let settings = [
+        ("RINGKEEP_ARCHIVE", archive.as_str()),
+        ("RINGKEEP_ARCHIVE_INTERVAL_MS", "500"),
+        ("RINGKEEP_ARCHIVE_SILENCE_MS", "6000"),
+        ("RINGKEEP_PROBATION_MS", "1000"),
+        ("RINGKEEP_TIMEOUTS_CLOSE_MS", "150000"),
+    ];
+    let mut deployment = Deployment::new(folder.path(), &[App::Gunicorn, App::Node], &settings)?;
+    stop_all_and_kill_two(&mut deployment).inspect_err(|_| println!("{}", deployment.logs()))
 }
 
 /// Only with `RINGKEEP_MEASURE=1`, because the result depends on the machine.
