@@ -43,6 +43,8 @@ pub struct Member {
     pub id: String,
     /// Its address.
     pub address: String,
+    /// Whether it gives up its cluster once that has lost a majority for good.
+    pub is_ephemeral: bool,
     /// The number of the start with which it has closed and uploaded everything.
     pub closed_start: Option<u64>,
 }

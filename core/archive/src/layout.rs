@@ -37,6 +37,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     put_list(&mut out, &head.members, |out, member| {
         out.bytes(member.id.as_bytes());
         out.bytes(member.address.as_bytes());
+        out.push(u8::from(member.is_ephemeral));
         out.optional(member.closed_start);
     });
     out.number(head.partitions);
@@ -79,6 +80,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey) -> Result<Head> {
             Ok(Member {
                 id: input.text()?,
                 address: input.text()?,
+                is_ephemeral: input.flag()?,
                 closed_start: input.optional()?,
             })
         })?,

@@ -247,6 +247,7 @@ pub(crate) fn full_head() -> Head {
         members: vec![crate::Member {
             id: "b".to_owned(),
             address: "127.0.0.1:7400".to_owned(),
+            is_ephemeral: true,
             closed_start: Some(17),
         }],
         partitions: 16,

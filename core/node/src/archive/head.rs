@@ -175,6 +175,7 @@ impl HeadWriter {
             members.push(Member {
                 id: member.id.clone(),
                 address: address.cloned().unwrap_or_default(),
+                is_ephemeral: member.ephemeral,
                 closed_start: before.and_then(|before| before.closed_start),
             });
         }

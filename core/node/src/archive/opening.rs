@@ -76,32 +76,67 @@ fn log_restored(head: &Head) {
     notice::warn(&text);
 }
 
+/// The waits of a new cluster for the end of the last one.
+struct Vigil<'a> {
+    writer: &'a HeadWriter,
+    /// For how long the head has not been written.
+    unwritten: Silence<'a>,
+    /// For how long its cluster has lacked a majority.
+    broken: Silence<'a>,
+}
+
+impl<'a> Vigil<'a> {
+    fn load(writer: &'a HeadWriter) -> Self {
+        Self {
+            writer,
+            unwritten: Silence::load(writer, "archive/unwritten"),
+            broken: Silence::load(writer, "archive/broken"),
+        }
+    }
+
+    /// Notes a head that was just read, and returns how long this cluster has still to wait.
+    async fn time_left(&mut self, head: &Head) -> Duration {
+        let unwritten_for = self.unwritten.observe(head.counter);
+        let broken_for = self.broken.observe(head.beat);
+        if is_closed(head) {
+            return Duration::ZERO;
+        }
+        let has_listed_member = lists_silent_member(self.writer, head).await;
+        let left = needed_silence(head, has_listed_member).saturating_sub(unwritten_for);
+        if !head.members.iter().all(|member| member.is_ephemeral) {
+            return left;
+        }
+        // Members that crash again and again write the head, but never run long enough to give up.
+        left.min(needed_silence(head, true).saturating_sub(broken_for))
+    }
+
+    fn reset(&mut self) {
+        self.unwritten.reset();
+        self.broken.reset();
+    }
+}
+
 /// Returns the head once it is this cluster's.
 async fn take_over(writer: &HeadWriter, show: Show<'_>) -> Result<Arc<Head>> {
-    let mut silence = Silence::load(writer, "archive/opening");
+    let mut vigil = Vigil::load(writer);
     loop {
         let head = writer
             .read_or_create()
             .await
-            .inspect_err(|_| silence.reset())?;
+            .inspect_err(|_| vigil.reset())?;
         let topology = writer.topology()?;
         if head.cluster == topology.cluster || writer.is_succeeded(&head) {
             return writer.check_own(&head).map(|()| head);
         }
         check_inheritable(writer, &head)?;
-        let waited = silence.observe(head.counter);
-        let needed = if is_closed(&head) {
-            Duration::ZERO
-        } else {
-            needed_silence(&head, lists_silent_member(writer, &head).await)
-        };
-        if waited < needed {
+        let time_left = vigil.time_left(&head).await;
+        if !time_left.is_zero() {
             show(format!(
                 "the last cluster has not closed, and may still run. This one takes over if the archive stays \
                 unchanged for {} s more. If both are meant to run, give each its own archive",
-                (needed - waited).as_secs() + 1
+                time_left.as_secs() + 1
             ));
-            silence.pause().await;
+            vigil.unwritten.pause().await;
             continue;
         }
         // The last cluster can still return with its disks, as long as the archive is its own.
@@ -110,10 +145,8 @@ async fn take_over(writer: &HeadWriter, show: Show<'_>) -> Result<Arc<Head>> {
         let claim = |found: &mut Head| {
             if found.cluster != topology.cluster {
                 if found.counter != head.counter {
-                    return Err(Error::new(
-                        ErrorKind::QuorumUnavailable,
-                        "another cluster has written it",
-                    ));
+                    let text = "another cluster has written it";
+                    return Err(Error::new(ErrorKind::QuorumUnavailable, text));
                 }
                 succeed(found, topology.cluster);
             }

@@ -110,6 +110,12 @@ impl ArchiveStatus {
         (self.archive.is_some() || is_fresh).then_some(heard)
     }
 
+    /// Whether the last head that was read names a member at this address. Its data is in the archive then.
+    pub(crate) fn has_member_at(&self, address: &str) -> bool {
+        let head = self.archive.as_deref().and_then(Archive::known_head);
+        head.is_some_and(|head| head.members.iter().any(|member| member.address == address))
+    }
+
     pub(crate) fn check_exists(&self) -> Result<()> {
         let text = "the cluster has no archive: give its nodes the setting archive";
         self.current().map(drop).ok_or_else(|| Error::invalid(text))

@@ -40,6 +40,8 @@ pub(super) async fn watch(writer: HeadWriter) {
 /// Lets a former member found a cluster if none writes the archive. It would otherwise block all other founders.
 async fn check_applicant(writer: &HeadWriter, silence: &mut Silence<'_>) -> Result<()> {
     if writer.core.incarnation == Incarnation::First {
+        // Founders pass over the members of the head that refuse connections. Without the head, they only wait.
+        let _known = writer.archive.read_head().await;
         return Ok(());
     }
     let Some(head) = writer.archive.read_head().await? else {

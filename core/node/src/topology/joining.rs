@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::founding::{founders, member};
 use super::seeds::{self, Lookup};
 use super::{Agreement, NodeTopology, Paxos};
+use crate::archive::ArchiveStatus;
 use crate::ephemeral::{Incarnation, notice};
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
@@ -60,6 +61,7 @@ pub(crate) struct Joining {
     founders: Option<Founders>,
     incarnation: Incarnation,
     gate: Arc<ShutdownGate>,
+    archive_status: Arc<ArchiveStatus>,
     /// Why each seed did not admit this node.
     turned_away: Mutex<BTreeMap<String, String>>,
     /// The addresses that refuse connections, each with the time from which it may be passed over.
@@ -92,6 +94,7 @@ impl Joining {
             paxos: Arc::clone(paxos),
             founders: founders(&context.settings),
             incarnation: context.incarnation.clone(),
+            archive_status: Arc::clone(&context.archive_status),
             turned_away: Mutex::default(),
             refusing: Mutex::default(),
             missing: Mutex::default(),
@@ -357,7 +360,19 @@ impl Joining {
                 .get(address)
                 .is_some_and(|since| since.passed())
         };
-        let listed = lookup.founders(own, &self.settings);
+        // A platform that rolls a release back starts one replica, and keeps the crashing ones until it is ready.
+        let silence = Duration::from_millis(self.settings.archive_silence_ms);
+        let is_archived = |address: &str| {
+            let refusing = self.refusing.lock();
+            let has_ended = refusing
+                .get(address)
+                .is_some_and(|since| since.age() >= silence);
+            has_ended && self.archive_status.has_member_at(address)
+        };
+        let mut listed = lookup.founders(own, &self.settings);
+        if let Ok(listed) = &mut listed {
+            listed.retain(|address| !is_archived(address));
+        }
         let founders =
             listed.map(|listed| seeds::without_refusing(listed, refuses, self.settings.expect));
         self.paxos

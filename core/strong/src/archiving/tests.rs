@@ -404,6 +404,7 @@ async fn only_requests_change_records_while_the_archive_is_loaded() {
     for opening in [true, false] {
         let (strong, clock) = alone_in(&MemoryDisk::new(), Durability::Sync, |topology| {
             topology.opening = opening;
+            topology.restoring = (!opening).then_some(1);
             topology.buckets.get_mut(&BucketId(0)).unwrap().max_bytes = Some(1_000);
         });
         let restore = |key: String, expiry| Call {
@@ -433,4 +434,12 @@ async fn only_requests_change_records_while_the_archive_is_loaded() {
             .await;
         assert_eq!(has_changed(), !opening, "the evictor");
     }
+}
+
+#[tokio::test]
+async fn a_record_of_a_restore_that_has_ended_is_refused() {
+    let (strong, _) = alone();
+    let late = Command::Restore.call(["key".into(), "old".into()]);
+    let error = run(&strong, shard(1), vec![late]).await.unwrap_err();
+    assert!(error.message().contains("no restore"), "{error}");
 }

@@ -12,7 +12,7 @@ use crate::execute::{LeaderParts, WriteSet, execute_at, reserve};
 use crate::outcomes::RequestState;
 use crate::shard::{Shard, State};
 use crate::{keys, waiters};
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
@@ -114,12 +114,22 @@ impl Leader {
             keys::scan(shard.id, generation, from, to, limit, engine)
         };
         let topology = run.topology;
+        let is_restoring = topology.restoring.is_some() || topology.opening;
+        // A request that arrives late would replace what the application has written since.
+        if !is_restoring
+            && calls
+                .first()
+                .is_some_and(|call| call.command == Command::Restore)
+        {
+            let text = "the key's leader knows of no restore in progress";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         let extension = &*self.deps.extension;
         let rules = ShardRules {
             env: &self.deps.env,
             colocated: run.bucket.colocated,
             scripts: run.bucket.scripts,
-            is_restoring: topology.restoring.is_some() || topology.opening,
+            is_restoring,
             key_bytes_max: self.limits.key_bytes_max,
             script_bytes_max: self.limits.script_bytes_max,
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,

@@ -245,6 +245,50 @@ fn a_survivor_waits_ten_minutes_for_members_that_are_listed() {
     });
 }
 
+/// Runs replicas for three seconds at a time, with the growing pauses of Kubernetes.
+async fn crash_again_and_again(app: &Deployment, replica: u32, offset: Duration) {
+    app.env.sleep(offset).await;
+    let mut pause = SECOND * 10;
+    loop {
+        app.kill(replica);
+        app.env.sleep(pause).await;
+        app.start_process(replica).await;
+        app.env.sleep(SECOND * 3).await;
+        pause = (pause * 2).min(SECOND * 300);
+    }
+}
+
+#[test]
+fn one_good_replica_gets_ready_while_all_others_keep_crashing() {
+    for offset in [Duration::ZERO, SECOND, SECOND * 7] {
+        with_three(async |app| {
+            allow_usual_loss(app).await;
+            let crashes =
+                (0..3).map(|replica| crash_again_and_again(app, replica, offset * replica));
+            let rollback = async {
+                app.env.sleep(SECOND * 40).await;
+                let good = app.add().await;
+                let ready = app.env.deadline(SECOND * 1_500);
+                let node = app.node(good);
+                let ready = ready.limit(node.ready_once()).await;
+                let step =
+                    format!("the good replica is ready, with the offset {offset:?}: {ready:?}");
+                app.require(matches!(ready, Ok(Ok(()))), &step).await;
+            };
+            tokio::select! {
+                biased;
+                () = rollback => {}
+                _ = futures_util::future::join_all(crashes) => {}
+            }
+            for crashing in 0..3 {
+                app.lose(&[crashing]);
+                app.add().await;
+            }
+            app.settle_and_check("the rollback has ended").await;
+        });
+    }
+}
+
 #[test]
 fn a_member_that_returns_in_time_keeps_the_generation() {
     with_three(async |app| {
