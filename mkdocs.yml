@@ -39,6 +39,7 @@ nav:
       - Load many keys: docs/guides/loading.md
       - Deploying your application: docs/guides/deploying.md
       - Running a cluster: docs/guides/cluster.md
+      - The archive: docs/guides/archive.md
       - Backup and restore: docs/guides/backup.md
   - Concepts:
       - Strong or eventual?: docs/STRONG-OR-EVENTUAL.md
