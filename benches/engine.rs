@@ -128,10 +128,8 @@ impl Process {
             .stdout(Stdio::piped())
             .spawn()
             .unwrap();
-        let (input, output) = (
-            child.stdin.take().unwrap(),
-            BufReader::new(child.stdout.take().unwrap()),
-        );
+        let input = child.stdin.take().unwrap();
+        let output = BufReader::new(child.stdout.take().unwrap());
         Self {
             child,
             input,
@@ -401,7 +399,8 @@ fn print_table(names: &[&str], rows: &[Row]) {
             let digits = if *figure < 10.0 { 2 } else { 0 };
             print!("{figure:>12.digits$}");
         }
-        let (ours, lower) = (row.figures[0], row.better == Better::Lower);
+        let ours = row.figures[0];
+        let lower = row.better == Better::Lower;
         let ratio = row.figures.get(1).map(|rocksdb| {
             if lower {
                 rocksdb / ours

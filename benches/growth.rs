@@ -109,11 +109,9 @@ async fn measure(nodes: u32, env: &Env) {
         .cost(env.sleep(AFTERMATH.max(Duration::from_secs(u64::from(3_000 / nodes)))))
         .await;
     let each = |total: f64| total / f64::from(nodes) / rest.seconds;
-    let (messages, bytes, cpu_ms) = (
-        each(rest.messages),
-        each(rest.bytes.values().sum()),
-        each(rest.cpu_ms),
-    );
+    let messages = each(rest.messages);
+    let bytes = each(rest.bytes.values().sum());
+    let cpu_ms = each(rest.cpu_ms);
     println!(
         "  at rest, each node: {messages:.1} messages/s, {bytes:.0} B/s, {cpu_ms:.2} CPU ms/s"
     );
@@ -157,7 +155,8 @@ impl Ring {
         change: impl Future<Output = ()>,
         knows: impl Fn(&Node) -> bool,
     ) {
-        let (mut seconds, stopwatch) = (0.0, Stopwatch::start(&self.env));
+        let mut seconds = 0.0;
+        let stopwatch = Stopwatch::start(&self.env);
         let epoch = || self.cluster.node(0).topology().unwrap().epoch.number;
         let before = epoch();
         let whole = async {
@@ -198,7 +197,8 @@ impl Ring {
 
     async fn cost(&self, meanwhile: impl Future<Output = ()>) -> Cost {
         self.cluster.network().record();
-        let (stopwatch, cpu_us) = (Stopwatch::start(&self.env), cpu::cpu_us(std::process::id()));
+        let stopwatch = Stopwatch::start(&self.env);
+        let cpu_us = cpu::cpu_us(std::process::id());
         meanwhile.await;
         let cpu_ms = (cpu::cpu_us(std::process::id()) - cpu_us) / 1_000.0;
         let mut cost = Cost {

@@ -110,10 +110,8 @@ impl Ring {
     async fn slip(&self, node: usize, keys: std::ops::Range<u64>) {
         let node = self.cluster.node(node).unwrap();
         let topology = node.topology().unwrap();
-        let (transport, hello) = (
-            TcpTransport::new(&self.env, Limits::default()),
-            stranger::hello(&node),
-        );
+        let transport = TcpTransport::new(&self.env, Limits::default());
+        let hello = stranger::hello(&node);
         let connection = stranger::dial(&self.env, &transport, &node, hello.unwrap())
             .await
             .unwrap();
@@ -165,7 +163,8 @@ impl Ring {
             from += differing;
             let began = Instant::now();
             let done = self.cluster.node(0).unwrap().repair_now().await.unwrap();
-            let (ms, moved) = (began.elapsed().as_millis(), done.pulled + done.pushed);
+            let ms = began.elapsed().as_millis();
+            let moved = done.pulled + done.pushed;
             let each = done.bytes.checked_div(differing).unwrap_or_default();
             println!(
                 "{differing:>9} {:>12} {each:>14} {:>9} {moved:>9} {ms:>9}",

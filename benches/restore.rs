@@ -26,10 +26,8 @@ fn main() {
         .unwrap();
     for kind in [Kind::Strong, Kind::Eventual] {
         let seconds = runtime.block_on(measure(kind, megabytes)).as_secs_f64();
-        let (name, rate) = (
-            format!("{kind:?}").to_lowercase(),
-            f64::from(megabytes) / seconds,
-        );
+        let name = format!("{kind:?}").to_lowercase();
+        let rate = f64::from(megabytes) / seconds;
         println!(
             "{name}: {megabytes} MB restored to {NODES} replicas in {seconds:.1} s, {rate:.0} MB/s each"
         );

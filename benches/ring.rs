@@ -168,18 +168,14 @@ fn main() {
             return overload::run(text(1).parse().unwrap_or(3.0), text(2).parse().unwrap_or(1));
         }
         "join" => {
-            let (megabytes, per_second) = (
-                text(1).parse().unwrap_or(1_000),
-                text(2).parse().unwrap_or(2_000),
-            );
+            let megabytes = text(1).parse().unwrap_or(1_000);
+            let per_second = text(2).parse().unwrap_or(2_000);
             let bucket = arguments.get(4).map_or(node::STRONG, String::as_str);
             return join::run(megabytes, per_second, text(3).parse().unwrap_or(2), bucket);
         }
         "storm" => {
-            let (keys, seconds) = (
-                text(1).parse().unwrap_or(100_000),
-                text(2).parse().unwrap_or(1.0),
-            );
+            let keys = text(1).parse().unwrap_or(100_000);
+            let seconds = text(2).parse().unwrap_or(1.0);
             return storm::run(keys, seconds, text(3).parse().unwrap_or(2));
         }
         _ => {}
@@ -225,10 +221,8 @@ fn wants(names: &str, name: &str) -> bool {
 
 /// Starts all installed stores whose name is in the filter.
 fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec<Store> {
-    let (this, before) = (
-        std::env::current_exe().unwrap(),
-        std::env::var_os("BENCH_BEFORE"),
-    );
+    let this = std::env::current_exe().unwrap();
+    let before = std::env::var_os("BENCH_BEFORE");
     let ring = |members, kind| Some(start_ring(runtime, &this, members, kind, threads));
     let earlier = |kind| {
         Some(start_ring(

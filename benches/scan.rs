@@ -75,7 +75,8 @@ async fn measure(
             stored.unwrap();
         }
     }
-    let (mut scans, mut gets) = (Vec::new(), Vec::new());
+    let mut scans = Vec::new();
+    let mut gets = Vec::new();
     for _ in 0..rounds {
         scans.push(cost(keys, scan(&bucket, keys)).await);
         gets.push(cost(keys, get(&bucket, keys)).await);

@@ -72,10 +72,8 @@ pub(crate) fn start(
     let cluster = each.collect::<Vec<_>>().join(",");
     let mut servers = Vec::new();
     for (client, peer) in &ports {
-        let (client_url, peer_url) = (
-            format!("http://127.0.0.1:{client}"),
-            format!("http://127.0.0.1:{peer}"),
-        );
+        let client_url = format!("http://127.0.0.1:{client}");
+        let peer_url = format!("http://127.0.0.1:{peer}");
         let mut command = Command::new(&program);
         command.args(["--name", &format!("e{peer}"), "--initial-cluster", &cluster]);
         command.args([
@@ -165,7 +163,8 @@ pub(crate) async fn run(
     seconds: Duration,
     cpu_us: impl Fn() -> f64,
 ) -> LoadResult {
-    let (mut lanes, address) = (Vec::new(), leader(servers).await);
+    let mut lanes = Vec::new();
+    let address = leader(servers).await;
     for number in 0..shape.connections {
         let sender = dial(address).await.unwrap();
         let lane = Arc::new(Lane::default());

@@ -99,7 +99,8 @@ pub(crate) async fn fill(
 ) {
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
-        let (bucket, value) = (bucket.clone(), value.clone());
+        let bucket = bucket.clone();
+        let value = value.clone();
         writers.spawn(async move {
             for number in (writer..keys).step_by(usize::try_from(WRITERS).unwrap()) {
                 while let Err(error) = bucket.put(key(number), value(number)).await {

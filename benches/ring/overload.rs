@@ -53,7 +53,8 @@ const LOADS: [Load; 7] = [
 
 /// Pins this process and its future children to a range of processors.
 fn stay_on(first: usize, last: usize) {
-    let (processors, own) = (format!("{first}-{last}"), std::process::id().to_string());
+    let processors = format!("{first}-{last}");
+    let own = std::process::id().to_string();
     let moved = Command::new("taskset")
         .args(["-cp", &processors, &own])
         .stdout(Stdio::null())

@@ -95,12 +95,14 @@ async fn attached(address: SocketAddr) {
 /// Compares this client with redis-benchmark on one server without persistence. Returns whether it measures at
 /// least `SHARE_MIN` of that tool's figure for each load, in the median of alternating rounds.
 pub(crate) fn check_client(seconds: Duration, rounds: usize) -> bool {
-    let (runtime, directory) = (crate::runtime(1), tempfile::tempdir().unwrap());
+    let runtime = crate::runtime(1);
+    let directory = tempfile::tempdir().unwrap();
     let Some(server) = start(directory.path(), &["--appendonly", "no"]) else {
         println!("redis-server: not installed (scripts/bench-setup)");
         return true;
     };
-    let (servers, mut is_fair) = ([server], true);
+    let servers = [server];
+    let mut is_fair = true;
     println!(
         "{:<16}{:>12}{:>18}{:>8}",
         "Redis, ops/s", "our client", "redis-benchmark", "ratio"
@@ -135,7 +137,8 @@ pub(crate) fn check_client(seconds: Duration, rounds: usize) -> bool {
 
 /// Returns the operations per second that redis-benchmark measures.
 fn redis_benchmark(server: &Server, operation: &str, shape: Shape, requests: f64) -> f64 {
-    let (port, bytes) = (server.address.rsplit(':').next().unwrap(), VALUE.len());
+    let port = server.address.rsplit(':').next().unwrap();
+    let bytes = VALUE.len();
     let Shape { connections, depth } = shape;
     let options = format!(
         "-p {port} -c {connections} -P {depth} -n {requests:.0} -r {KEYS} -d {bytes} -t {operation} --csv"
@@ -197,7 +200,8 @@ struct Caller {
 impl Caller {
     async fn run(self, mut stream: TcpStream, first: usize) {
         let mut commands = self.commands.iter().cycle().skip(first);
-        let (mut out, mut replies) = (Vec::new(), Vec::with_capacity(READ_BYTES));
+        let mut out = Vec::new();
+        let mut replies = Vec::with_capacity(READ_BYTES);
         let wait = if self.waits {
             encode(&[b"WAIT", b"1", b"0"])
         } else {
@@ -227,7 +231,8 @@ impl Caller {
     ) -> std::io::Result<usize> {
         stream.write_all(out).await?;
         replies.clear();
-        let (mut from, mut succeeded) = (0, self.depth);
+        let mut from = 0;
+        let mut succeeded = self.depth;
         for _ in 0..self.depth + usize::from(self.waits) {
             let reply = loop {
                 if let Some(reply) = first_reply(replies.get(from..).unwrap_or_default()) {

@@ -166,7 +166,9 @@ impl Report {
                 continue;
             };
             let here = ours.figure(target.figure) / peer.figure(target.figure);
-            let (must, aim, distance) = (target.must, target.aim, target.distance(here));
+            let must = target.must;
+            let aim = target.aim;
+            let distance = target.distance(here);
             println!("{what:<62}{here:>8.2}{must:>8}{aim:>8}  {distance}");
         }
     }

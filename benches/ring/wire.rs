@@ -113,8 +113,11 @@ impl Workload {
         let value = Bytes::from_static(&VALUE);
         let call = match self.operation {
             Operation::Put => {
-                let (change, need) = (Payload::Value(value), RequestedLevel::Default);
-                let (expires, context, floor) = (Expiry::Bucket, None, Time(0));
+                let change = Payload::Value(value);
+                let need = RequestedLevel::Default;
+                let expires = Expiry::Bucket;
+                let context = None;
+                let floor = Time(0);
                 return Request::Write {
                     route,
                     key,
@@ -245,7 +248,8 @@ impl Caller {
 
 /// Sends requests at a fixed rate, distributed over all connections, until the load ends.
 async fn pace(callers: Vec<Arc<Caller>>, per_second: f64) {
-    let (began, mut sent) = (Instant::now(), 0.0);
+    let began = Instant::now();
+    let mut sent = 0.0;
     let mut next = callers.iter().cycle();
     while !callers.iter().any(|caller| caller.lane.stopped()) {
         let due = began.elapsed().as_secs_f64() * per_second;

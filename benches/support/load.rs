@@ -85,14 +85,17 @@ pub(crate) async fn observe(
         lane.errors.lock().clear();
         lane.refused.store(0, Ordering::Relaxed);
     }
-    let (began, cpu_before) = (Instant::now(), cpu_us());
+    let began = Instant::now();
+    let cpu_before = cpu_us();
     tokio::time::sleep(seconds).await;
     let mut latencies_us: Vec<u32> = Vec::new();
-    let (mut errors, mut refused) = (BTreeMap::new(), 0);
+    let mut errors = BTreeMap::new();
+    let mut refused = 0;
     for lane in lanes {
         latencies_us.append(&mut lane.latencies_us.lock());
     }
-    let (took, cpu_after) = (began.elapsed().as_secs_f64(), cpu_us());
+    let took = began.elapsed().as_secs_f64();
+    let cpu_after = cpu_us();
     for lane in lanes {
         lane.stop.store(true, Ordering::Relaxed);
         for (why, count) in std::mem::take(&mut *lane.errors.lock()) {

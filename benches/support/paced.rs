@@ -48,11 +48,14 @@ where
     A: Future<Output = Result<()>> + Send + 'static,
 {
     let mut meanwhile = std::pin::pin!(meanwhile);
-    let (began, mut sent, mut asked) = (Instant::now(), 0, JoinSet::new());
+    let began = Instant::now();
+    let mut sent = 0;
+    let mut asked = JoinSet::new();
     let done = loop {
         let due = u64::try_from(began.elapsed().as_micros()).unwrap() * per_second / 1_000_000;
         for number in sent..due {
-            let (felt, request) = (Arc::clone(felt), request(number));
+            let felt = Arc::clone(felt);
+            let request = request(number);
             asked.spawn(async move {
                 let began = Instant::now();
                 felt.take(began, request.await);

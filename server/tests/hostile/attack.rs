@@ -185,10 +185,8 @@ async fn greet(transport: &TcpTransport, address: &str) -> Option<Duplex> {
 
 /// Runs commands 300 times each, with a further argument of 1 kB. `#` stands for the number of the run.
 pub(crate) async fn fill(node: &NodeProcess, commands: [&str; 5]) {
-    let (mut stream, mut replies) = (
-        connect(node.address(Port::Redis), Port::Redis).await,
-        String::new(),
-    );
+    let mut stream = connect(node.address(Port::Redis), Port::Redis).await;
+    let mut replies = String::new();
     let line = |command: &str, number: u32| {
         format!(
             "{} {number:01000}\r\n",
@@ -214,10 +212,8 @@ pub(crate) async fn fill(node: &NodeProcess, commands: [&str; 5]) {
 pub(crate) async fn subcommands(node: &NodeProcess) -> Vec<Vec<String>> {
     let mut all = Vec::new();
     for command in COMMANDS.iter() {
-        let (mut stream, mut help) = (
-            connect(node.address(Port::Redis), Port::Redis).await,
-            Vec::new(),
-        );
+        let mut stream = connect(node.address(Port::Redis), Port::Redis).await;
+        let mut help = Vec::new();
         stream
             .write_all(format!("{} HELP\r\nQUIT\r\n", command.name).as_bytes())
             .await

@@ -84,7 +84,8 @@ fn write_secrets(directory: &Path) {
 /// Counts the large values in a scan. A busy machine may need several attempts.
 async fn large_values(bucket: &Bucket) -> usize {
     let count = async || {
-        let (mut scan, mut found) = (bucket.scan(Default::default()), 0);
+        let mut scan = bucket.scan(Default::default());
+        let mut found = 0;
         while let Some(item) = scan.next().await? {
             found += item
                 .entry
@@ -122,10 +123,8 @@ async fn put_patiently(bucket: &ringkeep::Bucket, key: &'static str, bytes: usiz
 
 impl Target {
     async fn start(size: usize) -> Self {
-        let (directory, env) = (
-            tempfile::tempdir().unwrap(),
-            Env::system(tokio::runtime::Handle::current()).unwrap(),
-        );
+        let directory = tempfile::tempdir().unwrap();
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         write_secrets(directory.path());
         let mut nodes: Vec<NodeProcess> = Vec::new();
         for number in 0..size {
@@ -226,7 +225,8 @@ impl Target {
     /// Runs attacks at the same time. Returns the most memory and the longest pause of any node.
     async fn survive(&mut self, attacks: &[Attack], node: usize) -> (usize, Pause) {
         self.measure();
-        let (env, bucket) = (&self.env, self.honest.default_bucket());
+        let env = &self.env;
+        let bucket = self.honest.default_bucket();
         let attacked = join_all(
             attacks
                 .iter()
@@ -350,7 +350,8 @@ async fn a_reader_holds_at_most_64_mib_and_yields_after_bounded_work() {
 
 #[tokio::test]
 async fn the_limits_of_a_reader_also_hold_for_collections_scripts_and_channels() {
-    let (target, seed) = (Target::start(1).await, variable("RINGKEEP_SEED", 1));
+    let target = Target::start(1).await;
+    let seed = variable("RINGKEEP_SEED", 1);
     attack::fill(&target.nodes[0], COLLECTIONS.map(|(.., command)| command)).await;
     let words = attack::subcommands(&target.nodes[0]).await;
     let generator = Generator::new(

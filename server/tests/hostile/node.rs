@@ -126,11 +126,10 @@ fn settings(path: PathBuf, seeds: Vec<String>) -> Settings {
         key: file("member.key.pem"),
         tokens: file("tokens"),
     };
-    let (listen, admin) = (
-        Some("127.0.0.1:0".to_owned()),
-        Some("127.0.0.1:0".to_owned()),
-    );
-    let (path, create) = (Some(path), seeds.is_empty());
+    let listen = Some("127.0.0.1:0".to_owned());
+    let admin = Some("127.0.0.1:0".to_owned());
+    let path = Some(path);
+    let create = seeds.is_empty();
     let mut settings = Settings {
         path,
         listen,
@@ -189,7 +188,8 @@ fn serve() {
         .build()
         .unwrap();
     let env = Env::system(runtime.handle().clone()).unwrap();
-    let (tokens, handshake) = (settings.tls.tokens.clone(), TIMEOUT);
+    let tokens = settings.tls.tokens.clone();
+    let handshake = TIMEOUT;
     let (node, page) = runtime
         .block_on(ringkeep_admin::open(settings, env.clone()))
         .unwrap();
@@ -206,10 +206,8 @@ fn serve() {
         ..redis.clone()
     };
     let eventual = runtime.block_on(Gateway::open(&node, eventual)).unwrap();
-    let (gateway, page) = (
-        runtime.block_on(Gateway::open(&node, redis)).unwrap(),
-        page.unwrap(),
-    );
+    let gateway = runtime.block_on(Gateway::open(&node, redis)).unwrap();
+    let page = page.unwrap();
     let longest = Arc::default();
     env.spawn(watch_pauses(node.clone(), Arc::clone(&longest)));
     println!(

@@ -201,10 +201,8 @@ impl Generator {
     }
 
     fn redis(&self, index: usize) -> Vec<Message> {
-        let (entry, subcommands) = (
-            &COMMANDS[self.commands[index]],
-            &self.subcommands[self.commands[index]],
-        );
+        let entry = &COMMANDS[self.commands[index]];
+        let subcommands = &self.subcommands[self.commands[index]];
         let more = if entry.arity < 0 {
             self.pick(&[0, 0, 1, 2, 4, 1_000, 40_000])
         } else {
@@ -214,7 +212,8 @@ impl Generator {
         if !subcommands.is_empty() {
             arguments.push(self.pick(subcommands).into());
         }
-        let (count, mut bytes) = (usize::try_from(entry.arity.abs()).unwrap() + more, 0);
+        let count = usize::try_from(entry.arity.abs()).unwrap() + more;
+        let mut bytes = 0;
         let has_collection = is_extension(entry) && entry.group != "bitmap";
         let collection = COLLECTIONS
             .iter()
@@ -244,8 +243,11 @@ impl Generator {
     }
 
     fn http(&self, index: usize) -> Vec<Message> {
-        let (route, bucket) = (&ROUTES[index], self.pick(&["default", "eventual"]));
-        let (method, path, key) = (route.method, route.path, hex::encode(&self.key()));
+        let route = &ROUTES[index];
+        let bucket = self.pick(&["default", "eventual"]);
+        let method = route.method;
+        let path = route.path;
+        let key = hex::encode(&self.key());
         let headers =
             "host: localhost\r\nauthorization: Bearer reader\r\ncontent-type: application/json";
         let request =
@@ -258,7 +260,8 @@ impl Generator {
     }
 
     fn route(&self, bucket: &str) -> Route {
-        let (bucket, epoch) = (self.bucket(bucket), self.topology.epoch);
+        let bucket = self.bucket(bucket);
+        let epoch = self.topology.epoch;
         let partition = self.topology.partition_of(bucket, b"{a}");
         Route {
             bucket,
@@ -292,12 +295,14 @@ impl Generator {
 
     /// Aims a request from the vectors at the stored values, with the largest numbers.
     fn aimed(&self, mut request: Request) -> Request {
-        let (name, latest) = (self.pick(&["default", "eventual"]), self.topology.epoch);
+        let name = self.pick(&["default", "eventual"]);
+        let latest = self.topology.epoch;
         match &mut request {
             Request::Transact(_) => {
                 // `attacks_on_collections` has the commands of the extension.
                 let own = &Command::ALL[..Command::ExtensionRead as usize];
-                let (command, count) = (self.pick(own), self.pick(&[1, 1, 2, 4, KEYS_MAX]));
+                let command = self.pick(own);
+                let count = self.pick(&[1, 1, 2, 4, KEYS_MAX]);
                 let (arguments, length) =
                     (self.pick(&[1, 1, 2, 3, 60]), self.pick(&[1, 2, KEYS_MAX]));
                 let calls = (0..count).map(|_| match self.below(2) {
@@ -348,7 +353,9 @@ impl Generator {
             }
             Request::Control(bytes) => match control::decode(bytes) {
                 Ok(control::Kind::Explain(explain)) => {
-                    let (bucket, key, epoch) = (self.bucket(name), self.key(), latest);
+                    let bucket = self.bucket(name);
+                    let key = self.key();
+                    let epoch = latest;
                     let mut explain = control::Explain {
                         bucket,
                         key,
@@ -359,7 +366,8 @@ impl Generator {
                     *bytes = control::encode(control::Kind::Explain(explain));
                 }
                 Ok(control::Kind::FetchEvents(fetch)) => {
-                    let (after, source) = (Some(self.pick(&[0, u64::MAX])), String::new());
+                    let after = Some(self.pick(&[0, u64::MAX]));
+                    let source = String::new();
                     let fetch = control::EventsRequest {
                         after,
                         source,
@@ -401,7 +409,8 @@ impl Generator {
     }
 
     fn attack(&self, port: Port, messages: Vec<Message>, ms: u64) -> Attack {
-        let (connections, reads) = (self.pick(&[1, 4, 30, 30, 100]), self.below(2) == 0);
+        let connections = self.pick(&[1, 4, 30, 30, 100]);
+        let reads = self.below(2) == 0;
         Attack {
             port,
             messages,
@@ -457,9 +466,12 @@ impl Generator {
 
     /// Reads and scans of the largest records, on ports that fill the account together.
     pub(crate) fn attacks_on_large_records(&self) -> Vec<Vec<Attack>> {
-        let (epoch, need, timeout_ms) = (self.topology.epoch, RequestedLevel::Default, 60_000);
+        let epoch = self.topology.epoch;
+        let need = RequestedLevel::Default;
+        let timeout_ms = 60_000;
         let read = |key: &'static str| {
-            let (key, route) = (Bytes::from(key), self.route("eventual"));
+            let key = Bytes::from(key);
+            let route = self.route("eventual");
             let route = Route {
                 partition: self.topology.partition_of(route.bucket, &key),
                 ..route
@@ -555,7 +567,8 @@ impl Generator {
     fn feeds(&self, sessions: u64) -> Vec<Message> {
         let bucket = self.bucket("default");
         let requests = (0..40 * sessions.min(12)).flat_map(|number| {
-            let (session, count) = (number % sessions, if number < 40 { TOPICS_MAX } else { 1 });
+            let session = number % sessions;
+            let count = if number < 40 { TOPICS_MAX } else { 1 };
             let name = |index| format!("{number:02000}{index:02000}").into();
             let topics = (0..count).map(|index| {
                 (

@@ -116,13 +116,11 @@ async fn restored_transfers(file: &[u8]) -> i64 {
         &new.run_with(&["restore", "-"], file).ok(),
         &["restore done: 1000 keys"],
     );
-    let (mut scan, mut balances) = (
-        connect(&new)
-            .await
-            .default_bucket()
-            .scan(ScanOptions::default()),
-        Vec::new(),
-    );
+    let mut scan = connect(&new)
+        .await
+        .default_bucket()
+        .scan(ScanOptions::default());
+    let mut balances = Vec::new();
     while let Some(item) = scan.next().await.unwrap() {
         balances.push(balance(&item.entry.siblings()[0].bytes) - BALANCE);
     }
@@ -309,7 +307,8 @@ fn an_unfinished_restore_of_a_file_is_reported_and_can_be_repeated() {
     old.run(&["put", "cart", "milk", "-b", "carts"]).ok();
     old.run(&["put", "ada", "a long value", "-b", "sessions"])
         .ok();
-    let (file, folder) = (old.run(&["backup", "-"]).ok(), tempfile::tempdir().unwrap());
+    let file = old.run(&["backup", "-"]).ok();
+    let folder = tempfile::tempdir().unwrap();
     let path = folder.path().to_str().unwrap();
     // The last bucket fails, because the program does not know this limit.
     let mut new = Serving::start(&["--create", "--path", path, "--set", "limits.value_bytes=8"]);

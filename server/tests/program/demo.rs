@@ -19,10 +19,8 @@ fn orders_need_a_majority_and_carts_do_not() {
         .stdout(Stdio::piped())
         .spawn()
         .unwrap();
-    let (mut keys, mut lines) = (
-        demo.stdin.take().unwrap(),
-        BufReader::new(demo.stdout.take().unwrap()).lines(),
-    );
+    let mut keys = demo.stdin.take().unwrap();
+    let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines();
     let mut see = |wanted: &dyn Fn(&Value) -> bool| {
         let seen = lines.by_ref().take(600).any(|line| {
             let view: Value = serde_json::from_str(&line.unwrap()).unwrap();

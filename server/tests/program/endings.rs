@@ -127,10 +127,8 @@ fn a_clear_that_is_interrupted_says_how_far_it_came() {
     assert_eq!(clear.wait().unwrap().code(), Some(130));
     let last: Value = serde_json::from_str(result.lines().next_back().unwrap()).unwrap();
     assert_eq!(last["interrupted"], "clear");
-    let (deleted, left) = (
-        last["keys"].as_u64().unwrap(),
-        node.run(&["scan", "--keys"]).ok().lines().count(),
-    );
+    let deleted = last["keys"].as_u64().unwrap();
+    let left = node.run(&["scan", "--keys"]).ok().lines().count();
     assert!(
         deleted >= 64 && left > 0 && deleted + left as u64 <= 1_000,
         "{last}, but {left} keys are left"

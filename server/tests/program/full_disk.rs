@@ -50,7 +50,8 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
     let put = |node: &Serving, key: usize| node.run_with(&["put", &format!("k{key}")], &value);
     let refused = |ran: &Ran| ran.code != 0;
     // After a refusal, there may be space again once the log has been merged into tables.
-    let (mut stored, mut refusals) = (Vec::new(), 0);
+    let mut stored = Vec::new();
+    let mut refusals = 0;
     for key in 0..200 {
         let ran = put(&node, key);
         if refused(&ran) {

@@ -10,10 +10,8 @@ fn no_message_shows_a_secret_that_was_given_in_the_wrong_place() {
     run(&["certs", &file("")]).ok();
     let key = std::fs::read_to_string(file("member.key.pem")).unwrap();
     let line = key.lines().nth(1).unwrap();
-    let (ca, cert) = (
-        format!("tls.ca={}", file("ca.pem")),
-        format!("tls.cert={}", file("member.pem")),
-    );
+    let ca = format!("tls.ca={}", file("ca.pem"));
+    let cert = format!("tls.cert={}", file("member.pem"));
     let serve = |key: &str| {
         let key = format!("tls.key={key}");
         run(&[
@@ -49,7 +47,8 @@ fn no_message_shows_a_secret_that_was_given_in_the_wrong_place() {
 
 #[test]
 fn a_url_is_refused_as_a_path() {
-    let (node, directory) = (Serving::start(&["--create"]), tempfile::tempdir().unwrap());
+    let node = Serving::start(&["--create"]);
+    let directory = tempfile::tempdir().unwrap();
     for arguments in [
         &["backup", "s3://x/y"][..],
         &["serve", "--path", "s3://x/y"],

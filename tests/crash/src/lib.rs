@@ -94,7 +94,8 @@ pub fn check(engine: &dyn Engine, writer: u8, acknowledged: u64) -> Result<()> {
     let page = engine.scan(&[1, writer], &last_key(writer), usize::MAX, usize::MAX)?;
     let found: BTreeMap<Bytes, Bytes> = page.items.into_iter().collect();
     if found != expected {
-        let (there, due) = (found.len(), expected.len());
+        let there = found.len();
+        let due = expected.len();
         return Err(Error::corrupt(format!(
             "writer {writer}: {there} keys after batch {last}, {due} expected, or others"
         )));

@@ -331,7 +331,8 @@ impl Model for World {
                     value,
                     ..
                 } = last.attempts[at].as_ref()?;
-                let (ballot, value) = (proposer.ballot(), value.clone()?);
+                let ballot = proposer.ballot();
+                let value = value.clone()?;
                 let accept = |chain: &mut Chain, decree| chain.accept(decree, ballot, value);
                 let promised = self.vote(&mut state, voter, *decree, accept)?;
                 let step = state.attempts[at]

@@ -58,7 +58,8 @@ fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
         .as_mut()
         .filter(|attempt| attempt.open & state.running & 1 << from != 0)?;
     attempt.open &= !(1 << from);
-    let (acceptor, ballot) = (&mut state.acceptors[from], attempt.proposer.ballot());
+    let acceptor = &mut state.acceptors[from];
+    let ballot = attempt.proposer.ballot();
     let step = match attempt.accepting.clone() {
         None => attempt
             .proposer
@@ -116,7 +117,8 @@ impl Model for Founding {
                 (state.attempts[node], state.acceptors[node]) = Default::default();
             }
             Action::Propose(node) => {
-                let (listed, count) = (last.running, last.running.count_ones() as usize);
+                let listed = last.running;
+                let count = last.running.count_ones() as usize;
                 let quorum = if self.by_majority {
                     count / 2 + 1
                 } else {

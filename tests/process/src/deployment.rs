@@ -146,8 +146,10 @@ impl Deployment {
         apps: &[App],
         settings: &[(&'static str, &str)],
     ) -> Result<Self, Failure> {
-        let (network, hosts) = (Network::new(0)?, File::create(folder.join("hosts"))?);
-        let (folder, apps) = (folder.to_owned(), apps.to_vec());
+        let network = Network::new(0)?;
+        let hosts = File::create(folder.join("hosts"))?;
+        let folder = folder.to_owned();
+        let apps = apps.to_vec();
         let settings = settings
             .iter()
             .map(|(name, value)| (*name, (*value).to_owned()))
@@ -205,10 +207,8 @@ impl Deployment {
             format!(" {} app.internal\n", self.network.ip(host)).as_bytes(),
             line,
         )?;
-        let (apps, socket) = (
-            repository().join("tests/process/apps"),
-            text(&self.socket(host)),
-        );
+        let apps = repository().join("tests/process/apps");
+        let socket = text(&self.socket(host));
         let mount = "mount --bind \"$0\" /etc/hosts && exec \"$@\"";
         let mut command = self.network.on_host(
             host,

@@ -88,7 +88,9 @@ impl Network {
     pub fn add_host(&mut self) -> Result<usize, Failure> {
         let host = self.hosts;
         self.hosts += 1;
-        let (hub, space, ip) = (self.hub(), self.space(host), self.ip(host));
+        let hub = self.hub();
+        let space = self.space(host);
+        let ip = self.ip(host);
         run(&format!("ip netns add {space}"))?;
         run(&format!(
             "ip -n {hub} link add port{host} type veth peer name eth0 netns {space}"

@@ -412,7 +412,8 @@ impl Client {
             ..ScanOptions::default()
         };
         let mut scan = host.store.bucket(space.name()).scan(options);
-        let (mut found, mut failure) = (BTreeMap::new(), None);
+        let mut found = BTreeMap::new();
+        let mut failure = None;
         loop {
             match scan.next().await {
                 Ok(Some(item)) => drop(found.insert(item.key, item.entry)),

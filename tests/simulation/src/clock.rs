@@ -77,7 +77,8 @@ impl SkewedClock {
 
     /// Lets the uptime run too fast from now on, or too slow if the value is negative.
     pub fn set_drift(&self, per_million: i32) {
-        let (since, mut drift) = (self.stopwatch.elapsed(), self.drift.lock());
+        let since = self.stopwatch.elapsed();
+        let mut drift = self.drift.lock();
         *drift = Drift {
             since,
             uptime: drift.uptime_at(since),

@@ -122,7 +122,8 @@ impl Cluster {
             newest_version: AtomicU8::new(VersionRange::SUPPORTED.most),
         };
         let machines = (0..plan.nodes).map(machine).collect();
-        let (env, stopwatch) = (env.clone(), stopwatch.clone());
+        let env = env.clone();
+        let stopwatch = stopwatch.clone();
         Self(Arc::new(Inner {
             plan,
             env,
@@ -222,7 +223,8 @@ impl Cluster {
         let seed = self.0.plan.seed.wrapping_add(u64::from(client));
         let env = Env::new(self.0.env.handle().clone(), clock, seed, String::new());
         let client = Client::connect_with(options, Settings::default(), env, transport).await?;
-        let (machine, store) = (self.0.plan.nodes, client.store().clone());
+        let machine = self.0.plan.nodes;
+        let store = client.store().clone();
         Ok(ClientHost {
             machine,
             session: 0,

@@ -252,7 +252,8 @@ impl Deployment {
             transport: self.network.transport(&host(replica)),
             objects,
         };
-        let (node, application) = (Node::open_with(parts).await?, env());
+        let node = Node::open_with(parts).await?;
+        let application = env();
         let store = node.store().clone();
         let uses_journal = self.state.lock().uses_journal;
         if uses_journal {

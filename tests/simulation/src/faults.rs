@@ -260,7 +260,8 @@ impl Drawing {
             3 => 20_000,
             _ => 150_000,
         };
-        let (delay_ms, jitter_ms) = (self.below(20), self.below(40));
+        let delay_ms = self.below(20);
+        let jitter_ms = self.below(40);
         Fault::Links {
             delay_ms,
             jitter_ms,
@@ -363,7 +364,8 @@ impl Drawing {
     /// Draws a fault of a whole region: cut off or without power. If a region is down already, it is
     /// restarted instead.
     fn region(&mut self) -> Vec<Fault> {
-        let (nodes, regions) = (self.extent.nodes, self.extent.regions);
+        let nodes = self.extent.nodes;
+        let regions = self.extent.regions;
         let machines = |region| (0..nodes).filter(move |node| node % regions == region);
         let is_dark = |region: &u32| machines(*region).all(|node| self.down.contains(&node));
         if let Some(dark) = (0..regions).find(is_dark) {

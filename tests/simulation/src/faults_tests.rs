@@ -29,8 +29,12 @@ fn a_seed_decides_everything() {
 #[test]
 fn no_schedule_asks_for_more_than_its_extent() {
     for seed in 0..200 {
-        let (mut down, mut crashes, mut wipes, mut last) = (Vec::new(), 0, 0, 0);
-        let (mut leaves, mut lost) = (0, 0);
+        let mut down = Vec::new();
+        let mut crashes = 0;
+        let mut wipes = 0;
+        let mut last = 0;
+        let mut leaves = 0;
+        let mut lost = 0;
         let mut still: Vec<u32> = Vec::new();
         for Timed { at_ms, fault } in schedule(seed, EXTENT) {
             assert!(last <= at_ms && at_ms < EXTENT.duration_ms);
@@ -82,9 +86,11 @@ fn one_disk_alone_is_damaged_or_lost() {
         damages_max: 3,
         ..EXTENT
     };
-    let (mut most, mut both) = (0, false);
+    let mut most = 0;
+    let mut both = false;
     for seed in 0..50 {
-        let (mut damaged, mut lost) = (Vec::new(), Vec::new());
+        let mut damaged = Vec::new();
+        let mut lost = Vec::new();
         for timed in schedule(seed, extent) {
             match timed.fault {
                 Fault::Damage { node, .. } => damaged.push(node),
@@ -116,7 +122,8 @@ fn a_region_goes_dark_as_often_as_it_may_and_comes_back() {
     };
     let mut most = 0;
     for seed in 0..100 {
-        let (mut down, mut blackouts) = (Vec::new(), 0);
+        let mut down = Vec::new();
+        let mut blackouts = 0;
         for timed in schedule(seed, extent) {
             match timed.fault {
                 Fault::Crash { node, .. } | Fault::Kill { node } => down.push(node),

@@ -130,7 +130,8 @@ async fn start(world: &World, kind: Kind, local_reads: bool) -> Result<Vec<Clien
 }
 
 async fn contents(bucket: &Bucket) -> Result<Contents> {
-    let (mut scan, mut contents) = (bucket.scan(ScanOptions::default()), Contents::new());
+    let mut scan = bucket.scan(ScanOptions::default());
+    let mut contents = Contents::new();
     while let Some(item) = scan.next().await? {
         contents.extend(
             item.entry
@@ -159,15 +160,14 @@ impl Run<'_> {
         recorder.note("heal");
         let unsettled = settle(self.world).await;
         self.state.lock().report.violations.extend(unsettled);
-        let (bucket, until_ms) = (
-            cluster.node(0).bucket(BUCKET),
-            self.elapsed_ms() + CATCH_UP_MS,
-        );
+        let bucket = cluster.node(0).bucket(BUCKET);
+        let until_ms = self.elapsed_ms() + CATCH_UP_MS;
         loop {
             // An error leaves subscribers without the message, which is reported.
             let _published = bucket.publish("news:last", "").await;
             self.sleep_ms(500).await;
-            let (expected, state) = (contents(&bucket).await, self.state.lock());
+            let expected = contents(&bucket).await;
+            let state = self.state.lock();
             let differs = |(name, view): (&String, &Contents)| {
                 (expected.as_ref().ok() != Some(view))
                     .then(|| format!("{name} has {view:?}, the bucket {expected:?}"))
@@ -194,10 +194,8 @@ impl Run<'_> {
     async fn disturb_clients(&self) {
         let cluster = &self.world.cluster;
         while self.is_on() {
-            let (client, machine) = (
-                format!("c{}", u64::from(CLIENTS.start) + self.below(2)),
-                host(self.any_machine()),
-            );
+            let client = format!("c{}", u64::from(CLIENTS.start) + self.below(2));
+            let machine = host(self.any_machine());
             let slow = LinkQuality {
                 delay: Duration::from_millis(self.below(1_500)),
                 ..LinkQuality::default()
@@ -227,8 +225,10 @@ impl Run<'_> {
             let Some(host) = self.world.cluster.inside(self.any_machine()) else {
                 continue;
             };
-            let (bucket, value) = (host.store.bucket(BUCKET), format!("{writer}.{number}"));
-            let (hot, once) = (format!("hot:{}", self.below(3)), format!("once:{value}"));
+            let bucket = host.store.bucket(BUCKET);
+            let value = format!("{writer}.{number}");
+            let hot = format!("hot:{}", self.below(3));
+            let once = format!("once:{value}");
             let old = format!("once:{writer}.{}", self.below(number + 1));
             let writing = async {
                 Ok::<_, ringkeep::Error>(match self.below(7) {
@@ -295,7 +295,8 @@ impl Run<'_> {
 
     async fn follow(&self, name: String, host: &ClientHost) {
         let bucket = host.store.bucket(BUCKET);
-        let (watching, mirroring) = (self.watch(&name, &bucket), self.mirror(&name, &bucket));
+        let watching = self.watch(&name, &bucket);
+        let mirroring = self.mirror(&name, &bucket);
         join4(
             watching,
             mirroring,
@@ -323,7 +324,8 @@ impl Run<'_> {
         let watch = self
             .retry(async || bucket.watch(WatchOptions::default()).await)
             .await;
-        let (mut seen, mut versions) = (BTreeSet::new(), BTreeMap::<Bytes, Option<Version>>::new());
+        let mut seen = BTreeSet::new();
+        let mut versions = BTreeMap::<Bytes, Option<Version>>::new();
         loop {
             let Change {
                 key,

@@ -214,10 +214,8 @@ async fn write(
         .as_ref()
         .map_or(client, |node| node.store())
         .bucket(BUCKET);
-    let (deadline, mut last) = (
-        world.env.deadline(Duration::from_millis(within_ms)),
-        String::new(),
-    );
+    let deadline = world.env.deadline(Duration::from_millis(within_ms));
+    let mut last = String::new();
     while !deadline.passed() {
         let timeout = deadline
             .remaining()

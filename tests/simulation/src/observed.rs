@@ -120,7 +120,8 @@ impl Observed {
 
     /// The bytes that a sync up to this batch has to write.
     fn unsynced_bytes(&self, lsn: Lsn) -> u64 {
-        let (mut unsynced, synced) = (self.unsynced.lock(), self.inner.stats().synced);
+        let mut unsynced = self.unsynced.lock();
+        let synced = self.inner.stats().synced;
         unsynced.retain(|batch, _| *batch > synced);
         unsynced.range(..=lsn).map(|(_, bytes)| bytes).sum()
     }

@@ -208,11 +208,9 @@ async fn simulate(world: &World, scale: Scale) -> Report {
     violations
         .iter()
         .for_each(|violation| recorder.note(&violation.to_string()));
-    let (seed, epochs, damaged) = (
-        world.plan.seed,
-        book.epochs.count(),
-        cluster.found_damaged(),
-    );
+    let seed = world.plan.seed;
+    let epochs = book.epochs.count();
+    let damaged = cluster.found_damaged();
     Report {
         seed,
         log: recorder.book().log,

@@ -70,7 +70,8 @@ impl Book {
     }
 
     fn begin(&self, group: usize, steps: Vec<Step>) -> usize {
-        let (began, seen) = (self.now(), Seen::Unknown);
+        let began = self.now();
+        let seen = Seen::Unknown;
         let mut groups = self.groups.lock();
         let operations = groups.get_mut(group).expect("groups are numbered from 0");
         operations.push(Operation {
@@ -237,10 +238,8 @@ async fn simulate(world: &World, faults: &[Timed], load: Load) -> Report {
     }
     let groups = book.groups.lock().clone();
     let operations = || groups.iter().flatten().filter(|one| !one.steps.is_empty());
-    let (sent, answered) = (
-        operations().count(),
-        operations().filter(|one| one.returned.is_some()).count(),
-    );
+    let sent = operations().count();
+    let answered = operations().filter(|one| one.returned.is_some()).count();
     for (number, group) in groups.iter().enumerate() {
         let group: Vec<_> = group
             .iter()
@@ -319,7 +318,8 @@ const BALLAST: [&str; 6] = ["0a", "0b", "1a", "1b", "2a", "2b"];
 
 /// Writes many batches to the shard of a group, and now and then a large value or a deletion.
 async fn write_ballast(number: u64, group: u64, cluster: Cluster, env: Env) {
-    let (began, machines) = (Stopwatch::start(&env), cluster.numbers().count() as u64);
+    let began = Stopwatch::start(&env);
+    let machines = cluster.numbers().count() as u64;
     while began.elapsed_ms() < DURATION_MS {
         env.sleep(Duration::from_millis(10)).await;
         let Some(host) = cluster
@@ -331,7 +331,8 @@ async fn write_ballast(number: u64, group: u64, cluster: Cluster, env: Env) {
         let name = BALLAST
             .get(usize::try_from(random).unwrap_or(0) % BALLAST.len())
             .unwrap_or(&"");
-        let (key, expires) = (Bytes::from(format!("{{g{group}}}{name}")), Expiry::Never);
+        let key = Bytes::from(format!("{{g{group}}}{name}"));
+        let expires = Expiry::Never;
         let step = match random {
             0..6 => Call::put(key, vec![0; 140_000], expires),
             6..8 => Call::delete(key),
@@ -510,7 +511,8 @@ async fn act(
         .await
         .unwrap_or_else(|error| vec![Err(error); sent.len()]);
     // If the process has ended, its answers may have been lost with it.
-    let (has_ended, mut answered) = (cluster.has_ended(host), 0);
+    let has_ended = cluster.has_ended(host);
+    let mut answered = 0;
     for (((index, operation), result), calls) in operations.into_iter().zip(results).zip(&sent) {
         match result.map(|outcome| seen(outcome, calls)) {
             Ok(seen) => {
@@ -545,7 +547,8 @@ async fn transact(host: &ClientHost, all: &[Calls]) -> Result<Vec<Result<Outcome
             .map(|call| topology.partition_of(bucket, call.key()));
         Transaction::new(partition.unwrap_or_default(), Arc::clone(calls))
     };
-    let (deadline, trace) = (driver.env().deadline(TIMEOUT), driver.env().trace());
+    let deadline = driver.env().deadline(TIMEOUT);
+    let trace = driver.env().trace();
     let results = driver
         .transact(TransactRequest::of(
             bucket,

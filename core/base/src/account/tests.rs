@@ -160,7 +160,9 @@ async fn small_requests_run_at_once_while_large_ones_wait_in_order() {
     ]
     .concat();
     for (number, bytes) in sizes.into_iter().enumerate() {
-        let (own_env, account, ended) = (env.clone(), Arc::clone(&account), Arc::clone(&ended));
+        let own_env = env.clone();
+        let account = Arc::clone(&account);
+        let ended = Arc::clone(&ended);
         env.spawn(async move {
             read(&own_env, &account, bytes).await.unwrap();
             ended.lock().push(number);

@@ -117,7 +117,8 @@ impl Ring {
     /// Writes records to one node only, without hints for the others.
     async fn slip(&self, node: usize, keys: impl Iterator<Item = u64>) {
         let topology = self.nodes[node].topology().unwrap();
-        let (node, transport) = (&self.nodes[node], self.network.transport("10.0.0.9"));
+        let node = &self.nodes[node];
+        let transport = self.network.transport("10.0.0.9");
         let hello = stranger::hello(node).unwrap();
         let connection = stranger::dial(&self.env, transport.as_ref(), node, hello)
             .await
@@ -125,7 +126,8 @@ impl Ring {
         let bucket = topology.bucket_named("default").unwrap().id;
         for number in keys {
             let key = Bytes::from(format!("key:{number}"));
-            let (partition, epoch) = (topology.partition_of(bucket, &key), topology.epoch);
+            let partition = topology.partition_of(bucket, &key);
+            let epoch = topology.epoch;
             let route = Route {
                 bucket,
                 partition,

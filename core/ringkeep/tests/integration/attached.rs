@@ -29,7 +29,8 @@ async fn attach(path: &Path) -> Attached {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_could_never_take_over_does_not_attach() {
     let directory = tempfile::tempdir().unwrap();
-    let (_first, mut with_port) = (attach(directory.path()).await, settings(directory.path()));
+    let _first = attach(directory.path()).await;
+    let mut with_port = settings(directory.path());
     with_port.redis.listen = Some("127.0.0.1:0".to_owned());
     let error = Attached::open(with_port, env()).await.unwrap_err();
     assert!(

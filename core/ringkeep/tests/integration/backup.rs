@@ -66,7 +66,8 @@ async fn fill(cluster: &Cluster) {
 
 /// All keys of a bucket with their values, and whether each value expires.
 async fn contents(node: &Node, bucket: &str) -> Vec<(Bytes, Vec<(Bytes, bool)>)> {
-    let (mut scan, mut found) = (node.bucket(bucket).scan(ScanOptions::default()), Vec::new());
+    let mut scan = node.bucket(bucket).scan(ScanOptions::default());
+    let mut found = Vec::new();
     while let Some(item) = scan.next().await.unwrap() {
         let values = item
             .entry
@@ -152,7 +153,8 @@ async fn a_backup_while_clients_write_has_all_that_was_acknowledged_before_it() 
     let old = cluster(1, &directory.path().join("old")).await;
     let node = old.node(0).unwrap();
     let written = Arc::new(AtomicU32::new(0));
-    let (bucket, count) = (node.default_bucket(), Arc::clone(&written));
+    let bucket = node.default_bucket();
+    let count = Arc::clone(&written);
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     env.spawn(async move {
         for number in 0.. {
@@ -196,7 +198,8 @@ async fn a_backup_while_clients_write_has_all_that_was_acknowledged_before_it() 
 async fn the_rules_of_the_default_bucket_come_back_with_its_values() {
     let directory = tempfile::tempdir().unwrap();
     let old = cluster(1, &directory.path().join("old")).await;
-    let (node, changes) = (old.node(0).unwrap(), BucketChanges::default());
+    let node = old.node(0).unwrap();
+    let changes = BucketChanges::default();
     let changes = BucketChanges {
         resolver: Some(Resolver::Siblings),
         ttl_ms: Some(3_600_000),

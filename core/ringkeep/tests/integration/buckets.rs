@@ -56,10 +56,8 @@ fn kind<T: std::fmt::Debug>(result: Result<T, Error>) -> ErrorKind {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_dropped_bucket_is_gone_for_everyone_and_a_new_one_starts_empty() {
     let cluster = with_carts(3, None).await;
-    let (client, late) = (
-        cluster.client().await.unwrap(),
-        cluster.client().await.unwrap(),
-    );
+    let client = cluster.client().await.unwrap();
+    let late = cluster.client().await.unwrap();
     let token = late
         .bucket("carts")
         .read("key:001")
@@ -255,10 +253,8 @@ async fn fallbacks_free_the_space_of_a_dropped_bucket() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn changed_settings_of_a_bucket_apply_even_to_stale_clients() {
     let cluster = with_carts(3, None).await;
-    let (client, late) = (
-        cluster.client().await.unwrap(),
-        cluster.client().await.unwrap(),
-    );
+    let client = cluster.client().await.unwrap();
+    let late = cluster.client().await.unwrap();
     let all = BucketChanges {
         w: Some(Level::Count(3)),
         ttl_ms: Some(3_600_000),
@@ -368,10 +364,8 @@ fn disk_of(node: &Node) -> f64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_can_scan_after_another_has_changed_the_bucket() {
     let cluster = with_carts(1, None).await;
-    let (client, other) = (
-        cluster.client().await.unwrap(),
-        cluster.client().await.unwrap(),
-    );
+    let client = cluster.client().await.unwrap();
+    let other = cluster.client().await.unwrap();
     assert_eq!(shown(&client).await, KEYS);
     let changes = BucketChanges {
         ttl_ms: Some(3_600_000),

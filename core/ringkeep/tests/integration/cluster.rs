@@ -244,7 +244,8 @@ fn a_client_that_connects_while_a_cluster_is_founded_can_lose_any_member() {
             founder(1, &network, second),
             founder(2, &network, third)
         );
-        let (client, nodes) = (client.unwrap(), [first, second, third]);
+        let client = client.unwrap();
+        let nodes = [first, second, third];
         client.default_bucket().put("strong", "1").await.unwrap();
         let lost = usize::try_from(seed).unwrap() % 3;
         nodes[lost].close(None).await.unwrap();

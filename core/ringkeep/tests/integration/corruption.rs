@@ -53,7 +53,8 @@ fn metric(node: &Node, name: &str) -> f64 {
 }
 
 async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let (env, deadline) = (env(), env().deadline(TIMEOUT));
+    let deadline = env().deadline(TIMEOUT);
+    let env = env();
     while !holds() {
         assert!(!deadline.passed(), "timeout: {what}");
         env.sleep(Duration::from_millis(5)).await;
@@ -62,7 +63,8 @@ async fn until(what: &str, mut holds: impl FnMut() -> bool) {
 
 /// The damage events of a node, once it has handled all damage that it found.
 async fn damage_events(node: &Node) -> Vec<String> {
-    let (env, deadline) = (env(), env().deadline(TIMEOUT));
+    let deadline = env().deadline(TIMEOUT);
+    let env = env();
     loop {
         let request = EventsRequest {
             after: Some(0),
@@ -146,7 +148,9 @@ async fn a_damaged_copy_is_never_served_and_whole_again_by_itself() {
             .unwrap();
     }
     cluster.settle(TIMEOUT).await.unwrap();
-    let (mut damages, mut round, mut of) = (0.0, 0, usize::MAX);
+    let mut damages = 0.0;
+    let mut round = 0;
+    let mut of = usize::MAX;
     while round < flips(6).min(of) {
         // Every start has a new number, so that no older copy of the node's files passes for the current one.
         cluster.kill(2).await.unwrap();
@@ -241,10 +245,8 @@ struct Lone {
 impl Lone {
     async fn filled() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let (whole, used) = (
-            directory.path().join("whole"),
-            directory.path().join("used"),
-        );
+        let whole = directory.path().join("whole");
+        let used = directory.path().join("used");
         let node = open(&whole).await;
         for number in 0..KEYS {
             node.default_bucket()
@@ -299,7 +301,8 @@ impl Lone {
 
 /// Reads a key until its copy counts again. Until then, reads can fail.
 async fn read(node: &Node, number: u64, at: &str) -> Option<Bytes> {
-    let (env, deadline) = (env(), env().deadline(TIMEOUT));
+    let deadline = env().deadline(TIMEOUT);
+    let env = env();
     loop {
         match node.default_bucket().get(key(number)).await {
             Ok(found) => return found,

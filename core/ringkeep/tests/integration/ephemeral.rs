@@ -18,7 +18,8 @@ fn env() -> Env {
 
 fn settings(path: &Path, seed: Option<&Node>) -> Settings {
     let seeds = Vec::from_iter(seed.map(|seed| seed.address().unwrap().to_owned()));
-    let (path, listen) = (Some(path.to_owned()), Some("127.0.0.1:0".to_owned()));
+    let path = Some(path.to_owned());
+    let listen = Some("127.0.0.1:0".to_owned());
     Settings {
         path,
         listen,
@@ -98,7 +99,8 @@ async fn a_removed_node_joins_again_while_its_processes_keep_their_handles() {
     };
     let workers = [attach().await, attach().await];
     workers[1].ready(Some(TIMEOUT)).await.unwrap();
-    let (id, address) = (workers[0].node_id().unwrap(), workers[0].address());
+    let id = workers[0].node_id().unwrap();
+    let address = workers[0].address();
     first
         .remove(&id, true)
         .await

@@ -51,10 +51,8 @@ async fn a_watch_reports_present_values_changes_deletes_and_expiries() {
         (crate::eventual_cluster(), false),
     ] {
         let cluster = Cluster::start(options).await.unwrap();
-        let (db, client) = (
-            cluster.node(0).unwrap().default_bucket(),
-            cluster.client().await.unwrap(),
-        );
+        let db = cluster.node(0).unwrap().default_bucket();
+        let client = cluster.client().await.unwrap();
         db.put("job:1", "old").await.unwrap();
         let jobs = watch(&client.default_bucket(), "job:").await;
         let one = WatchOptions {
@@ -103,12 +101,12 @@ async fn a_watch_reports_present_values_changes_deletes_and_expiries() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watcher_that_falls_far_behind_ends_equal_to_the_bucket() {
     let node = alone().await;
-    let (db, key) = (node.default_bucket(), |number: u32| {
-        format!("{number:0>4000}")
-    });
+    let db = node.default_bucket();
+    let key = |number: u32| format!("{number:0>4000}");
     db.put_many((0..1_500).map(|number| (key(number), "old")))
         .await;
-    let (slow, mut seen) = (watch(&db, "").await, BTreeMap::new());
+    let slow = watch(&db, "").await;
+    let mut seen = BTreeMap::new();
     // More names than a watcher keeps.
     db.put_many((1..3_000).map(|number| (key(number), "new")))
         .await;
@@ -132,10 +130,8 @@ async fn a_watcher_that_falls_far_behind_ends_equal_to_the_bucket() {
 async fn a_mirror_has_each_write_after_sync_and_ages_without_the_cluster() {
     for options in [crate::strong_cluster(), crate::eventual_cluster()] {
         let cluster = Cluster::start(options).await.unwrap();
-        let (db, client) = (
-            cluster.node(0).unwrap().default_bucket(),
-            cluster.client().await.unwrap(),
-        );
+        let db = cluster.node(0).unwrap().default_bucket();
+        let client = cluster.client().await.unwrap();
         db.put("flags:a", "0").await.unwrap();
         let options = MirrorOptions {
             prefix: "flags:".into(),
@@ -203,7 +199,8 @@ async fn a_mirror_fails_and_names_the_setting_while_it_is_too_large() {
 #[tokio::test(flavor = "multi_thread")]
 async fn messages_reach_nodes_and_clients_once_and_in_order() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
-    let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
+    let node = cluster.node(0).unwrap();
+    let client = cluster.client().await.unwrap();
     let (here, there) = (node.default_bucket(), client.default_bucket());
     let room = there.subscribe("room:1").await.unwrap();
     let rooms = [
@@ -219,10 +216,8 @@ async fn messages_reach_nodes_and_clients_once_and_in_order() {
                 .unwrap();
         }
         for number in 0..100 {
-            let (channel, value) = (
-                format!("room:{}", number % 2).into(),
-                number.to_string().into(),
-            );
+            let channel = format!("room:{}", number % 2).into();
+            let value = number.to_string().into();
             let expected = Message {
                 channel,
                 value,
@@ -246,7 +241,8 @@ async fn a_slow_subscriber_is_told_of_each_gap() {
     for number in 0..100_u8 {
         db.publish("big", vec![number; 1 << 20]).await.unwrap();
     }
-    let (mut expected, mut gaps) = (0, 0);
+    let mut expected = 0;
+    let mut gaps = 0;
     while expected < 100 {
         let message = next(&slow).await;
         assert!(message.value[0] == expected || message.value[0] > expected && message.missed);
@@ -262,15 +258,11 @@ async fn waits_end_when_the_handle_or_the_store_closes_or_the_bucket_is_dropped(
     node.create_bucket(BucketSettings::named("short", Replicas::Count(1)))
         .await
         .unwrap();
-    let (db, dropped) = (
-        node.default_bucket(),
-        watch(&node.bucket("short"), "").await,
-    );
-    let (own, other, channel) = (
-        watch(&db, "").await,
-        watch(&db, "").await,
-        db.subscribe("c").await.unwrap(),
-    );
+    let db = node.default_bucket();
+    let dropped = watch(&node.bucket("short"), "").await;
+    let own = watch(&db, "").await;
+    let other = watch(&db, "").await;
+    let channel = db.subscribe("c").await.unwrap();
     let (ended, ()) = tokio::join!(own.next(None), async { own.close() });
     assert_eq!(ended.unwrap_err().kind(), ErrorKind::Closed);
     node.drop_bucket("short").await.unwrap();
@@ -326,15 +318,11 @@ async fn wrong_arguments_are_refused() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attached_process_follows_the_whole_ring_also_after_a_takeover() {
-    let (cluster, directory) = (
-        Cluster::start(crate::strong_cluster()).await.unwrap(),
-        tempfile::tempdir().unwrap(),
-    );
+    let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let far = cluster.node(0).unwrap();
-    let (seeds, listen) = (
-        vec![far.address().unwrap().to_owned()],
-        Some("127.0.0.1:0".to_owned()),
-    );
+    let seeds = vec![far.address().unwrap().to_owned()];
+    let listen = Some("127.0.0.1:0".to_owned());
     let settings = Settings {
         path: Some(directory.path().to_owned()),
         seeds,
@@ -344,8 +332,10 @@ async fn an_attached_process_follows_the_whole_ring_also_after_a_takeover() {
     let first = Attached::open(settings.clone(), env()).await.unwrap();
     first.ready(Some(TIMEOUT)).await.unwrap();
     let second = Attached::open(settings, env()).await.unwrap();
-    let (db, far) = (second.default_bucket(), far.default_bucket());
-    let (keys, channel) = (watch(&db, "").await, db.subscribe("c").await.unwrap());
+    let db = second.default_bucket();
+    let far = far.default_bucket();
+    let keys = watch(&db, "").await;
+    let channel = db.subscribe("c").await.unwrap();
     for publisher in [&far, &db] {
         publisher.publish("c", "hello").await.unwrap();
         assert_eq!(next(&channel).await.value, "hello");

@@ -121,11 +121,9 @@ async fn fill(node: &Node) {
     node.create_bucket(BucketSettings::eventual("sessions", Replicas::Count(3)))
         .await
         .unwrap();
-    let (plain, carts, sessions) = (
-        node.default_bucket(),
-        node.bucket("carts"),
-        node.bucket("sessions"),
-    );
+    let plain = node.default_bucket();
+    let carts = node.bucket("carts");
+    let sessions = node.bucket("sessions");
     for number in 0..20 {
         plain
             .put(format!("key:{number:02}"), format!("value {number}"))
@@ -216,7 +214,8 @@ async fn serves(directory: &Path, contents: &Contents) {
     .unwrap();
     ringkeep_testing::joined(&node).await.unwrap();
     let topology = node.topology().unwrap();
-    let (mut shown, mut nothing) = (0, 0);
+    let mut shown = 0;
+    let mut nothing = 0;
     for (key, record) in &contents.records {
         let key = split_data_key(&bytes_of(key)).unwrap();
         let bucket_settings = topology.buckets.get(&key.bucket).unwrap();

@@ -164,7 +164,8 @@ fn bytes_for_a_death_grow_at_most_with_the_logarithm_of_the_members() {
         let mut crowd = well(size, 5, none(), 30);
         let quiet: u64 = (0..30).map(|_| crowd.round()).sum();
         crowd.set(SECOND, Condition::Dead);
-        let (bytes, size) = ((0..30).map(|_| crowd.round()).sum::<u64>(), u64::from(size));
+        let bytes = (0..30).map(|_| crowd.round()).sum::<u64>();
+        let size = u64::from(size);
         (bytes / (size - 1)).saturating_sub(quiet / size)
     };
     let (few, many) = (cost(100), cost(400));

@@ -139,10 +139,8 @@ async fn a_record_that_an_owner_refuses_does_not_hold_up_the_others_in_its_batch
     strict.limits.key_bytes = 64;
     let mut cluster = Cluster::start(options).await.unwrap();
     let third = cluster.join(strict).await.unwrap();
-    let (holder, env) = (
-        cluster.node(0).unwrap(),
-        Env::system(tokio::runtime::Handle::current()).unwrap(),
-    );
+    let holder = cluster.node(0).unwrap();
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     holder.default_bucket().put("first", "write").await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
     let before = metric(&holder, "hints_delivered");

@@ -104,7 +104,8 @@ impl Liar {
 
     /// The node's clock, as its responses show it.
     async fn clock(&self, node: &Node) -> Time {
-        let (key, topology) = (Bytes::from_static(b"k"), node.topology().unwrap());
+        let key = Bytes::from_static(b"k");
+        let topology = node.topology().unwrap();
         let route = route_of(&topology, topology.epoch, &key);
         let read = Request::Read {
             route,
@@ -409,7 +410,8 @@ fn route_of(topology: &Topology, epoch: Epoch, key: &[u8]) -> Route {
 
 /// Requests for a key under an epoch: those that clients send, and those that members send.
 fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2] {
-    let (key, none) = (Bytes::from_static(b"k"), Bytes::new());
+    let key = Bytes::from_static(b"k");
+    let none = Bytes::new();
     let route = route_of(topology, epoch, &key);
     let Route {
         bucket,
@@ -417,7 +419,8 @@ fn asked_under(epoch: Epoch, topology: &Topology, now: Time) -> [Vec<Request>; 2
         trace,
         ..
     } = route;
-    let (need, timeout_ms) = (RequestedLevel::Count(1), 5_000);
+    let need = RequestedLevel::Count(1);
+    let timeout_ms = 5_000;
     let of_clients = vec![
         Request::Read {
             route,
@@ -513,7 +516,8 @@ async fn every_request_with_an_old_epoch_gets_the_new_one() {
         ..Liar::hello(&node)
     };
     let client = Liar::dial(&env, &node, client).await.unwrap();
-    let (now, topology) = (client.clock(&node).await, node.topology().unwrap());
+    let now = client.clock(&node).await;
+    let topology = node.topology().unwrap();
     for (from, requests) in
         [client, member]
             .into_iter()
@@ -582,7 +586,8 @@ async fn a_write_from_a_clock_a_century_ahead_is_refused() {
         ..Liar::hello(&node)
     };
     let client = Liar::dial(&env, &node, client).await.unwrap();
-    let (now, topology) = (client.clock(&node).await, node.topology().unwrap());
+    let now = client.clock(&node).await;
+    let topology = node.topology().unwrap();
     let [requests, _] = asked_under(
         Epoch::default(),
         &topology,
@@ -680,7 +685,8 @@ async fn a_write_from_a_clock_a_century_ahead_is_refused() {
 async fn a_record_from_a_clock_a_century_ahead_does_not_change_other_clocks() {
     let (cluster, env, node) = three().await;
     let member = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    let (now, topology) = (member.clock(&node).await, node.topology().unwrap());
+    let now = member.clock(&node).await;
+    let topology = node.topology().unwrap();
     let key = Bytes::from_static(b"k");
     let route = route_of(&topology, topology.epoch, &key);
     let record = stranger::record_at(now.unix_ms() + CENTURY_MS, Bytes::from_static(b"of 2126"));
@@ -729,7 +735,8 @@ async fn an_unrelated_change_aborts_no_read_and_no_write_of_the_epoch_before() {
         ..Liar::hello(&node)
     };
     let client = Liar::dial(&env, &node, client).await.unwrap();
-    let (now, before) = (client.clock(&node).await, node.topology().unwrap());
+    let now = client.clock(&node).await;
+    let before = node.topology().unwrap();
     node.create_bucket(BucketSettings::eventual("other", Replicas::Count(3)))
         .await
         .unwrap();
@@ -767,7 +774,8 @@ async fn an_unrelated_change_aborts_no_read_and_no_write_of_the_epoch_before() {
 async fn requests_with_an_unknown_epoch_are_checked_only_once() {
     let (cluster, env, node) = three().await;
     let member = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    let (now, topology) = (member.clock(&node).await, node.topology().unwrap());
+    let now = member.clock(&node).await;
+    let topology = node.topology().unwrap();
     let [_, requests] = asked_under(
         Epoch {
             era: 0,
@@ -785,10 +793,8 @@ async fn requests_with_an_unknown_epoch_are_checked_only_once() {
             .unwrap();
     }
     // The node checks such an epoch again after a second.
-    let (checks, seconds) = (
-        counted(&node, "request_epoch"),
-        began.elapsed().as_secs_f64(),
-    );
+    let checks = counted(&node, "request_epoch");
+    let seconds = began.elapsed().as_secs_f64();
     assert!(
         (1.0..3.0 + seconds).contains(&checks),
         "{checks} checks in {seconds} s"
@@ -801,13 +807,12 @@ async fn requests_with_an_unknown_epoch_are_checked_only_once() {
 async fn a_record_shipped_for_an_unknown_member_is_not_confirmed() {
     let (cluster, env, node) = three().await;
     let member = Liar::dial(&env, &node, Liar::hello(&node)).await.unwrap();
-    let (now, topology) = (member.clock(&node).await, node.topology().unwrap());
+    let now = member.clock(&node).await;
+    let topology = node.topology().unwrap();
     let key = Bytes::from_static(b"k");
     let route = route_of(&topology, topology.epoch, &key);
-    let (owners, record) = (
-        vec![NodeNumber(99)],
-        stranger::record(1, Bytes::from_static(b"foreign")),
-    );
+    let owners = vec![NodeNumber(99)];
+    let record = stranger::record(1, Bytes::from_static(b"foreign"));
     let shipped = ShippedBatch {
         owners,
         batch: Ingest {

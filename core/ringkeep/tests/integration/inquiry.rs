@@ -509,7 +509,10 @@ async fn a_client_takes_little_memory_by_waiting_for_events() {
         .unwrap();
     let deadline = node.env().deadline(TIMEOUT);
     let fetch = |source: String| {
-        let (after, max, wait_ms, since_ms) = (Some(u64::MAX), 1, 10_000, 0);
+        let after = Some(u64::MAX);
+        let max = 1;
+        let wait_ms = 10_000;
+        let since_ms = 0;
         let fetch = control::EventsRequest {
             after,
             max,
@@ -561,11 +564,9 @@ async fn surplus_readers_of_events_poll_at_a_limited_rate() {
     };
     let answers = Arc::new(AtomicU32::new(0));
     for _ in 0..300 {
-        let (store, answers, mut request) = (
-            client.store().clone(),
-            Arc::clone(&answers),
-            request.clone(),
-        );
+        let store = client.store().clone();
+        let answers = Arc::clone(&answers);
+        let mut request = request.clone();
         client.env().spawn(async move {
             while let Ok(page) = store.events_page(request.clone()).await {
                 request.after = Some(page.last);

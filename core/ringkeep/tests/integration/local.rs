@@ -238,11 +238,10 @@ async fn a_directory_keeps_what_was_written_and_locks_out_a_second_open() {
 
 #[tokio::test]
 async fn a_full_disk_is_logged_and_published_without_a_port() {
-    let (logged, disk) = (Logged::here(), MemoryDisk::faithful());
-    let (env, settings) = (
-        Env::system(tokio::runtime::Handle::current()).unwrap(),
-        crate::eventual(),
-    );
+    let logged = Logged::here();
+    let disk = MemoryDisk::faithful();
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let settings = crate::eventual();
     let engine = Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap());
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
     let node = Node::open_with(NodeParts {
@@ -286,7 +285,8 @@ impl WallClock for Stalling {
 
 #[tokio::test]
 async fn an_operation_that_blocks_its_caller_is_in_the_log_of_slow_ones() {
-    let (logged, clock) = (Logged::here(), Arc::<Stalling>::default());
+    let logged = Logged::here();
+    let clock = Arc::<Stalling>::default();
     let env = Env::new(
         tokio::runtime::Handle::current(),
         Arc::clone(&clock) as _,
@@ -337,7 +337,8 @@ async fn member(first: Option<&Node>, clock: Arc<dyn WallClock>) -> Node {
 
 #[tokio::test]
 async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
-    let (logged, clock) = (Logged::here(), Arc::<Stalling>::default());
+    let logged = Logged::here();
+    let clock = Arc::<Stalling>::default();
     let first = member(None, Arc::new(SystemClock)).await;
     let second = member(Some(&first), Arc::clone(&clock) as _).await;
     let topology = first.topology().unwrap();
@@ -382,7 +383,8 @@ async fn a_slow_forwarded_request_is_logged_by_both_members_with_one_id() {
 async fn the_futures_of_frequent_operations_are_small() {
     let env = Env::system(tokio::runtime::Handle::current()).unwrap();
     let node = Node::open(Settings::default(), env.clone()).await.unwrap();
-    let (bucket, deadline) = (node.default_bucket(), env.deadline(Duration::from_secs(1)));
+    let bucket = node.default_bucket();
+    let deadline = env.deadline(Duration::from_secs(1));
     let request = ringkeep_peers::TransactRequest::on_keys(
         &node.topology().unwrap(),
         BucketId(0),

@@ -60,7 +60,8 @@ async fn the_last_replica_is_given_up_only_with_force() {
         ..crate::eventual_cluster()
     };
     let cluster = Cluster::start(options).await.unwrap();
-    let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id());
+    let node = cluster.node(0).unwrap();
+    let lost = cluster.node(2).unwrap().id();
     node.default_bucket().put("k", "v").await.unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
 
@@ -214,7 +215,8 @@ async fn strong_keys_that_lost_every_copy_can_be_written_again() {
     })
     .await
     .unwrap();
-    let (node, lost) = (cluster.node(0).unwrap(), cluster.node(2).unwrap().id());
+    let node = cluster.node(0).unwrap();
+    let lost = cluster.node(2).unwrap().id();
     let keys: Vec<_> = (0..50).map(|number| format!("k{number}")).collect();
     for key in &keys {
         node.default_bucket().put(key.clone(), "v").await.unwrap();

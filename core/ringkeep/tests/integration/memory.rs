@@ -70,7 +70,8 @@ async fn a_node_without_a_disk_warns_then_refuses_writes_until_keys_are_deleted(
     for settings in [Settings::default(), crate::eventual()] {
         for size in [1, 3] {
             let cluster = cluster(size, small(settings.clone())).await;
-            let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
+            let node = cluster.node(0).unwrap();
+            let client = cluster.client().await.unwrap();
             let stored = fill(&client.default_bucket(), &node).await;
             assert!(stored > 150, "{stored}");
             recover(&client.default_bucket(), stored).await;
@@ -93,10 +94,8 @@ async fn full_followers_do_not_block_the_deletes_of_a_larger_leader() {
         cluster.join(small(Settings::default())).await.unwrap();
     }
     cluster.settle(TIMEOUT).await.unwrap();
-    let (bucket, follower) = (
-        cluster.node(0).unwrap().default_bucket(),
-        cluster.node(1).unwrap(),
-    );
+    let bucket = cluster.node(0).unwrap().default_bucket();
+    let follower = cluster.node(1).unwrap();
     let stored = fill(&bucket, &follower).await;
     // Each shard gets further writes, also those that the large node leads.
     let mut refused = 0;

@@ -57,7 +57,8 @@ mod world {
     pub(super) async fn fill(kv: &Bucket) -> BTreeMap<String, String> {
         let mut written = BTreeMap::new();
         for at in 0..KEYS {
-            let (key, value) = (format!("key:{at}"), format!("first:{at}"));
+            let key = format!("key:{at}");
+            let value = format!("first:{at}");
             kv.put(key.clone(), value.clone()).await.unwrap();
             written.insert(key, value);
         }
@@ -105,7 +106,9 @@ mod world {
             let ended = Arc::<AtomicBool>::default();
             let stop = Arc::clone(&ended);
             let task = tokio::runtime::Handle::current().spawn(async move {
-                let (mut written, mut count, mut failures) = (BTreeMap::new(), 0, Vec::new());
+                let mut written = BTreeMap::new();
+                let mut count = 0;
+                let mut failures = Vec::new();
                 while !stop.load(Ordering::Acquire) {
                     let (key, value) =
                         (format!("key:load:{}", count % 50), format!("value:{count}"));
@@ -550,7 +553,8 @@ async fn the_replica_count_can_change_under_load_while_a_node_joins() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
     let cluster = start(3).await;
-    let (stays, leaver) = (cluster.node(0).unwrap(), cluster.node(1).unwrap());
+    let stays = cluster.node(0).unwrap();
+    let leaver = cluster.node(1).unwrap();
     let written = fill(&stays.default_bucket()).await;
     cluster.kill(2).await.unwrap();
     let lost = stays.topology().unwrap().members[&NodeNumber(3)].id.clone();
@@ -605,7 +609,8 @@ async fn leaving_and_resizing_keep_quorums_while_a_member_is_down() {
 async fn a_node_that_dies_while_it_leaves_is_down_and_the_cluster_not_healthy() {
     let cluster = start(4).await;
     fill(&cluster.node(0).unwrap().default_bucket()).await;
-    let (node, leaver) = (cluster.node(0).unwrap(), cluster.node(3).unwrap().id());
+    let node = cluster.node(0).unwrap();
+    let leaver = cluster.node(3).unwrap().id();
     node.start_task(leave_of(&leaver)).await.unwrap();
     cluster.kill(3).await.unwrap();
     is_told(&node, &leaver, "down").await;

@@ -130,7 +130,8 @@ async fn member(first: Option<&Node>, pause_switch: &PauseSwitch) -> Node {
     };
     // A sixteenth of it is for requests to other members.
     settings.memory_bytes = 128 << 20;
-    let (clock, seed) = (Arc::new(SystemClock), u64::from(first.is_none()));
+    let clock = Arc::new(SystemClock);
+    let seed = u64::from(first.is_none());
     let env = Env::new(
         tokio::runtime::Handle::current(),
         clock,

@@ -64,17 +64,15 @@ async fn a_request_for_the_other_kind_of_bucket_is_refused() {
     node.create_bucket(BucketSettings::eventual("carts", Replicas::Count(1)))
         .await
         .unwrap();
-    let (strong, key, need) = (
-        route(&node, "default"),
-        bytes::Bytes::from("k"),
-        RequestedLevel::Default,
-    );
-    let (value, expires, timeout_ms) = (bytes::Bytes::from("hidden"), Expiry::Never, 60_000);
-    let (change, floor, record) = (
-        Payload::Value(value.clone()),
-        Time(0),
-        stranger::record(1, value.clone()),
-    );
+    let strong = route(&node, "default");
+    let key = bytes::Bytes::from("k");
+    let need = RequestedLevel::Default;
+    let value = bytes::Bytes::from("hidden");
+    let expires = Expiry::Never;
+    let timeout_ms = 60_000;
+    let change = Payload::Value(value.clone());
+    let floor = Time(0);
+    let record = stranger::record(1, value.clone());
     let captured = Time::from_unix_ms(node.env().unix_ms());
     let put = transact(
         route(&node, "carts"),

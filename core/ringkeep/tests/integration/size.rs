@@ -63,7 +63,8 @@ async fn a_scan_leaves_no_state_in_empty_shards() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_scan_of_one_tag_needs_no_other_partition() {
     let cluster = ring().await;
-    let (node, once) = (cluster.node(0).unwrap(), || Replicas::Count(1));
+    let node = cluster.node(0).unwrap();
+    let once = || Replicas::Count(1);
     node.create_bucket(BucketSettings::named("strong", once()))
         .await
         .unwrap();
@@ -71,7 +72,8 @@ async fn a_scan_of_one_tag_needs_no_other_partition() {
         .await
         .unwrap();
     cluster.settle(TIMEOUT).await.unwrap();
-    let (topology, mut tags) = (node.topology().unwrap(), Vec::new());
+    let topology = node.topology().unwrap();
+    let mut tags = Vec::new();
     let dead = topology
         .members
         .values()

@@ -174,7 +174,8 @@ async fn each_kind_of_bucket_refuses_the_options_of_the_other() {
 async fn one_replica_answers_reads_that_may_be_out_of_date() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let client = cluster.client().await.unwrap();
-    let (node, bucket) = (cluster.node(0).unwrap(), client.default_bucket());
+    let node = cluster.node(0).unwrap();
+    let bucket = client.default_bucket();
     bucket.put("k", "v").await.unwrap();
     cluster.settle(crate::TIMEOUT).await.unwrap();
     cluster.kill(1).await.unwrap();

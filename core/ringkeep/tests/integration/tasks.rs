@@ -327,7 +327,8 @@ async fn a_leave_ends_once_all_data_is_handed_over() {
 async fn a_remove_ends_once_others_have_taken_over_the_partitions() {
     let cluster = four().await;
     let lost = cluster.node(2).unwrap().id();
-    let (node, client) = (cluster.node(0).unwrap(), cluster.client().await.unwrap());
+    let node = cluster.node(0).unwrap();
+    let client = cluster.client().await.unwrap();
     cluster.kill(2).await.unwrap();
     for store in [node.store(), client.store()] {
         let unknown = store.remove("nobody", false).await.unwrap_err();

@@ -565,10 +565,8 @@ async fn a_token_cannot_use_the_request_ids_of_another() {
             number,
         }
         .with_token(Some("shop"));
-        let (topology, add) = (
-            client.topology().unwrap(),
-            [Command::Incr.call(["n".into()])],
-        );
+        let topology = client.topology().unwrap();
+        let add = [Command::Incr.call(["n".into()])];
         let mut request = TransactRequest::on_keys(
             &topology,
             bucket,
@@ -799,7 +797,8 @@ async fn an_older_tls_and_a_handshake_that_stalls_are_let_go() {
         answer
     };
     // On a busy machine, the time for the handshake may be over before the answer.
-    let (mut answer, patience) = (greeted(&hello).await, env().deadline(TIMEOUT));
+    let mut answer = greeted(&hello).await;
+    let patience = env().deadline(TIMEOUT);
     while answer.is_empty() && !patience.passed() {
         answer = greeted(&hello).await;
     }

@@ -33,7 +33,8 @@ async fn a_queue_delivers_the_oldest_job_first_and_buries_it_after_its_attempts(
     let (_node, db) = alone_in(Paced::env()).await;
     let mail = db.queue("mail").max_attempts(2);
     mail.push("later").delay(ms(60_000)).await.unwrap();
-    let (first, began) = (mail.push("a").await.unwrap(), Instant::now());
+    let first = mail.push("a").await.unwrap();
+    let began = Instant::now();
     mail.push("b").await.unwrap();
     for attempt in 1..=2 {
         let job = mail.claim().await.unwrap().unwrap();
@@ -131,7 +132,8 @@ async fn a_rate_limit_allows_a_burst_and_then_its_rate_and_a_refusal_writes_noth
         ),
         (1, 1)
     );
-    let (before, refused) = (node.engine().stats().applied, call(2).await.unwrap());
+    let before = node.engine().stats().applied;
+    let refused = call(2).await.unwrap();
     assert_eq!(
         (refused.allowed, refused.remaining, refused.retry_after),
         (false, 1, ms(500))
@@ -251,11 +253,10 @@ async fn a_slow_transaction_gets_its_turn_beside_a_fast_writer_and_pushes_once()
 #[tokio::test]
 async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close() {
     let cluster = Cluster::start(strong_cluster()).await.unwrap();
-    let (workers, producer) = (
-        cluster.client().await.unwrap(),
-        cluster.client().await.unwrap(),
-    );
-    let (mail, mut waiting) = (producer.default_bucket().queue("mail"), Vec::new());
+    let workers = cluster.client().await.unwrap();
+    let producer = cluster.client().await.unwrap();
+    let mail = producer.default_bucket().queue("mail");
+    let mut waiting = Vec::new();
     for number in 0..2_000 {
         waiting.push(tokio::spawn(
             workers
@@ -298,7 +299,9 @@ async fn thousands_of_waiters_share_a_poll_survive_their_leader_and_end_at_close
 
 #[tokio::test]
 async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
-    let (env, settings, disk) = (Paced::env(), patient(), MemoryDisk::faithful());
+    let env = Paced::env();
+    let settings = patient();
+    let disk = MemoryDisk::faithful();
     let engine = Arc::new(MemoryEngine::open(&disk, settings.durability).unwrap());
     let transport = Arc::new(TcpTransport::new(&env, Limits::of(&settings)));
     let node = Node::open_with(NodeParts {

@@ -118,7 +118,8 @@ async fn every_answer_is_as_described() {
 
 #[tokio::test]
 async fn the_keys_that_have_changed_last_are_listed_with_their_values() {
-    let (ring, path) = (Served::ring(2).await, "/api/v1/changes?prefix=job:");
+    let ring = Served::ring(2).await;
+    let path = "/api/v1/changes?prefix=job:";
     let db = ring[1].node.default_bucket();
     assert_eq!(ring[0].get(path).await.json(), serde_json::json!([]));
     for key in ["job:1", "other", "job:2"] {

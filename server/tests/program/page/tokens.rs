@@ -10,7 +10,8 @@ use crate::serving::{Ran, Serving, command};
 /// Returns the status of the response to a request with this token.
 fn asked(node: &Serving, request: &str, token: &str, body: &str) -> u16 {
     let mut stream = TcpStream::connect(&node.admin).unwrap();
-    let (host, length) = (&node.admin, body.len());
+    let host = &node.admin;
+    let length = body.len();
     write!(
         stream,
         "{request} HTTP/1.1\r\nhost: {host}\r\nauthorization: Bearer {token}\r\ncontent-type: application/json\r\n\

@@ -45,7 +45,8 @@ async fn blocked(node: &Node, gateway: &Gateway, command: &str) -> Talk {
             .map(|(_, measured)| measured.done.count())
             .sum::<u64>()
     };
-    let (mut talk, before) = (Talk::to(gateway).await, operations());
+    let mut talk = Talk::to(gateway).await;
+    let before = operations();
     talk.send(&format!("{command}\r\n")).await;
     until(node, async || operations() > before).await;
     talk
@@ -146,7 +147,8 @@ async fn a_sharded_bucket_has_collections_with_the_rules_of_redis_cluster_and_no
 #[tokio::test]
 async fn the_api_refuses_collections_and_never_shows_their_records() {
     let node = alone().await;
-    let (gateway, bucket) = (databases(&node).await, node.bucket("redis0"));
+    let gateway = databases(&node).await;
+    let bucket = node.bucket("redis0");
     let mut talk = Talk::to(&gateway).await;
     talk.ask(
         &format!("{}SET text v\r\n", long_list("list")),
@@ -222,8 +224,11 @@ async fn the_pages_of_deleted_and_expired_collections_are_freed() {
 
 #[tokio::test]
 async fn a_backup_has_the_collections_and_the_settings_of_their_bucket() {
-    let (node, other, folder) = (alone().await, alone().await, tempfile::tempdir().unwrap());
-    let (gateway, path) = (databases(&node).await, folder.path().join("backup"));
+    let node = alone().await;
+    let other = alone().await;
+    let folder = tempfile::tempdir().unwrap();
+    let gateway = databases(&node).await;
+    let path = folder.path().join("backup");
     Talk::to(&gateway)
         .await
         .ask(
@@ -301,7 +306,8 @@ async fn waiting_clients_get_elements_in_the_order_of_their_arrival() {
 async fn each_waiter_gets_its_own_of_several_elements_whichever_fetches_first() {
     let node = alone().await;
     let gateway = databases(&node).await;
-    let (mut pusher, mut waiters) = (Talk::to(&gateway).await, Vec::new());
+    let mut pusher = Talk::to(&gateway).await;
+    let mut waiters = Vec::new();
     pusher.ask("DEL q\r\n", ":0\r\n").await;
     for (end, element) in [
         ("L", "0"),
@@ -392,10 +398,8 @@ async fn a_subscriber_that_reads_too_slowly_is_disconnected() {
         "*3\r\n$9\r\nsubscribe\r\n$1\r\na\r\n:1\r\n",
     )
     .await;
-    let (bucket, message) = (
-        node.bucket("redis0"),
-        bytes::Bytes::from(vec![b'v'; 1 << 20]),
-    );
+    let bucket = node.bucket("redis0");
+    let message = bytes::Bytes::from(vec![b'v'; 1 << 20]);
     let fast = bucket.subscribe("a").await.unwrap();
     for _ in 0..80 {
         bucket.publish("a", message.clone()).await.unwrap();
@@ -501,10 +505,8 @@ async fn a_token_needs_the_bucket_of_its_database_and_a_reader_runs_no_script() 
         ..GatewaySettings::new("127.0.0.1:0")
     };
     let gateway = Gateway::open(&node, settings).await.unwrap();
-    let (mut talk, refused) = (
-        Talk::to(&gateway).await,
-        "-NOPERM this token is not valid for the bucket \"redis0\"\r\n",
-    );
+    let mut talk = Talk::to(&gateway).await;
+    let refused = "-NOPERM this token is not valid for the bucket \"redis0\"\r\n";
     talk.ask(
         "AUTH all\r\nSET k v\r\nAUTH one\r\nGET k\r\nGET k\r\n",
         &format!("+OK\r\n+OK\r\n+OK\r\n{refused}{refused}"),

@@ -63,7 +63,8 @@ impl Talk {
 
     /// Reads some lines, without their ends.
     pub(super) async fn lines(&mut self, count: usize) -> Vec<String> {
-        let (mut heard, mut ends) = (Vec::new(), 0);
+        let mut heard = Vec::new();
+        let mut ends = 0;
         while ends < count {
             heard.push(self.0.read_u8().await.unwrap());
             ends += usize::from(heard.ends_with(b"\n"));
@@ -94,7 +95,8 @@ async fn pipelined_commands_of_one_key_run_and_reply_in_order() {
     let node = cluster.node(1).unwrap();
     let gateway = gateway(&node).await;
     let mut talk = Talk::to(&gateway).await;
-    let (mut asked, mut expected) = (String::new(), String::new());
+    let mut asked = String::new();
+    let mut expected = String::new();
     for number in 0..300 {
         let key = number % 7;
         asked.push_str(&format!(
@@ -522,11 +524,9 @@ async fn a_client_with_a_large_pipeline_does_not_block_others() {
     const COMMANDS: usize = 100_000;
     let (_node, gateway) = served().await;
     let mut talk = Talk::to(&gateway).await;
-    let (asked, mut heard, turns) = (
-        "PING\r\n".repeat(COMMANDS),
-        vec![0; 7 * COMMANDS],
-        Cell::new(0),
-    );
+    let asked = "PING\r\n".repeat(COMMANDS);
+    let mut heard = vec![0; 7 * COMMANDS];
+    let turns = Cell::new(0);
     let (mut reads, mut sends) = talk.0.split();
     let talks = async {
         tokio::join!(

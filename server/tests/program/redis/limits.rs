@@ -170,7 +170,8 @@ async fn open_transactions_of_a_reader_use_up_only_its_own_account() {
         "*2\r\n$4\r\nECHO\r\n$1000000\r\n{}\r\n",
         "x".repeat(1_000_000)
     );
-    let (mut open, mut queued) = (Vec::new(), 0);
+    let mut open = Vec::new();
+    let mut queued = 0;
     for _ in 0..30 {
         let mut talk = log_in(&gateway, "reader").await;
         talk.ask("MULTI\r\n", "+OK\r\n").await;
@@ -197,10 +198,8 @@ async fn a_reader_gets_more_large_values_than_fit_into_its_account() {
     let gateway = with_tokens(&node).await;
     let value = "v".repeat(8_000_000);
     node.default_bucket().put("k", value.clone()).await.unwrap();
-    let (mut talk, reply) = (
-        log_in(&gateway, "reader").await,
-        format!("$8000000\r\n{value}\r\n"),
-    );
+    let mut talk = log_in(&gateway, "reader").await;
+    let reply = format!("$8000000\r\n{value}\r\n");
     talk.ask(&"GET k\r\n".repeat(12), &reply.repeat(12)).await;
     talk.ask("MGET k k\r\n", &format!("*2\r\n{reply}{reply}"))
         .await;
@@ -214,7 +213,8 @@ async fn a_long_read_ends_when_its_client_has_gone() {
     let node = alone().await;
     let gateway = with_tokens(&node).await;
     node.default_bucket().put("k", "v").await.unwrap();
-    let (mut talk, before) = (log_in(&gateway, "reader").await, operations(&node));
+    let mut talk = log_in(&gateway, "reader").await;
+    let before = operations(&node);
     let exists = format!(
         "*{}\r\n$6\r\nEXISTS\r\n{}",
         KEYS + 1,

@@ -7,7 +7,9 @@ use ringkeep_gateway::request::{Malformed, Parser, Request, RequestLimits};
 
 /// Parses input that arrives in pieces. Returns the requests and the error that ended parsing, if any.
 fn parsed(pieces: &[&[u8]], limits: RequestLimits) -> (Vec<Vec<Bytes>>, Option<Malformed>) {
-    let (mut parser, mut input, mut requests) = (Parser::new(limits), BytesMut::new(), Vec::new());
+    let mut parser = Parser::new(limits);
+    let mut input = BytesMut::new();
+    let mut requests = Vec::new();
     for piece in pieces {
         input.extend_from_slice(piece);
         loop {

@@ -11,7 +11,8 @@ async fn no_increment_of_concurrent_clients_is_lost() {
     const CLIENTS: usize = 6;
     const ROUNDS: usize = 20;
     let cluster = three().await;
-    let (mut gateways, mut talks) = (Vec::new(), Vec::new());
+    let mut gateways = Vec::new();
+    let mut talks = Vec::new();
     for index in 0..3 {
         gateways.push(gateway(&cluster.node(index).unwrap()).await);
     }
@@ -127,7 +128,8 @@ async fn one_client_sets_a_key_that_does_not_exist() {
 async fn a_transaction_runs_only_if_no_watched_key_has_changed() {
     let (_node, gateway) = served().await;
     let (mut talk, mut other) = (Talk::to(&gateway).await, Talk::to(&gateway).await);
-    let (sets, begun) = ("MULTI\r\nSET {t}a 3\r\nEXEC\r\n", "+OK\r\n+QUEUED\r\n");
+    let sets = "MULTI\r\nSET {t}a 3\r\nEXEC\r\n";
+    let begun = "+OK\r\n+QUEUED\r\n";
     for key in ["{t}a", "{t}absent"] {
         talk.ask(
             &format!("SET {{t}}a 1\r\nWATCH {key}\r\n"),
@@ -205,10 +207,8 @@ async fn a_transaction_can_watch_and_change_as_many_keys_as_it_can_change() {
             .map(|number| format!("{before}{{t}}{number}{after}"))
             .collect()
     };
-    let (watch, queued) = (
-        format!("WATCH{}\r\n", keys(" ", "")),
-        "+QUEUED\r\n".repeat(KEYS),
-    );
+    let watch = format!("WATCH{}\r\n", keys(" ", ""));
+    let queued = "+QUEUED\r\n".repeat(KEYS);
     let adds = format!("MULTI\r\n{}EXEC\r\n", keys("INCR ", "\r\n"));
     let replies = ":1\r\n".repeat(KEYS);
     talk.ask(
@@ -226,11 +226,13 @@ async fn a_transaction_can_watch_and_change_as_many_keys_as_it_can_change() {
 
 #[tokio::test]
 async fn unread_replies_of_writes_stay_within_the_account() {
-    let (cluster, account) = (three().await, ringkeep::Settings::default().memory().writer);
+    let cluster = three().await;
+    let account = ringkeep::Settings::default().memory().writer;
     // At least one of these nodes does not lead the keys.
     for index in 0..2 {
         let node = cluster.node(index).unwrap();
-        let (gateway, bucket) = (gateway(&node).await, node.default_bucket());
+        let gateway = gateway(&node).await;
+        let bucket = node.default_bucket();
         let counter = format!("{{t}}count{index}");
         bucket.put("{t}large", vec![0; 1 << 20]).await.unwrap();
         let request = format!(

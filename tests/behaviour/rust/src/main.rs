@@ -38,10 +38,8 @@ fn main() -> ExitCode {
         (_, Err(error)) => return fault(&error),
     };
     let trials = cases.into_iter().map(|(file, case)| {
-        let (name, skipped) = (
-            format!("{file}::{}", case.name),
-            case.skip.contains_key("rust"),
-        );
+        let name = format!("{file}::{}", case.name);
+        let skipped = case.skip.contains_key("rust");
         let runtime = runtime.handle().clone();
         let test = move || {
             let ran = runtime.block_on(async { tokio::time::timeout(CASE, run(&case)).await });

@@ -306,7 +306,8 @@ async fn about_events(world: &mut World, step: &Step) -> Result<Outcome, String>
         });
     }
     step.only(&["stream", "kind"])?;
-    let (name, kind) = (step.text("stream")?, step.text("kind")?);
+    let name = step.text("stream")?;
+    let kind = step.text("kind")?;
     let events = world
         .streams
         .get_mut(name)
@@ -326,7 +327,8 @@ async fn about_events(world: &mut World, step: &Step) -> Result<Outcome, String>
 }
 
 async fn about_keys(world: &World, bucket: &Bucket, step: &Step) -> Result<Outcome, String> {
-    let (read, write) = (read_options(step)?, write_options(world, step)?);
+    let read = read_options(step)?;
+    let write = write_options(world, step)?;
     Ok(match step.op.as_str() {
         "put" => {
             step.only(&["key", "value"])?;
@@ -392,10 +394,8 @@ async fn about_keys(world: &World, bucket: &Bucket, step: &Step) -> Result<Outco
         }
         "fill" => {
             step.only(&["count", "prefix"])?;
-            let (prefix, count) = (
-                step.text("prefix")?,
-                step.argument("count")?.as_u64().unwrap_or(0),
-            );
+            let prefix = step.text("prefix")?;
+            let count = step.argument("count")?.as_u64().unwrap_or(0);
             let key = |at| Bytes::from(format!("{prefix}{at:06}"));
             put_many(
                 bucket,

@@ -84,10 +84,8 @@ async fn about_the_bucket(
         }
         "watch_keys" => {
             step.only(&["as", "key", "prefix"])?;
-            let (key, prefix) = (
-                step.arguments.get("key").map(bytes).transpose()?,
-                step.bytes_or_empty("prefix")?,
-            );
+            let key = step.arguments.get("key").map(bytes).transpose()?;
+            let prefix = step.bytes_or_empty("prefix")?;
             let watch = bucket
                 .watch(WatchOptions {
                     key,
@@ -117,7 +115,8 @@ async fn about_the_bucket(
         }
         "mirror" => {
             step.only(&["as", "prefix", "max_bytes"])?;
-            let (prefix, max_bytes) = (step.bytes("prefix")?, step.number("max_bytes"));
+            let prefix = step.bytes("prefix")?;
+            let max_bytes = step.number("max_bytes");
             let mirror = bucket
                 .mirror(MirrorOptions {
                     prefix,
@@ -162,10 +161,8 @@ async fn about_queues(
             push.await.map(|_| Gave::Nothing)
         }
         "claim" => {
-            let (name, mut claim) = (
-                step.text("as")?,
-                queue.claim().wait(step.time("wait_ms").unwrap_or_default()),
-            );
+            let name = step.text("as")?;
+            let mut claim = queue.claim().wait(step.time("wait_ms").unwrap_or_default());
             if let Some(lease) = step.time("lease_ms") {
                 claim = claim.lease(lease);
             }
@@ -206,10 +203,8 @@ async fn about_queues(
 
 async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String> {
     step.only(&["claim", "feed", "mirror", "key", "delay_ms", "wait_ms"])?;
-    let (claim, feed) = (
-        named(&handles.claims, step, "claim"),
-        named(&handles.feeds, step, "feed"),
-    );
+    let claim = named(&handles.claims, step, "claim");
+    let feed = named(&handles.feeds, step, "feed");
     let mirror = named(&handles.mirrors, step, "mirror");
     let wait = Some(step.time("wait_ms").unwrap_or(UNTIL));
     Ok(match step.op.as_str() {
@@ -232,7 +227,8 @@ async fn about_handles(handles: &Handles, step: &Step) -> Result<Outcome, String
                 let Some(message) = message else {
                     return ABSENT;
                 };
-                let (key, value) = (text(&message.channel), text(&message.value));
+                let key = text(&message.channel);
+                let value = text(&message.value);
                 Gave::Fields(json!({"key": key, "value": value, "missed": message.missed}))
             }),
         },

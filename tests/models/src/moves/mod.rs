@@ -87,7 +87,8 @@ impl World {
     }
 
     fn confirm(&self, state: &mut State, node: usize, stage: u8) {
-        let (known, new) = (self.at(state.knows[node]), self.at(stage));
+        let known = self.at(state.knows[node]);
+        let new = self.at(stage);
         if new.epoch() > known.epoch() {
             state.knows[node] = stage;
             if self.play.flaw != Flaw::CountsUncopied {
@@ -150,7 +151,8 @@ impl World {
     fn end(&self, state: &mut State) {
         let Some(request) = state.request else { return };
         let at = usize::from(request.at);
-        let (under, known) = (self.at(request.under), self.at(state.knows[at]));
+        let under = self.at(request.under);
+        let known = self.at(state.knows[at]);
         if known.changed() > under.epoch() && self.play.flaw != Flaw::NeverLooksAgain {
             let again = Request {
                 under: state.knows[at],

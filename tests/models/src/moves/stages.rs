@@ -193,7 +193,8 @@ impl World {
         } else {
             &both
         };
-        let (present, held) = (still.owners(), asked.held_enough());
+        let present = still.owners();
+        let held = asked.held_enough();
         let enough = |from: usize| match self.play.flaw {
             Flaw::CopiesFromOne => from & usize::from(set_of(&present)) != 0,
             _ => topology.is_met(&present, &|node| nodes_of(from).contains(&node)),

@@ -124,7 +124,8 @@ impl History {
 #[test]
 fn a_history_needs_one_order_for_all_answers() {
     let ops = [Op::Create, Op::Read, Op::Read];
-    let (nothing, created) = (Pair::default(), Pair::new(1, 1));
+    let nothing = Pair::default();
+    let created = Pair::new(1, 1);
     let seen = |first: Pair, second: Pair| {
         let mut history = History::default();
         history.begin(0);

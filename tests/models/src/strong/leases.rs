@@ -83,7 +83,8 @@ impl World {
         else {
             return false;
         };
-        let (data, flaw) = (replica.data, self.flaw);
+        let data = replica.data;
+        let flaw = self.flaw;
         let owners = self
             .stages
             .iter()
@@ -116,7 +117,8 @@ impl World {
     /// Records the commits of all leaders. The holder may learn of them at once.
     pub(super) fn note_commits(&self, state: &mut State) {
         for node in 0..NODES {
-            let (leader, last) = (state.leaders[node], state.replicas[node].data.last);
+            let leader = state.leaders[node];
+            let last = state.replicas[node].data.last;
             let own = state
                 .between(0, last)
                 .take_while(|batch| state.batch(*batch).term == leader.term);

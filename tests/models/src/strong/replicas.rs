@@ -30,7 +30,8 @@ impl World {
     /// A replica votes for a candidate. The vote that completes the quorum makes the candidate the
     /// leader.
     pub(super) fn vote(&self, state: &mut State, candidate: usize, voter: usize) {
-        let (leader, own) = (state.leaders[candidate], state.replicas[candidate].data);
+        let leader = state.leaders[candidate];
+        let own = state.replicas[candidate].data;
         let Replica {
             promised,
             data,
@@ -125,7 +126,8 @@ impl World {
         let Replica { data, disk, .. } = state.replicas[node];
         let stored =
             !self.waits_for_disk(state) || disk == data || self.flaw == Flaw::AcknowledgesUnsynced;
-        let (term, own) = (state.leaders[leader].term, state.replicas[leader].data.last);
+        let term = state.leaders[leader].term;
+        let own = state.replicas[leader].data.last;
         let is_whole = data.replica_state == ReplicaState::Whole && data.partial.is_none();
         if !is_whole || !stored || !self.promise(state, node, term) {
             return;
@@ -147,7 +149,8 @@ impl World {
 
     /// A replica stores a page of a catch-up in place. Until the last one, it keeps its position.
     pub(super) fn page(&self, state: &mut State, leader: usize, node: usize, is_last: bool) {
-        let (term, last) = (state.leaders[leader].term, state.replicas[leader].data.last);
+        let term = state.leaders[leader].term;
+        let last = state.replicas[leader].data.last;
         let own = state.replicas[node].data;
         if own.last == last || !self.promise(state, node, term) {
             return;

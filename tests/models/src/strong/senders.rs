@@ -40,7 +40,8 @@ impl World {
 
     /// The leader answers before the commit, if only the sender's copy is missing for that.
     pub(super) fn answer_early(&self, state: &mut State, op: usize) {
-        let (sent, waiting) = (state.sent[op], state.waiting[op]);
+        let sent = state.sent[op];
+        let waiting = state.waiting[op];
         let Some(node) = usize::from(waiting.leader)
             .checked_sub(1)
             .filter(|_| sent.is_executed)

@@ -33,7 +33,8 @@ impl Stage {
     /// The number of votes that a leader needs: enough to include an owner that holds each committed
     /// batch. Removed owners may have held it as well.
     pub(crate) fn votes_needed(&self, flaw: Flaw) -> usize {
-        let (all, rest) = (count(self.present), count(self.remaining()));
+        let all = count(self.present);
+        let rest = count(self.remaining());
         let complete = if flaw == Flaw::RestElects {
             0
         } else {

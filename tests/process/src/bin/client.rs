@@ -110,7 +110,8 @@ impl Work {
             .chunks(keys.len() / READERS + 1)
             .map(<[String]>::to_vec)
         {
-            let (work, sender) = (Arc::clone(self), sender.clone());
+            let work = Arc::clone(self);
+            let sender = sender.clone();
             // Sending fails only if another part has failed, which ends `verify`.
             self.env
                 .spawn(async move { drop(sender.send(work.read(part).await)) });

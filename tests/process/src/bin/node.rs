@@ -139,7 +139,9 @@ async fn answer(node: &Node, held: &mut Option<Lock>, line: &str) -> Result<Stri
 fn main() -> Result<(), Failure> {
     let mut arguments = std::env::args().skip(1);
     let mut next = || arguments.next().ok_or("usage: node DIRECTORY LISTEN SEEDS");
-    let (path, listen, seeds) = (next()?, next()?, next()?);
+    let path = next()?;
+    let listen = next()?;
+    let seeds = next()?;
     let seeds: Vec<String> = seeds
         .split(',')
         .filter(|seed| *seed != "-")

@@ -120,7 +120,8 @@ impl Writers {
     fn start(service: &Service) -> Result<Self, Failure> {
         let mut writers = Self::default();
         for writer in 0..WRITERS {
-            let (service, count) = (Arc::clone(service), Arc::clone(&writers.acknowledged));
+            let service = Arc::clone(service);
+            let count = Arc::clone(&writers.acknowledged);
             let stop = Arc::clone(&writers.stop);
             writers.threads.push(
                 std::thread::Builder::new()
@@ -176,10 +177,8 @@ fn write(
         else {
             continue;
         };
-        let (key, counter) = (
-            format!("key-{writer}-{turn}"),
-            format!("count-{writer}-{}", turn % COUNTERS),
-        );
+        let key = format!("key-{writer}-{turn}");
+        let counter = format!("count-{writer}-{}", turn % COUNTERS);
         let put = request(
             &socket,
             &format!("/put/{key}"),
@@ -408,7 +407,8 @@ fn a_graceful_replacement_with_150_mb_takes_under_10_seconds() -> Result<(), Fai
             }
         })?;
     }
-    let (writers, mut longest) = (Writers::start(&deployment.service)?, Duration::ZERO);
+    let writers = Writers::start(&deployment.service)?;
+    let mut longest = Duration::ZERO;
     for old in deployment.replicas() {
         let began = now();
         deployment.start(1)?;
@@ -429,10 +429,8 @@ fn a_graceful_replacement_with_150_mb_takes_under_10_seconds() -> Result<(), Fai
 
 #[test]
 fn the_history_rejects_lost_and_repeated_writes() -> Result<(), Failure> {
-    let (done, unknown) = (
-        |sum: &str| Answer::Done(sum.to_owned()),
-        Answer::Unknown(String::new()),
-    );
+    let done = |sum: &str| Answer::Done(sum.to_owned());
+    let unknown = Answer::Unknown(String::new());
     let mut history = History::default();
     history.note_put("a".to_owned(), &done(""));
     history.note_put("b".to_owned(), &unknown);

@@ -52,7 +52,8 @@ impl Ring {
         let mut load = Load::start(network.on_hub(&client))?;
         load.progress(WRITES)?;
         let measure = std::env::var_os("RINGKEEP_MEASURE").is_some();
-        let (kills, stops) = (Vec::new(), Vec::new());
+        let kills = Vec::new();
+        let stops = Vec::new();
         let mut ring = Self {
             members,
             load,
@@ -82,7 +83,8 @@ impl Ring {
     /// majority. The member `but` is cut off: its own view and what others think of it are ignored.
     fn goes_on_with_all(&mut self, but: Option<usize>) -> Result<(), Failure> {
         self.goes_on()?;
-        let (began, but) = (now(), but.map(|host| host % MEMBERS));
+        let began = now();
+        let but = but.map(|host| host % MEMBERS);
         let away = but
             .and_then(|host| self.members.get(host))
             .map(|member| member.id.clone());

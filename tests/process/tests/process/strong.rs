@@ -27,7 +27,8 @@ struct Worker {
 
 impl Worker {
     fn start(mut member: Member, work: &Arc<Work>) -> Result<Self, Failure> {
-        let (pid, work) = (member.pid()?, Arc::clone(work));
+        let pid = member.pid()?;
+        let work = Arc::clone(work);
         let run = move || {
             // The work of a killed member ends with an error. `Work::progress` notices it if others end.
             let _ended = work.run(&mut member);
@@ -184,7 +185,8 @@ fn survive_faults(ring: &mut Ring) -> Result<Vec<Member>, Failure> {
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn counters_jobs_and_locks_stay_exact_while_members_fail() -> Result<(), Failure> {
-    let (network, folder) = (Network::new(MEMBERS)?, tempfile::tempdir()?);
+    let network = Network::new(MEMBERS)?;
+    let folder = tempfile::tempdir()?;
     let members = start_ring(
         &network,
         &programs(NODE, folder.path())?,
@@ -199,7 +201,8 @@ fn counters_jobs_and_locks_stay_exact_while_members_fail() -> Result<(), Failure
 #[test]
 #[ignore = "needs root, ip and nft"]
 fn local_reads_stay_linearizable_while_members_fail() -> Result<(), Failure> {
-    let (network, folder) = (Network::new(MEMBERS)?, tempfile::tempdir()?);
+    let network = Network::new(MEMBERS)?;
+    let folder = tempfile::tempdir()?;
     let rust = Program {
         language: "Rust",
         command: vec![NODE.to_owned()],

@@ -328,7 +328,8 @@ impl Work {
             std::thread::sleep(POLL_INTERVAL);
         }
         let book = self.book.lock();
-        let (counted, failure) = (&book.counted, book.failures.last());
+        let counted = &book.counted;
+        let failure = book.failures.last();
         Err(
             format!("no {what}: increments by machine: {counted:?}; the last failure: {failure:?}")
                 .into(),
@@ -377,7 +378,8 @@ impl Work {
                 .sum()
         };
         let (jobs, locks) = (fences("job"), fences("lock"));
-        let (late, failures) = (book.late_writes, book.failures.len());
+        let late = book.late_writes;
+        let failures = book.failures.len();
         format!(
             "{increments} increments, {jobs} runs of jobs, {locks} locks taken, {late} late writes refused, \
              {failures} requests failed"

@@ -175,7 +175,8 @@ impl Run<'_> {
             // The default bucket is eventual. The later write must win, whichever node takes it.
             let eventual = |node| self.world.cluster.node(node).default_bucket();
             for node in self.world.cluster.numbers() {
-                let (key, earliest_ms) = (format!("last {node}"), self.elapsed_ms() + TTL_MS);
+                let key = format!("last {node}");
+                let earliest_ms = self.elapsed_ms() + TTL_MS;
                 eventual(node).put(key.clone(), "earlier").await?;
                 eventual((node + 1) % 3)
                     .put(key.clone(), "later")

@@ -124,7 +124,8 @@ impl Run<'_> {
             claim.attempts()
         ));
         self.note_id(claim.value(), claim.id());
-        let (claim, mut seen) = (Arc::new(claim), self.waiting.lock());
+        let claim = Arc::new(claim);
+        let mut seen = self.waiting.lock();
         seen.claims.retain(|other| other.check().is_ok());
         // A paused worker may get its answer after the lease has ended.
         if claim.check().is_ok() {
@@ -217,7 +218,8 @@ impl Run<'_> {
                 self.finish(&self.receive(claim)).await;
             }
         }
-        let (stats, seen) = (queue.stats().await, self.waiting.lock());
+        let stats = queue.stats().await;
+        let seen = self.waiting.lock();
         let lost: Vec<_> = seen
             .pushed
             .iter()
@@ -233,10 +235,8 @@ impl Run<'_> {
 
     /// Waiters arrive one after the other while a node dies. The holder asks again while it releases.
     async fn check_order(&self, buckets: &[Bucket]) {
-        let (order, node) = (
-            Mutex::new(Vec::new()),
-            u32::try_from(self.below(3)).unwrap_or(0),
-        );
+        let order = Mutex::new(Vec::new());
+        let node = u32::try_from(self.below(3)).unwrap_or(0);
         let take = async |number: usize| {
             let bucket = buckets
                 .iter()

@@ -26,7 +26,8 @@ pub fn quorum_reads_never_go_back(history: &History) -> Vec<Violation> {
                     .into_iter()
                     .find(|(_, earlier)| !clock.dominates(earlier));
                 if let Some((earlier, reported)) = behind {
-                    let (began, then) = (read.began, earlier.began);
+                    let began = read.began;
+                    let then = earlier.began;
                     let found = format!(
                         "{key}: the read at {began:?} knows {clock:?}, at {then:?} it was {reported:?}"
                     );

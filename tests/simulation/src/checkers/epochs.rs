@@ -64,7 +64,9 @@ fn parted(before: &Topology, after: &Topology) -> Vec<Violation> {
                     && one != other
                     && !meet(&one, &other)
                 {
-                    let (epoch, next, bucket) = (before.epoch, after.epoch, &settings.name);
+                    let epoch = before.epoch;
+                    let next = after.epoch;
+                    let bucket = &settings.name;
                     let found = format!(
                         "partition {partition} of {bucket} at {level}: {one:?} at {epoch}, {other:?} at {next}"
                     );

@@ -49,7 +49,8 @@ type State = BTreeMap<u8, u64>;
 
 /// Executes the steps and returns their results. `None` if a check fails, which changes nothing.
 fn apply(steps: &[Step], state: &State) -> Option<(State, Vec<Option<u64>>)> {
-    let (mut state, mut results) = (state.clone(), Vec::new());
+    let mut state = state.clone();
+    let mut results = Vec::new();
     for step in steps {
         results.push(match step {
             Step::Get(key) => state.get(key).copied(),

@@ -115,10 +115,8 @@ fn blocked_dials(seed: u64, extent: Extent) -> Vec<Timed> {
     let mut below = |bound: u64| random.next_u64() % bound.max(1);
     let mut faults = Vec::new();
     for _ in 0..if seed.is_multiple_of(3) { 4 } else { 0 } {
-        let (at_ms, from) = (
-            below(extent.duration_ms),
-            u32::try_from(below(extent.nodes.into())).unwrap_or(0),
-        );
+        let at_ms = below(extent.duration_ms);
+        let from = u32::try_from(below(extent.nodes.into())).unwrap_or(0);
         let others = (0..extent.nodes).filter(|to| *to != from);
         faults.extend(others.map(|to| Timed {
             at_ms,

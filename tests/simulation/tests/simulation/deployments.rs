@@ -90,10 +90,8 @@ async fn storm(app: &Deployment) {
         let some: Vec<_> = BTreeSet::from([any_of(app, &running), any_of(app, &running)])
             .into_iter()
             .collect();
-        let (kind, time) = (
-            app.env.random_below(3),
-            Duration::from_millis(app.env.random_below(60_000)),
-        );
+        let kind = app.env.random_below(3);
+        let time = Duration::from_millis(app.env.random_below(60_000));
         match kind {
             0 => cut_off(app, &some),
             1 => some.iter().for_each(|one| app.pause_switch(*one).begin()),
@@ -261,7 +259,8 @@ fn replicas_that_close_at_once_neither_wait_nor_leave() {
         4,
         |_| {},
         async |app| {
-            let (running, began) = (app.running(), app.stopwatch.elapsed());
+            let running = app.running();
+            let began = app.stopwatch.elapsed();
             let ids: Vec<_> = running
                 .iter()
                 .map(|replica| app.node(*replica).id())
@@ -290,7 +289,8 @@ fn a_removed_member_joins_again_behind_the_same_handle() {
         3,
         |settings| settings.expect = 2,
         async |app| {
-            let (handle, id) = (app.node(2), app.node(2).id());
+            let handle = app.node(2);
+            let id = app.node(2).id();
             let is_member = || {
                 app.node(0)
                     .topology()
@@ -422,7 +422,8 @@ fn a_dead_member_with_a_kept_disk_blocks_neither_joins_nor_leaves() {
                 app.env.sleep(SECOND).await;
                 app.node(1).moved(SECOND * 60).await.unwrap();
             };
-            let (all, dead) = (ringkeep_ring::Consistency::All, app.node(0).id());
+            let all = ringkeep_ring::Consistency::All;
+            let dead = app.node(0).id();
             for key in 0..50 {
                 app.node(1)
                     .bucket(EVENTUAL)

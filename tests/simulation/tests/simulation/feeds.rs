@@ -160,16 +160,13 @@ fn a_mirror_and_a_subscriber_survive_the_replacement_of_all_other_replicas() {
             app.grow_by(4).await;
             let mut others = app.running();
             let db = app.node(others.pop().unwrap()).default_bucket();
-            let (mirror, news) = (
-                db.mirror(MirrorOptions::default()).await.unwrap(),
-                db.subscribe("news").await.unwrap(),
-            );
+            let mirror = db.mirror(MirrorOptions::default()).await.unwrap();
+            let news = db.subscribe("news").await.unwrap();
             for old in others {
-                let (new, name) = (app.add().await, format!("after {old}"));
-                let (arriving, leaving) = (
-                    app.node(new).default_bucket(),
-                    app.node(old).default_bucket(),
-                );
+                let new = app.add().await;
+                let name = format!("after {old}");
+                let arriving = app.node(new).default_bucket();
+                let leaving = app.node(old).default_bucket();
                 // The first words of one replica, and the last ones of another.
                 arriving
                     .publish("news", "hello")
@@ -202,7 +199,8 @@ fn ten_thousand_idle_watchers_and_subscribers_share_one_poll_at_each_member() {
     World::run(Plan::new(1, 3, Durability::Sync), async |world| {
         world.cluster.start_all().await.unwrap();
         let db = create(&world.cluster.outside(7).await.unwrap().store, "many", 3).await;
-        let (mut watches, mut subscriptions) = (Vec::new(), Vec::new());
+        let mut watches = Vec::new();
+        let mut subscriptions = Vec::new();
         for first in (0..5_000).step_by(250) {
             let names = || (first..first + 250).map(|number| number.to_string());
             let watch = |key: String| {
@@ -257,14 +255,10 @@ fn watches_begin_beside_a_busy_writer_and_lose_no_session() {
         World::run(Plan::new(1, 3, Durability::Interval), async |world| {
             world.cluster.start_all().await.unwrap();
             world.cluster.node(0).create_bucket(settings).await.unwrap();
-            let (writer, db) = (
-                world.cluster.node(0),
-                world.cluster.outside(7).await.unwrap().store.bucket("busy"),
-            );
-            let (news, _other) = (
-                db.subscribe("news").await.unwrap(),
-                db.mirror(MirrorOptions::default()).await.unwrap(),
-            );
+            let writer = world.cluster.node(0);
+            let db = world.cluster.outside(7).await.unwrap().store.bucket("busy");
+            let news = db.subscribe("news").await.unwrap();
+            let _other = db.mirror(MirrorOptions::default()).await.unwrap();
             let writing = join_all(
                 (0..8).map(async |_| while writer.bucket("busy").put("k", "v").await.is_ok() {}),
             );

@@ -425,7 +425,8 @@ fn a_new_member_counts_as_up_before_the_next_round_of_gossip() {
 #[test]
 fn a_new_owner_has_a_complete_copy_of_a_strong_shard_before_a_former_one_deletes_its_own() {
     World::run(Plan::new(6, 4, Durability::Sync), async |world| {
-        let (cluster, value) = (&world.cluster, vec![b'v'; 4_000]);
+        let cluster = &world.cluster;
+        let value = vec![b'v'; 4_000];
         for machine in 0..MACHINE {
             cluster.start(machine).await.expect("no fault is active");
             cluster

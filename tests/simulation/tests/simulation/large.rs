@@ -66,7 +66,8 @@ fn a_new_topology_reaches_all_members_at_once_and_passes_those_that_hang() {
 #[test]
 fn members_receive_a_patch_unless_they_lack_the_previous_topology() {
     scenes::play(Plan::new(1, NODES, Durability::Interval), async |world| {
-        let (network, soon) = (world.cluster.network(), Duration::from_millis(50));
+        let network = world.cluster.network();
+        let soon = Duration::from_millis(50);
         let whole = encode_topology(&world.cluster.node(0).topology().unwrap()).len();
         let large_frames = || {
             let frames = network

@@ -80,7 +80,8 @@ impl Scene {
     /// Reads a key. `None` unless the machine answers from its own replica, which takes no time.
     async fn read_key(&self, machine: u32, key: &'static str) -> Option<i64> {
         let count = || self.world.cluster.node(machine).metrics()["local_reads"];
-        let (before, began) = (count(), self.world.env.now());
+        let before = count();
+        let began = self.world.env.now();
         let value = self
             .at(machine)
             .get(key)

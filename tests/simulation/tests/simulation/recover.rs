@@ -35,12 +35,11 @@ fn epochs(world: &World) -> Vec<Epoch> {
 async fn write(world: &World, machine: u32, acked: &mut BTreeMap<String, String>) {
     let kv = node(world, machine).default_bucket();
     // Uses new keys each time, because a failed write may have been applied.
-    let (mut count, began) = (0, world.stopwatch.elapsed_ms());
+    let mut count = 0;
+    let began = world.stopwatch.elapsed_ms();
     for number in 0..KEYS {
-        let (key, value) = (
-            format!("m{machine}:{began}:{number}"),
-            format!("value {number}"),
-        );
+        let key = format!("m{machine}:{began}:{number}");
+        let value = format!("value {number}");
         if kv
             .put(key.clone(), value.clone())
             .timeout(Duration::from_secs(1))

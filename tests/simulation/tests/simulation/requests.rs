@@ -352,7 +352,8 @@ fn a_write_that_was_lost_with_its_coordinator_names_it() {
 fn a_resumed_member_makes_no_write_whose_deadline_has_passed() {
     World::run(Plan::new(12, 3, Durability::Interval), async |world| {
         let host = begin(&world).await;
-        let (sets, mut lost) = (host.store.bucket("sets"), Vec::<String>::new());
+        let sets = host.store.bucket("sets");
+        let mut lost = Vec::<String>::new();
         for node in 0..3 {
             world.cluster.apply(&Fault::Pause { node });
             for number in 0..10 {
@@ -397,7 +398,8 @@ fn a_resumed_member_makes_no_write_whose_deadline_has_passed() {
 fn a_write_to_a_stopped_member_fails_soon_and_hides_no_later_one() {
     World::run(Plan::new(14, 3, Durability::Interval), async |world| {
         let host = begin(&world).await;
-        let (registers, mut lost) = (host.store.bucket("registers"), Vec::<String>::new());
+        let registers = host.store.bucket("registers");
+        let mut lost = Vec::<String>::new();
         for node in 0..3 {
             world.cluster.apply(&Fault::Pause { node });
             for number in 0..10 {

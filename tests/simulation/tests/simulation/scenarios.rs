@@ -459,7 +459,8 @@ fn a_holder_of_hints_is_not_healthy_until_they_are_delivered() {
                 ..Default::default()
             },
         );
-        let (holder, mut all_were_up) = (world.cluster.node(0), false);
+        let holder = world.cluster.node(0);
+        let mut all_were_up = false;
         while metric(&world, 0, "hints_pending") > 0.0 {
             let status = holder.status().await.unwrap();
             assert!(
@@ -497,10 +498,8 @@ fn a_holder_killed_in_the_middle_of_delivery_loses_nothing() {
             world.cluster.live(0).is_some()
         })
         .await;
-        let (owed, delivered) = (
-            metric(&world, 0, "hints_pending"),
-            metric(&world, 0, "hints_delivered"),
-        );
+        let owed = metric(&world, 0, "hints_pending");
+        let delivered = metric(&world, 0, "hints_delivered");
         assert!(
             owed + delivered >= left,
             "of {left} hints, {owed} are pending and {delivered} were delivered"

@@ -216,9 +216,8 @@ fn a_node_with_a_broken_disk_hands_its_writes_to_another_owner() {
 fn no_request_of_a_client_fails_when_a_disk_refuses_the_buffer_of_the_log() {
     play(plan(Durability::Interval), async |world| {
         let client = world.cluster.outside(7).await.unwrap();
-        let (carts, keys) = (client.store.bucket("siblings"), || {
-            (0..30).map(|number| format!("k{number}"))
-        });
+        let carts = client.store.bucket("siblings");
+        let keys = || (0..30).map(|number| format!("k{number}"));
         for key in keys() {
             carts.put(key, "before").await.unwrap();
         }
@@ -277,7 +276,8 @@ fn a_node_with_a_broken_disk_serves_buckets_that_change_later() {
                     Some(&b"new"[..])
                 );
             }
-            let (mut scan, mut scanned) = (bucket.scan(ScanOptions::default()), 0);
+            let mut scan = bucket.scan(ScanOptions::default());
+            let mut scanned = 0;
             while scan
                 .next()
                 .await

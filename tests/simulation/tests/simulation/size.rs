@@ -115,10 +115,8 @@ struct Counter(Arc<(AtomicBool, AtomicI64)>);
 impl Counter {
     async fn start(world: &World) -> Self {
         let jobs = world.cluster.outside(7).await.unwrap().store.bucket("jobs");
-        let (state, env) = (
-            Arc::new((AtomicBool::new(true), AtomicI64::new(0))),
-            world.env.clone(),
-        );
+        let state = Arc::new((AtomicBool::new(true), AtomicI64::new(0)));
+        let env = world.env.clone();
         let counter = Self(Arc::clone(&state));
         world.env.spawn(async move {
             for expected in (1..).take_while(|_| state.0.load(Ordering::Relaxed)) {
@@ -260,7 +258,8 @@ fn a_copy_to_slow_disks_ends_and_no_request_fails() {
     with_shard(1, async |world, owners| {
         world.cluster.network().set_usual(LinkQuality::default());
         (0..3).for_each(|machine| world.cluster.slow_disk(machine, 4_000));
-        let (counter, began_ms) = (Counter::start(world).await, world.stopwatch.elapsed_ms());
+        let counter = Counter::start(world).await;
+        let began_ms = world.stopwatch.elapsed_ms();
         grow(world, owners[0]).await;
         while world.cluster.node(owners[0]).moving().unwrap() > 0 {
             world.env.sleep(Duration::from_secs(1)).await;
@@ -517,9 +516,12 @@ fn scans_wait_only_once_for_a_member_that_hangs() {
     with_shard(3, async |world, owners| {
         world.cluster.network().set_usual(LinkQuality::default());
         world.cluster.apply(&Fault::Pause { node: owners[0] });
-        let (db, options) = (jobs(world, owners[1]), ringkeep::ScanOptions::default);
+        let db = jobs(world, owners[1]);
+        let options = ringkeep::ScanOptions::default;
         let _first = db.scan(options()).next().await;
-        let (began_ms, mut scan, mut count) = (world.stopwatch.elapsed_ms(), db.scan(options()), 0);
+        let began_ms = world.stopwatch.elapsed_ms();
+        let mut scan = db.scan(options());
+        let mut count = 0;
         while scan.next().await.unwrap().is_some() {
             count += 1;
         }

@@ -66,7 +66,10 @@ fn all_seeds_pass(run: fn(u64) -> Report, seeds: Range<u64>) -> f64 {
         plant(bug);
         (seed, run(seed))
     });
-    let (mut sent, mut answered, mut local_reads, mut failures) = (0, 0, 0.0, Vec::new());
+    let mut sent = 0;
+    let mut answered = 0;
+    let mut local_reads = 0.0;
+    let mut failures = Vec::new();
     for (seed, report) in reports {
         sent += report.sent;
         answered += report.answered;
@@ -209,10 +212,8 @@ fn a_wrong_clock_stops_no_other_leader() {
         let World { cluster, env, .. } = world;
         cluster.start_all().await.unwrap();
         let client = cluster.outside(7).await.unwrap().store;
-        let (jobs, solo) = (
-            create(&client, "jobs", 3).await,
-            create(&client, "solo", 1).await,
-        );
+        let jobs = create(&client, "jobs", 3).await;
+        let solo = create(&client, "solo", 1).await;
         let key = key_of(&client, &solo, 2);
         solo.put(key.clone(), "v").await.unwrap();
         cluster.apply(&Fault::Kill { node: 2 });
@@ -539,7 +540,8 @@ fn updates_and_transactions_count_each_call_once_although_answers_are_lost() {
         let jobs = create(&client, "jobs", 3).await;
         let mut carried_out = 0;
         for sum in 1..=9_u32 {
-            let (updates, expected) = (sum % 2 == 0, Some(Bytes::from(sum.to_string())));
+            let updates = sum % 2 == 0;
+            let expected = Some(Bytes::from(sum.to_string()));
             let network = cluster.network().clone();
             let cut = move || (0..3).for_each(|machine| network.cut(&format!("m{machine}"), "c7"));
             let error = count(&jobs, updates, None, cut).await.unwrap_err();
