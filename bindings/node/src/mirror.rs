@@ -23,6 +23,7 @@ impl Mirror {
     }
 
     fn reply<T: Into<Reply>>(&self, read: impl FnOnce(&MirrorHandle) -> Result<T>) -> i64 {
+        // The id of a call only serves to fetch a handle, and these reads return none.
         self.thread.reply(0, guard(|| read(&self.mirror)))
     }
 }

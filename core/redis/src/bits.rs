@@ -119,6 +119,7 @@ pub(crate) fn bitcount(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         3 | 4 => (args.integer(1)?, args.integer(2)?),
         _ => return Err(syntax_error()),
     };
+    // `span` could clamp both negative positions to the start, and so turn an empty range into one that is not.
     if last < first && first < 0 {
         return Ok(Reply::Integer(0));
     }

@@ -8,8 +8,8 @@ use super::topology::Topology;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{ClusterId, Epoch, Result};
 
-/// Bucket numbers that a generation skips. The last one may have given them out after it last wrote the archive, and
-/// its clients would take a new bucket for the lost one.
+/// Bucket numbers that a generation skips. The previous generation may have given them out after it last wrote the
+/// archive, and its clients would take a new bucket for the lost one.
 const BUCKETS_SKIPPED: u32 = 1_024;
 
 /// The part of a topology that outlives its cluster.

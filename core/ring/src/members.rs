@@ -31,13 +31,17 @@ impl NextEpoch {
     /// `InvalidArgument` for values out of range, the id of a current or former member, or too many members.
     pub fn with_member(self, member: Member) -> Result<(Topology, NodeNumber)> {
         // The first members of an empty cluster have nothing to lose.
-        let on_probation = member.ephemeral && (self.sealed || self.members.len() >= COPIES_MIN);
+        let may_have_data = self.sealed;
+        let on_probation = member.ephemeral && (may_have_data || self.members.len() >= COPIES_MIN);
         let (mut next, number) = self.admitted(Member {
             on_probation,
             ..member
         })?;
+        // Without the seal, a new placement applies at once, and the newcomer would own partitions on probation.
         next.sealed |= on_probation;
-        if !on_probation || !next.is_short_of_copies() {
+        // Moves that restore copies must not wait for a probation. `with_newcomers_placed` adds the newcomer later.
+        let stands_aside = on_probation && next.is_short_of_copies();
+        if !stands_aside {
             next.replan();
         }
         Ok((next.0, number))

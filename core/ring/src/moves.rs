@@ -110,14 +110,14 @@ impl Topology {
     /// Whether any partition is moving or will move, or any member is departing or relocating.
     #[must_use]
     pub fn is_moving(&self) -> bool {
-        self.is_aimed()
+        self.has_planned_change()
             || !self.moves.is_empty()
             || !self.departing.is_empty()
             || !self.relocating.is_empty()
     }
 
-    /// Whether any partition will get another row, or any bucket another replica count.
-    fn is_aimed(&self) -> bool {
+    /// Whether any partition will get another preference list, or any bucket another replica count.
+    fn has_planned_change(&self) -> bool {
         self.target.is_some()
             || self
                 .buckets
@@ -146,7 +146,7 @@ impl Topology {
             let replicas = self.replica_set(partition, bucket);
             !alike(&replicas.present(), &replicas.following())
         };
-        self.is_aimed() && self.kinds(partition).into_iter().any(changes)
+        self.has_planned_change() && self.kinds(partition).into_iter().any(changes)
     }
 
     /// Returns the epoch in which a partition last changed its stage.

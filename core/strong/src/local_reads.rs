@@ -39,6 +39,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const RELEASE_TIMEOUT: Duration = Duration::from_millis(200);
 /// The leader answers for values that expire within this many milliseconds, because its clock decides.
 const EXPIRY_MARGIN_MS: u64 = 1_000;
+/// Stands for a holder's process if this node has forgotten it in a restart. No real process has this id.
+const UNKNOWN_PROCESS: u64 = 0;
 
 /// Answers reads from the replicas on this node, without a message.
 #[derive(Debug)]
@@ -60,11 +62,13 @@ pub struct LocalReads {
 impl LocalReads {
     pub(crate) fn new(replicas: &Arc<LocalReplicas>) -> Arc<Self> {
         let now = replicas.deps.env.uptime();
+        // `timer` identifies the node and the boot of its machine. The uptime tells the processes of one boot apart.
+        let process = replicas.timer ^ u64::try_from(now.as_nanos()).unwrap_or(0);
         Arc::new(Self {
             deps: Arc::clone(&replicas.deps),
             limits: replicas.limits,
             replicas: Arc::clone(replicas),
-            process: (replicas.timer ^ u64::try_from(now.as_nanos()).unwrap_or(0)).max(1),
+            process: process.max(UNKNOWN_PROCESS + 1),
             forgotten_until: now + GRANTED,
             wanted: Mutex::default(),
             added: Notify::new(),
@@ -104,8 +108,9 @@ impl LocalReads {
             .get(&id.bucket)
             .filter(|bucket| bucket.has_had_local_reads)
         {
+            // Grants are not stored, so any owner may still hold one from before this node's restart.
             for owner in topology.replica_set(id.partition, bucket).present() {
-                holders.add(owner, 0, self.forgotten_until);
+                holders.add(owner, UNKNOWN_PROCESS, self.forgotten_until);
             }
         }
         holders.named(now)
@@ -286,7 +291,9 @@ impl LocalReads {
             return None;
         }
         let missing = majority(grantors.len());
-        let is_needed = |node| missing > 2 || term.leader == me || term.leader == node;
+        // The majority must include this node and the leader. If these two are enough, a follower asks nobody else.
+        let needs_other_followers = missing > 2 || term.leader == me;
+        let is_needed = |node| needs_other_followers || term.leader == node;
         grantors.retain(|node| *node != me && is_needed(*node) && !topology.is_removed(*node));
         let mut renewal = Renewal {
             shard,

@@ -175,7 +175,8 @@ impl Snapshots {
             Some(page) => page,
             None => budget::read_disk(|| reading.snapshot.next_page())?,
         };
-        // Each page has a new cursor, so that a repeated request cannot skip a page.
+        // Each page has a new cursor, so that a repeated request cannot skip a page. It is never 0, which opens
+        // a snapshot.
         let cursor = Time(env.random() >> 1 | 1);
         let reply = Reply::Value(FoundValue {
             version: cursor,
