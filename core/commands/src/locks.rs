@@ -82,7 +82,10 @@ impl Permits {
             .now_ms()
             .saturating_add(ttl_ms(call))
             .saturating_add(WIDTH_MARGIN_MS);
-        if permit == call.key() || self.width >= self.count && self.width_expires_ms >= needed_ms {
+        // Every request reads the first permit, so that one needs no width.
+        let is_first = permit == call.key();
+        let is_covered = self.width >= self.count && self.width_expires_ms >= needed_ms;
+        if is_first || is_covered {
             return Ok(());
         }
         let last_taken = self
@@ -91,6 +94,7 @@ impl Permits {
             .rposition(|(_, found)| found.is_some())
             .unwrap_or(0);
         let width = self.count.max(last_taken as u64 + 1);
+        // The second margin lets renewals skip this write until it has passed.
         let expiry = Expiry::AtMs(
             needed_ms
                 .saturating_add(WIDTH_MARGIN_MS)
@@ -108,19 +112,23 @@ fn ttl_ms(call: &Call) -> u64 {
     }
 }
 
-/// Refuses the transaction if the holder already has a permit, or if the key has another value. Otherwise the reply
-/// is OK, or the first permit and the waiter's place. Both are null if the lock is for computing a value that exists.
-/// The ticket is the fourth argument.
+/// Takes a permit, or a place in the line. The ticket is the fourth argument.
+///
+/// The reply is OK, or the first taken permit and the waiter's place (see `Lines::join`). Both are null if the lock is
+/// for computing a value that exists.
+///
+/// Refuses the transaction if the key has a value that is not a lock, or if the holder already has a permit. The
+/// refusal carries the record, so a holder that has missed a reply learns the version of its permit.
 pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();
     let ticket = Ticket::unpack(call.argument(3))?;
     let [count, waits] = unpack(call.argument(2))?;
-    let computed = if Inner::Computing.has(key) {
+    let computed_key = if Inner::Computing.has(key) {
         inner::name(key)
     } else {
         None
     };
-    if let Some(name) = computed
+    if let Some(name) = computed_key
         && view.get(&key.slice_ref(name))?.is_some()
     {
         view.lines()?.remove(ticket);
@@ -137,7 +145,8 @@ pub(crate) fn acquire(view: &mut dyn View, call: &Call) -> Done {
     let now_ms = view.now_ms();
     let mut free = permits.free();
     let lines = view.lines()?;
-    let is_next = computed.is_some() || lines.ahead(key, ticket).take(free).count() < free;
+    // All waiters for a computed value want the same result, so any of them may compute it.
+    let is_next = computed_key.is_some() || lines.ahead(key, ticket).take(free).count() < free;
     planted!(NewcomersOvertake => let is_next = true);
     let reply = match permits.records.iter().find(|(_, found)| found.is_none()) {
         Some((permit, _)) if is_next && free > 0 => {

@@ -191,14 +191,13 @@ impl Sweeper {
         let shard = self.replicas.shard(id);
         // The lock is held until the entry is gone, because a write of the key may make the same entry.
         let mut state = shard.as_ref().ok().and_then(|shard| shard.writable().ok());
-        let readable = state.as_mut();
-        let next_ms = match readable.map(|state| (state.read(id, &key, self.deps.engine()), state))
-        {
+        let locked = state.as_mut();
+        let next_ms = match locked.map(|state| (state.read(id, &key, self.deps.engine()), state)) {
             Some((Ok(None), _)) => None,
             Some((Ok(Some(record)), state)) => {
                 swept.bytes += record.value.len();
                 let next_ms = next_check_ms(&key, &record, due_ms, now_ms);
-                if next_ms.is_some() && self.ends(id, state, &key, &record) {
+                if next_ms.is_some() && self.expires_or_plans_checkpoint(id, state, &key, &record) {
                     swept.expired.entry(id).or_default().push(key.clone());
                 }
                 next_ms
@@ -217,11 +216,18 @@ impl Sweeper {
 
     /// Whether this node leads the shard and has to delete or collect a record. It starts the checkpoints of a lock that it
     /// has inherited.
-    fn ends(&self, id: ShardId, state: &mut State, key: &Bytes, record: &Record) -> bool {
+    fn expires_or_plans_checkpoint(
+        &self,
+        id: ShardId,
+        state: &mut State,
+        key: &Bytes,
+        record: &Record,
+    ) -> bool {
         let Some(leading) = &state.leading else {
             return false;
         };
         let policy = self.replicas.expiry_policy(leading.elected_ms);
+        // An anchor that gets here is due: `next_check_ms` has filtered out those with a later time.
         if policy.has_expired(record) || anchor_due_ms(key, &record.value).is_some() {
             return true;
         }

@@ -1,6 +1,6 @@
 //! Encodes errors: the kind, whether the request may have been applied, the message and the detail. The
-//! operation and the source are not sent. The details of `Conflict`, `Partial` and `Locked` are not sent
-//! either, because those errors are created where they are reported.
+//! operation and the source are not sent. The details of `Conflict`, `ConditionFailed`, `Partial` and `Locked`
+//! are not sent either, because those errors are created where they are reported.
 
 use std::collections::BTreeMap;
 

@@ -198,7 +198,8 @@ async fn clear(client: &Client, out: Output, name: &str) -> Outcome {
     let bucket = client.bucket(name);
     let progress = Progress::new(out);
     let whole = Whole::default();
-    let count = whole.count(&bucket, progress.is_seen());
+    // This future counts the keys for the progress bar, and then waits forever. So it never ends the `select!`.
+    let counting = whole.count(&bucket, progress.is_seen());
     let shown = keys_so_far(progress, |keys| whole.share(keys));
     let advance = |keys: u64| {
         clearing.keys.store(keys, Ordering::Relaxed);
@@ -207,7 +208,7 @@ async fn clear(client: &Client, out: Output, name: &str) -> Outcome {
     let cleared = tokio::select! {
         biased;
         cleared = bucket.clear(ScanOptions::default()).telling(&advance) => cleared,
-        () = count => Ok(0),
+        () = counting => Ok(0),
     };
     clearing.ended = true;
     drop(shown);

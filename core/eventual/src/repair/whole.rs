@@ -126,6 +126,7 @@ impl Exchange {
                         .get(position)
                         .is_none_or(|theirs| theirs[..] != hash[..])
             };
+            // `None` passes no hash of the owner's record to `push`, because the filter has already compared them.
             let lacking: Vec<_> = ours
                 .into_iter()
                 .filter(is_lacking)
@@ -157,13 +158,13 @@ impl Exchange {
         let Response::Page {
             items,
             more,
-            counts,
+            counts: counts_in_quorums,
             ..
         } = self.ask(peer, Request::Page(request), exchanged).await?
         else {
             return Err(Error::corrupt("unexpected answer to a request for a page"));
         };
-        if !counts {
+        if !counts_in_quorums {
             exchanged.unsound += 1;
         }
         let last = if more {
@@ -217,6 +218,7 @@ impl Exchange {
         }
     }
 
+    /// Merges one record into this node's own copy. Extends the lease of the clock if the merge needs that.
     async fn take_over(
         &self,
         partition: PartitionId,

@@ -61,11 +61,11 @@ pub(super) struct Held {
 }
 
 impl Held {
-    /// Calls `count` with the owners that lack some of the current data, if they are known.
-    fn pending_for<T>(&self, count: impl FnOnce(Option<&BTreeSet<NodeNumber>>) -> T) -> T {
+    /// Calls `read` with the owners that lack some of the current data, if they are known.
+    fn with_lacking<T>(&self, read: impl FnOnce(Option<&BTreeSet<NodeNumber>>) -> T) -> T {
         let lacking = self.lacking.lock();
         let writes = self.writes.load(Ordering::Acquire);
-        count(
+        read(
             lacking
                 .as_ref()
                 .filter(|(at, _)| *at == writes)
@@ -215,14 +215,14 @@ impl Fallbacks {
             |owners: Option<&BTreeSet<NodeNumber>>| owners.into_iter().flatten().copied().collect();
         slot.read()
             .as_ref()
-            .map(|held| held.pending_for(owners))
+            .map(|held| held.with_lacking(owners))
             .unwrap_or_default()
     }
 
     fn count(&self, count: impl Fn(Option<&BTreeSet<NodeNumber>>) -> u64) -> u64 {
         self.slots
             .iter()
-            .filter_map(|slot| slot.read().as_ref().map(|held| held.pending_for(&count)))
+            .filter_map(|slot| slot.read().as_ref().map(|held| held.with_lacking(&count)))
             .sum()
     }
 

@@ -23,7 +23,7 @@ pub struct KeyLocks {
 /// A lock shared by some of the keys.
 #[derive(Debug, Default)]
 pub(super) struct Stripe {
-    /// Also guards the stripe's keys that were recently collected by order.
+    /// Also guards the stripe's keys that were recently collected on another node's order.
     pub(super) lock: Mutex<Ordered>,
     /// Pending requests for records of these keys whose answers may still be merged.
     pub(super) fetches: AtomicU32,

@@ -19,20 +19,20 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let last_run = directory.last_run()?;
     let mut opening = last_run.opening(&settings.boot);
     // Records the loss before anything is repaired, so that an interrupted start cannot hide it.
-    let doubt = || directory.mark_doubt(&settings.boot);
+    let mark_doubt = || directory.mark_doubt(&settings.boot);
     let dropped = Dropped::default();
     let folder = directory.path().join(TABLES);
     let (tables, mut lost) = Tables::open(
         folder,
         settings.block_cache_bytes,
         settings.table_bytes,
-        &doubt,
+        &mark_doubt,
     )?;
     if let Err(error) = remember_dropped(&tables, &dropped) {
         if error.kind() != ErrorKind::Corruption {
             return Err(error);
         }
-        doubt()?;
+        mark_doubt()?;
         let salvaged = tables.find_damage(&|_| true)?;
         tables.replace(&salvaged)?;
         lost.extend(salvaged.into_iter().map(|salvaged| salvaged.lost));
@@ -41,16 +41,18 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
 
     let persisted = tables.persisted();
     let mut metadata = Recalled::read(&directory.path().join(OWN))?;
-    let covered = metadata.covers(persisted);
-    if !covered {
+    // Node metadata has files of its own. If these are missing or behind the tables, its only copy is in the
+    // tables and the log. Any loss there is then fatal.
+    let has_metadata_files = metadata.covers(persisted);
+    if !has_metadata_files {
         metadata
             .take_from(&tables.view(), persisted)
-            .map_err(|error| forgotten(&error))?;
+            .map_err(|error| metadata_lost(&error))?;
     }
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
-    let known = ExpectedLog {
+    let expected = ExpectedLog {
         persisted,
         last_run,
         same_boot,
@@ -62,12 +64,13 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         }
         replay_frame(frame, &stack, &dropped, &mut metadata)
     };
-    let replayed = replay(&log_directory, &known, &mut apply, &doubt)?;
+    let replayed = replay(&log_directory, &expected, &mut apply, &mark_doubt)?;
     lost.extend(replayed.lost);
     if let Some(lost) = lost.first() {
-        if !covered {
-            return Err(forgotten(&Error::corrupt(lost.place.clone())));
+        if !has_metadata_files {
+            return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
         }
+        // Acknowledged writes may be gone, however the last run ended.
         opening = Opening {
             clean: false,
             same_boot: false,
@@ -84,7 +87,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         metadata,
         settings.faults.clone(),
     );
-    let known = metadata.known();
+    let node_metadata = metadata.known();
     let reserve = Reserve::open(directory.path());
     let log = Log::new(
         log_directory,
@@ -100,14 +103,21 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         lost,
     };
     let shared = Shared::new(
-        settings, directory, log, stack, tables, dropped, known, found,
+        settings,
+        directory,
+        log,
+        stack,
+        tables,
+        dropped,
+        node_metadata,
+        found,
     );
     shared.flush_old_segments();
     Ok(shared)
 }
 
 /// Error for lost node metadata. Peers do not have it, and a node that forgot a Paxos promise could break it.
-fn forgotten(error: &Error) -> Error {
+fn metadata_lost(error: &Error) -> Error {
     let message = format!(
         "{}; the damaged part may have contained this node's identity, which has no second copy: restore a \
         backup, or start a new node on an empty directory and remove this one from the cluster",
@@ -145,7 +155,8 @@ fn replay_frame(
         metadata.take(frame.lsn, key, value);
         if let Some(bounds) = Dropped::of_key(key) {
             if value.is_some() {
-                // The run that wrote the log may have had all of these keys in its active memtable.
+                // A drop removes its keys from the active memtable. The replay may seal memtables at other points
+                // than the run that wrote the log, so these keys can now be in any of them.
                 for table in stack.newest_first() {
                     table.remove_range(&bounds.from, &bounds.to);
                 }
