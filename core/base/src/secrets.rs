@@ -57,7 +57,10 @@ fn ends_word(letter: char) -> bool {
 
 /// Finds the value of `token=` or `secret=`. It may contain an unescaped `&`, so the options after it count, too.
 fn token_option(text: &str) -> Option<Range<usize>> {
-    let is_secret = |name: &str| name.ends_with("token") || name.ends_with("secret");
+    let is_secret = |name: &str| {
+        let endings = ["token", "secret", "TOKEN", "SECRET"];
+        endings.iter().any(|ending| name.ends_with(ending))
+    };
     text.match_indices('=')
         .filter(|(at, _)| text.get(..*at).is_some_and(is_secret))
         .find_map(|(at, _)| {

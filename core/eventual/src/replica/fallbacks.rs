@@ -282,8 +282,12 @@ impl Fallbacks {
 
     /// Releases space after a record was replaced or could not be stored.
     pub(super) fn release(&self, held: &Held, bytes: u64) {
-        held.bytes.fetch_sub(bytes, Ordering::AcqRel);
-        self.bytes.fetch_sub(bytes, Ordering::AcqRel);
+        // A copy that could not be measured counts as empty.
+        let reduce = |counted: u64| Some(counted.saturating_sub(bytes));
+        let (Ok(counted) | Err(counted)) =
+            held.bytes
+                .fetch_update(Ordering::AcqRel, Ordering::Acquire, reduce);
+        self.bytes.fetch_sub(bytes.min(counted), Ordering::AcqRel);
     }
 
     /// Counts a write. Call this after the write is applied: otherwise a drain could see the new mark but not
@@ -426,6 +430,18 @@ mod tests {
         batch.put(key, bytes::Bytes::from_static(&[0; 10]));
         engine.apply(batch).unwrap();
         Fallbacks::written(&held);
+    }
+
+    #[test]
+    fn releasing_more_than_was_counted_leaves_room_for_writes() {
+        let engine = engine(&MemoryDisk::new());
+        let fallbacks = load(&engine);
+        write(&fallbacks, &engine, 7);
+        let held = fallbacks
+            .write(PARTITION, || Ok(CopyNumber(7)), &engine)
+            .unwrap();
+        fallbacks.release(&held, 900);
+        fallbacks.reserve(&held, 1_000).unwrap();
     }
 
     #[test]
