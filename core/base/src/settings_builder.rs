@@ -54,7 +54,7 @@ impl SettingsBuilder {
         }
     }
 
-    /// Sets a setting outside the groups, unless a source has set it.
+    /// Sets a value from text, unless a source has set it. A member of a group has a dotted name.
     pub fn set_default(&mut self, name: &str, text: &str) {
         let is_set = match name.split_once('.') {
             Some((group, member)) => self
@@ -178,6 +178,7 @@ impl SettingsBuilder {
         if self.faults.is_empty() {
             return Ok(settings);
         }
+        // An `Error` hides secrets by itself, but these faults are plain strings.
         Err(self
             .faults
             .iter()

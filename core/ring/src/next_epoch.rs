@@ -89,14 +89,15 @@ impl NextEpoch {
         }
         for partition in &advance.start {
             if !next.moves.contains_key(partition) && next.differs(*partition) {
-                next.enter(*partition, Some(Stage::Joint));
+                next.set_stage(*partition, Some(Stage::Joint));
             }
         }
         next.release(&advance.gone);
         Some(next.0)
     }
 
-    fn enter(&mut self, partition: PartitionId, stage: Option<Stage>) {
+    /// Sets the stage of a partition; `None` means that it does not move. Requests with an older epoch become stale.
+    fn set_stage(&mut self, partition: PartitionId, stage: Option<Stage>) {
         if let Some(stage) = stage {
             self.moves.insert(partition, stage);
         } else {
@@ -107,9 +108,10 @@ impl NextEpoch {
         }
     }
 
+    /// Returns a joint partition to its present owners.
     fn abandon(&mut self, partition: PartitionId) {
         if self.moves.get(&partition) == Some(&Stage::Joint) {
-            self.enter(partition, None);
+            self.set_stage(partition, None);
         }
     }
 
@@ -130,7 +132,7 @@ impl NextEpoch {
             }
         }
         self.adopt(partition);
-        self.enter(
+        self.set_stage(
             partition,
             (!leavers.is_empty()).then_some(Stage::Dropping(leavers)),
         );
@@ -163,11 +165,11 @@ impl NextEpoch {
         }
     }
 
-    /// Sets the target placement.
+    /// Sets the target placement. Before the seal no data exists, so the target applies at once.
     pub(super) fn aim(&mut self, target: &Placement) {
         if !self.sealed {
             let before = std::mem::replace(&mut self.placement, target.clone());
-            return self.enter_changed(|now, partition, bucket| {
+            return self.mark_changed(|now, partition, bucket| {
                 before.owners(partition, &bucket.n) == now.replica_set(partition, bucket).present()
             });
         }
@@ -214,29 +216,31 @@ impl NextEpoch {
                 )
         };
         if !sealed {
-            return self.enter_changed(same);
+            return self.mark_changed(same);
         }
-        let resting = settings
+        // `earlier` has the partitions that still follow an older count. All others follow `before`, and keep it
+        // until they have moved. Partitions that still follow `n` need no move any more.
+        let following_before = settings
             .earlier
             .values()
-            .fold(partitions, |rest, moving| &rest - moving);
+            .fold(partitions, |rest, behind| &rest - behind);
         settings.earlier.remove(n);
-        if !resting.is_empty() {
-            settings.earlier.insert(before.clone(), resting);
+        if !following_before.is_empty() {
+            settings.earlier.insert(before.clone(), following_before);
         }
         self.moved = true;
         self.redirect(same);
     }
 
     /// Changes owners at once, while there is no data, and marks the partitions for which `same` is false.
-    fn enter_changed(&mut self, same: impl Fn(&Topology, PartitionId, &BucketSettings) -> bool) {
+    fn mark_changed(&mut self, same: impl Fn(&Topology, PartitionId, &BucketSettings) -> bool) {
         for partition in self.partition_ids() {
             if !self
                 .buckets
                 .values()
                 .all(|bucket| same(self, partition, bucket))
             {
-                self.enter(partition, None);
+                self.set_stage(partition, None);
             }
         }
         self.release(&BTreeSet::new());
@@ -285,8 +289,8 @@ impl NextEpoch {
     }
 
     /// Completes finished changes: clears a reached target, and removes departing members that are in no
-    /// list. Members that leave must also be in `empty`, because they may still hold fallback copies.
-    fn release(&mut self, empty: &BTreeSet<NodeNumber>) {
+    /// list. Members that leave must also be in `emptied`, because they may still hold fallback copies.
+    fn release(&mut self, emptied: &BTreeSet<NodeNumber>) {
         if self
             .target
             .as_ref()
@@ -296,7 +300,7 @@ impl NextEpoch {
             self.target = None;
         }
         let may_go =
-            |node: &NodeNumber| !self.sealed || self.is_removed(*node) || empty.contains(node);
+            |node: &NodeNumber| !self.sealed || self.is_removed(*node) || emptied.contains(node);
         let gone = self
             .departing
             .keys()

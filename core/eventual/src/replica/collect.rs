@@ -119,27 +119,28 @@ impl FreedSpace {
 /// still send the old record, if it read it from an owner that had yet to collect it. Times are monotonic. If
 /// two keys share a token, only the later one is kept.
 #[derive(Debug, Default)]
-pub(super) struct Ordered(BTreeMap<u64, Carried>);
+pub(super) struct RecentlyCollected(BTreeMap<u64, CollectedRecord>);
 
 #[derive(Clone, Copy, Debug)]
-struct Carried {
+struct CollectedRecord {
     hash: RecordHash,
     collect: Collect,
     until: Instant,
 }
 
-impl Ordered {
+impl RecentlyCollected {
     fn add(&mut self, settled: &Settled, until: Instant, now: Instant) {
         // Expired entries are purged only now and then, as that visits all entries.
         if self.0.len().is_power_of_two() {
-            self.0.retain(|_, carried| carried.until > now);
+            self.0.retain(|_, collected| collected.until > now);
         }
-        let carried = Carried {
+        let collected = CollectedRecord {
             hash: settled.hash,
             collect: settled.collect,
             until,
         };
-        self.0.insert(token(settled.bucket, &settled.key), carried);
+        self.0
+            .insert(token(settled.bucket, &settled.key), collected);
     }
 
     /// Whether to ignore this record because its key was just collected. If only its version vector was
@@ -155,17 +156,15 @@ impl Ordered {
             return Ok(false);
         }
         let token = token(target.bucket, target.key);
-        let Some(carried) = self.0.get(&token).copied() else {
+        let Some(collected) = self.0.get(&token).copied() else {
             return Ok(false);
         };
-        if carried.until <= env.now() {
+        if collected.until <= env.now() {
             self.0.remove(&token);
             return Ok(false);
         }
-        Ok(
-            (stored || carried.collect == Collect::Remove)
-                && decode(record)?.hash() == carried.hash,
-        )
+        Ok((stored || collected.collect == Collect::Remove)
+            && decode(record)?.hash() == collected.hash)
     }
 }
 
@@ -279,7 +278,7 @@ impl Replica {
             key,
         };
         let engine_key = target.engine_key(&open);
-        let Some(mut ordered) = self.locks.lock_unless_fetching(*bucket, key) else {
+        let Some(mut collected) = self.locks.lock_unless_fetching(*bucket, key) else {
             return Ok(false);
         };
         if self
@@ -304,7 +303,7 @@ impl Replica {
         };
         self.write(&open, target, Some(&bytes), after.as_ref())?;
         let now = self.env.now();
-        ordered.add(
+        collected.add(
             settled,
             now + self.limits.peer_timeout * ORDERED_TIMEOUTS,
             now,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::collect::Ordered;
+use super::collect::RecentlyCollected;
 use super::copies::CopyRole;
 use super::locks::stripe_of;
 use super::mint::{Mint, Minted, Refusal};
@@ -35,7 +35,7 @@ struct Pending<'a> {
 
 struct Locks<'a> {
     open: OpenCopy<'a>,
-    _stripe: MutexGuard<'a, Ordered>,
+    _stripe: MutexGuard<'a, RecentlyCollected>,
     _trees: RwLockReadGuard<'a, ()>,
 }
 
@@ -104,11 +104,11 @@ impl Replica {
                 bucket,
                 key,
             };
-            let ordered = stripes
+            let recently_collected = stripes
                 .get_mut(&stripe_of(bucket, key))
                 .expect("every key's stripe is locked");
             // `merge` decides about a record that was just collected.
-            if stored.contains(key) || ordered.has(target, record, false, &self.env)? {
+            if stored.contains(key) || recently_collected.has(target, record, false, &self.env)? {
                 others.push(index);
                 continue;
             }

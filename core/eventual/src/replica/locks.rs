@@ -3,7 +3,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::collect::Ordered;
+use super::collect::RecentlyCollected;
 use ringkeep_base::ids::{BucketId, Time};
 use ringkeep_base::sync::{Mutex, MutexGuard};
 use ringkeep_ring as ring;
@@ -24,7 +24,7 @@ pub struct KeyLocks {
 #[derive(Debug, Default)]
 pub(super) struct Stripe {
     /// Also guards the stripe's keys that were recently collected on another node's order.
-    pub(super) lock: Mutex<Ordered>,
+    pub(super) lock: Mutex<RecentlyCollected>,
     /// Pending requests for records of these keys whose answers may still be merged.
     pub(super) fetches: AtomicU32,
 }
@@ -68,7 +68,7 @@ impl KeyLocks {
         &self,
         bucket: BucketId,
         key: &[u8],
-    ) -> Option<MutexGuard<'_, Ordered>> {
+    ) -> Option<MutexGuard<'_, RecentlyCollected>> {
         let stripe = self.stripe(bucket, key);
         let locked = stripe.lock.lock();
         let pending = stripe.fetches.load(Ordering::SeqCst) + self.fetches.load(Ordering::SeqCst);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::clock::RecordClock;
-use super::collect::{FreedSpace, GcSchedule, Ordered};
+use super::collect::{FreedSpace, GcSchedule, RecentlyCollected};
 use super::copies::{Copies, CopyId, CopyRole, CopyState};
 use super::fallbacks::{Fallbacks, Writing, size};
 use super::locks::{KeyLocks, PendingFetch};
@@ -430,7 +430,7 @@ impl Replica {
     /// lock.
     pub(super) fn left_out(
         &self,
-        ordered: &mut Ordered,
+        ordered: &mut RecentlyCollected,
         target: Target<'_>,
         sent: &Bytes,
         stored: bool,

@@ -53,17 +53,18 @@ impl Administration {
         let admin = Arc::clone(self);
         let number = self.serving()?.number;
         Ok(body(async move |progress: Progress| {
-            let whole = before.held_by(number);
-            let look =
-                |topology: &Topology| tell(&progress, topology, number, whole, "handed over");
+            let total = before.held_by(number);
+            let on_topology = |topology: &Topology| {
+                report_progress(&progress, topology, number, total, "handed over")
+            };
             if !is_ephemeral {
-                admin.moves.left(&look).await?;
-            } else if !admin.departures.leave_early(&look).await? {
+                admin.moves.left(&on_topology).await?;
+            } else if !admin.departures.leave_early(&on_topology).await? {
                 progress.set(1.0, "no other member stays, so this node keeps its data");
                 admin.env.spawn(Arc::clone(&admin).stay_closing());
                 return Ok(());
             }
-            progress.set(1.0, format!("all {whole} partitions are handed over"));
+            progress.set(1.0, format!("all {total} partitions are handed over"));
             Ok(())
         }))
     }
@@ -108,7 +109,7 @@ impl Administration {
             .map(|member| (member.number, after.held_by(member.number)));
         let admin = Arc::clone(self);
         body(async move |progress: Progress| match gone {
-            Some((number, whole)) => admin.taken_over(number, whole, &progress).await,
+            Some((number, total)) => admin.taken_over(number, total, &progress).await,
             None => Ok(()),
         })
     }
@@ -133,7 +134,9 @@ impl Administration {
                 "{id} is running: use leave, which hands over its data first, or remove it with force"
             )));
         }
-        let lost = MovePlanner::new(&topology, &reached).lost_without(member.number, false);
+        // One reachable copy is enough for an eventual bucket.
+        let by_majority = false;
+        let lost = MovePlanner::new(&topology, &reached).lost_without(member.number, by_majority);
         let lost: Vec<_> = lost
             .iter()
             .map(|partition| partition.0.to_string())
@@ -141,12 +144,12 @@ impl Administration {
         if lost.is_empty() {
             return Ok(());
         }
-        let some = lost
+        let named = lost
             .get(..lost.len().min(PARTITIONS_NAMED))
             .unwrap_or_default()
             .join(", ");
         Err(Error::invalid(format!(
-            "the reachable members may lack data of {} of {} partitions ({some}{}): start {id} or another \
+            "the reachable members may lack data of {} of {} partitions ({named}{}): start {id} or another \
             owner of them again. With force, {id} is removed and that data is lost",
             lost.len(),
             topology.partitions,
@@ -162,16 +165,16 @@ impl Administration {
     async fn taken_over(
         &self,
         number: NodeNumber,
-        whole: usize,
+        total: usize,
         progress: &Progress,
     ) -> Result<()> {
         while !self.gate.is_closed() {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             if !topology.members.contains_key(&number) {
-                progress.set(1.0, format!("all {whole} partitions are taken over"));
+                progress.set(1.0, format!("all {total} partitions are taken over"));
                 return Ok(());
             }
-            tell(progress, &topology, number, whole, "taken over");
+            report_progress(progress, &topology, number, total, "taken over");
             self.env.sleep(POLL_INTERVAL).await;
         }
         Err(Error::new(
@@ -182,10 +185,17 @@ impl Administration {
     }
 }
 
-fn tell(progress: &Progress, topology: &Topology, number: NodeNumber, whole: usize, what: &str) {
-    let done = whole.saturating_sub(topology.held_by(number));
+/// Reports how many of its `total` partitions a departing member no longer holds.
+fn report_progress(
+    progress: &Progress,
+    topology: &Topology,
+    number: NodeNumber,
+    total: usize,
+    what: &str,
+) {
+    let done = total.saturating_sub(topology.held_by(number));
     progress.set(
-        share(done, whole),
-        format!("{done} of {whole} partitions are {what}"),
+        share(done, total),
+        format!("{done} of {total} partitions are {what}"),
     );
 }

@@ -197,7 +197,7 @@ impl NodeCore {
         self: &Arc<Self>,
         request: &ExplainRequest,
     ) -> Result<(Option<NodeNumber>, ReadAnswer)> {
-        // The owners are asked in any case.
+        // Leaves half of the time for inspecting the owners, which follows even if this read fails.
         let deadline = self.env.deadline(request.deadline.remaining() / 2);
         let topology = self.topology.current();
         let owners = topology.as_ref().and_then(|topology| {
@@ -266,18 +266,16 @@ impl NodeCore {
     pub(crate) async fn events_page(&self, request: &EventsRequest) -> Result<EventsPage> {
         let source = format!("{}/{}", self.identity.id, self.identity.start);
         let foreign = !request.source.is_empty() && request.source != source;
-        // A number above the latest event is from another log, such as this node's before a restart.
-        let known = request
-            .after
-            .filter(|after| !foreign && *after <= self.events.last());
         let Some(asked_after) = request.after else {
             return Ok(self.page_of(source, Vec::new(), self.events.last(), 0));
         };
-        let after = known.unwrap_or(if foreign {
+        let after = if foreign {
+            // The numbers of another log mean nothing here, so `since_ms` selects the events.
             0
         } else {
+            // A number above the latest event is from another log too, such as this node's before a restart.
             self.events.last().min(asked_after)
-        });
+        };
         let wait = Duration::from_millis(request.wait_ms.into()).min(EVENTS_WAIT_MAX);
         let deadline = self.env.deadline(wait);
         let mut number = after;

@@ -28,6 +28,7 @@ impl Flow {
         self.from.len() - 1
     }
 
+    /// Adds an edge and its reverse as a pair, so that `index ^ 1` leads from one to the other.
     fn edge(&mut self, from: usize, to: usize, room: i64, cost: i64) {
         self.from[from].push(self.edges.len());
         self.edges.push(Edge { to, room, cost });

@@ -15,7 +15,7 @@ pub(super) const LEVELS: usize = 4;
 pub(super) const DATA_CENTRE_LEVEL: usize = 1;
 
 /// Tolerance for rounding errors when fractional shares are compared with whole numbers.
-const WHOLE: f64 = 1e-6;
+const TOLERANCE: f64 = 1e-6;
 
 /// An inclusive range for a number of replicas.
 #[derive(Clone, Copy, Default, Debug)]
@@ -34,7 +34,8 @@ pub(super) struct Group {
     capacity: f64,
     /// The node, if the group is a single one.
     node: Option<u32>,
-    /// The maximum number of replicas in one child, indexed by the number of replicas in this group.
+    /// The maximum number of replicas in one child, indexed by the number of replicas in this group. Replicas are
+    /// dealt like cards: in each round, every child that still has a free node gets one.
     rounds: [usize; POSITIONS_MAX + 2],
 }
 
@@ -181,7 +182,7 @@ impl Tree {
         )
     }
 
-    /// Whether a row can still be spread as required after `holes` more nodes.
+    /// Whether a row, the nodes of one partition, can still be spread as required after `holes` more nodes.
     pub(super) fn fits(&self, row: &[u32], holes: usize) -> bool {
         self.tests.set(self.tests.get() + 1);
         for (at, node) in row.iter().enumerate() {
@@ -226,20 +227,22 @@ impl Tree {
     /// Splits a group's share of each partition among its children, by capacity within the spread limits.
     fn split(&self, group: usize, share: f64) -> Vec<(usize, f64)> {
         let children = self.children(group);
-        let whole = (0..=POSITIONS_MAX)
+        // A share of 1.25 means one replica of 75% of the partitions, and two of the others. So the limits of a
+        // child are the weighted mean of its limits for both counts.
+        let rounded_down = (0..=POSITIONS_MAX)
             .rev()
-            .find(|count| f64_of(*count) <= share + WHOLE)
+            .find(|count| f64_of(*count) <= share + TOLERANCE)
             .unwrap_or(0);
-        let rest = (share - f64_of(whole)).max(0.0);
-        let low = self.bounds(children, whole);
-        let high = self.bounds(children, whole + 1);
+        let fraction = (share - f64_of(rounded_down)).max(0.0);
+        let low = self.bounds(children, rounded_down);
+        let high = self.bounds(children, rounded_down + 1);
         let mut parts: Vec<Part> = children
             .iter()
             .zip(low.iter().zip(&high))
             .map(|(child, (low, high))| Part {
                 capacity: self.groups.get(*child).map_or(0.0, |child| child.capacity),
-                least: low.least * (1.0 - rest) + high.least * rest,
-                most: low.most * (1.0 - rest) + high.most * rest,
+                least: low.least * (1.0 - fraction) + high.least * fraction,
+                most: low.most * (1.0 - fraction) + high.most * fraction,
                 share: None,
             })
             .collect();
@@ -258,15 +261,18 @@ impl Tree {
             .map(|child| self.most(*child, in_parent))
             .collect();
         let room: usize = most.iter().sum();
-        let before = most.iter().copied().max().unwrap_or(0).saturating_sub(1);
+        // Only the last round of dealing (see `Group::rounds`) can leave out a child that has a free node.
+        let full_rounds = most.iter().copied().max().unwrap_or(0).saturating_sub(1);
         let mut bounds = Vec::with_capacity(children.len());
         for (child, most) in children.iter().zip(most) {
-            let even = if room >= in_parent {
-                self.size(*child).min(before)
+            let from_full_rounds = if room >= in_parent {
+                self.size(*child).min(full_rounds)
             } else {
                 most
             };
-            let least = even.max(in_parent.saturating_sub(room - most)).min(most);
+            let room_in_others = room - most;
+            let overflow = in_parent.saturating_sub(room_in_others);
+            let least = from_full_rounds.max(overflow).min(most);
             bounds.push(ShareRange {
                 least: f64_of(least),
                 most: f64_of(most),
@@ -278,8 +284,8 @@ impl Tree {
     /// Returns the fair number of replicas per group, rounded down and up.
     pub(super) fn fair_bounds(&self, replicas: usize, partitions: usize) -> Vec<ShareRange<i64>> {
         let bounds = |fair: &f64| ShareRange {
-            least: whole((fair + WHOLE).floor()),
-            most: whole((fair - WHOLE).ceil()),
+            least: i64_of((fair + TOLERANCE).floor()),
+            most: i64_of((fair - TOLERANCE).ceil()),
         };
         self.fair(replicas, f64_of(partitions))
             .iter()
@@ -302,8 +308,8 @@ impl Tree {
                 .iter()
                 .map(|child| {
                     let fair = fair.get(*child).copied().unwrap_or(0.0);
-                    let floor = (fair + WHOLE).floor();
-                    let down = whole(floor);
+                    let floor = (fair + TOLERANCE).floor();
+                    let down = i64_of(floor);
                     let surplus = held.get(*child).copied().unwrap_or(0) - down;
                     Rounding {
                         child: *child,
@@ -317,7 +323,7 @@ impl Tree {
             children.sort_by(Rounding::first_up);
             for child in children {
                 let mut rounded = child.down;
-                if extra > 0 && child.fraction > WHOLE {
+                if extra > 0 && child.fraction > TOLERANCE {
                     rounded += 1;
                     extra -= 1;
                 }
@@ -343,6 +349,7 @@ impl Group {
     }
 }
 
+/// A child's fair number of replicas, before `Tree::targets` rounds it up or down.
 struct Rounding {
     child: usize,
     down: i64,
@@ -352,7 +359,7 @@ struct Rounding {
 
 impl Rounding {
     fn first_up(&self, other: &Self) -> std::cmp::Ordering {
-        let key = |rounding: &Self| (rounding.fraction > WHOLE, rounding.surplus > 0);
+        let key = |rounding: &Self| (rounding.fraction > TOLERANCE, rounding.surplus > 0);
         key(other)
             .cmp(&key(self))
             .then(other.fraction.total_cmp(&self.fraction))
@@ -360,6 +367,7 @@ impl Rounding {
     }
 }
 
+/// A child's limits in `fill`. `share` is `None` until it is fixed.
 struct Part {
     capacity: f64,
     least: f64,
@@ -419,6 +427,6 @@ fn f64_of(count: usize) -> f64 {
     clippy::cast_possible_truncation,
     reason = "replicas in all are far below 2^53, and never negative"
 )]
-fn whole(value: f64) -> i64 {
+fn i64_of(value: f64) -> i64 {
     value as i64
 }

@@ -177,24 +177,27 @@ impl TableFiles {
         self.folder.join(id.to_string())
     }
 
-    /// Opens a table. `depth` is 0 in level 0, and grows with each level in use. The small upper levels keep
-    /// their filters and indexes in memory, the others in the block cache.
+    /// Opens a table. `depth` is 0 in level 0, and grows with each level in use. Within `PINNED_FACTOR`, depth 0
+    /// keeps its filters and indexes in memory, and depth 1 its indexes. All others are in the block cache.
     pub(super) fn open(&self, listed: &Listed, depth: u8) -> Result<Arc<Sstable>> {
         let path = self.path(listed.id);
         let checksum = Checksum::from_raw(listed.checksum);
         let cache = Arc::clone(&self.cache);
         let descriptors = Some(Arc::clone(&self.descriptors));
-        let pins = depth <= 1
+        let pins_index = depth <= 1
             && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
+        let pins_filter = pins_index && depth == 0;
+        let global_seqno = 0;
+        let tree_id = 0;
         let table = match Table::recover(
             path,
             checksum,
-            0,
-            0,
+            global_seqno,
+            tree_id,
             cache,
             descriptors,
-            pins && depth == 0,
-            pins,
+            pins_filter,
+            pins_index,
         ) {
             Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => {
                 return Err(Error::corrupt(format!("table {} is missing", listed.id)));
@@ -202,11 +205,11 @@ impl TableFiles {
             opened => opened.map_err(table_error)?,
         };
         let is_counted = listed.is_counted || table.tombstone_count() == 0;
-        if pins {
+        if pins_index {
             self.pinned
                 .fetch_add(table.metadata.file_size, Ordering::Relaxed);
         }
-        let pinned = pins.then(|| Arc::clone(&self.pinned));
+        let pinned = pins_index.then(|| Arc::clone(&self.pinned));
         Ok(Arc::new(Sstable {
             table,
             garbage: listed.garbage.into(),
