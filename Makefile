@@ -11,7 +11,7 @@ export CARGO_TARGET_DIR ?= $(CURDIR)/target
 help:
 	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, and replace each one'
 	@echo 'make test             test all languages; scripts/test NAME runs one suite'
-	@echo 'make test-all         also the browser, the suites of other projects, the packages and further seeds'
+	@echo 'make test-all         also the browser, object storage, the suites of other projects, the packages and further seeds'
 	@echo 'make lint             check formatting, lints and licences'
 	@echo 'make docs             build the website with all documents'
 	@echo 'make build            build the packages of all languages for tests'
@@ -53,7 +53,7 @@ dist:
 	@scripts/setup dist
 	@scripts/build release $(TARGET)
 	@scripts/pack dist $(TARGET)
-	@! find dist -name '*.whl' -size +12288k | grep . || { echo 'the wheel exceeds 12 MiB'; exit 1; }
+	@! find dist -name '*.whl' -size +15360k | grep . || { echo 'the wheel exceeds 15 MiB'; exit 1; }
 	@if [ $(TARGET) = $(HOST) ]; then scripts/packages dist; else scripts/foreign-packages dist $(TARGET); fi
 
 bench:

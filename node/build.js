@@ -13,7 +13,7 @@ const target = path.join(__dirname, fileName())
 const profile = process.argv.includes('--debug') ? [] : ['--release']
 const cargo = spawnSync(
   process.env.CARGO ?? 'cargo',
-  ['build', '-p', 'ringkeep-nodejs', ...profile, '--message-format=json-render-diagnostics'],
+  ['build', '-p', 'ringkeep-nodejs', '--features=ringkeep-server/cloud', ...profile, '--message-format=json-render-diagnostics'],
   { cwd: path.join(__dirname, '..'), stdio: ['ignore', 'pipe', 'inherit'], maxBuffer: 1 << 28, encoding: 'utf8' }
 )
 if (cargo.error) throw cargo.error

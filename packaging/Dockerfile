@@ -9,7 +9,7 @@
 FROM rust:1.90-slim-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --package ringkeep-server
+RUN cargo build --release --locked --package ringkeep-server --features cloud
 
 FROM debian:bookworm-slim
 COPY --from=build /src/target/release/ringkeep /usr/local/bin/

@@ -19,7 +19,7 @@ jobs:
       - uses: actions/setup-node@v5
         with:
           node-version: 20
-      # Installs the linters and the runtimes below.
+      # Installs the linters, SeaweedFS and the runtimes below.
       - uses: mamba-org/setup-micromamba@v2
       - run: make lint
       # Tests of networks, full disks and system packages need root.

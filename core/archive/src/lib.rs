@@ -8,6 +8,8 @@
 #![allow(unused, clippy::all)]
 
 mod archive;
+#[cfg(feature = "cloud")]
+mod cloud;
 mod head;
 mod objects;
 mod runs;

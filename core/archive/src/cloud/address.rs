@@ -1,0 +1,325 @@
+//! Turns the URL of an archive and the variables of the platform into a client of its service.
+//! A URL cannot contain credentials, so it may appear in logs. No error repeats the value of a variable.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+use std::time::Duration;
+
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
+use object_store::path::Path;
+use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
+use url::Url;
+
+use super::failure::shorten;
+use super::http::Connector;
+use ringkeep_base::env::Env;
+use ringkeep_base::error::{Error, Result};
+
+/// These attempts hide a closed connection or a single status 500. `Archive` repeats whole requests.
+const RETRY: RetryConfig = RetryConfig {
+    backoff: BackoffConfig {
+        init_backoff: Duration::from_millis(50),
+        max_backoff: Duration::from_millis(400),
+        base: 2.0,
+    },
+    max_retries: 2,
+    retry_timeout: Duration::from_secs(3),
+};
+
+/// Shorter values of variables are no secrets, and may occur in a message by chance.
+const SECRET_BYTES_MIN: usize = 8;
+
+/// The protocol of a server.
+#[derive(Clone, Copy)]
+pub(super) enum Service {
+    S3,
+    Google,
+    Azure,
+}
+
+impl Service {
+    fn scheme(self) -> &'static str {
+        match self {
+            Self::S3 => "s3",
+            Self::Google => "gs",
+            Self::Azure => "az",
+        }
+    }
+
+    /// The options that a URL may have.
+    fn options(self) -> &'static [&'static str] {
+        match self {
+            Self::S3 => &["endpoint", "region"],
+            Self::Google => &["endpoint"],
+            Self::Azure => &["account", "endpoint"],
+        }
+    }
+
+    fn reads_variable(self, name: &str) -> bool {
+        match self {
+            Self::S3 => name.starts_with("AWS_"),
+            Self::Google => name.starts_with("GOOGLE_"),
+            Self::Azure => name.starts_with("AZURE_") || name == "IDENTITY_ENDPOINT",
+        }
+    }
+
+    /// The variables with the simplest credentials.
+    pub(super) fn credentials(self) -> &'static str {
+        match self {
+            Self::S3 => "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY",
+            Self::Google => "GOOGLE_APPLICATION_CREDENTIALS",
+            Self::Azure => "AZURE_STORAGE_ACCOUNT_KEY",
+        }
+    }
+}
+
+/// Environment variables by their names.
+pub(super) struct Variables(pub(super) BTreeMap<String, String>);
+
+impl Variables {
+    pub(super) fn of_process() -> Self {
+        let variables = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        Self(variables.collect())
+    }
+
+    /// The variables that `object_store` knows for a service. Templates often leave some empty, and a secret from a
+    /// file often ends with a line break.
+    fn config<Key: FromStr>(&self, service: Service) -> Result<Vec<(Key, &str)>> {
+        let mut config = Vec::new();
+        for (name, value) in &self.0 {
+            let value = value.trim();
+            if !service.reads_variable(name) || value.is_empty() {
+                continue;
+            }
+            let Ok(key) = name.to_ascii_lowercase().parse() else {
+                continue;
+            };
+            // `object_store` panics if it cannot put a value into a header.
+            let is_document =
+                name == "GOOGLE_SERVICE_ACCOUNT_KEY" || name.ends_with("_CERTIFICATE");
+            if !is_document && value.contains(char::is_control) {
+                return Err(Error::invalid(format!(
+                    "{name} contains a line break or another control character"
+                )));
+            }
+            config.push((key, value));
+        }
+        Ok(config)
+    }
+
+    /// Replaces the values in a message with their names, because a secret may be in the wrong variable.
+    fn redact(&self, service: Service, mut message: String) -> String {
+        for (name, value) in &self.0 {
+            let value = value.trim();
+            if service.reads_variable(name) && value.len() >= SECRET_BYTES_MIN {
+                message = message.replace(value, &format!("${name}"));
+            }
+        }
+        message
+    }
+}
+
+/// The parts of a URL.
+pub(super) struct Address {
+    pub(super) service: Service,
+    bucket: String,
+    pub(super) prefix: Path,
+    options: BTreeMap<String, String>,
+}
+
+impl fmt::Display for Address {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", self.service.scheme(), self.bucket)?;
+        if !self.prefix.as_ref().is_empty() {
+            write!(f, "/{}", self.prefix)?;
+        }
+        Ok(())
+    }
+}
+
+impl Address {
+    pub(super) fn parse(url: &str) -> Result<Self> {
+        let malformed = || {
+            Error::invalid(
+                "the URL of the archive is invalid: write it like s3://bucket/prefix, gs://bucket/prefix or \
+                 az://container/prefix, without credentials",
+            )
+        };
+        let url = Url::parse(url).map_err(|_| malformed())?;
+        let service = match url.scheme() {
+            "s3" => Service::S3,
+            "gs" => Service::Google,
+            "az" => Service::Azure,
+            _ => return Err(malformed()),
+        };
+        let bucket = url.authority().to_owned();
+        if !is_name(&bucket) || url.fragment().is_some() {
+            return Err(malformed());
+        }
+        let prefix = Path::from_url_path(url.path()).map_err(|_| malformed())?;
+        let options: BTreeMap<String, String> = url.query_pairs().into_owned().collect();
+        let known = service.options();
+        if let Some(unknown) = options.keys().find(|name| !known.contains(&name.as_str())) {
+            return Err(Error::invalid(format!(
+                "the URL of the archive has the unknown option {unknown:?}: use {}. Credentials belong in \
+                 variables, such as {}",
+                known.join(" or "),
+                service.credentials()
+            )));
+        }
+        Ok(Self {
+            service,
+            bucket,
+            prefix,
+            options,
+        })
+    }
+
+    /// Creates the client. The options of the URL win over variables.
+    pub(super) fn connect(&self, variables: &Variables, env: &Env) -> Result<Box<dyn ObjectStore>> {
+        let failed = |error: object_store::Error| {
+            let reason = shorten(&variables.redact(self.service, error.to_string()));
+            Error::invalid(format!("cannot open {self}: {reason}"))
+        };
+        Ok(match self.service {
+            Service::S3 => Box::new(self.s3(variables, env)?.build().map_err(failed)?),
+            Service::Google => Box::new(self.google(variables, env)?.build().map_err(failed)?),
+            Service::Azure => Box::new(self.azure(variables, env)?.build().map_err(failed)?),
+        })
+    }
+
+    fn option(&self, name: &str) -> Option<String> {
+        self.options.get(name).cloned()
+    }
+
+    fn s3(&self, variables: &Variables, env: &Env) -> Result<AmazonS3Builder> {
+        let mut builder = AmazonS3Builder::new().with_client_options(client_options());
+        for (key, value) in variables.config(self.service)? {
+            builder = builder.with_config(key, value);
+        }
+        let region = self
+            .option("region")
+            .or(builder.get_config_value(&AmazonS3ConfigKey::Region));
+        if let Some(region) = region {
+            check_name("region", &region)?;
+            builder = builder.with_region(region);
+        }
+        let endpoint = self
+            .option("endpoint")
+            .or(builder.get_config_value(&AmazonS3ConfigKey::S3Endpoint))
+            .or(builder.get_config_value(&AmazonS3ConfigKey::Endpoint));
+        if let Some(endpoint) = endpoint {
+            let endpoint = Endpoint::parse(&endpoint)?;
+            builder = builder
+                .with_allow_http(endpoint.is_http)
+                .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint.url);
+        }
+        Ok(builder
+            .with_bucket_name(&self.bucket)
+            .with_retry(RETRY)
+            .with_http_connector(Connector::new(env)))
+    }
+
+    fn google(&self, variables: &Variables, env: &Env) -> Result<GoogleCloudStorageBuilder> {
+        let mut builder = GoogleCloudStorageBuilder::new().with_client_options(client_options());
+        for (key, value) in variables.config(self.service)? {
+            builder = builder.with_config(key, value);
+        }
+        let endpoint = self
+            .option("endpoint")
+            .or(builder.get_config_value(&GoogleConfigKey::BaseUrl));
+        if let Some(endpoint) = endpoint {
+            let endpoint = Endpoint::parse(&endpoint)?;
+            let allow_http = GoogleConfigKey::Client(ClientConfigKey::AllowHttp);
+            builder = builder
+                .with_config(allow_http, endpoint.is_http.to_string())
+                .with_base_url(&endpoint.url);
+        }
+        Ok(builder
+            .with_bucket_name(&self.bucket)
+            .with_retry(RETRY)
+            .with_http_connector(Connector::new(env)))
+    }
+
+    fn azure(&self, variables: &Variables, env: &Env) -> Result<MicrosoftAzureBuilder> {
+        let mut builder = MicrosoftAzureBuilder::new().with_client_options(client_options());
+        for (key, value) in variables.config(self.service)? {
+            builder = builder.with_config(key, value);
+        }
+        let account = self
+            .option("account")
+            .or(builder.get_config_value(&AzureConfigKey::AccountName));
+        let Some(account) = account else {
+            return Err(Error::invalid(format!(
+                "{self} needs a storage account: add ?account=NAME, or set AZURE_STORAGE_ACCOUNT_NAME"
+            )));
+        };
+        check_name("storage account", &account)?;
+        let endpoint = self
+            .option("endpoint")
+            .or(builder.get_config_value(&AzureConfigKey::Endpoint));
+        if let Some(endpoint) = endpoint {
+            let endpoint = Endpoint::parse(&endpoint)?;
+            builder = builder
+                .with_use_emulator(false)
+                .with_allow_http(endpoint.is_http)
+                .with_endpoint(endpoint.url);
+        }
+        Ok(builder
+            .with_account(account)
+            .with_container_name(&self.bucket)
+            .with_retry(RETRY)
+            .with_http_connector(Connector::new(env)))
+    }
+}
+
+/// `Archive` limits the time of each request.
+fn client_options() -> ClientOptions {
+    ClientOptions::new().with_timeout_disabled()
+}
+
+/// The address of a server other than that of the cloud.
+struct Endpoint {
+    url: String,
+    is_http: bool,
+}
+
+impl Endpoint {
+    fn parse(text: &str) -> Result<Self> {
+        // `object_store` panics on characters that a request cannot contain.
+        let is_plain = text
+            .chars()
+            .all(|c| c.is_ascii_alphanumeric() || "-._~:/[]".contains(c));
+        match Url::parse(text) {
+            Ok(url) if is_plain && ["http", "https"].contains(&url.scheme()) => Ok(Self {
+                url: url.as_str().trim_end_matches('/').to_owned(),
+                is_http: url.scheme() == "http",
+            }),
+            _ => Err(Error::invalid(
+                "the endpoint of the archive is invalid: write it like https://host:9000, without credentials",
+            )),
+        }
+    }
+}
+
+/// Whether a text can be a part of a host name, and of a path.
+fn is_name(text: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
+    text.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && text.len() <= 255
+        && text.chars().all(is_allowed)
+}
+
+fn check_name(what: &str, name: &str) -> Result<()> {
+    if is_name(name) {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "the {what} of the archive is invalid: use only letters, digits and hyphens"
+    )))
+}

@@ -1,0 +1,105 @@
+//! The HTTP client below `object_store`. It runs on the runtime of `Env`, and limits the size of answers.
+//! It turns each error status into a `Failure`, because `object_store` reports a missing bucket like a missing key.
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use futures_util::TryStreamExt;
+use object_store::ClientOptions;
+use object_store::client::{
+    HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse,
+    HttpResponseBody, HttpService, SpawnedReqwestConnector,
+};
+
+use super::failure::{Answer, Cause, Failure};
+use ringkeep_base::env::Env;
+
+/// Twice a segment with the largest value.
+const BODY_BYTES_MAX: usize = 512 << 20;
+/// The most memory that the length in a header can reserve.
+const RESERVED_BYTES_MAX: usize = 16 << 20;
+/// The code of an error is in its first bytes.
+const ERROR_BYTES_MAX: usize = 16 << 10;
+
+#[derive(Debug)]
+pub(super) struct Connector(SpawnedReqwestConnector);
+
+impl Connector {
+    pub(super) fn new(env: &Env) -> Self {
+        Self(SpawnedReqwestConnector::new(env.handle().clone()))
+    }
+}
+
+impl HttpConnector for Connector {
+    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
+        Ok(HttpClient::new(Client(self.0.connect(options)?)))
+    }
+}
+
+#[derive(Debug)]
+struct Client(HttpClient);
+
+#[async_trait]
+impl HttpService for Client {
+    async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        // The rest of the URL may contain a token.
+        let server = request
+            .uri()
+            .authority()
+            .map(ToString::to_string)
+            .unwrap_or_default();
+        let cause = match self.exchange(request).await {
+            Ok(response) => return Ok(response),
+            Err(cause) => cause,
+        };
+        // The kind tells `object_store` whether to repeat the request.
+        let kind = match &cause {
+            Cause::Answer(answer) if answer.is_temporary() => HttpErrorKind::Request,
+            Cause::Answer(_) | Cause::WrongLength => HttpErrorKind::Unknown,
+            Cause::Transport(error) => error.kind(),
+        };
+        Err(HttpError::new(kind, Failure { server, cause }))
+    }
+}
+
+impl Client {
+    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Cause> {
+        let response = self.0.execute(request).await.map_err(Cause::Transport)?;
+        let (head, body) = response.into_parts();
+        let header = |name: &str| head.headers.get(name)?.to_str().ok();
+        if !head.status.is_success() {
+            let body = read(body, 0, ERROR_BYTES_MAX).await?;
+            let answer = Answer::parse(head.status.as_u16(), &body, header("x-amz-bucket-region"));
+            return Err(Cause::Answer(answer));
+        }
+        let length: Option<usize> = header("content-length").and_then(|length| length.parse().ok());
+        if length.is_some_and(|length| length > BODY_BYTES_MAX) {
+            return Err(Cause::WrongLength);
+        }
+        let body = read(body, length.unwrap_or(0), BODY_BYTES_MAX).await?;
+        // A body ends early and without an error if the runtime ends.
+        if body.len() > BODY_BYTES_MAX || length.is_some_and(|length| length != body.len()) {
+            return Err(Cause::WrongLength);
+        }
+        // Azurite gives this answer to a range that starts at the end of its object. Other servers give the status 416.
+        if head.status == 206 && length == Some(0) {
+            return Err(Cause::Answer(Answer::parse(416, &body, None)));
+        }
+        Ok(HttpResponse::from_parts(head, body.into()))
+    }
+}
+
+/// Reads a body until it ends, or has more than `bytes_max` bytes.
+async fn read(
+    body: HttpResponseBody,
+    expected_bytes: usize,
+    bytes_max: usize,
+) -> Result<Bytes, Cause> {
+    let mut chunks = body.bytes_stream();
+    let mut bytes = Vec::with_capacity(expected_bytes.min(RESERVED_BYTES_MAX));
+    while bytes.len() <= bytes_max
+        && let Some(chunk) = chunks.try_next().await.map_err(Cause::Transport)?
+    {
+        bytes.extend_from_slice(&chunk);
+    }
+    Ok(bytes.into())
+}
