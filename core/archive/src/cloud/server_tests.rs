@@ -1,5 +1,7 @@
-//! Tests the contract of `Objects` with the real server of the URL in `TEST_ARCHIVE`. `scripts/test clouds` starts
+//! Tests `Objects` and `Archive` with the real server of the URL in `TEST_ARCHIVE`. `scripts/test clouds` starts
 //! two. Each test writes below a new prefix, so any bucket will do.
+
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
@@ -7,7 +9,12 @@ use url::Url;
 
 use super::tests::{env, errors_of_all_requests};
 use super::*;
+use crate::requests::{ATTEMPTS, is_passing};
+use crate::tests::{beat, complete, drain, mark, shard};
+use crate::{Archive, Change, Content, Head, open_objects};
+use ringkeep_base::Throttle;
 use ringkeep_base::error::ErrorKind;
+use ringkeep_base::settings::Secret;
 
 const RACERS: usize = 8;
 const RACES: usize = 20;
@@ -22,19 +29,24 @@ fn open_at(url: &Url) -> Cloud {
     Cloud::open(url.as_str(), &Variables::of_process(), &env()).unwrap()
 }
 
+/// Repeats a write like `Archive`, because SeaweedFS answers some with the status 500 while others run.
 async fn put(
     cloud: &Cloud,
     name: &str,
     content: &str,
     condition: Condition,
 ) -> Option<ObjectVersion> {
-    match cloud
-        .put(name, content.to_owned().into(), condition)
-        .await
-        .unwrap()
-    {
-        Put::Stored(version) => Some(version),
-        Put::Refused => None,
+    let mut attempts = 1;
+    loop {
+        match cloud
+            .put(name, content.to_owned().into(), condition.clone())
+            .await
+        {
+            Ok(Put::Stored(version)) => return Some(version),
+            Ok(Put::Refused) => return None,
+            Err(error) => assert!(is_passing(&error) && attempts < ATTEMPTS, "{error}"),
+        }
+        attempts += 1;
     }
 }
 
@@ -206,4 +218,108 @@ async fn a_missing_bucket_is_not_empty() {
     ] {
         assert_eq!(error.kind(), ErrorKind::InvalidArgument, "{error}");
     }
+}
+
+/// The archive as a new process sees it.
+fn archive_at(url: &Url, secret: &str) -> Arc<Archive> {
+    let objects = open_objects(url.as_str(), &env()).unwrap();
+    Archive::new(env(), objects, Some(&Secret::new(secret)), 256 << 10)
+}
+
+fn noise(env: &Env) -> Content {
+    let bytes = (0..2_000)
+        .flat_map(|_| env.random().to_le_bytes())
+        .collect();
+    Content::Value {
+        bytes,
+        expires: None,
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs a server"]
+async fn another_process_reads_an_archive_after_its_merge_and_collection() {
+    let url = new_url();
+    let env = env();
+    let archive = archive_at(&url, "right");
+    assert!(archive.read_head().await.unwrap().is_none());
+    let mut head = archive.create(complete()).await.unwrap();
+    let mut written = Vec::new();
+    for _ in 0..3 {
+        let mut writer = archive.writer(&head);
+        writer.begin_shard(shard(0), false);
+        for _ in 0..30 {
+            let key = format!("{:04}", written.len());
+            let content = noise(&env);
+            writer
+                .add(key.as_bytes(), Change::Put(content.clone()))
+                .await
+                .unwrap();
+            written.push(content);
+        }
+        let run = writer.finish().await.unwrap().unwrap();
+        let append = |head: &mut Head| {
+            head.append(&run);
+            head.marks.insert(shard(0), mark());
+            Ok(())
+        };
+        head = archive.change(&append).await.unwrap();
+    }
+    assert!(
+        archive
+            .merge_runs(&head, 0..3, &beat, &Throttle::new(env))
+            .await
+            .unwrap()
+    );
+    archive.collect(Duration::ZERO).await.unwrap();
+
+    let other = archive_at(&url, "right");
+    let head = other.read_head().await.unwrap().unwrap();
+    assert_eq!(head.runs.len(), 1);
+    let items = drain(other.reader(&head, None, None)).await.unwrap();
+    assert!(items.into_iter().map(|item| item.content).eq(written));
+    assert!(other.history().await.unwrap().len() >= 2);
+    assert!(other.verify(None, &|_| {}).await.unwrap() >= 4);
+
+    let error = archive_at(&url, "wrong").read_head().await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Unauthorized);
+    let cloud = open_at(&url);
+    for segment in cloud.list("segments").await.unwrap() {
+        cloud.delete(&segment).await.unwrap();
+    }
+    let error = drain(other.reader(&head, None, None)).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Corruption);
+}
+
+#[tokio::test]
+#[ignore = "needs a server"]
+async fn concurrent_writers_lose_no_change_of_the_head() {
+    const WRITERS: usize = 3;
+    const CHANGES: usize = 3;
+    let url = &new_url();
+    let writers = (0..WRITERS).map(|writer| async move {
+        let archive = archive_at(url, "secret");
+        archive.create(complete()).await.unwrap();
+        for change in 0..CHANGES {
+            let name = format!("{writer}{change} ");
+            let append = |head: &mut Head| {
+                let names = head.name.get_or_insert_default();
+                if !names.contains(&name) {
+                    names.push_str(&name);
+                }
+                Ok(())
+            };
+            archive.change(&append).await.unwrap();
+        }
+    });
+    join_all(writers).await;
+    let head = archive_at(url, "secret")
+        .read_head()
+        .await
+        .unwrap()
+        .unwrap();
+    assert_eq!(
+        head.name.as_ref().unwrap().split_whitespace().count(),
+        WRITERS * CHANGES
+    );
 }
