@@ -7,6 +7,8 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod archive;
+#[cfg(feature = "cloud")]
+mod cloud;
 mod codec;
 mod compaction;
 mod cursor;

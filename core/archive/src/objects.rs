@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+#[cfg(feature = "cloud")]
+use crate::cloud::open as open_cloud;
 use crate::directory::Directory;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, Result};
@@ -88,6 +90,7 @@ pub fn open_objects(url: &str, env: &Env) -> Result<Arc<dyn Objects>> {
     }
 }
 
+#[cfg(not(feature = "cloud"))]
 fn open_cloud(_url: &str, _env: &Env) -> Result<Arc<dyn Objects>> {
     Err(Error::invalid(
         "this build has no archives in s3://, gs:// or az://: use file://, or enable the Cargo feature `cloud`",

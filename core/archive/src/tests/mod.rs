@@ -142,7 +142,7 @@ impl Fixture {
     }
 }
 
-async fn drain(mut reader: Reader) -> Result<Vec<Item>> {
+pub(crate) async fn drain(mut reader: Reader) -> Result<Vec<Item>> {
     let mut items = Vec::new();
     loop {
         let next = reader.next(10_000).await?;
@@ -154,7 +154,7 @@ async fn drain(mut reader: Reader) -> Result<Vec<Item>> {
     }
 }
 
-fn complete() -> Head {
+pub(crate) fn complete() -> Head {
     Head {
         generation: 1,
         strong_ms: Some(1),
@@ -163,17 +163,17 @@ fn complete() -> Head {
     }
 }
 
-fn beat(head: &mut Head) -> Result<()> {
+pub(crate) fn beat(head: &mut Head) -> Result<()> {
     head.beat += 1;
     Ok(())
 }
 
-fn mark() -> Mark {
+pub(crate) fn mark() -> Mark {
     Mark::Roots(vec![u128::MAX])
 }
 
 /// Shards in ascending order, which alternate between two buckets.
-fn shard(number: u16) -> ShardId {
+pub(crate) fn shard(number: u16) -> ShardId {
     ShardId {
         partition: PartitionId(number / 2),
         bucket: BucketId(u32::from(number % 2)),
