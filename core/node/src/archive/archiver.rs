@@ -403,9 +403,7 @@ fn has_turn(core: &NodeCore, joined: Instant) -> bool {
     if core.gate.is_closed() || core.topology.standing.has_left() {
         return false;
     }
-    let missed = core.topology.missed();
-    let lower = topology.members.range(..me).map(|(node, _)| node);
-    let rank = lower.filter(|node| !missed.contains_key(node)).count();
+    let rank = topology.members.range(..me).count();
     let rank = u32::try_from(rank).unwrap_or(u32::MAX);
     let last_news = core.archive_status.lower_heard.get().unwrap_or(joined);
     let silence = core.env.now().saturating_duration_since(last_news);

@@ -292,7 +292,8 @@ async fn a_poll_loads_no_replica_and_reads_its_backlog_once() {
     let disk = MemoryDisk::new();
     let (strong, _) = alone_in(&disk, Durability::Sync, |_| {});
     let mut history = History::new(&strong);
-    history.write_many(STORED).await;
+    // A batch that leaves the backlog would keep the replica loaded.
+    history.write_many(STORED - 2).await;
     for _ in 0..2 {
         strong.replicas.unload();
         strong.replicas.unload();
@@ -300,7 +301,8 @@ async fn a_poll_loads_no_replica_and_reads_its_backlog_once() {
         assert_eq!(ahead_of(&strong, Position::default()).await, expected);
         let before = disk.bytes_read();
         assert_eq!(ahead_of(&strong, Position::default()).await, expected);
-        assert!(disk.bytes_read() - before < 200 && strong.replicas.all().is_empty());
+        assert!(disk.bytes_read() - before < 200);
+        assert!(strong.replicas.all().is_empty());
         history.write(1, true).await;
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ringkeep::Secret;
+use ringkeep::{Secret, Settings};
 use ringkeep_archive::{Head, ObjectFaults, State};
 use ringkeep_simulation::deployment::{Deployment, GRACE};
 
@@ -224,7 +224,9 @@ fn a_set_that_was_succeeded_during_a_pause_joins_its_successor() {
 #[test]
 fn another_member_continues_a_restore() {
     for is_paused in [false, true] {
-        with_three(async |app| {
+        // With little memory, the data takes several requests.
+        let tune = |settings: &mut Settings| settings.memory_bytes = 64 << 20;
+        Deployment::run_archived(1, 3, tune, async |app| {
             app.add_ballast(10 << 20).await;
             app.stop(&[0, 1, 2]).await;
             // The restore must last long enough to record its progress.
@@ -291,6 +293,7 @@ fn the_waits_outlast_processes_that_live_for_thirty_seconds() {
                 .await;
                 for replica in app.running() {
                     app.kill(replica);
+                    app.env.sleep(SECOND / 10).await;
                     app.start(replica).await;
                 }
             }
