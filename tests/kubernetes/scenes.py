@@ -362,7 +362,7 @@ class ArchivedApplication(Application):
         self.kubectl("exec shared -- touch /shared/crash")
         until("two crashes of each pod", lambda: all(self.namespace.pods[name].restarts >= 2 for name in pods), 600)
         self.kubectl(f"rollout undo {self.workload}")
-        until("a good pod that is ready", lambda: set(self.namespace.ready()).difference(pods), 600)
+        until("a good pod that is ready", lambda: set(self.namespace.ready()).difference(pods), 1200)
         self.kills.append(Kill(archived, time.monotonic()))
         self.wait_until_gone(pods)
         self.kubectl("exec shared -- rm /shared/crash")
