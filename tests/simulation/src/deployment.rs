@@ -207,6 +207,22 @@ impl Deployment {
         self.with(replica, |one| one.disk = MemoryDisk::default());
     }
 
+    /// Creates a replica that neither runs nor is listed, with a copy of another one's disk.
+    #[must_use]
+    pub fn copy(&self, replica: u32) -> u32 {
+        let disk = self.with(replica, |one| one.disk.image());
+        let copy = self.create();
+        self.with(copy, |one| one.disk = disk);
+        copy
+    }
+
+    /// Cuts a replica off from others. It still reaches the archive.
+    pub fn isolate(&self, replica: u32, others: &[u32]) {
+        for other in others {
+            self.network.cut_both(&host(replica), &host(*other));
+        }
+    }
+
     /// Lists a replica, and starts its process with the disk that it has.
     pub async fn start(&self, replica: u32) {
         self.list(replica, true);

@@ -77,6 +77,8 @@ pub struct Collector {
 struct Confirmed {
     /// The keys are collected once the clock has passed this time.
     past: Time,
+    /// When they were confirmed, in Unix milliseconds.
+    confirmed_ms: u64,
     /// The nodes that may hold the keys. If they change, the confirmations are void.
     holder_set: HolderSet,
     request: GcRequest,
@@ -100,6 +102,8 @@ struct State {
     waits_for: BTreeMap<NodeNumber, u32>,
     /// Keys that some owners have collected and others not yet.
     ordered: usize,
+    /// The archive has all records before this time, in Unix milliseconds. `None` without an archive.
+    archived_ms: Option<u64>,
     counts: Collected,
 }
 
@@ -125,10 +129,19 @@ impl Collector {
                 .limits
                 .record_age_ms
                 .clamp(RETRY_MIN_MS, RETRY_MAX_MS),
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                archived_ms: settings.archive.is_some().then_some(0),
+                ..State::default()
+            }),
             gc_participant,
             context,
         }
+    }
+
+    /// Tells up to which time the archive reaches. Later tombstones stay, because a member that closes uploads only
+    /// the records that it has.
+    pub fn set_archived_ms(&self, archived_ms: u64) {
+        self.state.lock().archived_ms = Some(archived_ms);
     }
 
     /// Totals since the start.
@@ -444,6 +457,7 @@ impl Collector {
             .sum();
         self.state.lock().pending.push_back(Confirmed {
             past,
+            confirmed_ms: self.context.env.unix_ms(),
             holder_set,
             request,
             bytes,
@@ -492,10 +506,11 @@ impl Collector {
             let confirmed = {
                 let mut state = self.state.lock();
                 let now = self.context.replica.clock.now();
-                let due = state
-                    .pending
-                    .iter()
-                    .position(|confirmed| confirmed.past <= now);
+                let archived_ms = state.archived_ms.unwrap_or(u64::MAX);
+                let is_due = |confirmed: &Confirmed| {
+                    confirmed.past <= now && confirmed.confirmed_ms < archived_ms
+                };
+                let due = state.pending.iter().position(is_due);
                 let Some(confirmed) = due.and_then(|at| state.pending.remove(at)) else {
                     return;
                 };

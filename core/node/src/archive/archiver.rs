@@ -173,7 +173,7 @@ impl Archiver {
                 core.peers.submit(node, request, deadline, Box::new(drop));
             }
         }
-        core.archive_status.hear(news, me, me);
+        core.hear_archiver(news, me);
     }
 
     /// Records how an attempt has ended.

@@ -70,7 +70,7 @@ pub(super) async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Resul
 async fn attempt(writer: &HeadWriter) -> Result<()> {
     let head = writer.read_or_create().await?;
     writer.check_own(&head)?;
-    if is_restoring(&head) {
+    if is_restoring(&head) || writer.is_removed(&head) {
         return Ok(());
     }
     let identity = &writer.core.identity;

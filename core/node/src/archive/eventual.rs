@@ -47,7 +47,8 @@ struct Plan {
     /// Whether an owner may still need the old roots of the mark.
     keeps_roots: bool,
     /// How many copies must have removed a key before the archive does. Fewer may only lack its next write.
-    removals_needed: usize,
+    /// `None` if a single copy is read. The archive then keeps the tombstone, which it got before its collection.
+    removals_needed: Option<usize>,
 }
 
 /// The unread records of one source.
@@ -113,7 +114,7 @@ impl Plan {
             .filter(|(_, changes)| changes.is_none_or(|changes| has_list(changes.root)));
         let mut plan = Self {
             is_whole: known.count() < needed,
-            removals_needed: needed,
+            removals_needed: Some(needed),
             ..Self::default()
         };
         for (owner, changes) in copies {
@@ -197,7 +198,9 @@ impl Plan {
                 }
                 records.extend(changed.record);
             }
-            let was_removed = removals > 0 && removals >= self.removals_needed;
+            let was_removed = self
+                .removals_needed
+                .is_some_and(|needed| removals >= needed);
             if let Some(change) = change_of(records, was_removed)? {
                 upload.add(&key, change).await?;
             }

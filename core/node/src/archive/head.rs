@@ -4,11 +4,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::{Buf, Bytes};
+
 use crate::NodeCore;
 use ringkeep_archive::{Archive, Head, Member, State, Writer};
 use ringkeep_base::{BucketId, Error, NodeNumber, Result};
 use ringkeep_peers::current;
 use ringkeep_ring::{Kind, Topology, majority};
+use ringkeep_storage::key::meta_key;
+use ringkeep_storage::{Batch, Lsn};
+
+/// The entry with the time of this node's last write of the head, in Unix milliseconds.
+const LAST_WRITE: &str = "archive/written";
+/// A power failure cannot make a directory forget writes for longer than this.
+const UNNOTED_MS_MAX: u64 = 30_000;
 
 /// A change of the head. It may run several times.
 pub(super) type HeadChange<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
@@ -56,6 +65,13 @@ impl HeadWriter {
             .is_ok_and(|topology| head.predecessors.contains(&topology.cluster))
     }
 
+    /// Whether the cluster has gone on without this member. Its replicas may have keys that were deleted since.
+    pub(super) fn is_removed(&self, head: &Head) -> bool {
+        let is_listed = |member: &Member| member.id == self.core.identity.id;
+        let is_later = self.topology().is_ok_and(|known| head.epoch >= known.epoch);
+        is_later && !head.members.iter().any(is_listed)
+    }
+
     /// Checks that this member may change a head.
     pub(super) fn check_own(&self, head: &Head) -> Result<()> {
         if head.cluster != self.topology()?.cluster {
@@ -65,15 +81,44 @@ impl HeadWriter {
                 head.cluster
             )));
         }
-        let identity = &self.core.identity;
-        let Writer { id, start, nonce } = &head.writer;
-        if *id == identity.id && *nonce != identity.nonce && *start >= identity.start {
+        if self.is_written_by_a_copy(head)? {
             return Err(Error::invalid(
-                "a copy of this node's directory has written it since: give this node another prefix, or start it on \
-                an empty directory to continue with the archived data",
+                "a newer copy of this node's directory has written it: give this node another prefix, or start it \
+                on an empty directory to continue with the archived data",
             ));
         }
         Ok(())
+    }
+
+    /// Whether a head has this node's id from a write that its directory knows nothing of.
+    fn is_written_by_a_copy(&self, head: &Head) -> Result<bool> {
+        let identity = &self.core.identity;
+        let Writer { id, start, nonce } = &head.writer;
+        if *id != identity.id || *nonce == identity.nonce {
+            return Ok(false);
+        }
+        if *start >= identity.start {
+            return Ok(true);
+        }
+        let unknown_ms = head.written_ms.saturating_sub(self.last_write_ms()?);
+        let has_served = !self.topology()?.opening && head.is_complete();
+        Ok(has_served && unknown_ms > UNNOTED_MS_MAX)
+    }
+
+    fn last_write_ms(&self) -> Result<u64> {
+        let stored = self.core.engine.get(&meta_key(LAST_WRITE))?;
+        Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
+    }
+
+    /// Notes in the directory that this node is about to write the head.
+    fn note_write(&self) -> Result<Lsn> {
+        let now_ms = self.core.env.unix_ms().max(self.last_write_ms()?);
+        let mut batch = Batch::new();
+        batch.put(
+            meta_key(LAST_WRITE),
+            Bytes::copy_from_slice(&now_ms.to_be_bytes()),
+        );
+        self.core.engine.apply(batch)
     }
 
     /// Creates the archive for this cluster, unless it exists. Returns its head.
@@ -104,6 +149,14 @@ impl HeadWriter {
 
     /// Changes the head, if it is this cluster's.
     pub(super) async fn change(&self, change: HeadChange<'_>) -> Result<Arc<Head>> {
+        if let Some(known) = self.archive.known_head() {
+            self.check_own(&known)?;
+            // The archive matters most when the disk fails.
+            if let Ok(noted) = self.note_write() {
+                let limit = self.core.env.deadline(self.interval());
+                let _synced = limit.limit(self.core.engine.synced(noted)).await;
+            }
+        }
         let stamped = |head: &mut Head| {
             self.stamp(head)?;
             change(head)
@@ -124,10 +177,14 @@ impl HeadWriter {
         head.name.clone_from(&settings.cluster_name);
         head.silence_ms = settings.archive_silence_ms;
         head.time = head.time.max(hlc.read(env.reading()));
-        head.writer = Writer {
-            id: identity.id.clone(),
-            start: identity.start,
-            nonce: identity.nonce,
+        head.writer = match self.note_write() {
+            Ok(_) => Writer {
+                id: identity.id.clone(),
+                start: identity.start,
+                nonce: identity.nonce,
+            },
+            // The next start would take this write for that of a copy.
+            Err(_) => Writer::default(),
         };
         let topology = self.topology()?;
         // A member with an old topology must not drop a new bucket.
@@ -153,12 +210,16 @@ impl HeadWriter {
 
     /// Whether the cluster has all majorities. Just after its start, a member may take dead ones for up.
     fn is_working(&self) -> bool {
-        let Ok(serving) = self.core.serving() else {
-            return false;
-        };
-        let uptime = self.core.env.now().saturating_duration_since(serving.since);
-        let is_sure = uptime >= self.silence() / 9 && !self.core.gate.is_closed();
+        let is_sure = self.uptime() >= self.silence() / 9 && !self.core.gate.is_closed();
         is_sure && self.has_majorities(Duration::ZERO)
+    }
+
+    /// For how long this process has been a member.
+    pub(super) fn uptime(&self) -> Duration {
+        let Ok(serving) = self.core.serving() else {
+            return Duration::ZERO;
+        };
+        self.core.env.now().saturating_duration_since(serving.since)
     }
 
     fn members(&self, head: &Head, topology: &Topology) -> Vec<Member> {

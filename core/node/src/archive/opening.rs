@@ -83,6 +83,8 @@ struct Vigil<'a> {
     unwritten: Silence<'a>,
     /// For how long its cluster has lacked a majority.
     broken: Silence<'a>,
+    /// Whether that has lasted so long that its writes no longer count.
+    keeps_crashing: bool,
 }
 
 impl<'a> Vigil<'a> {
@@ -91,6 +93,7 @@ impl<'a> Vigil<'a> {
             writer,
             unwritten: Silence::load(writer, "archive/unwritten"),
             broken: Silence::load(writer, "archive/broken"),
+            keeps_crashing: false,
         }
     }
 
@@ -98,16 +101,23 @@ impl<'a> Vigil<'a> {
     async fn time_left(&mut self, head: &Head) -> Duration {
         let unwritten_for = self.unwritten.observe(head.counter);
         let broken_for = self.broken.observe(head.beat);
-        if is_closed(head) {
+        // Members that crash again and again write the head, but never run long enough to give up.
+        let is_ephemeral = head.members.iter().all(|member| member.is_ephemeral);
+        self.keeps_crashing = is_ephemeral && broken_for >= needed_silence(head, true);
+        if is_closed(head) || self.keeps_crashing {
             return Duration::ZERO;
         }
         let has_listed_member = lists_silent_member(self.writer, head).await;
-        let left = needed_silence(head, has_listed_member).saturating_sub(unwritten_for);
-        if !head.members.iter().all(|member| member.is_ephemeral) {
-            return left;
+        needed_silence(head, has_listed_member).saturating_sub(unwritten_for)
+    }
+
+    /// Whether a cluster has shown that it lives between two reads of the head.
+    fn shows_life(&self, before: &Head, now: &Head) -> bool {
+        if self.keeps_crashing {
+            now.cluster != before.cluster || now.beat != before.beat
+        } else {
+            now.counter != before.counter
         }
-        // Members that crash again and again write the head, but never run long enough to give up.
-        left.min(needed_silence(head, true).saturating_sub(broken_for))
     }
 
     fn reset(&mut self) {
@@ -144,7 +154,7 @@ async fn take_over(writer: &HeadWriter, show: Show<'_>) -> Result<Arc<Head>> {
         writer.archive.verify(Some(&head), &progress).await?;
         let claim = |found: &mut Head| {
             if found.cluster != topology.cluster {
-                if found.counter != head.counter {
+                if vigil.shows_life(&head, found) {
                     let text = "another cluster has written it";
                     return Err(Error::new(ErrorKind::QuorumUnavailable, text));
                 }

@@ -61,7 +61,7 @@ impl NodeCore {
                 if news.is_succeeded {
                     self.stop_as_succeeded();
                 }
-                self.archive_status.hear(news, from, serving.number);
+                self.hear_archiver(news, from);
                 Ok(Kind::ArchiveTicket(self.ticket(0)))
             }
             Kind::HurryArchive(_) => {
@@ -73,6 +73,18 @@ impl NodeCore {
             }
             _ => Err(Error::invalid("not a request about the archive")),
         }
+    }
+
+    pub(super) fn hear_archiver(&self, news: ArchiveNews, from: NodeNumber) {
+        let Ok(serving) = self.serving() else {
+            return;
+        };
+        // Without the setting, this node would not notice that the archive is turned off.
+        if self.settings.archive.is_some() {
+            let archived_ms = news.eventual_ms.unwrap_or(0);
+            serving.eventual.collector.set_archived_ms(archived_ms);
+        }
+        self.archive_status.hear(news, from, serving.number);
     }
 
     fn ticket(&self, demand: u64) -> ArchiveTicket {

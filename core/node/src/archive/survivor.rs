@@ -12,6 +12,8 @@ use ringkeep_base::{Error, ErrorKind, Result};
 
 /// If the archive lacked more than this when the majority was lost, an operator has to decide.
 const LAG_MAX: Duration = Duration::from_secs(60);
+/// The time for one attempt to upload this node's replicas. It must suffice for the largest shard.
+const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 
 /// Watches the cluster of an ephemeral node until the node closes or gives it up.
 pub(super) async fn watch(writer: HeadWriter) {
@@ -81,6 +83,7 @@ async fn check_cluster(writer: &HeadWriter, silence: &mut Silence<'_>) -> Result
         if waited < usual || writer.has_majorities(usual) {
             return Ok(());
         }
+        check_lag(writer, &head).await?;
         if waited < needed_silence(&head, lists_silent_member(writer, &head).await) {
             return Ok(());
         }
@@ -90,37 +93,55 @@ async fn check_cluster(writer: &HeadWriter, silence: &mut Silence<'_>) -> Result
         "the cluster has lost a majority for good: this node archives its replicas, and starts again from the archive",
     );
     core.shutdown.stop_serving().await;
-    // The directory may have the only copy of the last writes.
-    while upload_own(writer, core.env.deadline(writer.silence()))
-        .await
-        .is_err()
-    {
-        silence.pause().await;
-    }
+    upload_last_writes(writer).await;
     core.gate.start_afresh();
     Ok(())
 }
 
-/// Tells the other survivors to give up, if the archive can take the cluster's place.
-async fn abandon(writer: &HeadWriter, seen: &Head) -> Result<()> {
-    let core = &writer.core;
-    let missed = core.topology.missed();
-    let lost_for = missed
-        .values()
-        .copied()
-        .filter(|time| *time >= writer.silence())
-        .min();
-    let lag_ms = core
-        .env
-        .unix_ms()
-        .saturating_sub(seen.strong_ms.unwrap_or(0));
-    let lag_at_loss = Duration::from_millis(lag_ms).saturating_sub(lost_for.unwrap_or_default());
-    if !seen.is_complete() || lag_at_loss > LAG_MAX + writer.silence() / 3 + writer.interval() {
-        return Err(Error::invalid(
-            "it was more than a minute behind when the majority was lost. Start the missing members, or run \
-            \"ringkeep recover\" to continue with what is left",
+/// Tries as long as it can help, because the directory may have the only copy of these writes.
+async fn upload_last_writes(writer: &HeadWriter) {
+    let env = &writer.core.env;
+    while let Err(error) = upload_own(writer, env.deadline(UPLOAD_TIME)).await {
+        let known = writer.archive.known_head();
+        if known.is_some_and(|head| writer.is_succeeded(&head)) {
+            return;
+        }
+        notice::error(&format!(
+            "this node cannot archive its replicas, and tries again: {}",
+            error.message()
         ));
+        env.sleep(writer.silence()).await;
     }
+}
+
+/// Checks that the archive can take the cluster's place. If not, this node keeps new clusters from taking it over.
+async fn check_lag(writer: &HeadWriter, head: &Head) -> Result<()> {
+    let core = &writer.core;
+    let absences = core.topology.missed().into_values();
+    let lost_for = absences.filter(|time| !writer.has_majorities(*time)).max();
+    let archived_ms = head.strong_ms.unwrap_or(0);
+    let lag = Duration::from_millis(core.env.unix_ms().saturating_sub(archived_ms));
+    let lag_at_loss = lag.saturating_sub(lost_for.unwrap_or_default());
+    if head.is_complete() && lag_at_loss <= LAG_MAX + writer.silence() / 3 + writer.interval() {
+        return Ok(());
+    }
+    // A process that keeps crashing does not know when the majority was lost, and must not block the rollback.
+    if writer.uptime() >= writer.silence() {
+        let beat = |head: &mut Head| {
+            head.beat += 1;
+            Ok(())
+        };
+        writer.change(&beat).await?;
+    }
+    Err(Error::invalid(
+        "it was more than a minute behind when the majority was lost. Start the missing members, or run \
+        \"ringkeep recover\" to continue with what is left",
+    ))
+}
+
+/// Tells the other survivors to give up, unless the archive is damaged.
+async fn abandon(writer: &HeadWriter, seen: &Head) -> Result<()> {
+    let missed = writer.core.topology.missed();
     writer.archive.verify(Some(seen), &|_| {}).await?;
     let topology = writer.topology()?;
     let is_lost = |id: &str| {

@@ -126,7 +126,7 @@ impl<'a> Upload<'a> {
             };
             // The objects may have been deleted, and the archive created anew.
             let is_lost = |shard: &ShardId| !head.marks.contains_key(shard) && is_archived(shard);
-            if is_restoring(head) || base.marks.keys().any(is_lost) {
+            if is_restoring(head) || writer.is_removed(head) || base.marks.keys().any(is_lost) {
                 return Err(overtaken());
             }
             let mut moved = Vec::new();

@@ -23,7 +23,7 @@ pub(crate) fn with_three(test: impl AsyncFnOnce(&Deployment)) {
     Deployment::run_archived(1, 3, |_| {}, test);
 }
 
-fn keep_disks(settings: &mut Settings) {
+pub(crate) fn keep_disks(settings: &mut Settings) {
     settings.ephemeral = false;
 }
 

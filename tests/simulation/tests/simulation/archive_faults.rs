@@ -6,9 +6,10 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use ringkeep::{Secret, Settings};
 use ringkeep_archive::{Head, ObjectFaults, State};
-use ringkeep_simulation::deployment::{Deployment, GRACE};
+use ringkeep_simulation::deployment::{Deployment, EVENTUAL, GRACE};
+use ringkeep_simulation::journal::Load;
 
-use crate::archive::{SECOND, allow_usual_loss, kill_all_and_restore, with_three};
+use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
 
 fn set_down(app: &Deployment, is_down: bool) {
     app.objects.set_faults(ObjectFaults {
@@ -300,4 +301,129 @@ fn the_waits_outlast_processes_that_live_for_thirty_seconds() {
             app.await_generation(2).await;
         });
     }
+}
+
+/// Writes a key of the eventual bucket that the journal does not use, and waits until the archive has it.
+async fn archive_a_key(app: &Deployment) {
+    let node = app.oldest();
+    let bucket = node.store().bucket(EVENTUAL);
+    bucket.put("doomed", "value").await.unwrap();
+    node.wait_archived(None).await.unwrap();
+}
+
+async fn delete_the_key(app: &Deployment) {
+    let bucket = app.oldest().store().bucket(EVENTUAL);
+    bucket.delete("doomed").await.unwrap();
+}
+
+async fn require_the_key_is_gone(app: &Deployment) {
+    let bucket = app.oldest().store().bucket(EVENTUAL);
+    let found = bucket.get("doomed").await.unwrap();
+    app.require(found.is_none(), "the deleted key has not returned")
+        .await;
+}
+
+fn collected(app: &Deployment) -> f64 {
+    let of = |replica: u32| app.node(replica).store().metrics()["tombstone_gc_removed"];
+    app.running().into_iter().map(of).sum()
+}
+
+#[test]
+fn a_removed_member_brings_no_deleted_key_back() {
+    with_three(async |app| {
+        archive_a_key(app).await;
+        let removed = app.node(2);
+        app.isolate(2, &[0, 1, 3]);
+        app.list(2, false);
+        app.add().await;
+        let is_gone = |head: &Head| head.members.iter().all(|one| one.id != removed.id());
+        app.await_head("the member is removed", &is_gone).await;
+        delete_the_key(app).await;
+        app.env.sleep(SECOND * 180).await;
+        // It cannot hand over, which may be an error.
+        let _closed = removed.close(Some(GRACE)).await;
+        app.lose(&[2]);
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+        require_the_key_is_gone(app).await;
+    });
+}
+
+#[test]
+fn a_tombstone_is_collected_only_once_it_is_archived() {
+    with_three(async |app| {
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 180).await;
+        archive_a_key(app).await;
+        set_down(app, true);
+        let before = collected(app);
+        delete_the_key(app).await;
+        app.env.sleep(SECOND * 180).await;
+        app.require(collected(app) <= before, "the tombstone stays")
+            .await;
+        set_down(app, false);
+        app.env.sleep(SECOND * 60).await;
+        app.require(collected(app) > before, "the tombstone is collected")
+            .await;
+        app.stop(&[0, 1, 2]).await;
+        app.add_many(3).await;
+        app.await_generation(2).await;
+        require_the_key_is_gone(app).await;
+    });
+}
+
+#[test]
+fn a_later_loss_does_not_count_as_lag() {
+    Deployment::run_archived(
+        1,
+        5,
+        |_| {},
+        async |app| {
+            for replica in [2, 3, 4] {
+                app.kill(replica);
+            }
+            app.env.sleep(SECOND * 300).await;
+            app.kill(1);
+            app.await_head("the survivor gives up", &|head| head.state != State::Open)
+                .await;
+        },
+    );
+}
+
+#[test]
+fn a_survivor_with_much_newer_data_keeps_the_archive() {
+    with_three(async |app| {
+        set_down(app, true);
+        app.env.sleep(SECOND * 180).await;
+        app.lose(&[1, 2]);
+        app.env.sleep(SECOND * 10).await;
+        set_down(app, false);
+        app.add_other_set().await;
+        app.env.sleep(SECOND * 900).await;
+        let head = app.head().await;
+        let is_kept = head.generation == 1 && head.state == State::Open;
+        app.require(is_kept, "all wait for an operator").await;
+    });
+}
+
+#[test]
+fn an_old_image_of_a_disk_does_not_replace_the_archive() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        let image = app.copy(0);
+        app.env.sleep(SECOND * 90).await;
+        app.lose(&[0]);
+        app.env.sleep(SECOND).await;
+        let before = lasting_objects(app);
+        for _ in 0..2 {
+            app.start(image).await;
+            app.env.sleep(SECOND * 30).await;
+            let status = app.node(image).status().await.unwrap();
+            let has_note = status.notes.iter().any(|note| note.contains("newer copy"));
+            app.require(has_note, "the status names the cause").await;
+            app.kill(image);
+            app.env.sleep(SECOND).await;
+        }
+        app.require(lasting_objects(app) == before, "no object has changed")
+            .await;
+    });
 }
