@@ -19,6 +19,7 @@ nav:
   - Home: README.md
   - First steps:
       - Installation: docs/INSTALL.md
+      - Tutorial: docs/guides/tutorial.md
       - Python: python/README.md
       - Node.js: node/README.md
       - Rust: docs/RUST.md
@@ -38,7 +39,6 @@ nav:
       - A chat: examples/chat/README.md
       - Load many keys: docs/guides/loading.md
       - Deploying your application: docs/guides/deploying.md
-      - Running a cluster: docs/guides/cluster.md
       - The archive: docs/guides/archive.md
       - Backup and restore: docs/guides/backup.md
   - Concepts:
