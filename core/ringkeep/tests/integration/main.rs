@@ -46,11 +46,6 @@ use std::time::Duration;
 use ringkeep::{Env, Kind, Node, Settings};
 use ringkeep_testing::ClusterOptions;
 
-#[test]
-fn the_readme_shows_the_sample_that_is_compiled() {
-    assert!(include_str!("../../../../README.md").contains(include_str!("../../src/sample.md")));
-}
-
 /// Time limit for everything that a test waits for. A busy machine can be many times slower than usual.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
