@@ -10,6 +10,7 @@ These are its `OPTIONS`:
 - `BUCKET`, by default `cache`. If it does not exist, it is created with `MAX_BYTES`, by default 256 MiB, and evicts.
 - `SESSION_BUCKET`, by default `default`. Sessions go there, so that they are never evicted.
 - `PREFIX` of all keys, by default `django:`. `clear` deletes the keys with this prefix in both buckets.
+- `TRACED`, by default false. If it is true, the calls are spans: see `ringkeep.opentelemetry`.
 
 Values are pickled, as in Django's own backends: anyone who can write to the bucket can run code in its readers.
 """
@@ -51,10 +52,16 @@ class RingkeepCache(BaseCache):  # type: ignore[misc]
         self._max_bytes: int = options.get("MAX_BYTES", 256 << 20)
         self._session_name: str = options.get("SESSION_BUCKET", "default")
         self._prefix: str = options.get("PREFIX", "django:")
+        self._is_traced: bool = options.get("TRACED", False)
 
     def _bucket(self, key: Any) -> Bucket[bytes]:
         store = shared_store(self._location)
-        return store.bucket(self._session_name) if _is_session(key) else cache_bucket(store, self._name, self._max_bytes)
+        bucket = store.bucket(self._session_name) if _is_session(key) else cache_bucket(store, self._name, self._max_bytes)
+        if not self._is_traced:
+            return bucket
+        from .opentelemetry import traced
+
+        return traced(bucket)
 
     def _by_bucket(self, keys: Iterable[Any]) -> list[tuple[Bucket[bytes], list[Any]]]:
         groups: dict[bool, list[Any]] = {}

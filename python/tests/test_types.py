@@ -13,6 +13,7 @@ PYTHON = Path(__file__).resolve().parents[1]
 EXAMPLE = '''
 import ringkeep
 from ringkeep import aio
+from ringkeep.opentelemetry import traced
 
 with ringkeep.open("data", listen="127.0.0.1:0", create=True, n=1) as db:
     value: bytes | None = db.get("k", timeout=1.5)
@@ -36,6 +37,7 @@ with ringkeep.open("data", listen="127.0.0.1:0", create=True, n=1) as db:
         with job:
             mail: str = job.value
     pause: float = db.rate_limit("user:7", limit=100, per=60).retry_after
+    traced_name: str = traced(names, keys=True)["k"]
     report: str = names.get_or_set("report", lambda: "text", ttl=60)
 
 ringkeep.open(tls={"cert": "member.pem", "key": "member.key.pem", "ca": "ca.pem", "tokens": "tokens.toml"})
@@ -45,6 +47,7 @@ ringkeep.connect(tls={"ca": "ca.pem"}, token="a secret", location="cloud/eu/b")
 async def main() -> None:
     async with aio.open() as db:
         found: bytes | None = await db.get("k")
+        traced_node: aio.Node = traced(db)
         async for key, name in db.bucket("names", codec="utf8").scan(prefix="a"):
             joined: str = key.decode() + name
 
