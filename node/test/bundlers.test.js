@@ -13,7 +13,8 @@ const README = fs.readFileSync(path.join(ROOT, 'README.md'), 'utf8')
 const MODULES = path.join(__dirname, 'bundlers', 'node_modules')
 const APP = `import { open } from 'ringkeep'
 import { KeyvStore } from 'ringkeep/keyv'
-const db = await open()
+import { traced } from 'ringkeep/opentelemetry'
+const db = traced(await open())
 await new KeyvStore(db).set('user:1', 'Ada')
 console.log(String(await db.bucket('cache').get('user:1')))
 await db.close()
