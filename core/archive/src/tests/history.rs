@@ -9,6 +9,7 @@ use crate::ledger::DAY_MS;
 use crate::probe::{SCRATCH, scratch_name};
 use crate::segment::SEGMENTS;
 use ringkeep_base::ErrorKind;
+use ringkeep_base::dates::rfc3339_ms;
 
 /// Has two segments that only a copy names, and one that the head names.
 async fn merged() -> Fixture {
@@ -38,7 +39,7 @@ async fn an_incomplete_base_is_no_point() {
     let point = fixture.archive.point(None).await.unwrap();
     assert_eq!(point.time_ms, START_MS + 10);
     let error = fixture.archive.point(Some(START_MS + 9)).await.unwrap_err();
-    assert!(error.message().contains(&point.time_ms.to_string()));
+    assert!(error.message().contains(&rfc3339_ms(point.time_ms)));
 }
 
 #[tokio::test(start_paused = true)]

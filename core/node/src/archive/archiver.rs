@@ -129,15 +129,21 @@ impl Archiver {
         }
     }
 
-    /// Sends the news to all members: at each change, and regularly.
+    /// Sends the news to all members: at each change, when one may have joined, and regularly.
     async fn announce(&self) {
         loop {
             let edition = self.progress.look(|progress| progress.edition);
+            let epoch = self.writer.topology().map(|known| known.epoch);
             self.send(self.news());
             let changed = self
                 .progress
                 .wait(|progress| (progress.edition != edition).then_some(()));
-            let _is_unchanged = self.core.env.deadline(NEWS_INTERVAL).limit(changed).await;
+            tokio::select! {
+                biased;
+                () = changed => {}
+                _ = self.core.topology.newer_than(epoch.unwrap_or_default()) => {}
+                () = self.core.env.sleep(NEWS_INTERVAL) => {}
+            }
         }
     }
 

@@ -83,7 +83,8 @@ impl Incarnations {
 
     /// Whether another incarnation follows this one.
     fn is_replaced(&self, core: &NodeCore) -> bool {
-        core.gate.is_superseded() && !self.closed.load(Ordering::Acquire)
+        let has_ended = core.gate.is_superseded() || core.gate.starts_afresh();
+        has_ended && !self.closed.load(Ordering::Acquire)
     }
 
     /// Waits for the incarnation after `core`. Returns false if the deadline passes first, or the node is closed.

@@ -145,13 +145,13 @@ impl ShutdownGate {
 
     /// Stops this incarnation. The next one erases the directory, and may found a cluster.
     pub(crate) fn start_afresh(&self) {
-        self.starts_afresh.store(true, Ordering::Release);
         self.give_up();
         self.superseded.replace(true);
     }
 
-    /// Stops serving a cluster that has lost a majority for good.
+    /// Stops serving a cluster that has lost a majority for good. Operations wait for the next incarnation.
     pub(super) fn give_up(&self) {
+        self.starts_afresh.store(true, Ordering::Release);
         let text = "the cluster has lost a majority, and starts again from its archive: try again when it is ready";
         self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
     }
