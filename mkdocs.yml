@@ -49,6 +49,7 @@ nav:
       - Benchmarks: docs/BENCHMARKS.md
   - Operations:
       - Operations: docs/OPERATIONS.md
+      - Upgrades and rollbacks: docs/UPGRADES.md
       - How large can a ring be?: docs/RING_SIZE.md
       - Security: SECURITY.md
   - Reference:

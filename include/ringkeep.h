@@ -703,6 +703,7 @@ void rk_op_free(rk_op *op);
      or both.
    - recover: rebuilds the voters after a majority of them is lost permanently. Runs on this node, or on the
      first node that a client reaches.
+   - finish_upgrade: uses the formats of the new release now. It can then no longer be rolled back.
    - wait_archived {"timeout_ms": t}: waits until the archive has all writes that were acknowledged before, by
      default at most a minute. Fails with RK_INVALID_ARGUMENT if the cluster has no archive.
    - explain {"bucket": "carts", "key": "text"} or {"key_hex": "00ff"}: returns partition, replicas (id,

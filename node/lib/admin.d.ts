@@ -170,6 +170,11 @@ export interface ClusterAdmin {
    */
   recover(o?: Abortable): Promise<void>
   /**
+   * Lets the cluster use the formats of the new release now. It can then no longer be rolled back. Rejects with a
+   * VersionMismatchError if a member still has the previous release.
+   */
+  finishUpgrade(o?: Abortable): Promise<void>
+  /**
    * Waits until the archive has all writes that were acknowledged before this call. They then survive the loss of all
    * replicas. Rejects with an InvalidArgumentError if the cluster has no archive, and with a TimeoutError after
    * `timeout`, by default a minute.

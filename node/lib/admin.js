@@ -54,6 +54,10 @@ class ClusterAdmin {
     await this.#ask('recover', o)
   }
 
+  async finishUpgrade(o) {
+    await this.#ask('finish_upgrade', o)
+  }
+
   async repair(bucket, o) {
     if (bucket !== undefined) checkName(bucket)
     return this.#start('repair', bucket === undefined ? {} : { bucket }, o)

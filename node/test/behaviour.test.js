@@ -210,6 +210,9 @@ const OPERATIONS = {
   async recover({ store }) {
     await this.store(store).cluster.recover()
   },
+  async finish_upgrade({ store }) {
+    await this.store(store).cluster.finishUpgrade()
+  },
   async wait_archived({ store }) {
     await this.store(store).cluster.waitArchived()
   },

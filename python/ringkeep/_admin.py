@@ -339,6 +339,13 @@ class ClusterAdmin:
         """
         self._store._admin("recover", "{}")
 
+    def finish_upgrade(self) -> None:
+        """Lets the cluster use the formats of the new release now. It can then no longer be rolled back.
+
+        Raises `VersionMismatch` if a member still has the previous release.
+        """
+        self._store._admin("finish_upgrade", "{}")
+
     def create_bucket(self, name: str, **settings: Unpack[BucketSettings]) -> None:
         """Creates a bucket. Does nothing if it exists with the same settings.
 
@@ -455,6 +462,13 @@ class AioClusterAdmin:
         join again. On a client, the first member of its URI that answers does this.
         """
         await self._store._admin("recover", "{}")
+
+    async def finish_upgrade(self) -> None:
+        """Lets the cluster use the formats of the new release now. It can then no longer be rolled back.
+
+        Raises `VersionMismatch` if a member still has the previous release.
+        """
+        await self._store._admin("finish_upgrade", "{}")
 
     async def create_bucket(self, name: str, **settings: Unpack[BucketSettings]) -> None:
         """Creates a bucket. Does nothing if it exists with the same settings.

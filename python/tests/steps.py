@@ -140,6 +140,9 @@ class World(Expectations, WaitingSteps):
     def op_recover(self, step: dict[str, Any]) -> None:
         self.flavour.done(self.store(step).cluster.recover())
 
+    def op_finish_upgrade(self, step: dict[str, Any]) -> None:
+        self.flavour.done(self.store(step).cluster.finish_upgrade())
+
     def op_wait_archived(self, step: dict[str, Any]) -> None:
         self.flavour.done(self.store(step).cluster.wait_archived())
 

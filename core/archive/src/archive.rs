@@ -173,6 +173,11 @@ impl Archive {
         self.requests.traffic()
     }
 
+    /// The newest version that this program reads.
+    pub(crate) fn newest_version(&self) -> u8 {
+        self.requests.env.capabilities().versions.most
+    }
+
     async fn probe_once(&self, conditions: &mut Option<Conditions>) -> Result<Conditions> {
         match *conditions {
             Some(known) => Ok(known),
@@ -262,7 +267,7 @@ impl Archive {
             return Ok(None);
         };
         let stored = StoredHead {
-            head: Arc::new(self.secrets.open(&object.bytes)?),
+            head: Arc::new(self.secrets.open(&object.bytes, self.newest_version())?),
             bytes: object.bytes,
             version: object.version,
         };

@@ -13,7 +13,6 @@ use ringkeep_base::settings::Secret;
 /// The name of the head.
 pub(crate) const HEAD: &str = "head";
 pub(crate) const MAGIC: &[u8] = b"ringkeep archive";
-const FORMAT: u32 = 1;
 /// The limit of a head before compression: about a million marks.
 const HEAD_BYTES_MAX: usize = 64 << 20;
 
@@ -44,11 +43,11 @@ impl Secrets {
                 plain.len()
             )));
         }
-        layout::decode(plain.clone(), key).map_err(|error| {
+        layout::decode(plain.clone(), key, head.version).map_err(|error| {
             Error::invalid(format!("the new head of the archive is invalid: {error}"))
         })?;
         let mut out = MAGIC.to_vec();
-        out.number(FORMAT);
+        out.number(head.version);
         out.count(self.0.len());
         for secret in &self.0 {
             let mut wrapped = Vec::new();
@@ -61,8 +60,9 @@ impl Secrets {
         Ok(with_checksum(out))
     }
 
-    pub(crate) fn open(&self, object: &Bytes) -> Result<Head> {
-        let envelope = Envelope::parse(HEAD, object)?;
+    /// Decodes a head, unless its version is later than `newest`.
+    pub(crate) fn open(&self, object: &Bytes, newest: u8) -> Result<Head> {
+        let envelope = Envelope::parse(HEAD, object, newest)?;
         let unwrap = |wrapped: &Bytes| self.0.iter().find_map(|secret| secret.open(&[], wrapped));
         let Some(key) = envelope.wrapped_keys.iter().find_map(unwrap) else {
             return Err(Error::new(
@@ -79,8 +79,8 @@ impl Secrets {
 }
 
 /// Opens a copy of an earlier head, whose secrets may have been replaced since.
-pub(crate) fn open_copy(name: &str, object: &Bytes, key: &DataKey) -> Result<Head> {
-    Envelope::parse(name, object)?.open(name, key)
+pub(crate) fn open_copy(name: &str, object: &Bytes, key: &DataKey, newest: u8) -> Result<Head> {
+    Envelope::parse(name, object, newest)?.open(name, key)
 }
 
 pub(crate) fn with_checksum(mut content: Vec<u8>) -> Bytes {
@@ -90,6 +90,7 @@ pub(crate) fn with_checksum(mut content: Vec<u8>) -> Bytes {
 }
 
 struct Envelope {
+    version: u8,
     wrapped_keys: Vec<Bytes>,
     /// All bytes before `sealed`.
     context: Bytes,
@@ -97,7 +98,7 @@ struct Envelope {
 }
 
 impl Envelope {
-    fn parse(name: &str, object: &Bytes) -> Result<Self> {
+    fn parse(name: &str, object: &Bytes, newest: u8) -> Result<Self> {
         let mut content = object.clone();
         let checksum = content.split_off(object.len().saturating_sub(SHA256_OUTPUT_LEN));
         if !content.starts_with(MAGIC) {
@@ -108,17 +109,18 @@ impl Envelope {
         }
         let in_object = |error: Error| damaged(name, error.message());
         let mut input = Decoder(content.slice(MAGIC.len()..));
-        let format: u32 = input.number().map_err(in_object)?;
-        if format != FORMAT {
+        let version: u8 = input.number().map_err(in_object)?;
+        if !(1..=newest).contains(&version) {
             return Err(Error::new(
                 ErrorKind::VersionMismatch,
                 format!(
-                    "the archive has format {format}, but this release reads {FORMAT}: upgrade Ringkeep"
+                    "the archive has format {version}, but this release reads up to {newest}: upgrade Ringkeep"
                 ),
             ));
         }
         let wrapped_keys = input.list(Decoder::bytes).map_err(in_object)?;
         Ok(Self {
+            version,
             wrapped_keys,
             context: content.slice(..content.len() - input.0.len()),
             sealed: input.0,
@@ -130,6 +132,7 @@ impl Envelope {
         let compressed = compressed.ok_or_else(|| damaged(name, "it is not authentic"))?;
         let plain = decompress(&compressed, HEAD_BYTES_MAX)
             .ok_or_else(|| damaged(name, "it cannot be decompressed"))?;
-        layout::decode(plain.into(), key).map_err(|error| damaged(name, error.message()))
+        layout::decode(plain.into(), key, self.version)
+            .map_err(|error| damaged(name, error.message()))
     }
 }

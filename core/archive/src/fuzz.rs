@@ -30,7 +30,7 @@ proptest! {
             let stored = Head::clone(&fixture.head());
             let key = stored.ledger.key().unwrap().clone();
             let head = Head { runs: stored.runs, ledger: stored.ledger, ..full_head() };
-            if let Ok(head) = layout::decode(damage.of(&layout::encode(&head)).into(), &key) {
+            if let Ok(head) = layout::decode(damage.of(&layout::encode(&head)).into(), &key, 1) {
                 head.rewound(0);
                 let _any_result = head.clone().follow(&head, u64::MAX, 0);
                 let _any_result = fixture.read(&head.into()).await;
@@ -43,7 +43,7 @@ proptest! {
         with_archive(async |fixture| {
             let intact = fixture.objects.contents()[HEAD].clone();
             let damaged = with_checksum(damage.of(&intact[..intact.len() - 32]));
-            assert_eq!(Secrets::new(None).open(&damaged).is_ok(), damaged == intact);
+            assert_eq!(Secrets::new(None).open(&damaged, 1).is_ok(), damaged == intact);
         });
     }
 

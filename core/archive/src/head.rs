@@ -81,6 +81,8 @@ impl Run {
 /// The description of an archive.
 #[derive(Clone, PartialEq, Default, Debug)]
 pub struct Head {
+    /// The version that its cluster uses, from 1. It is the format of the head, and the newest one of its segments.
+    pub version: u8,
     /// The cluster that may write the archive.
     pub cluster: ClusterId,
     /// The cluster of generation 1.

@@ -281,7 +281,12 @@ impl Archive {
         let Some(object) = self.requests.get(&name).await? else {
             return Ok(None);
         };
-        let copy = open_copy(&name, &object.bytes, head.ledger.key()?)?;
+        let copy = open_copy(
+            &name,
+            &object.bytes,
+            head.ledger.key()?,
+            self.newest_version(),
+        )?;
         if copy.counter != id.counter {
             return Err(damaged(&name, "it is the copy of another head"));
         }

@@ -56,9 +56,10 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     out
 }
 
-pub(crate) fn decode(plain: Bytes, key: &DataKey) -> Result<Head> {
+pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
     let input = &mut Decoder(plain);
     let head = Head {
+        version,
         cluster: ClusterId(input.array()?),
         origin: ClusterId(input.array()?),
         predecessors: input.list(|input| input.array().map(ClusterId))?,

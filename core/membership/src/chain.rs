@@ -56,6 +56,10 @@ pub enum TopologyChange {
     Alter(String, Option<f64>, Option<Location>),
     /// Records which versions and features the member with this id supports.
     Upgrade(String, Capabilities),
+    /// Records for how many milliseconds the pending version has waited. Only valid for this epoch.
+    UpgradeWaited(Epoch, u64),
+    /// Raises the version in use to this one.
+    UseVersion(u8),
     /// Records that the cluster uses the commands of Redis, so that no node without them can join.
     UseRedis,
     /// Fills vacant voter seats with these members, which are up now.
@@ -112,8 +116,7 @@ impl TopologyChange {
         }
     }
 
-    /// Returns the next topology, or `None` if the change is already in effect. The next topology also uses
-    /// the newest protocol version that all its members support.
+    /// Returns the next topology, or `None` if the change is already in effect.
     ///
     /// # Errors
     /// `InvalidArgument` or `NoSuchBucket` if the topology does not permit the change. `VersionMismatch` if a
@@ -121,7 +124,7 @@ impl TopologyChange {
     pub fn apply(&self, topology: &Topology) -> Result<Option<Topology>> {
         Ok(self
             .made_to(topology)?
-            .map(|next| next.with_common_version().with_newcomers_placed()))
+            .map(|next| next.with_upgrade_wait_checked().with_newcomers_placed()))
     }
 
     fn made_to(&self, topology: &Topology) -> Result<Option<Topology>> {
@@ -169,6 +172,10 @@ impl TopologyChange {
                 let next = topology.next().with_capabilities(id, *capabilities)?;
                 Ok((next.members != topology.members).then_some(next))
             }
+            Self::UpgradeWaited(base, _) if *base != topology.epoch => Ok(None),
+            Self::UpgradeWaited(_, ms) => Ok(Some(topology.next().with_upgrade_waited(*ms))),
+            Self::UseVersion(version) if *version <= topology.version => Ok(None),
+            Self::UseVersion(version) => topology.next().with_version(*version).map(Some),
             Self::UseRedis if topology.uses_redis => Ok(None),
             Self::UseRedis => topology.next().with_redis().map(Some),
             Self::Vote(up) => Ok(topology.with_seats_taken(&|node| up.contains(&node))),
@@ -449,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_in_use_once_every_member_can_use_it_and_stays_so() {
+    fn a_version_is_raised_only_if_every_member_can_use_it_and_stays_so() {
         let mut topology = founded(vec![member("a", 1), member("b", 2), member("c", 1)]);
         let mut apply = |change: TopologyChange| match change.apply(&topology) {
             Ok(next) => {
@@ -466,7 +473,12 @@ mod tests {
         assert_eq!(apply(TopologyChange::Join(member("d", 1))), Ok(1));
         assert_eq!(apply(upgrade("d", 2)), Ok(1));
         assert_eq!(
-            apply(TopologyChange::Remove("c".to_owned())),
+            apply(TopologyChange::UseVersion(2)),
+            Err(ErrorKind::VersionMismatch)
+        );
+        assert_eq!(apply(TopologyChange::Remove("c".to_owned())), Ok(1));
+        assert_eq!(
+            apply(TopologyChange::UseVersion(2)),
             Ok(2),
             "a removed member does not return"
         );
@@ -484,6 +496,25 @@ mod tests {
             Err(ErrorKind::VersionMismatch),
             "other members do not support this version"
         );
+    }
+
+    #[test]
+    fn a_member_of_the_previous_release_restarts_the_wait_for_a_version() {
+        let first = founded(vec![member("a", 2), member("b", 2)]);
+        assert_eq!((first.version, first.pending_version()), (1, Some(2)));
+        let count = TopologyChange::UpgradeWaited(first.epoch, 500);
+        let waiting = count.apply(&first).unwrap().unwrap();
+        let after = |change: TopologyChange| change.apply(&waiting).unwrap().unwrap();
+        let replaced = after(TopologyChange::Join(member("c", 2)));
+        assert_eq!(replaced.upgrade_waited_ms, 500);
+        for change in [
+            TopologyChange::Join(member("c", 1)),
+            TopologyChange::Upgrade("b".to_owned(), supporting(1, 1)),
+        ] {
+            let rolled_back = after(change);
+            assert_eq!(rolled_back.upgrade_waited_ms, 0);
+            assert_eq!(count.apply(&rolled_back).unwrap(), None, "it is stale");
+        }
     }
 
     #[test]

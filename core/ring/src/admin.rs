@@ -9,7 +9,7 @@ use ringkeep_base::settings::Secret;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-/// An admin operation. Each one is a task. The first four have ended when their task is returned.
+/// An admin operation. Each one is a task. The first five have ended when their task is returned.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AdminOperation {
@@ -34,6 +34,8 @@ pub enum AdminOperation {
     },
     /// Replaces the voters after a majority of them was lost permanently.
     Recover {},
+    /// Starts to use the formats of the new release, which can then no longer be rolled back.
+    FinishUpgrade {},
     /// Compares all copies of a bucket, or of all buckets, and repairs the differences.
     Repair {
         /// Name of the bucket, or `None` for all.
@@ -130,6 +132,7 @@ impl AdminOperation {
             Self::AlterBucket { .. } => "alter_bucket",
             Self::AlterMember { .. } => "alter_member",
             Self::Recover {} => "recover",
+            Self::FinishUpgrade {} => "finish_upgrade",
             Self::Repair { .. } => "repair",
             Self::Compare { .. } => "compare",
             Self::DropBucket { .. } => "drop_bucket",

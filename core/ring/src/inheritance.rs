@@ -23,6 +23,8 @@ pub struct Inheritance {
     pub buckets: Vec<BucketSettings>,
     /// The number of the next new bucket.
     pub next_bucket: u32,
+    /// The version in which the archive is written.
+    pub version: u8,
     /// See [`Topology::uses_redis`].
     pub uses_redis: bool,
     /// A time above all versions of the earlier generations.
@@ -48,8 +50,9 @@ impl NextEpoch {
     ///
     /// # Errors
     /// `InvalidArgument` for invalid buckets, or replicas in a data centre without members. `VersionMismatch` if a
-    /// member lacks the commands of Redis.
+    /// member lacks the version or the commands of Redis.
     pub fn with_inheritance(mut self, inheritance: &Inheritance) -> Result<Topology> {
+        self.raise_version(inheritance.version)?;
         self.buckets.clear();
         for bucket in &inheritance.buckets {
             self.check_places(bucket)?;

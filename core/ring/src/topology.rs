@@ -160,6 +160,8 @@ pub struct Topology {
     pub moved: bool,
     /// The version in use, from 1. All members support it.
     pub version: u8,
+    /// For how long all members have run with support for the next version. 0 while one lacks it.
+    pub upgrade_waited_ms: u64,
     /// Whether a member has ever opened a Redis port. All members then run the commands of Redis.
     pub uses_redis: bool,
 }
@@ -210,6 +212,9 @@ impl Topology {
         check_data_centres(&members)?;
         let next_node = members.keys().next_back().map_or(1, |last| last.0 + 1);
         let founders: Vec<&Member> = members.values().collect();
+        // The oldest possible one, so that the release that founds a cluster can be rolled back, too.
+        let oldest_versions = founders.iter().map(|one| one.capabilities.versions.least);
+        let version = oldest_versions.max().unwrap_or(1);
         let topology = Self {
             cluster,
             context_key,
@@ -243,10 +248,10 @@ impl Topology {
             generation: 1,
             version_floor: Time(0),
             moved: false,
-            version: 1,
+            version,
+            upgrade_waited_ms: 0,
             uses_redis: false,
-        }
-        .with_common_version();
+        };
         topology.validate()?;
         Ok(topology)
     }

@@ -1,5 +1,5 @@
 //! The version in use, which determines the formats that members may store and forward. All members support
-//! it, even those that are down. It rises automatically after the last member's upgrade and never falls.
+//! it, even those that are down. It never falls, so it rises only when an upgrade is finished (decision 0025).
 //! Likewise, all members run the commands of Redis once the cluster uses them.
 
 use super::next_epoch::NextEpoch;
@@ -26,6 +26,44 @@ impl NextEpoch {
         };
         member.capabilities = capabilities;
         Ok(next.0)
+    }
+
+    /// Lets the next epoch use at least this version.
+    ///
+    /// # Errors
+    /// `VersionMismatch` with the id of a member that does not support it.
+    pub(super) fn raise_version(&mut self, version: u8) -> Result<()> {
+        if version <= self.version {
+            return Ok(());
+        }
+        if let Some(member) = self.members_without(version).first() {
+            let text = format!(
+                "member {} does not support version {version}: upgrade it, or remove it",
+                member.id
+            );
+            return Err(Error::new(ErrorKind::VersionMismatch, text));
+        }
+        self.version = version;
+        self.upgrade_waited_ms = 0;
+        Ok(())
+    }
+
+    /// Returns the next epoch, from which on the cluster uses this version.
+    ///
+    /// # Errors
+    /// `VersionMismatch` with the id of a member that does not support it.
+    pub fn with_version(mut self, version: u8) -> Result<Topology> {
+        self.raise_version(version)?;
+        Ok(self.0)
+    }
+
+    /// Returns the next epoch, in which the pending version has waited this long.
+    #[must_use]
+    pub fn with_upgrade_waited(self, upgrade_waited_ms: u64) -> Topology {
+        Topology {
+            upgrade_waited_ms,
+            ..self.0
+        }
     }
 
     /// Returns the next epoch, from which on the cluster uses the commands of Redis.
@@ -82,7 +120,7 @@ impl Topology {
             "upgrade the node".to_owned()
         } else {
             format!(
-                "upgrade every member to a program that uses version {} first",
+                "first run a release that supports versions {version} and {}, and `ringkeep finish-upgrade`",
                 versions.least
             )
         };
@@ -91,35 +129,38 @@ impl Topology {
         Err(Error::new(ErrorKind::VersionMismatch, text))
     }
 
-    /// Returns the members that do not support the latest version that others support.
+    /// Returns the members that do not support a version. Removed members do not count, as they never return.
     #[must_use]
-    pub fn held_back_by(&self) -> Vec<&Member> {
-        let members = || {
-            self.members
-                .values()
-                .filter(|member| !self.is_removed(member.number))
+    pub fn members_without(&self, version: u8) -> Vec<&Member> {
+        let lacks = |member: &&Member| {
+            !self.is_removed(member.number) && !member.capabilities.versions.contains(version)
         };
-        let most = members()
-            .map(|member| member.capabilities.versions.most)
-            .max()
-            .unwrap_or(0);
-        members()
-            .filter(|member| member.capabilities.versions.most < most)
-            .collect()
+        self.members.values().filter(lacks).collect()
     }
 
-    /// Raises the version in use to the latest one that all members support. Removed members do not count, as
-    /// they never return.
+    /// Returns the version after the one in use, if any member supports it.
     #[must_use]
-    pub fn with_common_version(mut self) -> Self {
-        let members = self
-            .members
-            .values()
-            .filter(|member| !self.is_removed(member.number));
-        let common = members
-            .map(|member| member.capabilities.versions.most)
-            .min();
-        self.version = self.version.max(common.unwrap_or(0));
+    pub fn next_version(&self) -> Option<u8> {
+        let next = self.version.checked_add(1)?;
+        let supports = |member: &Member| {
+            !self.is_removed(member.number) && member.capabilities.versions.contains(next)
+        };
+        self.members.values().any(supports).then_some(next)
+    }
+
+    /// Returns the version after the one in use, if all members support it.
+    #[must_use]
+    pub fn pending_version(&self) -> Option<u8> {
+        self.next_version()
+            .filter(|next| self.members_without(*next).is_empty())
+    }
+
+    /// Lets the wait for the next version begin again if a member lacks it, such as after a rollback.
+    #[must_use]
+    pub fn with_upgrade_wait_checked(mut self) -> Self {
+        if self.pending_version().is_none() {
+            self.upgrade_waited_ms = 0;
+        }
         self
     }
 }

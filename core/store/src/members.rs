@@ -53,6 +53,16 @@ impl Store {
         self.run(AdminOperation::Recover {})
     }
 
+    /// Lets the cluster use the formats of the new release now, without the wait of `finish_upgrade_after_ms`.
+    /// The release can then no longer be rolled back. Has no effect if no member has newer formats.
+    ///
+    /// # Errors
+    /// `VersionMismatch` if a member still has the previous release.
+    #[must_use]
+    pub fn finish_upgrade(&self) -> BoxFuture<'static, Result<()>> {
+        self.run(AdminOperation::FinishUpgrade {})
+    }
+
     /// Returns the number of partitions that are changing owners or still have a copy at a former owner.
     ///
     /// # Errors

@@ -59,6 +59,7 @@ mod tests {
                 location: Some(Location::parse("eu/a").unwrap()),
             },
             AdminOperation::Recover {},
+            AdminOperation::FinishUpgrade {},
             AdminOperation::WaitArchived {},
             AdminOperation::Repair { bucket: None },
             AdminOperation::Compare {

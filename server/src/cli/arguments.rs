@@ -112,6 +112,8 @@ pub(super) enum RingCommand {
     /// Continue after a majority is lost permanently, and remove the ephemeral members that do not answer. Runs
     /// on the first member of --connect that answers.
     Recover(ClientOptions),
+    /// Use the formats of the new release now. It can then no longer be rolled back.
+    FinishUpgrade(ClientOptions),
     /// Export a bucket as JSON lines.
     Export(Export),
     /// Import exported JSON lines into a bucket, as new writes.
@@ -157,6 +159,7 @@ impl RingCommand {
             | Self::Top(Top { client, .. })
             | Self::Ring(Ring { client, .. })
             | Self::Recover(client)
+            | Self::FinishUpgrade(client)
             | Self::Events(Events { client, .. })
             | Self::Queues(Queues { client, .. })
             | Self::Buckets(Buckets { client, .. })

@@ -162,6 +162,7 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
             tasks::follow(client.remove(id, remove.force).await?, out, patience).await
         }
         RingCommand::Recover(_) => tasks::recover(&client, out).await,
+        RingCommand::FinishUpgrade(_) => tasks::finish_upgrade(&client, out).await,
         RingCommand::Export(export) => keys::export(client, out, &export).await,
         RingCommand::Import(import) => keys::import(client, out, &import).await,
         RingCommand::Bench(bench) => bench::run(client, out, bench).await,

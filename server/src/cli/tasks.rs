@@ -145,6 +145,16 @@ pub(super) async fn recover(client: &Client, out: Output) -> Outcome {
     )
 }
 
+/// Ends the time in which the release can be rolled back.
+pub(super) async fn finish_upgrade(client: &Client, out: Output) -> Outcome {
+    client.finish_upgrade().await?;
+    done(
+        out,
+        "finish-upgrade",
+        "the cluster uses the newest formats of its members",
+    )
+}
+
 /// Changes the capacity or location of a member. Partitions then move in the background.
 pub(super) async fn alter(client: &Client, out: Output, alter: &Alter) -> Outcome {
     let location = alter.location.as_deref().map(Location::parse).transpose()?;

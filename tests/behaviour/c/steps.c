@@ -432,7 +432,7 @@ int perform(world *w, json_t *step, given *g) {
   }
   if (strcmp(op, "close") == 0) { g->status = rk_close(place->store, -1, &g->error); return 1; }
   static const char *const commands[] = { "create_bucket", "alter_bucket", "alter_member", "recover", "buckets", "status",
-                                          "wait_archived" };
+                                          "wait_archived", "finish_upgrade" };
   for (size_t i = 0; i < sizeof commands / sizeof commands[0]; i++) {
     if (strcmp(op, commands[i]) == 0) return admin(w, step, op, place->store, g);
   }

@@ -11,7 +11,6 @@ use parking_lot::Mutex;
 use ringkeep::{Client, Node, Result, Settings, Store};
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::pause_switch::PauseSwitch;
-use ringkeep_base::{Capabilities, VersionRange};
 use ringkeep_base::{Env, Error};
 use ringkeep_node::NodeParts;
 use ringkeep_storage::{MemoryDisk, MemoryEngine};
@@ -20,6 +19,7 @@ use ringkeep_wire::{Limits, MemoryNetwork};
 
 use crate::clock::{SkewedClock, Stopwatch};
 use crate::disks::Disks;
+use crate::next_release::{OLD, capabilities};
 use crate::observed::{Listener, Observed};
 pub use crate::plan::{PARTITIONS, Plan, data_centre};
 
@@ -119,7 +119,7 @@ impl Cluster {
             disks: Mutex::default(),
             clock: Arc::new(SkewedClock::new(stopwatch.clone())),
             running: Mutex::default(),
-            newest_version: AtomicU8::new(VersionRange::SUPPORTED.most),
+            newest_version: AtomicU8::new(OLD),
         };
         let machines = (0..plan.nodes).map(machine).collect();
         let env = env.clone();
@@ -269,10 +269,7 @@ impl Cluster {
             .wrapping_add(u64::from(number))
             .wrapping_mul(31)
             .wrapping_add(session);
-        let versions = VersionRange {
-            most: machine.newest_version.load(Ordering::Relaxed),
-            ..VersionRange::SUPPORTED
-        };
+        let newest_version = machine.newest_version.load(Ordering::Relaxed);
         let clock = Arc::clone(&machine.clock);
         let env = Env::new(
             self.0.env.handle().clone(),
@@ -280,10 +277,7 @@ impl Cluster {
             seed,
             format!("m{number} boot {boot}"),
         )
-        .with_capabilities(Capabilities {
-            versions,
-            ..Capabilities::ALL
-        })
+        .with_capabilities(capabilities(newest_version))
         .with_pause_switch(pause_switch.clone());
         let engine = Arc::new(MemoryEngine::open(&disk, self.0.plan.durability)?);
         let (damage, faults) = {

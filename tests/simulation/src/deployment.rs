@@ -16,12 +16,13 @@ use ringkeep_base::pause_switch::PauseSwitch;
 use ringkeep_base::{ClusterId, Env};
 use ringkeep_node::NodeParts;
 use ringkeep_ring::{BucketSettings, Replicas};
-use ringkeep_storage::{MemoryDisk, MemoryEngine};
+use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
 use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
 
 use crate::clock::{SkewedClock, Stopwatch};
 use crate::cluster::{address, host};
 use crate::journal::Journal;
+use crate::next_release::{NEW, NextEngine, OLD, capabilities};
 
 /// The only seed of all replicas.
 pub const NAME: &str = "app.internal:7400";
@@ -47,6 +48,8 @@ struct State {
     clusters: BTreeSet<ClusterId>,
     /// Whether the application is that of the journal, which allows several generations.
     uses_journal: bool,
+    /// Whether new processes run the next release.
+    is_upgraded: bool,
     /// Keys whose write was acknowledged, with their buckets.
     written: BTreeSet<(&'static str, String)>,
     /// For each counter: increments that were acknowledged, and those that were or may have been applied.
@@ -94,6 +97,8 @@ impl Deployment {
                 seed,
                 String::new(),
             );
+            // It reads the archive of any release.
+            let env = env.with_capabilities(capabilities(NEW));
             let network = MemoryNetwork::new(&env, seed, Limits::default());
             let delay = Duration::from_millis(1);
             network.set_usual(LinkQuality {
@@ -187,6 +192,11 @@ impl Deployment {
         self.network.set_name(NAME, listed.clone());
     }
 
+    /// Sets the newest version that the processes support which start from now on.
+    pub fn install(&self, newest_version: u8) {
+        self.state.lock().is_upgraded = newest_version == NEW;
+    }
+
     /// Starts a replica with a new address and an empty disk.
     pub async fn add(&self) -> u32 {
         let replica = self.create();
@@ -246,6 +256,7 @@ impl Deployment {
         let objects = settings.archive.is_some().then_some(objects);
         let (disk, pause_switch) =
             self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
+        let is_upgraded = self.state.lock().is_upgraded;
         let env = || {
             let clock = Arc::new(SkewedClock::new(self.stopwatch.clone()));
             Env::new(
@@ -254,17 +265,22 @@ impl Deployment {
                 self.env.random(),
                 host(replica),
             )
+            .with_capabilities(capabilities(if is_upgraded { NEW } else { OLD }))
             .with_pause_switch(pause_switch.clone())
         };
         let engine =
             MemoryEngine::open(&disk, settings.durability).expect("no process has the disk");
+        let mut engine: Arc<dyn Engine> = Arc::new(engine);
+        if is_upgraded {
+            engine = NextEngine::wrap(engine)?;
+        }
         let parts = NodeParts {
             settings: Settings {
                 listen: Some(address(replica)),
                 ..settings
             },
             env: env(),
-            engine: Arc::new(engine),
+            engine,
             transport: self.network.transport(&host(replica)),
             objects,
         };

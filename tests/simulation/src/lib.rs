@@ -19,6 +19,7 @@ mod harm;
 pub mod history;
 pub mod journal;
 pub mod liveness;
+pub mod next_release;
 pub mod observed;
 mod operator;
 mod plan;

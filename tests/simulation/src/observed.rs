@@ -30,7 +30,7 @@ const STEP: Duration = Duration::from_millis(100);
 /// Metadata keys of the states of all copies.
 const COPIES: &str = "copy/";
 /// Metadata key of a node's confirmed topology.
-const TOPOLOGY: &str = "topology/current";
+pub(crate) const TOPOLOGY: &str = "topology/current";
 
 /// Receives events from the engines of all nodes.
 pub trait Listener: Send + Sync + fmt::Debug {

@@ -25,7 +25,11 @@ async fn an_incomplete_base_is_no_point() {
     let fixture = Fixture::absent(1);
     let kind = async |at_ms| fixture.archive.point(at_ms).await.unwrap_err().kind();
     assert_eq!(kind(None).await, ErrorKind::InvalidArgument);
-    fixture.archive.create(Head::default()).await.unwrap();
+    let incomplete = Head {
+        version: 1,
+        ..Head::default()
+    };
+    fixture.archive.create(incomplete).await.unwrap();
     fixture.commit(&[("a", put("1"))]).await;
     assert_eq!(kind(None).await, ErrorKind::InvalidArgument);
     fixture.advance(10);

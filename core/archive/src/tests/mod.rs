@@ -156,6 +156,7 @@ pub(crate) async fn drain(mut reader: Reader) -> Result<Vec<Item>> {
 
 pub(crate) fn complete() -> Head {
     Head {
+        version: 1,
         generation: 1,
         strong_ms: Some(1),
         eventual_ms: Some(1),

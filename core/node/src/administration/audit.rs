@@ -86,6 +86,7 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         AdminOperation::AlterBucket { name, .. } => format!("alter_bucket {name}"),
         AdminOperation::AlterMember { node_id, .. } => format!("alter_member {node_id}"),
         AdminOperation::Recover {} => "recover".to_owned(),
+        AdminOperation::FinishUpgrade {} => "finish_upgrade".to_owned(),
         AdminOperation::Repair { bucket } => {
             format!("repair {}", bucket.as_deref().unwrap_or("all"))
         }

@@ -159,6 +159,10 @@ impl Administration {
                 self.agreement.recover(deadline).await?;
                 return self.ended_task(kind);
             }
+            AdminOperation::FinishUpgrade {} => {
+                self.finish_upgrade(deadline).await?;
+                return self.ended_task(kind);
+            }
             AdminOperation::Repair { bucket } => self.repair_body(bucket, deadline).await?,
             AdminOperation::Compare { bucket } => {
                 self.compare_body(bucket.as_deref(), deadline).await?
@@ -195,6 +199,15 @@ impl Administration {
                 return Err(obstacle);
             }
             self.env.sleep(OPENING_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn finish_upgrade(&self, deadline: Deadline) -> Result<()> {
+        let topology = self.topology.current().ok_or_else(no_cluster)?;
+        if let Some(version) = topology.next_version() {
+            let change = TopologyChange::UseVersion(version);
+            self.agreement.propose(&change, deadline).await?;
         }
         Ok(())
     }

@@ -187,6 +187,7 @@ impl HeadWriter {
             Err(_) => Writer::default(),
         };
         let topology = self.topology()?;
+        head.version = head.version.max(topology.version);
         // A member with an old topology must not drop a new bucket.
         if topology.epoch >= head.epoch {
             head.epoch = topology.epoch;

@@ -214,6 +214,7 @@ fn inheritance(writer: &HeadWriter, head: &Head) -> Inheritance {
         generation: head.generation,
         buckets: head.buckets.clone(),
         next_bucket: head.next_bucket,
+        version: head.version,
         uses_redis: head.uses_redis,
         floor: version_floor(&core.settings, &core.env, head.time.unix_ms()),
     }

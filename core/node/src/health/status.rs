@@ -10,7 +10,7 @@ use super::deployment::{handover_note, machine_note, probation_notes, shortage_n
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
 use crate::ephemeral::{Arrival, notice};
 use crate::lifecycle::{NodeContext, Serving, engines};
-use crate::topology::{Joining, NodeTopology};
+use crate::topology::{Joining, NodeTopology, upgrade_note};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{CollectMap, Error, ErrorKind, NodeNumber, Result};
@@ -182,7 +182,7 @@ impl Health {
                 "{id} (n{number}) is moving to {to}: {moving} partitions still have to move"
             ));
         }
-        notes.extend(version_note(&topology));
+        notes.extend(upgrade_note(&topology, &self.context.settings));
         notes.extend(self.collection_notes(&topology));
         notes.extend(pair_note(&topology));
         notes.extend(probation_notes(&topology));
@@ -503,22 +503,6 @@ impl Health {
             },
         }
     }
-}
-
-/// Names the members that an upgrade still waits for.
-fn version_note(topology: &Topology) -> Option<String> {
-    let behind = topology.held_back_by();
-    let names: Vec<String> = behind
-        .iter()
-        .map(|member| format!("{} (n{})", member.id, member.number))
-        .collect();
-    let version = topology.version;
-    (!names.is_empty()).then(|| {
-        format!(
-            "version {version} stays in use until these are upgraded: {}",
-            names.join(", ")
-        )
-    })
 }
 
 /// Warns about a cluster of two members: a majority of two replicas is both.

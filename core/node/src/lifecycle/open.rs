@@ -17,7 +17,7 @@ use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
 use crate::requests::Service;
 use crate::topology::{
     AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
-    Routing, first_topology, founders, is_ephemeral, member,
+    Routing, UpgradeTimer, first_topology, founders, is_ephemeral, member,
 };
 use crate::{Node, NodeCore, NodeParts};
 use ringkeep_base::AccessLevel;
@@ -523,6 +523,13 @@ impl NodeCore {
         // Set only once: activations run one at a time.
         let _first = self.serving.set(serving);
         self.gate.open();
+        let upgrade_timer = UpgradeTimer {
+            env: self.env.clone(),
+            settings: Arc::clone(&self.settings),
+            topology: Arc::clone(&self.topology),
+            agreement: Arc::clone(&self.agreement),
+        };
+        self.env.spawn(upgrade_timer.run());
         let id = &member.id;
         let ephemeral = is_ephemeral(&self.settings);
         let capabilities = crate::features::capabilities(&self.env);

@@ -6,6 +6,7 @@
 //! - `Handshakes` checks that peers are who they claim to be.
 //! - `Gossip` exchanges states with other members, which spreads news and detects failures.
 //! - `Joining` makes this node a member, and `Moves` drives the moves of partitions.
+//! - `UpgradeTimer` raises the version in use, some days after an upgrade.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
@@ -20,6 +21,7 @@ mod paxos;
 mod routing;
 mod seeds;
 mod standing;
+mod upgrade;
 
 pub(crate) use agreement::Agreement;
 pub(crate) use current::{Activate, NodeTopology};
@@ -32,3 +34,4 @@ pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
 pub(crate) use seeds::own_address;
 pub(crate) use standing::is_former_member;
+pub(crate) use upgrade::{UpgradeTimer, upgrade_note};

@@ -1,13 +1,15 @@
-//! Compatibility with the data of every release. The repository keeps a data directory of each one. The test opens
-//! a copy of each directory, and checks every key. `UPDATE_VECTORS=1` creates that of this version, if there is
-//! none yet. Another test restores the golden backup file.
+//! Compatibility with the data of every release. The repository keeps a data directory, a backup and an archive of each
+//! one. The tests open copies of them, and check every key. `UPDATE_VECTORS=1` creates those of this release, if there
+//! are none yet. Another test restores the golden backup file.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use ringkeep::{Env, Node, Settings};
+use ringkeep_base::env::{SystemClock, WallClock};
 use ringkeep_causality::{Payload, Record, decode};
 use ringkeep_ring::{BucketSettings, Consistency, Replicas, Resolver};
 use ringkeep_storage::key::{DATA, HINTS, split_data_key};
@@ -56,10 +58,11 @@ fn bytes_of(hex: &str) -> Bytes {
         .collect()
 }
 
-/// The directory with the files of this release.
-fn own() -> PathBuf {
+/// The directory with the files of this release, in a folder of the vectors.
+fn own(folder: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
-        .join("../../tests/vectors/data")
+        .join("../../tests/vectors")
+        .join(folder)
         .join(RELEASE)
 }
 
@@ -249,7 +252,7 @@ async fn serves(directory: &Path, contents: &Contents) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_data_directory_of_every_release_is_read() {
-    let own = own();
+    let own = own("data");
     if is_wanted(&own) {
         make(&own).await;
     }
@@ -277,4 +280,99 @@ async fn the_golden_backup_is_restored() {
     let cart = node.bucket("carts").get(&b"\xff"[..]).await.unwrap();
     assert_eq!(cart, Some(Bytes::new()));
     node.close(None).await.unwrap();
+}
+
+/// A clock that is years behind. A machine with a later date must not create files that others find in their future.
+#[derive(Debug)]
+struct PastClock;
+
+impl WallClock for PastClock {
+    fn unix_ms(&self) -> u64 {
+        SystemClock.unix_ms() - 5 * 365 * 86_400_000
+    }
+}
+
+/// Opens a new cluster of one node, with its data and its archive in this directory.
+async fn open_with_archive(work: &Path, env: Env) -> Node {
+    let settings = Settings {
+        path: Some(work.join("node")),
+        listen: Some("127.0.0.1:0".to_owned()),
+        create: true,
+        partitions: 4,
+        archive: Some(format!("file://{}/archive", work.display())),
+        archive_secret: Some(ringkeep::Secret::new(
+            "the-secret-of-the-archives-in-the-vectors",
+        )),
+        ..crate::patient()
+    };
+    let node = Node::open(settings, env).await.unwrap();
+    node.ready(Some(crate::TIMEOUT)).await.unwrap();
+    node
+}
+
+/// Creates a backup and an archive. Both kinds of bucket have a deleted key, an expiry, and a binary key. The archive
+/// has several runs, and a value of several frames.
+async fn save(directory: &Path) {
+    let work = tempfile::tempdir().unwrap();
+    std::fs::create_dir(work.path().join("archive")).unwrap();
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = open_with_archive(work.path(), env.with_wall(Arc::new(PastClock))).await;
+    let carts = BucketSettings::eventual("carts", Replicas::Count(3));
+    node.create_bucket(carts).await.unwrap();
+    for bucket in [node.default_bucket(), node.bucket("carts")] {
+        bucket.put("deleted", "value").await.unwrap();
+        bucket.put("long", "lived").ttl(AGES).await.unwrap();
+        bucket.put(&b"\x00\xff"[..], Bytes::new()).await.unwrap();
+        node.wait_archived(Some(crate::TIMEOUT)).await.unwrap();
+        bucket.delete("deleted").await.unwrap();
+    }
+    let plain = node.default_bucket();
+    plain.put("large", large_value()).await.unwrap();
+    let file = work.path().join("backup.jsonl");
+    let backup = node.backup_file(file.clone()).await.unwrap();
+    backup.wait(Some(crate::TIMEOUT)).await.unwrap();
+    node.close(Some(crate::TIMEOUT)).await.unwrap();
+    copy(&work.path().join("archive"), &directory.join("archive"));
+    std::fs::copy(file, directory.join("backup.jsonl")).unwrap();
+}
+
+fn large_value() -> String {
+    "large ".repeat(11_000)
+}
+
+/// Checks that a node has the keys of `save`, and closes it.
+async fn has_saved_keys(node: Node) {
+    for bucket in [node.default_bucket(), node.bucket("carts")] {
+        assert_eq!(bucket.get("deleted").await.unwrap(), None);
+        let long = bucket.read("long").await.unwrap();
+        let long = long.value().unwrap().unwrap();
+        assert_eq!(long.bytes, "lived");
+        assert!(long.expires.is_some());
+        let empty = bucket.get(&b"\x00\xff"[..]).await.unwrap();
+        assert_eq!(empty, Some(Bytes::new()));
+    }
+    let large = node.default_bucket().get("large").await.unwrap();
+    assert_eq!(large.unwrap(), large_value());
+    node.close(Some(crate::TIMEOUT)).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_and_an_archive_of_every_release_are_restored() {
+    let own = own("saved");
+    if is_wanted(&own) {
+        save(&own).await;
+    }
+    let env = || Env::system(tokio::runtime::Handle::current()).unwrap();
+    for release in all(&own) {
+        let node = Node::open(crate::patient(), env()).await.unwrap();
+        let restore = node.restore_file(release.join("backup.jsonl")).await;
+        restore.unwrap().wait(Some(crate::TIMEOUT)).await.unwrap();
+        has_saved_keys(node).await;
+
+        let work = tempfile::tempdir().unwrap();
+        copy(&release.join("archive"), &work.path().join("archive"));
+        let node = open_with_archive(work.path(), env()).await;
+        assert_eq!(node.topology().unwrap().generation, 2);
+        has_saved_keys(node).await;
+    }
 }

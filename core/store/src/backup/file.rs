@@ -11,10 +11,11 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::entry::Value;
 use crate::export::{LINE_BYTES_MAX, parse, write_line};
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::versions::VersionRange;
 use ringkeep_ring::{BucketSettings, Kind};
 
-/// The version of the format.
-const FORMAT: u32 = 1;
+/// The newest format that this release reads.
+const FORMAT_MAX: u8 = VersionRange::SUPPORTED.most;
 /// The most buckets and discards in a file together. A restore keeps them in memory.
 const MARKS_MAX: usize = 1 << 16;
 
@@ -23,7 +24,7 @@ const MARKS_MAX: usize = 1 << 16;
 #[serde(rename_all = "snake_case")]
 enum Mark {
     /// The first line.
-    RingkeepBackup { format: u32, taken_ms: u64 },
+    RingkeepBackup { format: u8, taken_ms: u64 },
     /// The following keys belong to this bucket.
     Bucket(BucketSettings),
     /// This many keys before this line do not count. A stream cannot be rewound to read a shard again.
@@ -39,15 +40,13 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(taken_ms: u64) -> Result<Self> {
+    /// `format` is the version that the cluster uses, so that the file survives a rollback.
+    pub(super) fn new(format: u8, taken_ms: u64) -> Result<Self> {
         let mut writer = Self {
             pending: Vec::new(),
             hash: Box::default(),
         };
-        writer.mark(&Mark::RingkeepBackup {
-            format: FORMAT,
-            taken_ms,
-        })?;
+        writer.mark(&Mark::RingkeepBackup { format, taken_ms })?;
         Ok(writer)
     }
 
@@ -182,13 +181,13 @@ impl<R: BufRead> Reader<R> {
 
     fn begin(&mut self, line: &[u8]) -> Result<()> {
         match serde_json::from_slice(line) {
-            Ok(Mark::RingkeepBackup {
-                format: FORMAT,
-                taken_ms,
-            }) => self.contents.taken_ms = taken_ms,
+            Ok(Mark::RingkeepBackup { format, taken_ms }) if (1..=FORMAT_MAX).contains(&format) => {
+                self.contents.taken_ms = taken_ms
+            }
             Ok(Mark::RingkeepBackup { format, .. }) => {
-                let text =
-                    format!("the backup has the format {format}, not {FORMAT}: upgrade Ringkeep");
+                let text = format!(
+                    "the backup has the format {format}, not {FORMAT_MAX}: upgrade Ringkeep"
+                );
                 return Err(Error::new(ErrorKind::VersionMismatch, text));
             }
             Err(error) if error.is_eof() => return Err(self.truncated()),
@@ -255,7 +254,7 @@ mod fuzz {
             bytes: Bytes::from_static(bytes),
             expires,
         };
-        let mut writer = Writer::new(1_700_000_000_000).unwrap();
+        let mut writer = Writer::new(1, 1_700_000_000_000).unwrap();
         writer
             .bucket(&BucketSettings::named("default", Replicas::Count(3)))
             .unwrap();

@@ -51,7 +51,7 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
     let (file, replacement) = aside(&store, create).await?;
     let (topology, taken_ms) = topology_and_time(&store).await?;
     let file = Arc::new(file);
-    let writer = Writer::new(taken_ms)?;
+    let writer = Writer::new(topology.version, taken_ms)?;
     let mut backup = Backup {
         store,
         path,

@@ -49,6 +49,7 @@ extensible! {
         version_floor,
         moved,
         uses_redis,
+        upgrade_waited_ms,
     }
     check Topology::validate
 }

@@ -153,6 +153,7 @@ pub(super) fn topology() -> Topology {
         version_floor: Time(77),
         moved: true,
         version: 2,
+        upgrade_waited_ms: 600_000,
         uses_redis: true,
     }
 }

@@ -25,7 +25,7 @@ pub(crate) async fn perform(world: &mut World, step: &Step) -> Result<Outcome, S
         | "status" | "wait_archived" => about_stores(world, step).await?,
         "certificates" => certificates(world, step)?,
         "member" => member(world, step).await?,
-        "create_bucket" | "alter_bucket" | "alter_member" | "recover" => {
+        "create_bucket" | "alter_bucket" | "alter_member" | "recover" | "finish_upgrade" => {
             let arguments = Value::Object(step.arguments.clone());
             start(world, &step.store, &step.op, &arguments)
                 .await

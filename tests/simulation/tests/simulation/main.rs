@@ -23,6 +23,7 @@ mod platform;
 mod recover;
 mod regions;
 mod requests;
+mod rollbacks;
 mod scenarios;
 mod schedules;
 mod seeds;

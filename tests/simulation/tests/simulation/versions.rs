@@ -1,5 +1,5 @@
-//! Tests of rolling upgrades under load. The cluster uses the new version once every member supports it.
-//! Until then, members can be downgraded.
+//! Tests of rolling upgrades under load. The cluster uses the new version once every member has supported it for
+//! a while, or on command. Until then, members can be downgraded.
 
 use std::time::Duration;
 
@@ -10,13 +10,11 @@ use ringkeep_simulation::checkers::check;
 use ringkeep_simulation::client::Client;
 use ringkeep_simulation::cluster::Plan;
 use ringkeep_simulation::faults::Fault;
+use ringkeep_simulation::next_release::{NEW, OLD};
 use ringkeep_simulation::workload::{Shape, Workload};
 
 use super::seeds::seeds;
 
-const OLD: u8 = 1;
-/// Stands for the next release. It differs only in its number.
-const NEW: u8 = 2;
 const NODES: u32 = 5;
 
 /// The version in use according to each running node.
@@ -32,6 +30,23 @@ fn in_use(world: &World) -> Vec<u8> {
 
 async fn pause(world: &World) {
     world.env.sleep(Duration::from_secs(5)).await;
+}
+
+async fn wait(world: &World, seconds: u64) {
+    world.env.sleep(Duration::from_secs(seconds)).await;
+}
+
+async fn finish_upgrade(world: &World) -> Result<(), ErrorKind> {
+    let finished = world.cluster.node(0).finish_upgrade().await;
+    finished.map_err(|error| error.kind())?;
+    pause(world).await;
+    Ok(())
+}
+
+async fn assert_note(world: &World, text: &str) {
+    let status = world.cluster.node(0).status().await;
+    let notes = status.expect("the node runs").notes;
+    assert!(notes.iter().any(|note| note.contains(text)), "{notes:?}");
 }
 
 /// Restarts a machine with a program that supports another version.
@@ -82,7 +97,7 @@ fn upgraded(seed: u64) {
                 .numbers()
                 .for_each(|machine| world.cluster.install(machine, OLD));
             world.start().await.expect("no fault is active");
-            work(&world, world.stopwatch.elapsed_ms() + 50_000);
+            work(&world, world.stopwatch.elapsed_ms() + 70_000);
             for machine in 0..NODES - 1 {
                 replace(&world, machine, NEW)
                     .await
@@ -100,9 +115,20 @@ fn upgraded(seed: u64) {
                 [OLD; 4],
                 "an absent member may not support the new version"
             );
+            assert_eq!(
+                finish_upgrade(&world).await,
+                Err(ErrorKind::VersionMismatch)
+            );
             replace(&world, 1, NEW)
                 .await
                 .expect("both versions run in one ring");
+            assert_eq!(in_use(&world), [OLD; 5], "the upgrade is not finished");
+            for version in [OLD, NEW] {
+                replace(&world, 3, version)
+                    .await
+                    .expect("the later version is not in use yet");
+            }
+            assert_eq!(finish_upgrade(&world).await, Ok(()));
             assert_eq!(
                 in_use(&world),
                 [NEW; 5],
@@ -154,6 +180,7 @@ fn a_member_that_is_downgraded_too_late_stops_with_a_clear_error() {
         replace(&world, 0, NEW)
             .await
             .expect("both versions run in one ring");
+        assert_eq!(finish_upgrade(&world).await, Ok(()));
         assert_eq!(in_use(&world), [NEW, NEW, OLD]);
         world.cluster.apply(&Fault::Heal);
         pause(&world).await;
@@ -185,6 +212,7 @@ fn a_node_without_the_current_version_cannot_join() {
                 .expect("no fault is active");
             pause(&world).await;
         }
+        assert_eq!(finish_upgrade(&world).await, Ok(()));
         let join = async |version| {
             world.cluster.install(2, version);
             world
@@ -206,5 +234,65 @@ fn a_node_without_the_current_version_cannot_join() {
         world.cluster.apply(&Fault::Kill { node: 2 });
         pause(&world).await;
         assert_eq!(join(NEW).await, Ok(()));
+    });
+}
+
+#[test]
+fn an_upgrade_finishes_once_all_members_have_run_it_for_the_whole_wait() {
+    let plan = Plan {
+        tune: |settings| settings.finish_upgrade_after_ms = 120_000,
+        ..Plan::new(1, 3, Durability::Interval)
+    };
+    World::run(plan, async |world| {
+        (1..3).for_each(|machine| world.cluster.install(machine, NEW));
+        world.start().await.expect("no fault is active");
+        for version in [NEW, OLD, NEW] {
+            replace(&world, 0, version)
+                .await
+                .expect("the later version is not in use yet");
+            wait(&world, 75).await;
+            assert_eq!(in_use(&world), [OLD; 3], "a rollback restarts the wait");
+            let note = if version == NEW {
+                "version 2 is pending"
+            } else {
+                "version 1 stays in use until these are upgraded"
+            };
+            assert_note(&world, note).await;
+        }
+        world.cluster.apply(&Fault::Kill { node: 2 });
+        wait(&world, 120).await;
+        assert_eq!(in_use(&world), [OLD; 2], "a member is down");
+        world.cluster.start(2).await.expect("no fault is active");
+        wait(&world, 90).await;
+        assert_eq!(in_use(&world), [NEW; 3], "the earlier time still counts");
+    });
+}
+
+#[test]
+fn wrong_clocks_do_not_finish_an_upgrade() {
+    World::run(Plan::new(1, 3, Durability::Interval), async |world| {
+        (0..3).for_each(|machine| world.cluster.install(machine, NEW));
+        world.start().await.expect("no fault is active");
+        let ahead_ms = 30 * 86_400_000;
+        (0..3).for_each(|node| world.cluster.apply(&Fault::Skew { node, ahead_ms }));
+        wait(&world, 30).await;
+        assert_eq!(in_use(&world), [OLD; 3]);
+    });
+}
+
+#[test]
+fn a_setting_holds_an_upgrade_until_the_command() {
+    let plan = Plan {
+        tune: |settings| settings.finish_upgrade_after_ms = 0,
+        ..Plan::new(1, 3, Durability::Interval)
+    };
+    World::run(plan, async |world| {
+        (0..3).for_each(|machine| world.cluster.install(machine, NEW));
+        world.start().await.expect("no fault is active");
+        wait(&world, 60).await;
+        assert_eq!(in_use(&world), [OLD; 3]);
+        assert_note(&world, "rolled back until you run").await;
+        assert_eq!(finish_upgrade(&world).await, Ok(()));
+        assert_eq!(in_use(&world), [NEW; 3]);
     });
 }
