@@ -182,7 +182,7 @@ impl<R: BufRead> Reader<R> {
     fn begin(&mut self, line: &[u8]) -> Result<()> {
         match serde_json::from_slice(line) {
             Ok(Mark::RingkeepBackup { format, taken_ms }) if (1..=FORMAT_MAX).contains(&format) => {
-                self.contents.taken_ms = taken_ms
+                self.contents.taken_ms = taken_ms;
             }
             Ok(Mark::RingkeepBackup { format, .. }) => {
                 let text = format!(
