@@ -43,7 +43,9 @@ class Namespace:
         self.logs.mkdir(parents=True)
         self.kubectl(f"create namespace {self.name}")
         until("the service account", lambda: self.kubectl("get serviceaccounts --output name"))
-        watch = self.spawn(f"get --raw /api/v1/namespaces/{self.name}/pods?watch=1&labelSelector=app&timeoutSeconds=86400")
+        # Without a version, a busy server may give up waiting for its cache.
+        query = "watch=1&resourceVersion=0&labelSelector=app&timeoutSeconds=86400"
+        watch = self.spawn(f"get --raw /api/v1/namespaces/{self.name}/pods?{query}")
         threading.Thread(target=self.follow, args=[watch.stdout], daemon=True).start()
         return self
 
@@ -73,6 +75,8 @@ class Namespace:
         """Keeps `pods` current, and saves the log of each container."""
         for line in events:
             event = json.loads(line)
+            if event["type"] == "ERROR":
+                raise Failed(f"the watch of the pods has ended: {event['object']}")
             name = event["object"]["metadata"]["name"]
             pod = describe(event["object"])
             if self.pods.get(name) != pod:
