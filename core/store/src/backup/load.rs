@@ -132,7 +132,7 @@ async fn free_old_pages(store: &Store, bucket: &Bucket, calls: &[Call]) -> Resul
             }
             // The pages are too large for one transaction.
             Err(error) if error.kind() == ErrorKind::InvalidArgument && pages_max > 1 => {
-                pages_max /= 4
+                pages_max /= 4;
             }
             Err(error) => return Err(error),
         }
