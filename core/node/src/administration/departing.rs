@@ -55,7 +55,7 @@ impl Administration {
         Ok(body(async move |progress: Progress| {
             let total = before.held_by(number);
             let on_topology = |topology: &Topology| {
-                report_progress(&progress, topology, number, total, "handed over")
+                report_progress(&progress, topology, number, total, "handed over");
             };
             if !is_ephemeral {
                 admin.moves.left(&on_topology).await?;

@@ -288,9 +288,8 @@ pub(super) async fn add_acknowledged(writer: &HeadWriter, upload: &mut Upload<'_
         let owners = poll.owners(shard);
         match complete_copies(&owners, shard) {
             Some(copies) => {
-                Plan::of(&copies, owners.needed)
-                    .add_to(writer, upload, shard)
-                    .await?
+                let plan = Plan::of(&copies, owners.needed);
+                plan.add_to(writer, upload, shard).await?;
             }
             None => upload.leave_out(too_few_owners(shard)),
         }

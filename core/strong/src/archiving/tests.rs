@@ -212,9 +212,8 @@ async fn the_snapshots_of_a_random_history_add_up_to_its_state() {
                     }
                     1..20 => history.elect(0).await,
                     _ => {
-                        history;
-                            .write(env.random_below(KEYS), env.random_below(3) == 0)
-                            .await
+                        let key = env.random_below(KEYS);
+                        history.write(key, env.random_below(3) == 0).await;
                     }
                 }
             }
