@@ -119,7 +119,12 @@ fn ends_early() -> Error {
 
 /// The error for an object whose content is wrong.
 pub(crate) fn damaged(name: &str, reason: &str) -> Error {
+    let otherwise = if name == crate::envelope::HEAD {
+        "copy the last object in history/ to its place"
+    } else {
+        "restore an earlier point"
+    };
     Error::corrupt(format!(
-        "the object {name} of the archive is damaged: {reason}. Put back a good copy of it, or restore an earlier point"
+        "the object {name} of the archive is damaged: {reason}. Put back a good copy of it, or {otherwise}"
     ))
 }

@@ -304,14 +304,19 @@ impl Download {
 }
 
 /// Downloads exactly this range.
-async fn fetch(requests: &Requests, segment: Segment, range: Range<u64>) -> Result<Bytes> {
+pub(crate) async fn fetch(
+    requests: &Requests,
+    segment: Segment,
+    range: Range<u64>,
+) -> Result<Bytes> {
     let name = segment.id.name();
     let length = range.end - range.start;
     match requests.get_range(&name, range).await? {
         Some(bytes) if bytes.len() as u64 == length => Ok(bytes),
         Some(_) => Err(damaged(&name, "it is truncated")),
         None => Err(Error::corrupt(format!(
-            "the object {name} of the archive is missing: put it back, or restore an earlier point"
+            "the object {name} of the archive is missing: put it back. If you cannot, give a running cluster a \
+            new prefix, or restore an earlier point"
         ))),
     }
 }

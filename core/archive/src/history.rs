@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 
 use crate::codec::damaged;
-use crate::cursor::Cursor;
+use crate::cursor::{Cursor, fetch};
 use crate::envelope::open_copy;
 use crate::ledger::DAY_MS;
 use crate::probe::{SCRATCH, scratch_ms};
@@ -236,6 +236,27 @@ impl Archive {
             }
             progress(1.0);
             Ok(verified)
+        })
+    }
+
+    /// Checks that some segments of the known head still exist: the oldest, and the next ones from `start` on.
+    /// Returns where to go on. A rule of the bucket may let objects expire.
+    ///
+    /// # Errors
+    /// `Corruption` for a missing or truncated segment, and errors of `Objects`.
+    pub fn check_some(&self, start: usize) -> BoxFuture<'_, Result<usize>> {
+        Box::pin(async move {
+            let Some(head) = self.known_head() else {
+                return Ok(0);
+            };
+            let next = head.segments().skip(1 + start).take(PARALLEL);
+            let mut reads = Vec::new();
+            for segment in head.segments().take(1).chain(next) {
+                let last_byte = segment.bytes.saturating_sub(1)..segment.bytes;
+                reads.push(fetch(&self.requests, *segment, last_byte));
+            }
+            let has_more = try_join_all(reads).await?.len() > PARALLEL;
+            Ok(if has_more { start + PARALLEL } else { 0 })
         })
     }
 

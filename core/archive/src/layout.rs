@@ -44,6 +44,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     put_list(&mut out, &head.buckets, put_bucket);
     out.number(head.next_bucket);
     out.number(head.uses_redis);
+    out.optional(head.unfinished_restore);
     out.optional(head.strong_ms);
     out.optional(head.eventual_ms);
     out.count(head.marks.len());
@@ -89,6 +90,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         buckets: input.list(bucket)?,
         next_bucket: input.number()?,
         uses_redis: input.flag()?,
+        unfinished_restore: input.optional()?,
         strong_ms: input.optional()?,
         eventual_ms: input.optional()?,
         marks: BTreeMap::from_iter(input.list(|input| Ok((input.shard()?, mark(input)?)))?),

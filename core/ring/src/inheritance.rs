@@ -27,6 +27,8 @@ pub struct Inheritance {
     pub version: u8,
     /// See [`Topology::uses_redis`].
     pub uses_redis: bool,
+    /// See [`Topology::restoring`].
+    pub restoring: Option<u64>,
     /// A time above all versions of the earlier generations.
     pub floor: Time,
 }
@@ -65,6 +67,7 @@ impl NextEpoch {
             self.buckets.insert(bucket.id, bucket);
         }
         self.next_bucket = inheritance.next_bucket.saturating_add(BUCKETS_SKIPPED);
+        self.restoring = inheritance.restoring;
         self.origin = inheritance.origin;
         self.generation = inheritance.generation;
         self.version_floor = self.version_floor.max(inheritance.floor);

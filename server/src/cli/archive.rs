@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use ringkeep::{AdminOperation, Env, Error, Variables};
+use ringkeep::{Env, Error, Variables};
 use ringkeep_archive::Span;
 use ringkeep_base::dates::{parse_rfc3339, rfc3339_ms};
 use ringkeep_base::settings::Secret;
@@ -92,8 +92,8 @@ pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
             ArchiveCommand::Verify(place) => verify(place, out).await,
             ArchiveCommand::Wait => {
                 let store = connect(client).await?;
-                let task = store.start_task(AdminOperation::WaitArchived {}).await?;
-                tasks::follow(task, out, client.timeout).await
+                store.wait_archived(client.timeout).await?;
+                tasks::done(out, "wait_archived", "the archive has all earlier writes")
             }
         }
     })
@@ -140,6 +140,8 @@ fn span_json(span: &Span) -> Value {
 
 async fn verify(place: &Place, out: Output) -> Outcome {
     let archive = place.open()?;
+    // Intact segments are of no use before the first upload is complete.
+    archive.point(None).await?;
     let progress = Mutex::new(Progress::new(out));
     let show = |done: f64| progress.lock().show(Some(done), "reading segments");
     let segments = archive.verify(None, &show).await?;

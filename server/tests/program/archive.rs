@@ -38,6 +38,10 @@ impl Site {
     }
 
     fn serve(&self) -> Serving {
+        self.serve_with(&[])
+    }
+
+    fn serve_with(&self, variables: &[(&str, &str)]) -> Serving {
         let data = self.data();
         let arguments = [
             "--create",
@@ -48,7 +52,7 @@ impl Site {
             "--set",
             "timeouts.close_ms=60000",
         ];
-        Serving::start_in(&arguments, &self.variables())
+        Serving::start_in(&arguments, &[&self.variables()[..], variables].concat())
     }
 
     /// Starts a node with keys in the default bucket, in a bucket `orders` and in an eventual bucket `carts`.
@@ -210,6 +214,29 @@ fn an_interrupted_restore_names_its_point_and_can_be_repeated() {
     site.restore(&other, &["--at", at]).ok();
     assert_has_keys(&other);
     assert_eq!(get(&other, "orders", "large").len(), 4_000);
+    other.until_healthy(1);
+}
+
+#[test]
+fn an_interrupted_merge_outlives_the_disk_and_is_repeated_only_as_a_merge() {
+    let source = Site::new();
+    let node = source.serve_with_keys();
+    node.run(&["put", "large", &"v".repeat(4_000), "--bucket", "orders"])
+        .ok();
+    source.archived(&node);
+    // This cluster stops the merge after its beginning: it refuses the large value.
+    let site = Site::new();
+    let mut strict = site.serve_with(&[("RINGKEEP_LIMITS_VALUE_BYTES", "2048")]);
+    strict.run(&["put", "k", "newer"]).ok();
+    assert_ne!(source.restore(&strict, &["--merge"]).code, 0);
+    assert_eq!(strict.terminate(), Some(0));
+    fs::remove_dir_all(site.data()).unwrap();
+
+    let other = site.serve();
+    let refused = source.restore(&other, &[]);
+    assert_fails(&refused, 2, &["unfinished restore with --merge --at"]);
+    source.restore(&other, &["--merge"]).ok();
+    assert_eq!(get(&other, "default", "k"), "newer");
     other.until_healthy(1);
 }
 

@@ -255,6 +255,7 @@ pub(crate) fn full_head() -> Head {
         buckets: vec![strong, eventual],
         next_bucket: 14,
         uses_redis: true,
+        unfinished_restore: Some(u64::MAX),
         marks: [(shard(0), Mark::Position(position)), (shard(1), mark())].into(),
         ..complete()
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join4;
+use futures_util::future::try_join5;
 use tokio::time::Instant;
 
 use super::head::HeadWriter;
@@ -31,6 +31,8 @@ const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
 /// Pause after a merge of runs has failed, because each attempt downloads them.
 const MERGE_PAUSE: Duration = Duration::from_secs(60);
+/// The archiver checks that some segments still exist once in this many intervals.
+const CHECK_INTERVALS: u32 = 12;
 /// How often old segments are deleted, and how long a new archiver waits before the first time.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
@@ -42,6 +44,7 @@ enum Duty {
     Heartbeat,
     Pass(Kind),
     Upkeep,
+    Check,
 }
 
 /// The result of the passes over one kind of buckets.
@@ -162,6 +165,7 @@ impl Archiver {
                 activity: progress.activity.clone(),
                 failure: failure.map(|(error, _)| error.clone()),
                 is_succeeded: false,
+                url: self.core.settings.archive.clone().unwrap_or_default(),
             }
         })
     }
@@ -204,11 +208,12 @@ impl Archiver {
             self.note(Duty::Opening, &opened);
             if opened.is_ok() {
                 backoff = BACKOFF;
-                let duties = try_join4(
+                let duties = try_join5(
                     self.beat(),
                     self.repeat_passes(Kind::Strong),
                     self.repeat_passes(Kind::Eventual),
                     self.keep_up(),
+                    self.check_segments(),
                 );
                 // They only end if the head is no longer this cluster's.
                 let _ended = duties.await;
@@ -343,10 +348,12 @@ impl Archiver {
             Kind::Eventual => eventual::add_acknowledged(&self.writer, &mut upload).await?,
         }
         let before = self.progress.change(|progress| *progress.of(kind));
-        let has_buckets = base.buckets == self.writer.topology()?.archived_buckets();
+        let topology = self.writer.topology()?;
+        let is_described = base.buckets == topology.archived_buckets()
+            && base.unfinished_restore == topology.restoring;
         // A caller that waits must not rely on a head that was read a while ago.
         let is_demanded = demand > before.demand && kind == Kind::Strong;
-        let is_recorded = upload.is_complete() && before.time_ms.is_some() && has_buckets;
+        let is_recorded = upload.is_complete() && before.time_ms.is_some() && is_described;
         if upload.has_changes() || is_demanded || !is_recorded {
             let completion = |head: &mut Head| {
                 let time_ms = time_of(head, kind);
@@ -363,6 +370,21 @@ impl Archiver {
             progress.edition += 1;
         });
         Ok(())
+    }
+
+    /// Finds missing segments while the cluster still has their data.
+    async fn check_segments(&self) -> Result<()> {
+        let mut start = 0;
+        loop {
+            let checked = self.writer.archive.check_some(start).await;
+            // The other duties report an archive that is unreachable.
+            if checked.as_ref().err().is_none_or(is_permanent) {
+                self.note(Duty::Check, &checked);
+            }
+            start = checked.unwrap_or(start);
+            let pause = CHECK_INTERVALS * self.writer.interval();
+            self.core.env.sleep(pause).await;
+        }
     }
 
     /// Merges runs, and deletes what no point in time needs any more.

@@ -23,7 +23,7 @@ impl NodeCore {
     /// Uploads this member's replicas, unless it has handed them over.
     ///
     /// # Errors
-    /// The reason why the archive could not be written in time. It is logged, too.
+    /// The reason why the archive could not be written in time, or is of no use. It is logged, too.
     pub(crate) async fn archive_at_close(self: &Arc<Self>, deadline: Deadline) -> Result<()> {
         let Some(writer) = HeadWriter::of(self) else {
             return Ok(());
@@ -32,7 +32,9 @@ impl NodeCore {
         if !is_member || self.gate.fenced().is_some() {
             return Ok(());
         }
-        let Err(error) = upload_own(&writer, deadline).await else {
+        let defect = self.archive_status.defect();
+        let uploaded = upload_own(&writer, deadline).await;
+        let Some(error) = uploaded.err().or(defect) else {
             return Ok(());
         };
         // A cluster that has not opened has no data of its own.

@@ -265,6 +265,7 @@ impl HeadWriter {
         head.buckets = topology.archived_buckets();
         head.next_bucket = topology.next_bucket;
         head.uses_redis = topology.uses_redis;
+        head.unfinished_restore = topology.restoring;
         head.marks
             .retain(|shard, _| self.kind_of(topology, shard.bucket).is_some());
     }

@@ -216,6 +216,7 @@ fn inheritance(writer: &HeadWriter, head: &Head) -> Inheritance {
         next_bucket: head.next_bucket,
         version: head.version,
         uses_redis: head.uses_redis,
+        restoring: head.unfinished_restore,
         floor: version_floor(&core.settings, &core.env, head.time.unix_ms()),
     }
 }

@@ -41,6 +41,8 @@ pub(crate) struct ArchiveLag {
 pub(crate) struct ArchiveStatus {
     env: Env,
     interval: Duration,
+    /// This node's setting `archive`.
+    url: Option<String>,
     /// `None` without the setting `archive`. The other members may have it.
     pub(super) archive: Option<Arc<Archive>>,
     pub(super) heard: Watched<Heard>,
@@ -73,6 +75,7 @@ impl ArchiveStatus {
         Arc::new(Self {
             env: env.clone(),
             interval: Duration::from_millis(settings.archive_interval_ms),
+            url: settings.archive.clone(),
             archive,
             heard: Watched::new(heard),
             lower_heard: Watched::new(None),
@@ -136,6 +139,21 @@ impl ArchiveStatus {
         }
     }
 
+    /// Says why a new cluster could not rely on this node's archive, even after its uploads.
+    pub(super) fn defect(&self) -> Option<Error> {
+        let heard = self.heard.get();
+        let own = self.url.as_ref()?;
+        let is_fresh = heard.from.is_some() && self.age(&heard) < LAG_ALLOWANCE;
+        if is_fresh && heard.news.url.trim_end_matches('/') != own.trim_end_matches('/') {
+            return Some(Error::invalid(format!(
+                "this node has the archive {own}, but the cluster writes {}: give all members the same one",
+                heard.news.url
+            )));
+        }
+        let is_damage = |error: &Error| error.kind() == ErrorKind::Corruption;
+        heard.news.failure.filter(is_damage)
+    }
+
     /// Says why the archive lacks more writes than usual, if it does.
     pub(crate) fn problem(&self) -> Option<String> {
         let heard = self.current()?;
@@ -155,7 +173,9 @@ impl ArchiveStatus {
                 "lacks the writes to eventual buckets of the last {} s",
                 lag_ms / 1_000
             ),
-            (Some(_), Some(_)) if heard.news.failure.is_none() => return None,
+            (Some(_), Some(_)) if heard.news.failure.is_none() => {
+                return self.defect().map(|error| error.message().to_owned());
+            }
             (Some(_), Some(_)) => "fails".to_owned(),
             _ => "is not complete yet".to_owned(),
         };

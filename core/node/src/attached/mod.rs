@@ -26,6 +26,8 @@ use ringkeep_store::{Defaults, Driver, Store, Succession, Target};
 const SOCKET: &str = "attach.sock";
 /// A file that exists while the process of the node has a Redis port.
 const REDIS_PORT: &str = "attach.redis";
+/// The file that exists if the last process of the node had an archive.
+const ARCHIVE: &str = "attach.archive";
 /// Pause between attempts to find or become the node. Short, so that a takeover takes far less than a second.
 const PAUSE: Duration = Duration::from_millis(10);
 /// Pause after a failure that a quick retry does not fix, such as a full disk or a port in use.
@@ -339,6 +341,7 @@ impl AttachedCore {
                 Ok(()) => return Ok(()),
                 Err(error) if !is_elsewhere(&error) => return Err(error),
                 Err(_) if self.client_answers().await => {
+                    self.check_archive();
                     self.env.spawn(Arc::clone(self).stand_by());
                     return Ok(());
                 }
@@ -384,6 +387,7 @@ impl AttachedCore {
         }
         let env = Env::system(self.env.handle().clone())?;
         let node = (self.open)(self.settings.clone(), env).await?;
+        self.note_archive();
         let served = match self.check_open() {
             Ok(()) => node.incarnations.serve_at_socket(&self.socket).await,
             closed => closed,
@@ -400,6 +404,29 @@ impl AttachedCore {
         let _first = self.node.set(node);
         self.found.replace(true);
         Ok(())
+    }
+
+    /// Warns if the last process of the node had an archive, and this one has none.
+    fn note_archive(&self) {
+        let path = self.directory().join(ARCHIVE);
+        if self.settings.archive.is_some() {
+            let _only_for_the_warning = std::fs::write(path, "");
+        } else if std::fs::remove_file(path).is_ok() {
+            crate::ephemeral::notice::warn(
+                "this node no longer writes its archive, because this process runs it now: give the setting archive \
+                to all processes",
+            );
+        }
+    }
+
+    /// Warns if this process has an archive, and the one that runs the node has none.
+    fn check_archive(&self) {
+        if self.settings.archive.is_some() && !self.directory().join(ARCHIVE).exists() {
+            crate::ephemeral::notice::warn(
+                "the setting archive has no effect yet, because the process that runs this node lacks it: restart \
+                that process with the setting",
+            );
+        }
     }
 
     /// Warns if the last process of the node had a Redis port, and this one has none.

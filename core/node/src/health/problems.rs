@@ -345,7 +345,7 @@ impl ProblemMonitor {
         }
         if topology.restoring.is_some() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \
-                interrupted, run \"ringkeep restore\" again with the same backup";
+                interrupted, run \"ringkeep restore\" again with the same backup and options";
             found.insert(ProblemKind::RestoreUnfinished, text.to_owned());
         }
     }

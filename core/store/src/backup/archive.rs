@@ -7,7 +7,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::load::{Item, load, no_bucket};
 use super::merge::Merge;
-use super::restore::{CHECK_SHARE, CHUNK_BYTES, Checked, Chunk, Source, check_sizes, restore};
+use super::restore::{
+    CHECK_SHARE, CHUNK_BYTES, Checked, Chunk, Source, check_sizes, for_merge, restore,
+};
 use super::{RETRY_PAUSE, Retries};
 use crate::entry::Value;
 use crate::task::{Progress, Task, closed};
@@ -215,15 +217,16 @@ impl ArchivedKeys {
         (time_ms << ORIGIN_BITS) | (self.origin_hash >> (u64::BITS - ORIGIN_BITS))
     }
 
-    /// Names the point of an unfinished restore, if that has read the same buckets of the same archive.
-    pub(super) fn remedy(&self, unfinished: u64) -> Option<String> {
-        let time_ms = unfinished >> ORIGIN_BITS;
-        (self.checksum(time_ms) == unfinished).then(|| {
-            format!(
-                "Repeat the unfinished restore with --at {}",
-                rfc3339_ms(time_ms)
-            )
-        })
+    /// The options of an unfinished restore, if that has read the same buckets of the same archive.
+    pub(super) fn options_of(&self, unfinished: u64) -> Option<String> {
+        let time_of = |checksum: u64| {
+            let time_ms = checksum >> ORIGIN_BITS;
+            (self.checksum(time_ms) == checksum).then(|| rfc3339_ms(time_ms))
+        };
+        match time_of(unfinished) {
+            Some(time) => Some(format!("--at {time}")),
+            None => time_of(for_merge(unfinished)).map(|time| format!("--merge --at {time}")),
+        }
     }
 }
 

@@ -77,10 +77,17 @@ impl Source {
     fn remedy(&self, unfinished: u64) -> String {
         let known = match self {
             Self::File(_) => None,
-            Self::Archive(keys) => keys.remedy(unfinished),
+            Self::Archive(keys) => keys.options_of(unfinished),
         };
-        known.unwrap_or_else(|| "Repeat the unfinished restore with the same backup".to_owned())
+        let options = known.unwrap_or_else(|| "the same backup and options".to_owned());
+        format!("Repeat the unfinished restore with {options}")
     }
+}
+
+/// Turns the checksum of a restore into that of a merge, and back. Only a merge may repeat a merge, because the
+/// cluster has newer keys.
+pub(super) fn for_merge(checksum: u64) -> u64 {
+    !checksum
 }
 
 /// See `Store::restore_file`.
@@ -107,9 +114,9 @@ pub(super) async fn restore_file(
 pub(super) async fn restore(
     store: &Store,
     checked: &Checked,
-    mut source: Source,
+    source: Source,
     progress: &Progress,
-    mut merge: Option<Merge>,
+    merge: Option<Merge>,
 ) -> Result<()> {
     let (topology, now_ms) = topology_and_time(store).await?;
     check_buckets(&checked.buckets, &topology)?;
@@ -118,12 +125,31 @@ pub(super) async fn restore(
         let remedy = topology.restoring.map(|other| source.remedy(other));
         check_empty(store, &topology, checked, remedy.as_deref()).await?;
     }
-    announce(store, Some(checked.checksum), checked.taken_ms).await?;
-    for bucket in &checked.buckets {
-        if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
-            retry(store, || store.run(bucket_operation(bucket, &topology))).await?;
+    let checksum = match merge {
+        Some(_) => for_merge(checked.checksum),
+        None => checked.checksum,
+    };
+    announce(store, Some(checksum), checked.taken_ms).await?;
+    let restored = async {
+        for bucket in &checked.buckets {
+            if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
+                retry(store, || store.run(bucket_operation(bucket, &topology))).await?;
+            }
         }
-    }
+        load_all(store, checked, source, progress, merge, now_ms).await
+    };
+    restored.await.map_err(|error| error.maybe_applied_if(true))
+}
+
+/// Loads the keys of a source, and ends the restore.
+async fn load_all(
+    store: &Store,
+    checked: &Checked,
+    mut source: Source,
+    progress: &Progress,
+    mut merge: Option<Merge>,
+    now_ms: u64,
+) -> Result<()> {
     if checked.is_partial {
         // The application may run. A lock that it takes or a key that it writes meanwhile must stay.
         merge.get_or_insert_default();
@@ -271,8 +297,8 @@ fn check_buckets<'a>(
             None => trial = trial.next().with_bucket(settings.clone())?,
             Some(known) if known.kind != settings.kind => {
                 return Err(Error::invalid(format!(
-                    "bucket {:?} is {} here and {} in the backup: create the new cluster with the setting \
-                    kind={}",
+                    "bucket {:?} is {} here and {} in the backup: drop it. For the default bucket, create the \
+                    new cluster with the setting kind={}",
                     settings.name,
                     known.kind.as_str(),
                     settings.kind.as_str(),

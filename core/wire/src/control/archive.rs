@@ -81,6 +81,8 @@ messages! {
         failure: Option<Error>,
         /// Whether a later cluster has taken the archive over, so that this one must stop.
         is_succeeded: bool,
+        /// The archiver's setting `archive`.
+        url: String,
     }
 
     /// Asks the archiver to archive all writes now.

@@ -561,6 +561,7 @@ fn archive() -> Samples {
         activity: "10 % of 20 MB are restored".to_owned(),
         failure: Some(failure()),
         is_succeeded: false,
+        url: "s3://bucket/app".to_owned(),
     };
     let ticket = control::ArchiveTicket {
         nonce: 5,

@@ -417,13 +417,57 @@ fn an_old_image_of_a_disk_does_not_replace_the_archive() {
         for _ in 0..2 {
             app.start(image).await;
             app.env.sleep(SECOND * 30).await;
-            let status = app.node(image).status().await.unwrap();
-            let has_note = status.notes.iter().any(|note| note.contains("newer copy"));
-            app.require(has_note, "the status names the cause").await;
+            require_note(app, image, "newer copy").await;
             app.kill(image);
             app.env.sleep(SECOND).await;
         }
         app.require(lasting_objects(app) == before, "no object has changed")
             .await;
+    });
+}
+
+async fn require_note(app: &Deployment, replica: u32, part: &str) {
+    let status = app.node(replica).status().await.unwrap();
+    let has_note = status.notes.iter().any(|note| note.contains(part));
+    let expectation = format!("m{replica} is degraded, and says {part:?}");
+    app.require(status.health == "degraded" && has_note, &expectation)
+        .await;
+}
+
+#[test]
+fn a_running_cluster_reports_segments_that_have_expired() {
+    with_three(async |app| {
+        let mut segments = app.objects.contents();
+        segments.retain(|name, _| name.starts_with("segments/"));
+        for name in segments.keys() {
+            app.objects.remove(name);
+        }
+        app.env.sleep(SECOND * 65).await;
+        require_note(app, 2, "is missing").await;
+        assert!(app.node(2).wait_archived(None).await.is_err());
+        for (name, bytes) in &segments {
+            app.objects.overwrite(name, bytes.clone());
+        }
+        app.env.sleep(SECOND * 65).await;
+        app.node(2).wait_archived(None).await.unwrap();
+        for name in segments.keys() {
+            app.objects.remove(name);
+        }
+        app.env.sleep(SECOND * 65).await;
+        let closed = join_all((0..3).map(|replica| app.node(replica).close(Some(GRACE)))).await;
+        assert!(closed.iter().all(Result::is_err), "{closed:?}");
+    });
+}
+
+#[test]
+fn a_member_with_another_archive_than_its_cluster_says_so() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        app.stop(&[2]).await;
+        app.configure(|settings| settings.archive = Some("s3://bucket/other".to_owned()));
+        app.env.sleep(SECOND).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 10).await;
+        require_note(app, 2, "the same one").await;
+        assert!(app.node(2).close(Some(GRACE)).await.is_err());
     });
 }
