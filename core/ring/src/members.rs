@@ -383,6 +383,12 @@ impl Topology {
         node.0 < self.next_node && !self.members.contains_key(&node)
     }
 
+    /// Whether this member has left or was removed.
+    #[must_use]
+    pub fn is_gone(&self, node: NodeNumber) -> bool {
+        self.is_former(node) || self.is_removed(node)
+    }
+
     /// Returns why the member with this id is departing, if it is.
     #[must_use]
     pub fn departure(&self, id: &str) -> Option<Departure> {

@@ -23,8 +23,9 @@ fn is_newer(position: Position, mark: Position) -> bool {
 
 impl Strong {
     /// Lists the replicas on this node whose position is greater than their mark in `archived`, with that position.
-    /// Also lists, with `None`, those that this node owns and that may lack data. Forgets the keys that changed up to
-    /// the marks. It loads no replica, and keeps none loaded.
+    /// Also lists those that this node owns and that may lack data: with `None` if it doubts them, and with their
+    /// position if they are behind the mark of a leader that is gone. Forgets the keys that changed up to the marks.
+    /// It loads no replica, and keeps none loaded.
     ///
     /// # Errors
     /// Errors from the storage engine, and if this node has no topology.
@@ -36,7 +37,14 @@ impl Strong {
             let replicas = &self.replicas;
             replicas.note_archive();
             let topology = current(replicas.deps.source.as_ref())?;
+            let is_owner = |id| replicas.is_owner(replicas.deps.number, id);
+            let is_orphan = |mark: &Position| topology.is_gone(mark.term.leader);
             let mut stored = replicas.stored()?;
+            // After a loss of members, an owner may have no replica of a shard that is archived.
+            let orphans = archived.iter().filter(|(_, mark)| is_orphan(mark));
+            stored.extend(orphans.map(|(id, _)| *id).filter(|id| is_owner(*id)));
+            stored.sort_unstable();
+            stored.dedup();
             stored.retain(|id| topology.buckets.contains_key(&id.bucket));
             let mut ahead = Vec::new();
             for piece in stored.chunks(PIECE_REPLICAS) {
@@ -48,9 +56,11 @@ impl Strong {
                         Err(error) if error.kind() == ErrorKind::Corruption => None,
                         position => position?,
                     };
+                    let mark = mark.unwrap_or_default();
                     let is_listed = match position {
-                        Some(position) => is_newer(position, mark.unwrap_or_default()),
-                        None => replicas.is_owner(replicas.deps.number, id),
+                        Some(position) if is_newer(position, mark) => true,
+                        Some(position) => position < mark && is_orphan(&mark) && is_owner(id),
+                        None => is_owner(id),
                     };
                     if is_listed {
                         ahead.push((id, position));

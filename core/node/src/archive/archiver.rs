@@ -13,6 +13,7 @@ use super::status::{EVENTUAL_INTERVALS, is_permanent};
 use super::upload::Upload;
 use super::{eventual, opening, strong};
 use crate::NodeCore;
+use crate::ephemeral::notice;
 use ringkeep_archive::Head;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
@@ -29,6 +30,8 @@ const TURN_INTERVAL: Duration = Duration::from_millis(250);
 const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 /// A failure that may pass is reported after it has lasted this long.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
+/// How often a new cluster logs that it cannot load its archive.
+const LOG_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause after a merge of runs has failed, because each attempt downloads them.
 const MERGE_PAUSE: Duration = Duration::from_secs(60);
 /// The archiver checks that some segments still exist once in this many intervals.
@@ -203,9 +206,20 @@ impl Archiver {
 
     async fn work(&self) {
         let mut backoff = BACKOFF;
+        let mut next_log = self.core.env.deadline(FAILURE_GRACE);
         loop {
             let opened = self.open().await;
             self.note(Duty::Opening, &opened);
+            // An ephemeral node logs why it is not ready.
+            let waits_silently = self.core.topology.is_opening() && !self.core.settings.ephemeral;
+            if let Err(error) = &opened
+                && waits_silently
+                && next_log.passed()
+            {
+                let cause = error.message();
+                notice::warn(&format!("the archive is not loaded yet: {cause}"));
+                next_log = self.core.env.deadline(LOG_INTERVAL);
+            }
             if opened.is_ok() {
                 backoff = BACKOFF;
                 let duties = try_join5(
@@ -248,6 +262,9 @@ impl Archiver {
         }
         let head = self.writer.read_or_create().await?;
         self.writer.check_own(&head)?;
+        if self.writer.has_gap(&head) {
+            self.writer.resume().await?;
+        }
         self.progress.change(|progress| {
             progress.failures.clear();
             progress.activity.clear();

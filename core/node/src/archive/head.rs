@@ -7,7 +7,8 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 
 use crate::NodeCore;
-use ringkeep_archive::{Archive, Head, Member, State, Writer};
+use crate::ephemeral::notice;
+use ringkeep_archive::{Archive, Head, Mark, Member, State, Writer};
 use ringkeep_base::{BucketId, Error, NodeNumber, Result};
 use ringkeep_peers::current;
 use ringkeep_ring::{Kind, Topology, majority};
@@ -144,7 +145,14 @@ impl HeadWriter {
             ..Head::default()
         };
         self.stamp(&mut head)?;
-        self.archive.create(head).await
+        let head = self.archive.create(head).await?;
+        if topology.opening && head.cluster == topology.cluster {
+            let url = self.core.settings.archive.as_deref().unwrap_or_default();
+            notice::info(&format!(
+                "there was no archive at {url}, so the cluster starts empty, and creates it"
+            ));
+        }
+        Ok(head)
     }
 
     /// Changes the head, if it is this cluster's.
@@ -162,6 +170,27 @@ impl HeadWriter {
             change(head)
         };
         self.archive.change(&stamped).await
+    }
+
+    /// Whether the cluster may have run without the archive for so long that it has collected new tombstones.
+    pub(super) fn has_gap(&self, head: &Head) -> bool {
+        let unwritten_ms = self.core.env.unix_ms().saturating_sub(head.written_ms);
+        unwritten_ms > self.core.settings.limits.record_age_ms
+    }
+
+    /// Records that this member is there. After a gap, a copy may be back at an earlier root, so these no longer count.
+    pub(super) async fn resume(&self) -> Result<()> {
+        let forget_roots = |head: &mut Head| {
+            if self.has_gap(head) {
+                for mark in head.marks.values_mut() {
+                    if let Mark::Roots(roots) = mark {
+                        roots.truncate(1);
+                    }
+                }
+            }
+            Ok(())
+        };
+        self.change(&forget_roots).await.map(drop)
     }
 
     /// Brings the description of the cluster up to date.

@@ -100,7 +100,7 @@ async fn resume(writer: &HeadWriter) -> Result<()> {
     let is_closed =
         |member: &Member| member.id == core.identity.id && member.closed_start.is_some();
     if head.members.iter().any(is_closed) {
-        writer.change(&|_| Ok(())).await?;
+        writer.resume().await?;
     }
     Ok(())
 }

@@ -8,6 +8,7 @@ use tokio::time::Instant;
 
 use super::head::HeadWriter;
 use ringkeep_archive::Head;
+use ringkeep_base::ErrorKind;
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
 
@@ -110,7 +111,9 @@ pub(super) async fn lists_silent_member(writer: &HeadWriter, head: &Head) -> boo
         }
         // A process that answers is the member itself, or has replaced it.
         let deadline = core.env.deadline(timeout);
-        if pool.connection(&member.address, deadline).await.is_err() {
+        let dialed = pool.connection(&member.address, deadline).await;
+        // A process of another cluster answers by refusing the handshake.
+        if dialed.is_err_and(|error| error.kind() != ErrorKind::InvalidArgument) {
             return true;
         }
     }

@@ -1,5 +1,5 @@
 //! Uploads the changes of strong shards. Each is one state of the keys that have changed since the shard's mark,
-//! so the archive never has half a transaction. A mark only rises, in the order of positions.
+//! so the archive never has half a transaction. A mark only falls if the cluster has lost that state with its members.
 
 use std::collections::BTreeMap;
 
@@ -157,9 +157,18 @@ impl Snapshot<'_> {
         SnapshotPage::decode(found.value)
     }
 
+    /// Whether the cluster goes on without the state of the mark, as after `recover`. Nobody can commit it any more.
+    fn shows_loss(&self, first: &SnapshotPage) -> bool {
+        let is_committed = matches!(self.pages, Pages::Leader { .. });
+        let is_behind = first.is_whole && first.position < self.since;
+        let leader = self.since.term.leader;
+        let topology = self.writer.topology();
+        is_committed && is_behind && topology.is_ok_and(|known| known.is_gone(leader))
+    }
+
     async fn add_to(mut self, upload: &mut Upload<'_>, first: Result<SnapshotPage>) -> Result<()> {
         match first {
-            Ok(page) if page.position > self.since => {
+            Ok(page) if page.position > self.since || self.shows_loss(&page) => {
                 upload.begin_shard(self.shard, page.is_whole);
                 let read = self.add_pages(upload, page).await;
                 return upload.end_shard(self.shard, read).await;

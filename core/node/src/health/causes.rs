@@ -49,7 +49,11 @@ pub(super) fn absence_notes(
         (false, true) => "\"ringkeep remove --force ID\" for each continues with what is left",
         (false, false) => "run \"ringkeep recover\", then \"ringkeep remove ID\" for each",
     };
-    let remedy = format!("start the missing members again. If they are lost for good, {command}");
+    let mut remedy =
+        format!("start the missing members again. If they are lost for good, {command}");
+    if settings.archive.is_some() {
+        remedy += ". That drops writes that only the archive has: to keep them, start all nodes on empty directories instead";
+    }
     let are_newcomers = absent
         .iter()
         .all(|member| topology.is_on_probation(number(member)));

@@ -332,8 +332,8 @@ impl ProblemMonitor {
         }
         if !topology.lost.is_empty() {
             let text = format!(
-                "{} partitions lost all replicas when members were removed: import the lost data if you \
-                have an export of it, then run \"ringkeep repair\"",
+                "{} partitions lost all replicas when members were removed: load an earlier point or a \
+                backup with \"ringkeep restore --merge\", then run \"ringkeep repair\"",
                 topology.lost.len()
             );
             found.insert(ProblemKind::DataLost, text);

@@ -19,7 +19,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_membership::chain::{Chain, Decree, FIRST, Founders, Refusal, admit};
 use ringkeep_membership::consensus::{Ballot, Promise, Proposer, Step};
 use ringkeep_peers::{Peers, TopologySource};
-use ringkeep_ring::{Member, majority};
+use ringkeep_ring::{Member, Topology, majority};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::control::{self, Kind, decode_topology};
@@ -150,6 +150,13 @@ impl Paxos {
         self.addresses.store(hash, Ordering::Release);
     }
 
+    /// Whether a founder stores the topology of a cluster that it has met, and so never founds another. With an
+    /// archive, that cluster may give up, and the archive keeps a new one from starting empty.
+    fn keeps_as_founder(&self, reply: &control::TopologyReply) -> bool {
+        let lists_me = |known: &Arc<Topology>| known.member_with_id(&self.id).is_some();
+        self.settings.archive.is_none() || reply.topology.as_ref().is_some_and(lists_me)
+    }
+
     /// Proposes a value to the voters of a decree. `value` gets the founders that answered.
     pub(super) async fn attempt(
         self: &Arc<Self>,
@@ -200,7 +207,9 @@ impl Paxos {
                     return Ok(Attempt::Behind);
                 }
                 Ok(Some((_, Ok(Kind::TopologyReply(reply))))) => {
-                    self.topology.take_reply(reply).await?;
+                    if !founding || self.keeps_as_founder(&reply) {
+                        self.topology.take_reply(reply).await?;
+                    }
                     return Ok(Attempt::Behind);
                 }
                 Ok(Some((from, Ok(_)))) => {

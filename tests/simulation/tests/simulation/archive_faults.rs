@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ringkeep::{Secret, Settings};
+use ringkeep::{BucketSettings, Replicas, Secret, Settings};
 use ringkeep_archive::{Head, ObjectFaults, State};
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL, GRACE};
 use ringkeep_simulation::journal::Load;
@@ -469,5 +469,92 @@ fn a_member_with_another_archive_than_its_cluster_says_so() {
         app.env.sleep(SECOND * 10).await;
         require_note(app, 2, "the same one").await;
         assert!(app.node(2).close(Some(GRACE)).await.is_err());
+    });
+}
+
+fn list_the_seeds(settings: &mut Settings) {
+    settings.seeds = (0..3).map(|replica| format!("m{replica}:7400")).collect();
+}
+
+#[test]
+fn two_of_three_listed_seeds_are_replaced_at_once() {
+    // The survivor runs all the time, or returns after the others have founded a cluster.
+    for returns_later in [false, true] {
+        Deployment::run_archived(1, 3, list_the_seeds, async |app| {
+            allow_usual_loss(app).await;
+            app.kill(1);
+            app.kill(2);
+            if returns_later {
+                app.kill(0);
+            }
+            app.env.sleep(SECOND).await;
+            for replica in [1, 2] {
+                app.wipe(replica);
+                app.start(replica).await;
+            }
+            if returns_later {
+                app.env.sleep(SECOND * 10).await;
+                app.start(0).await;
+            }
+            let waited = app.await_generation(2).await;
+            let expectation = format!("no long wait: {waited:?}");
+            app.require(waited < SECOND * 180, &expectation).await;
+            app.settle_and_check("the survivor has joined").await;
+        });
+    }
+}
+
+#[test]
+fn the_archive_follows_a_recovery_that_has_lost_writes() {
+    with_three(async |app| {
+        app.journal.set_load(Load::Idle);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        app.oldest().create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 2).await;
+        app.kill(2);
+        let bucket = app.node(0).store().bucket("late");
+        bucket.put("lost", "value").await.unwrap();
+        app.node(0).wait_archived(None).await.unwrap();
+        app.lose(&[0, 1]);
+        app.start(2).await;
+        app.env.sleep(SECOND * 5).await;
+        app.node(2).recover().await.unwrap();
+        app.add_many(2).await;
+        app.settle().await;
+        app.node(2).wait_archived(None).await.unwrap();
+        app.stop(&app.running()).await;
+        app.add_many(3).await;
+        app.settle().await;
+        let found = app.oldest().store().bucket("late").get("lost").await;
+        let expectation = format!("the restore has what the cluster had: {found:?}");
+        app.require(matches!(found, Ok(None)), &expectation).await;
+    });
+}
+
+#[test]
+fn a_key_that_was_deleted_while_the_archive_was_off_stays_deleted() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        app.journal.set_load(Load::Idle);
+        let late = BucketSettings::eventual("late", Replicas::Count(3));
+        app.oldest().create_bucket(late).await.unwrap();
+        let bucket = || app.oldest().store().bucket("late");
+        let restart_with = async |archive: Option<&str>| {
+            app.stop(&[0]).await;
+            app.configure(|settings| settings.archive = archive.map(str::to_owned));
+            app.env.sleep(SECOND).await;
+            app.start(0).await;
+            app.ready(0).await;
+        };
+        bucket().put("doomed", "value").await.unwrap();
+        restart_with(None).await;
+        bucket().delete("doomed").await.unwrap();
+        app.env.sleep(SECOND * 180).await;
+        restart_with(Some("s3://bucket/app")).await;
+        app.oldest().wait_archived(None).await.unwrap();
+        app.stop(&[0]).await;
+        app.ready(app.add().await).await;
+        let found = bucket().get("doomed").await.unwrap();
+        app.require(found.is_none(), "the deleted key has not returned")
+            .await;
     });
 }
