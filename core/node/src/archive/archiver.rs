@@ -395,7 +395,8 @@ impl Archiver {
         loop {
             let checked = self.writer.archive.check_some(start).await;
             // The other duties report an archive that is unreachable.
-            if checked.as_ref().err().is_none_or(is_permanent) {
+            let is_damage = |error: &Error| error.kind() == ErrorKind::Corruption;
+            if checked.as_ref().err().is_none_or(is_damage) {
                 self.note(Duty::Check, &checked);
             }
             start = checked.unwrap_or(start);

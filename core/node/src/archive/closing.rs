@@ -29,11 +29,22 @@ impl NodeCore {
             return Ok(());
         };
         let is_member = self.serving.get().is_some() && !self.topology.standing.has_left();
-        if !is_member || self.gate.fenced().is_some() {
+        // A member that has given up its cluster may not have finished its upload.
+        let is_giving_up = self.gate.starts_afresh() && !self.gate.is_superseded();
+        if !is_member || (self.gate.fenced().is_some() && !is_giving_up) {
             return Ok(());
         }
-        let defect = self.archive_status.defect();
+        let mismatch = self.archive_status.mismatch();
         let uploaded = upload_own(&writer, deadline).await;
+        // Members with another archive will never complete this one.
+        let is_complete = writer
+            .archive
+            .known_head()
+            .is_some_and(|head| head.is_complete());
+        let defect = self
+            .archive_status
+            .damage()
+            .or(mismatch.filter(|_| !is_complete));
         let Some(error) = uploaded.err().or(defect) else {
             return Ok(());
         };

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::head::HeadWriter;
 use ringkeep_archive::Head;
-use ringkeep_base::ErrorKind;
+use ringkeep_base::{Deadline, ErrorKind};
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
 
@@ -92,30 +92,42 @@ impl<'a> Silence<'a> {
     }
 }
 
-/// Whether the seeds still list a member of a head that does not answer. It may return with data that is newer.
-pub(super) async fn lists_silent_member(writer: &HeadWriter, head: &Head) -> bool {
+/// The addresses of the members of a head that have not closed, and that the seeds still list. Not this node's.
+/// `None` if a seed cannot be looked up.
+pub(super) async fn listed_members(writer: &HeadWriter, head: &Head) -> Option<Vec<String>> {
     let core = &writer.core;
-    let pool = core.peers.pool();
-    let timeout = Duration::from_millis(core.settings.timeouts.connect_ms);
     let mut listed = core.settings.seeds.clone();
     for seed in &core.settings.seeds {
-        let Some(addresses) = pool.resolve(seed, core.env.deadline(timeout)).await else {
-            return true;
-        };
-        listed.extend(addresses);
+        let deadline = connect_deadline(writer);
+        listed.extend(core.peers.pool().resolve(seed, deadline).await?);
     }
+    let mut addresses = Vec::new();
     for member in &head.members {
         let is_own = core.address.get() == Some(&member.address);
-        if is_own || member.closed_start.is_some() || !listed.contains(&member.address) {
-            continue;
+        if !is_own && member.closed_start.is_none() && listed.contains(&member.address) {
+            addresses.push(member.address.clone());
         }
-        // A process that answers is the member itself, or has replaced it.
-        let deadline = core.env.deadline(timeout);
-        let dialed = pool.connection(&member.address, deadline).await;
-        // A process of another cluster answers by refusing the handshake.
+    }
+    Some(addresses)
+}
+
+/// Whether the seeds still list a member of a head that does not answer. It may return with data that is newer.
+pub(super) async fn lists_silent_member(writer: &HeadWriter, head: &Head) -> bool {
+    let Some(addresses) = listed_members(writer, head).await else {
+        return true;
+    };
+    let pool = writer.core.peers.pool();
+    for address in addresses {
+        // A process that answers is the member itself, or has replaced it. One of another cluster answers with a refusal.
+        let dialed = pool.connection(&address, connect_deadline(writer)).await;
         if dialed.is_err_and(|error| error.kind() != ErrorKind::InvalidArgument) {
             return true;
         }
     }
     false
+}
+
+fn connect_deadline(writer: &HeadWriter) -> Deadline {
+    let timeout = Duration::from_millis(writer.core.settings.timeouts.connect_ms);
+    writer.core.env.deadline(timeout)
 }

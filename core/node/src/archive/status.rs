@@ -139,19 +139,24 @@ impl ArchiveStatus {
         }
     }
 
-    /// Says why a new cluster could not rely on this node's archive, even after its uploads.
-    pub(super) fn defect(&self) -> Option<Error> {
+    /// The error for an archiver that writes another archive than this node has in its settings.
+    pub(super) fn mismatch(&self) -> Option<Error> {
         let heard = self.heard.get();
         let own = self.url.as_ref()?;
         let is_fresh = heard.from.is_some() && self.age(&heard) < LAG_ALLOWANCE;
-        if is_fresh && heard.news.url.trim_end_matches('/') != own.trim_end_matches('/') {
-            return Some(Error::invalid(format!(
+        let differs = heard.news.url.trim_end_matches('/') != own.trim_end_matches('/');
+        (is_fresh && differs).then(|| {
+            Error::invalid(format!(
                 "this node has the archive {own}, but the cluster writes {}: give all members the same one",
                 heard.news.url
-            )));
-        }
-        let is_damage = |error: &Error| error.kind() == ErrorKind::Corruption;
-        heard.news.failure.filter(is_damage)
+            ))
+        })
+    }
+
+    /// The damage that the archiver has found in the archive.
+    pub(super) fn damage(&self) -> Option<Error> {
+        let failure = self.heard.get().news.failure;
+        failure.filter(|error| error.kind() == ErrorKind::Corruption)
     }
 
     /// Says why the archive lacks more writes than usual, if it does.
@@ -174,7 +179,7 @@ impl ArchiveStatus {
                 lag_ms / 1_000
             ),
             (Some(_), Some(_)) if heard.news.failure.is_none() => {
-                return self.defect().map(|error| error.message().to_owned());
+                return self.mismatch().map(|error| error.message().to_owned());
             }
             (Some(_), Some(_)) => "fails".to_owned(),
             _ => "is not complete yet".to_owned(),

@@ -1,11 +1,12 @@
 //! Ends a cluster of ephemeral members that has lost a majority for good. Each survivor uploads what it has, erases
 //! its directory and starts as a new node. The new nodes then found the next generation.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::closing::upload_own;
 use super::head::{HeadWriter, is_closed, is_restoring};
-use super::silence::{Silence, lists_silent_member, needed_silence};
+use super::silence::{Silence, listed_members, lists_silent_member, needed_silence};
 use crate::ephemeral::{Incarnation, notice};
 use ringkeep_archive::{Head, State};
 use ringkeep_base::{Error, ErrorKind, Result};
@@ -20,8 +21,12 @@ pub(super) async fn watch(writer: HeadWriter) {
     let core = &writer.core;
     let mut silence = Silence::load(&writer, "archive/survivor");
     let mut logged = String::new();
+    let mut last_head = None;
     while !core.gate.is_closed() {
         silence.pause().await;
+        if core.topology.is_opening() {
+            yield_to_living(&writer, &mut last_head).await;
+        }
         let checked = if core.topology.number().is_some() {
             check_cluster(&writer, &mut silence).await
         } else {
@@ -35,6 +40,24 @@ pub(super) async fn watch(writer: HeadWriter) {
                     "this node cannot start again from the archive: {logged}"
                 ));
             }
+        }
+    }
+}
+
+/// Ends a new cluster if the members that its founders have passed over work again. This node then joins them.
+async fn yield_to_living(writer: &HeadWriter, last_head: &mut Option<Arc<Head>>) {
+    // The archiver reports an archive that cannot be read.
+    let (Ok(Some(head)), Ok(topology)) = (writer.archive.read_head().await, writer.topology())
+    else {
+        return;
+    };
+    let before = last_head.replace(Arc::clone(&head));
+    let works =
+        before.is_some_and(|before| before.cluster == head.cluster && before.beat < head.beat);
+    if works && head.cluster != topology.cluster {
+        let listed = listed_members(writer, &head).await.unwrap_or_default();
+        if !listed.is_empty() && writer.core.topology.is_opening() {
+            writer.core.gate.start_afresh();
         }
     }
 }

@@ -468,7 +468,8 @@ fn a_member_with_another_archive_than_its_cluster_says_so() {
         app.start(2).await;
         app.env.sleep(SECOND * 10).await;
         require_note(app, 2, "the same one").await;
-        assert!(app.node(2).close(Some(GRACE)).await.is_err());
+        // The simulation has one bucket for all URLs, so this member's archive is complete.
+        app.stop(&[2]).await;
     });
 }
 
@@ -556,5 +557,44 @@ fn a_key_that_was_deleted_while_the_archive_was_off_stays_deleted() {
         let found = bucket().get("doomed").await.unwrap();
         app.require(found.is_none(), "the deleted key has not returned")
             .await;
+    });
+}
+
+#[test]
+fn a_replica_that_has_passed_over_crashing_members_joins_them_when_they_return() {
+    with_three(async |app| {
+        for replica in 0..3 {
+            app.kill(replica);
+        }
+        let new = app.add().await;
+        app.env.sleep(SECOND * 120).await;
+        let has_founded = app.node(new).topology().is_some_and(|own| own.opening);
+        app.require(has_founded, "it has founded a cluster").await;
+        for replica in 0..3 {
+            app.start(replica).await;
+        }
+        app.env.sleep(SECOND * 60).await;
+        app.settle_and_check("it has joined the others").await;
+        app.require(app.head().await.generation == 1, "nothing was restored")
+            .await;
+    });
+}
+
+#[test]
+fn a_survivor_that_closes_during_its_last_upload_says_if_that_fails() {
+    with_three(async |app| {
+        app.lose(&[1, 2]);
+        app.objects.set_faults(ObjectFaults {
+            latency: SECOND * 2,
+            ..ObjectFaults::default()
+        });
+        app.await_head("the survivor gives up", &|head| head.state != State::Open)
+            .await;
+        // Its write of the head gets an answer, but its upload needs two more requests.
+        app.env.sleep(SECOND * 2).await;
+        set_down(app, true);
+        app.env.sleep(SECOND * 20).await;
+        let closed = app.node(0).close(Some(GRACE)).await;
+        assert!(closed.is_err(), "{closed:?}");
     });
 }
