@@ -11,7 +11,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::error::ErrorKind;
 use ringkeep_base::ids::{BucketId, NodeNumber, Time, TraceId};
 use ringkeep_causality::Payload;
-use ringkeep_commands::{Call, Command};
+use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_ring::{RequestedLevel, Topology};
 use ringkeep_wire::strong::{Answer, RequestId, Transact, Transaction};
 use ringkeep_wire::{Connection, Expiry, Hello, Limits, Request, Response, Route, TcpTransport};
@@ -52,6 +52,8 @@ struct Caller {
     client: u64,
     /// The last transaction of each free slot. Like a client, the next one reuses the slot.
     free: Mutex<Vec<RequestId>>,
+    /// The clock in the last answer of the leader. It does not execute a request of a new client without it.
+    seen: AtomicU64,
     env: Env,
     number: usize,
     connection: Arc<Connection>,
@@ -108,7 +110,7 @@ impl Workload {
         targets
     }
 
-    fn request(&self, route: Route, key: Bytes, id: RequestId) -> Request {
+    fn request(&self, route: Route, key: Bytes, id: RequestId, seen: Time) -> Request {
         let timeout_ms = u32::try_from(TIMEOUT.as_millis()).unwrap();
         let value = Bytes::from_static(&VALUE);
         let call = match self.operation {
@@ -151,6 +153,7 @@ impl Workload {
         };
         let transactions = [Transaction {
             id,
+            seen,
             ..Transaction::new(route.partition, [call])
         }]
         .into();
@@ -182,7 +185,9 @@ impl Caller {
                 ..last
             }
         });
-        (self.asked.request(route, key, id.unwrap_or_default()), id)
+        let seen = Time(self.seen.load(Ordering::Relaxed));
+        let request = self.asked.request(route, key, id.unwrap_or_default(), seen);
+        (request, id)
     }
 
     fn fire(self: &Arc<Self>, pause: Duration) {
@@ -215,9 +220,19 @@ impl Caller {
             }
             response => Response::into_result(response),
         };
-        match result.and_then(unwrap) {
+        let result = result.and_then(unwrap);
+        let mut was_executed = true;
+        if let Ok(Response::Transacted(answers)) = &result
+            && let [Answer::Transacted(done)] = &answers[..]
+        {
+            self.seen.fetch_max(done.now.0, Ordering::Relaxed);
+            was_executed = done.outcome != Outcome::Unknown;
+        }
+        match result {
             Ok(Response::Written { .. } | Response::Record { .. } | Response::Transacted(_)) => {
-                self.lane.succeeded(began);
+                if was_executed {
+                    self.lane.succeeded(began);
+                }
                 self.free.lock().extend(id);
                 if self.asked.per_second.is_none() {
                     self.fire(PAUSE);
@@ -296,6 +311,7 @@ pub(crate) async fn run(
             connections: shape.connections,
             client: env.random(),
             free: Mutex::default(),
+            seen: AtomicU64::new(0),
             env: env.clone(),
             number,
             connection: dialed.await.unwrap(),
