@@ -268,6 +268,11 @@ export interface Settings {
   archive_silence_ms?: number | undefined
   /** Archives the values of buckets that evict, too. Otherwise they come back empty. */
   archive_caches?: boolean | undefined
+  /**
+   * How long all members must run a new release before the cluster uses its formats. Until then, the release can be
+   * rolled back. 0 waits for `ringkeep finish-upgrade`. Give all members the same value.
+   */
+  finish_upgrade_after_ms?: number | undefined
   /** Allows unencrypted connections from other machines. Everyone on the network can then read and change the data. */
   insecure?: boolean | undefined
   /** Default time limit of an operation. Long enough for a failover, but still bearable for a person. */

@@ -281,6 +281,9 @@ class Settings(TypedDict, total=False):
       one takes it over. A shorter time restarts sooner after a kill of all replicas, but may replace a cluster
       that only pauses.
     - `archive_caches`: Archives the values of buckets that evict, too. Otherwise they come back empty.
+    - `finish_upgrade_after_ms`: How long all members must run a new release before the cluster uses its
+      formats. Until then, the release can be rolled back. 0 waits for `ringkeep finish-upgrade`. Give all
+      members the same value.
     - `timeout_ms`: Default time limit of an operation. Long enough for a failover, but still bearable for a
       person.
     - `slow_log_ms`: Operations that take at least this long are logged. 0 turns this off.
@@ -311,6 +314,7 @@ class Settings(TypedDict, total=False):
     archive_keep_ms: int
     archive_silence_ms: int
     archive_caches: bool
+    finish_upgrade_after_ms: int
     timeout_ms: int
     slow_log_ms: int
     threads: int
