@@ -568,7 +568,7 @@ fn a_replica_that_has_passed_over_crashing_members_joins_them_when_they_return()
         }
         let new = app.add().await;
         app.env.sleep(SECOND * 120).await;
-        let has_founded = app.node(new).topology().is_some_and(|own| own.opening);
+        let has_founded = app.node(new).status().await.unwrap().members.len() == 1;
         app.require(has_founded, "it has founded a cluster").await;
         for replica in 0..3 {
             app.start(replica).await;
