@@ -1,4 +1,4 @@
-//! What a new cluster takes over from the one that has written its archive.
+//! The state that a new cluster takes over from the one that has written its archive.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! What the archive asks of a node besides snapshots at the leader: which of its replicas have something new, and,
+//! The archive asks a node for more than snapshots at the leader: which of its replicas have something new, and,
 //! when it closes, their content.
 
 use std::collections::BTreeMap;

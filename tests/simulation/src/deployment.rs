@@ -67,7 +67,7 @@ pub struct Deployment {
     pub stopwatch: Stopwatch,
     /// The bucket of the replicas that have the setting `archive`.
     pub objects: Arc<MemoryObjects>,
-    /// What the application of `run_archived` has written.
+    /// The writes of the application of `run_archived`.
     pub journal: Journal,
     seed: u64,
     settings: Arc<Mutex<Settings>>,

@@ -40,7 +40,7 @@ pub struct Wheel {
     tag: &'static str,
 }
 
-/// What the application does.
+/// The application's load.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Load {
     /// Nothing.

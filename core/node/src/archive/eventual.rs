@@ -69,7 +69,7 @@ fn marks(head: &Head) -> BTreeMap<ShardId, Vec<u128>> {
     marks
 }
 
-/// What a member has said about its copy of a shard. `None` if the archive has all of it.
+/// A member's report on its copy of a shard. `None` if the archive has all of it.
 fn changes_of(copies: &PolledCopies, shard: ShardId) -> Option<&CopyChanges> {
     let found = copies.changed.binary_search_by_key(&shard, |one| one.shard);
     copies.changed.get(found.ok()?)

@@ -1,4 +1,4 @@
-//! What a member knows about the archive: the last news of the archiver. The status, the metrics and the readiness
+//! A member's view of the archive: the last news of the archiver. The status, the metrics and the readiness
 //! of a new cluster come from it.
 
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! What a store does with an archive: it waits for the members to write it, and reads it as the source of a restore.
+//! A store waits for the members to write their archive, and reads an archive as the source of a restore.
 
 use std::sync::Arc;
 use std::time::Duration;

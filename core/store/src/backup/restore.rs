@@ -24,7 +24,7 @@ pub(super) const CHUNK_BYTES: u64 = 2 << 20;
 /// The share of the progress that the check of the source has.
 pub(super) const CHECK_SHARE: f64 = 0.1;
 
-/// What a restore knows about its source once it has checked it.
+/// The description of a source that a restore has checked.
 pub(super) struct Checked {
     /// The buckets to restore.
     pub(super) buckets: Vec<BucketSettings>,

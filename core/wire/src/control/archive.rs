@@ -37,7 +37,7 @@ messages! {
     pub struct PollArchive {
         /// The sender's epoch. A receiver that is behind updates itself first.
         epoch: Epoch,
-        /// What the archive has.
+        /// The state of each shard in the archive.
         marks: ArchiveMarks,
     }
 
@@ -75,7 +75,7 @@ messages! {
         eventual_ms: Option<u64>,
         /// The archive has all writes before the archiver's demand with this number.
         served: u64,
-        /// What a cluster that is opening waits for.
+        /// The reason why a cluster is still opening.
         activity: String,
         /// Why the archive cannot be read or written.
         failure: Option<Error>,

@@ -98,7 +98,7 @@ fn charge(key: &[u8]) -> u64 {
     (ITEM_BYTES + key.len()) as u64
 }
 
-/// What is known about the changes of one shard.
+/// The known changes of one shard.
 #[derive(Debug)]
 enum Tracked {
     Known {

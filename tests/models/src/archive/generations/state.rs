@@ -34,9 +34,9 @@ pub(super) struct Head {
     /// The members that have closed, and have uploaded all that they had.
     pub(super) closed: Set,
     pub(super) is_complete: bool,
-    /// What the runs have.
+    /// The content of the runs.
     pub(super) data: Data,
-    /// What the marks say that they have.
+    /// That content according to the marks.
     pub(super) marked: Data,
 }
 
@@ -82,7 +82,7 @@ pub(super) struct Cluster {
     pub(super) is_cut_off: bool,
     pub(super) data: Data,
     pub(super) has_written: bool,
-    /// What its application may expect to read.
+    /// The data that its application may expect to read.
     pub(super) expected: Data,
     /// It has waited, and the head still has the counter that it saw.
     pub(super) saw_silence: bool,
@@ -111,7 +111,7 @@ impl Cluster {
     }
 }
 
-/// What an archiver does. It decides by its cluster's state, but may stall before it acts.
+/// The work of an archiver. It decides by its cluster's state, but may stall before it acts.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub(super) enum Request {
     Create,
