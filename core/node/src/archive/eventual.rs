@@ -22,7 +22,7 @@ const ROOTS_MAX: usize = 8;
 /// The root of a copy without records.
 const EMPTY_ROOT: u128 = 0;
 
-/// Where records come from.
+/// The origin of records.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Source {
     /// The records of an owner that have changed since its copy had a root. Without one, all.
