@@ -52,6 +52,8 @@ def _install_handler() -> bool:
         signal.signal(signal.SIGTERM, _terminate)
     except ValueError:
         return False
+    if sys.platform != "win32":
+        _ringkeep.watch_sigterm()
     return True
 
 

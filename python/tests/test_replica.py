@@ -92,8 +92,9 @@ def platform(tmp_path: Path) -> Iterator[Platform]:
         "while True:\n  try: serve()\n  except BaseException: pass",
         "import threading\nthreading.Timer(1, serve).start()",
         "import asyncio\nasync def main():\n  print('serving', flush=True)\n  await asyncio.sleep(600)\nasyncio.run(main())",
+        "import ctypes\nctypes.PyDLL(None).system(b'echo serving; while kill -0 $PPID 2>&-; do sleep 1; done')",
     ],
-    ids=["sleeps", "catches_everything", "has_a_thread", "asyncio"],
+    ids=["sleeps", "catches_everything", "has_a_thread", "asyncio", "holds_the_gil_in_native_code"],
 )
 def test_sigterm_hands_over(platform: Platform, main: str) -> None:
     process = platform.start("-c", OPEN + SERVE + main)

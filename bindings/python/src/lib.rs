@@ -31,6 +31,8 @@ mod options;
 mod program;
 mod queue;
 mod scan;
+#[cfg(unix)]
+mod sigterm;
 mod store;
 mod strong;
 mod testing;
@@ -76,6 +78,9 @@ mod _ringkeep {
     use crate::queue::{Claim, Queue};
     #[pymodule_export]
     use crate::scan::Scan;
+    #[cfg(unix)]
+    #[pymodule_export]
+    use crate::sigterm::watch_sigterm;
     #[pymodule_export]
     use crate::store::{Client, Node, Store, connect_client, open_from_env, open_node};
     #[pymodule_export]

@@ -133,7 +133,7 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
     impl Drop for Waiting<'_> {
         fn drop(&mut self) {
             if let Some(store) = self.store
-                && !IS_TERMINATING.load(Ordering::Acquire)
+                && !is_terminating()
             {
                 forget(self.scope);
                 store.driver().abandon();
@@ -165,6 +165,11 @@ pub fn begin_termination() {
     }
 }
 
+/// Whether [`begin_termination`] was called.
+pub fn is_terminating() -> bool {
+    IS_TERMINATING.load(Ordering::Acquire)
+}
+
 /// Forgets a store that has closed.
 pub(crate) fn forget(scope: &Arc<Scope>) {
     if let Some(nodes) = NODES.get() {
@@ -181,7 +186,7 @@ pub fn close_ephemeral() {
     // They stay in the list, so that a second caller waits for them, too.
     let nodes = nodes.lock().clone();
     for node in nodes {
-        if node.is_starting && !IS_TERMINATING.load(Ordering::Acquire) {
+        if node.is_starting && !is_terminating() {
             continue;
         }
         longest = longest.max(node.close_timeout());
