@@ -134,6 +134,8 @@ enum Protocol {
     Floor,
     Ring(Arc<Topology>),
     Redis,
+    /// The Redis port of a ring.
+    RedisPort,
     Etcd,
 }
 
@@ -242,6 +244,7 @@ fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec
         "before",
         "before sync",
         "sync single",
+        "redis port",
         "redis ×3",
         "redis AOF",
         "etcd no fsync",
@@ -258,6 +261,7 @@ fn start(runtime: &Runtime, threads: u64, directory: &Path, filter: &str) -> Vec
             "before" => earlier("interval"),
             "before sync" => earlier("sync"),
             "sync single" => ring(1, "sync"),
+            "redis port" => plain(Protocol::RedisPort, redis::start_ringkeep(&own)),
             "redis ×3" => plain(Protocol::Redis, redis::start_replicated(runtime, &own)),
             "redis AOF" => plain(Protocol::Redis, redis::start_synced(&own)),
             "etcd no fsync" => plain(
@@ -322,6 +326,11 @@ impl Store {
             Protocol::Ring(topology) => runtime.block_on(own(Some(Arc::clone(topology)))),
             Protocol::Redis => {
                 runtime.block_on(redis::run(&self.servers, operation, shape, seconds, cpu_us))
+            }
+            Protocol::RedisPort => {
+                // A ring answers only once a majority has the write.
+                let first = &self.servers[..1];
+                runtime.block_on(redis::run(first, operation, shape, seconds, cpu_us))
             }
             Protocol::Etcd => {
                 runtime.block_on(etcd::run(&self.servers, operation, shape, seconds, cpu_us))

@@ -48,6 +48,33 @@ pub(crate) fn start_synced(directory: &Path) -> Option<Vec<Server>> {
     )?])
 }
 
+/// Starts a ring of three on disk, with Redis ports. Returns `None` unless the program `ringkeep` lies beside this one.
+pub(crate) fn start_ringkeep(directory: &Path) -> Option<Vec<Server>> {
+    let program = std::env::current_exe().unwrap().with_file_name("ringkeep");
+    let free_address = || format!("127.0.0.1:{}", free_port());
+    let mut members: Vec<String> = Vec::new();
+    let mut servers = Vec::new();
+    for name in ["a", "b", "c"] {
+        let listen = free_address();
+        let redis = free_address();
+        let mut serve = Command::new(&program);
+        serve.args(["serve", "--listen", &listen, "--redis", &redis]);
+        serve.arg("--path").arg(directory.join(name));
+        match members.first() {
+            Some(seed) => serve.args(["--seeds", seed]),
+            None => serve.arg("--create"),
+        };
+        servers.push(Server::start_peer(&serve, &redis)?);
+        members.push(listen);
+    }
+    for member in members {
+        let mut wait = Command::new(&program);
+        wait.args(["wait", "--connect", &format!("ringkeep://{member}")]);
+        assert!(wait.output().unwrap().status.success());
+    }
+    Some(servers)
+}
+
 fn start(directory: &Path, settings: &[&str]) -> Option<Server> {
     let port = free_port().to_string();
     // Each server needs its own directory, because replicas store the primary's first snapshot there.
@@ -154,7 +181,7 @@ fn redis_benchmark(server: &Server, operation: &str, shape: Shape, requests: f64
     figure.unwrap_or_else(|| panic!("redis-benchmark printed {output:?}"))
 }
 
-/// Runs the load on the first server. With replicas, a write waits for one of them.
+/// Runs the load on the first of these servers. If there are others, they are its replicas, and a write waits for one.
 pub(crate) async fn run(
     servers: &[Server],
     operation: Operation,

@@ -225,7 +225,7 @@ fn target(figure: Figure, shape: Shape, ours: Case, peer: Case, must: f64, aim: 
 
 /// All targets that this benchmark can check. Stores on disk sync at intervals unless the name says
 /// otherwise.
-fn targets() -> [Target; 22] {
+fn targets() -> [Target; 23] {
     use Figure::{Cpu, P50, Throughput};
     use Operation::{Get, GetOne, Incr, Put, StrongGet, StrongPut};
     [
@@ -361,6 +361,14 @@ fn targets() -> [Target; 22] {
             ("interval", Get),
             1.3,
             2.0,
+        ),
+        target(
+            Throughput,
+            PIPELINED,
+            ("redis port", Put),
+            ("redis ×3", Put),
+            0.0,
+            1.0,
         ),
         target(P50, ONE, ("interval", StrongGet), ("floor", Get), 1.3, 1.1),
     ]
