@@ -22,7 +22,6 @@ use ringkeep_peers::{
 use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_store::{Backend, Control, Readiness, Status};
 use ringkeep_wire::feed::{FeedPage, FeedRequest};
-use ringkeep_wire::strong::Transaction;
 
 /// Polling interval of `ready`.
 const READY_INTERVAL: Duration = Duration::from_millis(20);
@@ -87,29 +86,23 @@ impl Backend for NodeCore {
             if request.is_long_poll() {
                 drop(guard.take());
             }
-            let ended = self.transact_anywhere(&request).await;
-            if guard.is_none() || lacks_room(&ended) {
-                return ended;
+            if request.caller == Caller::EventLoop && self.may_wait_for_disk(&request) {
+                // Leave the event loop's thread. Another thread continues.
+                tokio::task::yield_now().await;
             }
-            let took = request.deadline.age();
-            for (index, Transaction { calls, .. }) in request.transactions.iter().enumerate() {
-                let done = ended
-                    .as_ref()
-                    .ok()
-                    .and_then(|results| results.0.get(index)?.as_ref().ok());
-                // Commands that only share a transaction count one by one. An empty one only finds the leader.
-                let calls_per_operation = if request.has_independent_calls {
-                    1
-                } else {
-                    usize::MAX
-                };
-                for calls in calls.chunks(calls_per_operation) {
-                    self.latencies.note(
-                        super::requests::operation(calls.iter()),
-                        took,
-                        done.is_some(),
-                    );
-                }
+            let stored = self.topology.current();
+            let ended = if let Some(topology) = &stored
+                && let Some(bucket) = self.unshared(&request, topology)
+            {
+                self.transact_unshared(&request, topology, bucket).await
+            } else {
+                let owner = self.owner()?;
+                let newest = self.topology.unstored_or(stored);
+                // Boxed, so that the future of a local operation stays small.
+                Box::pin(self.router.transact(&request, newest, Some(&owner))).await
+            };
+            if guard.is_some() && !lacks_room(&ended) {
+                self.note_latency(&request, &ended);
             }
             ended
         })
@@ -145,16 +138,13 @@ impl Backend for NodeCore {
         })
     }
 
-    fn cluster(&self) -> Option<ClusterId> {
-        self.serving.get().map(|serving| serving.cluster)
-    }
-
     fn scan(self: Arc<Self>, request: ScanRequest) -> BoxFuture<'static, Result<Scanned>> {
         Box::pin(async move {
             let _guard = self.admit()?;
-            let scanned = match self.topology.is_outdated() {
-                true => self.router.scan(&request).await,
-                false => self.scan_here(&request).await,
+            let scanned = if self.topology.is_outdated() {
+                self.router.scan(&request).await
+            } else {
+                self.scan_here(&request).await
             };
             self.latencies
                 .record(Operation::Scan, request.deadline, scanned)
@@ -175,6 +165,10 @@ impl Backend for NodeCore {
 }
 
 impl Control for NodeCore {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.serving.get().map(|serving| serving.cluster)
+    }
+
     fn unready(&self) -> String {
         self.health.unready()
     }

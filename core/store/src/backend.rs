@@ -23,8 +23,6 @@ use ringkeep_wire::feed::{FeedPage, FeedRequest};
 pub trait Backend: Send + Sync + Debug + 'static {
     /// Returns the topology, or `None` before there is one.
     fn topology(&self) -> Option<Arc<Topology>>;
-    /// Returns the cluster that runs the operations, or `None` before there is one. It never changes.
-    fn cluster(&self) -> Option<ClusterId>;
     /// Reads the merged and encoded record of a key, or `None` if the key has no record. The time is the wall
     /// clock of the member that answered.
     fn read(
@@ -62,6 +60,8 @@ pub trait Backend: Send + Sync + Debug + 'static {
 
 /// Executes the operations on the cluster, and on the store itself.
 pub trait Control: Send + Sync {
+    /// Returns the cluster that runs the operations, or `None` before there is one. It never changes.
+    fn cluster(&self) -> Option<ClusterId>;
     /// Describes why operations cannot be served yet.
     fn unready(&self) -> String;
     /// Waits until operations can be served.

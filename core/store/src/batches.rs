@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
 
+use super::backend::Backend;
 use super::bucket::{Bucket, Resolved};
+use super::driver::Effect;
 use super::options::TimeLimit;
 use super::slow::timed;
 use super::strong::{self, Executed};
@@ -137,7 +139,13 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
-            let transacting = self.store.driver.transact_in(resolved.cluster(), request);
+            let transacting = self.store.driver.run(
+                Effect::Writes,
+                Some(resolved.cluster()),
+                deadline,
+                request,
+                Backend::transact,
+            );
             timed(self, "transact", trace, deadline, transacting).await
         };
         match sending.await {

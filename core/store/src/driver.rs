@@ -62,8 +62,9 @@ pub enum Target {
     Changing(Arc<dyn Succession>),
 }
 
+/// Whether an operation may run again after it may have been applied.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+pub(crate) enum Effect {
     Idempotent,
     Writes,
 }
@@ -77,8 +78,8 @@ pub(crate) fn replaced() -> Error {
 }
 
 /// Checks that a backend belongs to the cluster of a request, if that has one.
-fn check_cluster(backend: &dyn Backend, meant: Option<ClusterId>) -> Result<()> {
-    match (meant, backend.cluster()) {
+fn check_cluster(backend: &Arc<dyn Backend>, meant: Option<ClusterId>) -> Result<()> {
+    match (meant, Arc::clone(backend).control().cluster()) {
         (Some(_), None) => Err(no_cluster()),
         (Some(meant), Some(cluster)) if meant != cluster => Err(replaced()),
         _ => Ok(()),
@@ -125,7 +126,8 @@ impl Driver {
         }
     }
 
-    fn run<R: Clone + Send + 'static, T: Send + 'static>(
+    /// Passes a request to an operation of the backend. `cluster` is that of the topology from which it was built.
+    pub(crate) fn run<R: Clone + Send + 'static, T: Send + 'static>(
         &self,
         effect: Effect,
         cluster: Option<ClusterId>,
@@ -141,7 +143,7 @@ impl Driver {
             loop {
                 let nonce = succession.nonce();
                 let backend = succession.backend();
-                let result = match check_cluster(backend.as_ref(), cluster) {
+                let result = match check_cluster(&backend, cluster) {
                     Ok(()) => operation(backend, request.clone()).await,
                     Err(error) => Err(error),
                 };
@@ -192,15 +194,13 @@ impl Driver {
             Target::Fixed(backend) => backend.read_now(topology, bucket, key, caller),
             Target::Changing(succession) => {
                 let backend = succession.backend();
-                if backend.cluster() != Some(topology.cluster) {
-                    return None;
-                }
+                check_cluster(&backend, Some(topology.cluster)).ok()?;
                 backend.read_now(topology, bucket, key, caller)
             }
         }
     }
 
-    /// Like `transact_in`, in whichever cluster the store has. For requests that do no harm in another one.
+    /// Runs transactions in whichever cluster the store has. For requests that do no harm in another one.
     #[must_use]
     pub fn transact(
         &self,
@@ -209,21 +209,6 @@ impl Driver {
         self.run(
             Effect::Writes,
             None,
-            request.deadline,
-            request,
-            Backend::transact,
-        )
-    }
-
-    /// See [`Backend::transact`]. `cluster` is that of the topology from which the request was built.
-    pub(crate) fn transact_in(
-        &self,
-        cluster: ClusterId,
-        request: TransactRequest,
-    ) -> BoxFuture<'static, Result<TransactResults>> {
-        self.run(
-            Effect::Writes,
-            Some(cluster),
             request.deadline,
             request,
             Backend::transact,

@@ -7,7 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 
+use super::backend::Backend;
 use super::bucket::Bucket;
+use super::driver::Effect;
 use super::handle::{Store, StoreInner};
 use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
@@ -74,20 +76,24 @@ impl Bucket {
         let deadline = driver.env().deadline(LEADERS_WAIT);
         let mut asked = Vec::new();
         // Without data there are no leaders. An election would also fix the owners of all partitions.
-        let asks = resolved.kind == Kind::Strong && topology.sealed;
-        budget::take(if asks {
-            topology.partitions as usize * LEADER_BYTES
-        } else {
-            0
-        })?;
-        for partition in topology.partition_ids().filter(|_| asks) {
+        if resolved.kind != Kind::Strong || !topology.sealed {
+            return Ok(vec![None; topology.partitions as usize]);
+        }
+        budget::take(topology.partitions as usize * LEADER_BYTES)?;
+        for partition in topology.partition_ids() {
             // A transaction without commands only finds the leader.
             let shard = ShardId {
                 partition,
                 bucket: resolved.id,
             };
             let request = TransactRequest::new(shard, [], deadline, driver.env().trace());
-            let answer = driver.transact_in(resolved.cluster(), request);
+            let answer = driver.run(
+                Effect::Writes,
+                Some(resolved.cluster()),
+                deadline,
+                request,
+                Backend::transact,
+            );
             asked.push(async move {
                 budget::turn().await;
                 budget::work(budget::ELECTION_WORK);

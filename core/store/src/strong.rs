@@ -10,9 +10,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tracing::Instrument;
 
+use super::backend::Backend;
 use super::batches::Replied;
 use super::bucket::{Bucket, Resolved, caller};
 use super::context::Context;
+use super::driver::Effect;
 use super::entry::{Entry, Receipt, Value};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
@@ -163,7 +165,13 @@ pub(super) fn transact<'a>(
         bucket
             .store
             .driver
-            .transact_in(resolved.cluster(), request)
+            .run(
+                Effect::Writes,
+                Some(resolved.cluster()),
+                deadline,
+                request,
+                Backend::transact,
+            )
             .instrument(span)
     });
     async move {

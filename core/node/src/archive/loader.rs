@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
-use ringkeep_base::ids::{ClusterId, Time};
+use ringkeep_base::ids::Time;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, ErrorKind, Result, Settings};
 use ringkeep_peers::{
@@ -60,10 +60,6 @@ impl Backend for Loader {
         self.core.topology.current()
     }
 
-    fn cluster(&self) -> Option<ClusterId> {
-        self.core.cluster()
-    }
-
     fn read(
         self: Arc<Self>,
         request: ReadRequest,
@@ -86,7 +82,7 @@ impl Backend for Loader {
         Box::pin(async move {
             let _guard = self.core.gate.enter()?;
             self.check_lease()?;
-            self.core.transact_anywhere(&request).await
+            self.core.route(&request).await
         })
     }
 

@@ -145,7 +145,7 @@ impl Snapshot<'_> {
         let call = snapshot_call(*cursor, self.since);
         let deadline = core.env.deadline(core.settings.timeout());
         let request = TransactRequest::new(self.shard, [call], deadline, core.env.trace());
-        let outcome = core.transact_anywhere(&request).await?.only()?.outcome;
+        let outcome = core.route(&request).await?.only()?.outcome;
         let Some(found) = outcome.into_found() else {
             let text = format!(
                 "partition {} got another leader while it was read",

@@ -452,7 +452,7 @@ impl NodeCore {
                     deadline,
                     trace,
                 );
-                if let Some(read) = Box::pin(self.transact_anywhere(&get))
+                if let Some(read) = Box::pin(self.route(&get))
                     .await?
                     .only()?
                     .outcome

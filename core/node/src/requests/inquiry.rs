@@ -216,7 +216,7 @@ impl NodeCore {
                 deadline,
                 TraceId::default(),
             );
-            self.transact_anywhere(&get).await?.only()
+            self.route(&get).await?.only()
         };
         match read.await {
             Ok(read) => {

@@ -16,4 +16,3 @@ mod service;
 mod strong;
 
 pub(crate) use service::Service;
-pub(crate) use strong::operation;

@@ -29,7 +29,7 @@ use ringkeep_wire::strong::{Answer, Answers, Sender, Transact, Transacted, Trans
 use ringkeep_wire::{Connection, Request, Response, Role, Route};
 
 /// This node as an owner, for the router.
-struct Owner<'a> {
+pub(crate) struct Owner<'a> {
     core: &'a NodeCore,
     strong: &'a Strong,
     number: NodeNumber,
@@ -70,6 +70,14 @@ impl LocalReplica for Owner<'_> {
         })
     }
 
+    fn seal(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let agreement = &self.core.agreement;
+            agreement.propose(&TopologyChange::Seal, deadline).await?;
+            Ok(())
+        })
+    }
+
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>> {
         Box::pin(async move {
             if self.core.topology.is_behind(batch.epoch) {
@@ -86,29 +94,40 @@ impl LocalReplica for Owner<'_> {
 }
 
 impl NodeCore {
-    /// Runs transactions at the leaders of their shards, which may be this node.
-    pub(crate) async fn transact_anywhere(
-        self: &Arc<Self>,
+    /// This node as an owner, once it has joined.
+    pub(crate) fn owner(&self) -> Result<Owner<'_>> {
+        let Serving { strong, number, .. } = self.serving()?;
+        Ok(Owner {
+            core: self,
+            strong,
+            number: *number,
+        })
+    }
+
+    /// Runs transactions that this node needs for a request or a task, at the leaders of their shards.
+    pub(crate) async fn route(&self, request: &TransactRequest) -> Result<TransactResults> {
+        let owner = self.owner()?;
+        let topology = self.topology.newest();
+        self.router.transact(request, topology, Some(&owner)).await
+    }
+
+    /// Runs a request on the bucket that `unshared` has returned. Routes only what this node cannot answer alone.
+    pub(crate) async fn transact_unshared(
+        &self,
         request: &TransactRequest,
+        topology: &Topology,
+        bucket: &BucketSettings,
     ) -> Result<TransactResults> {
-        let strong = &self.serving()?.strong;
-        if request.caller == Caller::EventLoop && self.may_wait_for_disk(request, strong) {
-            // Leave the event loop's thread. Another thread continues.
-            tokio::task::yield_now().await;
-        }
-        let topology = self.topology.current();
-        let unshared = topology
-            .as_deref()
-            .and_then(|topology| Some((topology, self.unshared(request, topology)?)));
-        // The other cases are boxed, so that the future of a local operation stays small.
-        let Some(bucket) = unshared else {
-            return Box::pin(self.route(request, topology)).await;
-        };
         request.check_size()?;
         let batch = request.batch(request.transactions.clone(), Epoch::default(), 0);
-        let answers = strong
-            .leader
-            .transact(&batch, bucket, Shards::Unshared, request.deadline)
+        let leader = &self.serving()?.strong.leader;
+        let answers = leader
+            .transact(
+                &batch,
+                (topology, bucket),
+                Shards::Unshared,
+                request.deadline,
+            )
             .await;
         let needs_routing = |answer: &Answer| matches!(answer, Answer::NotLeader(_));
         let mut routed = Vec::new();
@@ -122,7 +141,7 @@ impl NodeCore {
                 transactions: refused.map(|(transaction, _)| transaction).collect(),
                 ..request.clone()
             };
-            routed = match Box::pin(self.route(&retry, self.topology.current())).await {
+            routed = match Box::pin(self.route(&retry)).await {
                 Ok(results) => results.0.into_vec(),
                 Err(error) => vec![Err(error); retry.transactions.len()],
             };
@@ -136,32 +155,9 @@ impl NodeCore {
         TransactResults(answers.into_iter().filter_map(result).collect()).lift()
     }
 
-    /// Lets the router find the leaders of some transactions, beginning with the stored topology.
-    async fn route(
-        self: &Arc<Self>,
-        request: &TransactRequest,
-        mut topology: Option<Arc<Topology>>,
-    ) -> Result<TransactResults> {
-        let Serving { strong, number, .. } = self.serving()?;
-        let is_sealed = topology.as_ref().is_some_and(|topology| topology.sealed);
-        if !request.stale && !is_sealed {
-            // Before there is data, seal the topology. From then on, partitions change owners only by moves.
-            let seal = TopologyChange::Seal;
-            Box::pin(self.agreement.propose(&seal, request.deadline)).await?;
-            topology = self.topology.current();
-        }
-        let owner = Owner {
-            core: self,
-            strong,
-            number: *number,
-        };
-        let newest = self.topology.unstored_or(topology);
-        self.router.transact(request, newest, Some(&owner)).await
-    }
-
     /// The bucket of a request, if it may need neither another node nor an id. Writes that wait for the disk
     /// need one: they may time out, and the caller then needs the id to repeat them.
-    fn unshared<'a>(
+    pub(crate) fn unshared<'a>(
         &self,
         request: &TransactRequest,
         topology: &'a Topology,
@@ -175,6 +171,25 @@ impl NodeCore {
         let is_plain = !request.is_forwarded && request.retry.is_none() && !request.stale;
         (bucket.kind == Kind::Strong && is_plain && !waits && request.calls().next().is_some())
             .then_some(bucket)
+    }
+
+    /// Records the latency of a request of this process.
+    pub(crate) fn note_latency(&self, request: &TransactRequest, ended: &Result<TransactResults>) {
+        let took = request.deadline.age();
+        // Commands that only share a transaction count one by one. An empty one only finds the leader.
+        let calls_per_operation = if request.has_independent_calls {
+            1
+        } else {
+            usize::MAX
+        };
+        for (index, transaction) in request.transactions.iter().enumerate() {
+            let result = ended.as_ref().ok().and_then(|results| results.0.get(index));
+            let has_succeeded = result.is_some_and(Result::is_ok);
+            for calls in transaction.calls.chunks(calls_per_operation) {
+                self.latencies
+                    .note(operation(calls.iter()), took, has_succeeded);
+            }
+        }
     }
 
     /// Reads a key of a strong bucket at once, if that needs no other node.
@@ -220,7 +235,10 @@ impl NodeCore {
 
     /// Whether a request may have to wait for the disk: for a key that is not in memory, or
     /// because the disk does not keep up with the writes.
-    fn may_wait_for_disk(&self, request: &TransactRequest, strong: &Strong) -> bool {
+    pub(crate) fn may_wait_for_disk(&self, request: &TransactRequest) -> bool {
+        let Ok(Serving { strong, .. }) = self.serving() else {
+            return false;
+        };
         let may_read_disk = |transaction: &Transaction| {
             let shard = ShardId {
                 partition: transaction.partition,
@@ -430,7 +448,7 @@ impl NodeCore {
             reply_bytes_max,
             ..new
         };
-        let mut ended = self.route(&request, topology).await;
+        let mut ended = self.route(&request).await;
         // An empty transaction only finds the leader, and a member measures its own requests.
         if !is_empty && !is_poll && !from_member {
             let served = Served {
@@ -454,7 +472,7 @@ fn has_one_owner(topology: &Topology, bucket: &BucketSettings) -> bool {
 }
 
 /// The kind of operation under which commands are measured. Those that store and delete count as a put.
-pub(crate) fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation {
+fn operation<'a>(calls: impl Iterator<Item = &'a Call>) -> Operation {
     let mut operation = Operation::Read;
     for call in calls.filter(|call| call.writes()) {
         if !matches!(
@@ -497,7 +515,7 @@ impl NodeCore {
                 .map(|partition| Transaction::new(partition, []))
                 .collect();
             let lead = TransactRequest::of(request.bucket, empty, request.deadline, request.trace);
-            let TransactResults(results) = self.route(&lead, Some(topology)).await?;
+            let TransactResults(results) = self.route(&lead).await?;
             let mut unreached = None;
             for result in results {
                 let leader = result?.leader;

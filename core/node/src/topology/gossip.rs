@@ -428,10 +428,10 @@ impl Gossip {
     fn check_sender(&self, own: &GossipState, hello: &Hello) -> Result<()> {
         // A node that connected before it joined gave no number. Its id is in the topology by now.
         let named = || {
-            let topology = self
-                .topology
-                .current()
-                .filter(|_| hello.role != Role::Client)?;
+            if hello.role == Role::Client {
+                return None;
+            }
+            let topology = self.topology.current()?;
             let member = topology.member_with_id(&hello.id)?;
             self.handshakes
                 .judge_hello(member.number, hello)

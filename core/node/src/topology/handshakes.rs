@@ -338,10 +338,10 @@ impl Handshakes {
     /// The member number of a peer. A node that connected before it joined gave none, so its id decides.
     pub(crate) fn speaker(&self, hello: &Hello) -> Option<NodeNumber> {
         hello.number.or_else(|| {
-            let topology = self
-                .topology
-                .current()
-                .filter(|_| hello.role != Role::Client)?;
+            if hello.role == Role::Client {
+                return None;
+            }
+            let topology = self.topology.current()?;
             let number = topology.member_with_id(&hello.id)?.number;
             (!topology.is_removed(number)).then_some(number)
         })

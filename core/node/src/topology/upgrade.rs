@@ -44,8 +44,10 @@ impl UpgradeTimer {
     /// The pending version, if this node is one of those that count.
     fn awaited_version(&self, topology: &Topology) -> Option<u8> {
         let me = self.topology.number()?;
-        let counts = topology.voters.contains(&me) && !topology.opening;
-        topology.pending_version().filter(|_| counts)
+        if topology.opening || !topology.voters.contains(&me) {
+            return None;
+        }
+        topology.pending_version()
     }
 
     /// Counts until the topology has another time or version, be it from this voter or from another.

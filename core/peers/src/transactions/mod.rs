@@ -54,6 +54,8 @@ pub trait LocalReplica: Sync {
         update: Option<Update>,
         deadline: Deadline,
     ) -> BoxFuture<'_, Result<()>>;
+    /// Seals the topology, so that partitions change their owners only by moves.
+    fn seal(&self, deadline: Deadline) -> BoxFuture<'_, Result<()>>;
     /// Runs a batch on this node.
     fn answer(&self, batch: Transact) -> BoxFuture<'_, Result<Answers>>;
 }
@@ -68,10 +70,19 @@ impl Router {
     pub async fn transact(
         &self,
         request: &TransactRequest,
-        topology: Option<Arc<Topology>>,
+        mut topology: Option<Arc<Topology>>,
         local: Option<&dyn LocalReplica>,
     ) -> Result<TransactResults> {
         request.check_size()?;
+        let is_sealed = topology.as_ref().is_some_and(|topology| topology.sealed);
+        if let Some(local) = local
+            && !is_sealed
+            && !request.stale
+        {
+            // This may be the first data of the cluster.
+            local.seal(request.deadline).await?;
+            topology = self.source.current();
+        }
         // A client may have sent its transaction to another node before.
         let is_repeated = request.retry.is_some()
             || request

@@ -380,10 +380,6 @@ impl Backend for ClientCore {
         self.source.current()
     }
 
-    fn cluster(&self) -> Option<ClusterId> {
-        self.peers.cluster().id()
-    }
-
     fn transact(
         self: Arc<Self>,
         request: TransactRequest,
@@ -450,6 +446,10 @@ impl Backend for ClientCore {
 }
 
 impl Control for ClientCore {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.peers.cluster().id()
+    }
+
     fn unready(&self) -> String {
         let unknown =
             || "no member can read and write every key yet: run `ringkeep status`".to_owned();
