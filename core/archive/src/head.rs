@@ -47,6 +47,8 @@ pub struct Member {
     pub is_ephemeral: bool,
     /// The number of the start with which it has closed and uploaded everything.
     pub closed_start: Option<u64>,
+    /// A time in its directory, in Unix milliseconds. A directory with an earlier one is an old copy.
+    pub watermark_ms: u64,
 }
 
 /// A run of a member's process.

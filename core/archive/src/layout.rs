@@ -39,6 +39,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
         out.bytes(member.address.as_bytes());
         out.push(u8::from(member.is_ephemeral));
         out.optional(member.closed_start);
+        out.number(member.watermark_ms);
     });
     out.number(head.partitions);
     put_list(&mut out, &head.buckets, put_bucket);
@@ -84,6 +85,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
                 address: input.text()?,
                 is_ephemeral: input.flag()?,
                 closed_start: input.optional()?,
+                watermark_ms: input.number()?,
             })
         })?,
         partitions: input.number()?,

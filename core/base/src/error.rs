@@ -181,6 +181,8 @@ pub enum Detail {
     FormerMember,
     /// `InvalidArgument`: the two nodes belong to different clusters.
     ForeignCluster,
+    /// `InvalidArgument`: the directory of a node is older than the archive.
+    OldDirectory,
     /// `Partial`: the keys that failed.
     Partial {
         /// Each failed key with its error.

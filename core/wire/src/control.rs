@@ -27,8 +27,8 @@ pub use agreement::{
     TopologyReply,
 };
 pub use archive::{
-    ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, PollArchive,
-    PolledArchive,
+    ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, HurryArchive,
+    PollArchive, PolledArchive, Watermark,
 };
 pub use archive_changes::{
     CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
@@ -100,6 +100,8 @@ kinds! {
     35 => ArchiveNews(ArchiveNews),
     36 => HurryArchive(HurryArchive),
     37 => ArchiveTicket(ArchiveTicket),
+    38 => AskWatermark(AskWatermark),
+    39 => Watermark(Watermark),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

@@ -22,6 +22,7 @@ const DETAIL_REPLIES_TOO_LARGE: u8 = 3;
 const DETAIL_FORMER_MEMBER: u8 = 4;
 const DETAIL_FOREIGN_CLUSTER: u8 = 5;
 const DETAIL_NO_ROOM: u8 = 6;
+const DETAIL_OLD_DIRECTORY: u8 = 7;
 
 /// The tag of a detail without data.
 fn plain_tag(detail: &Detail) -> u8 {
@@ -29,6 +30,7 @@ fn plain_tag(detail: &Detail) -> u8 {
         Detail::RepliesTooLarge => DETAIL_REPLIES_TOO_LARGE,
         Detail::FormerMember => DETAIL_FORMER_MEMBER,
         Detail::ForeignCluster => DETAIL_FOREIGN_CLUSTER,
+        Detail::OldDirectory => DETAIL_OLD_DIRECTORY,
         _ => DETAIL_NONE,
     }
 }
@@ -39,6 +41,7 @@ fn plain_detail(tag: u8) -> Option<Detail> {
         DETAIL_REPLIES_TOO_LARGE => Some(Detail::RepliesTooLarge),
         DETAIL_FORMER_MEMBER => Some(Detail::FormerMember),
         DETAIL_FOREIGN_CLUSTER => Some(Detail::ForeignCluster),
+        DETAIL_OLD_DIRECTORY => Some(Detail::OldDirectory),
         _ => None,
     }
 }

@@ -250,6 +250,7 @@ pub(crate) fn full_head() -> Head {
             address: "127.0.0.1:7400".to_owned(),
             is_ephemeral: true,
             closed_start: Some(17),
+            watermark_ms: 18,
         }],
         partitions: 16,
         buckets: vec![strong, eventual],

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::try_join5;
+use futures_util::future::{try_join3, try_join4};
 use tokio::time::Instant;
 
 use super::head::HeadWriter;
@@ -19,6 +19,7 @@ use ringkeep_base::watched::Watched;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Kind;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, ArchiveNews};
 
@@ -39,11 +40,14 @@ const CHECK_INTERVALS: u32 = 12;
 /// How often old segments are deleted, and how long a new archiver waits before the first time.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
+/// How often the watermarks rise. A disk image that is less behind the archive may go unnoticed.
+const WATERMARK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One of the archiver's concurrent tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Duty {
     Opening,
+    Voters,
     Heartbeat,
     Pass(Kind),
     Upkeep,
@@ -51,12 +55,41 @@ enum Duty {
 }
 
 /// The result of the passes over one kind of buckets.
-#[derive(Clone, Copy, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
 struct Reached {
     /// The archive has all writes before this time, in Unix milliseconds.
     time_ms: Option<u64>,
     /// It has all writes before this demand.
     demand: u64,
+}
+
+/// How far the archive reaches in each shard of one kind. While shards move, each pass may lack some of them.
+#[derive(Debug)]
+struct Coverage {
+    /// For all shards that the last pass has archived.
+    last_pass: Reached,
+    /// The others.
+    behind: BTreeMap<ShardId, Reached>,
+}
+
+impl Coverage {
+    /// The coverage after a pass that has left out some shards.
+    fn after(&self, pass: Reached, left_out: impl Iterator<Item = ShardId>) -> Self {
+        let mut behind = BTreeMap::new();
+        for shard in left_out {
+            let reached = self.behind.get(&shard).unwrap_or(&self.last_pass);
+            behind.insert(shard, *reached);
+        }
+        Self {
+            last_pass: pass,
+            behind,
+        }
+    }
+
+    fn of_all_shards(&self) -> Reached {
+        let earliest = self.behind.values().copied().min();
+        earliest.unwrap_or(self.last_pass)
+    }
 }
 
 /// The source of the news.
@@ -222,15 +255,9 @@ impl Archiver {
             }
             if opened.is_ok() {
                 backoff = BACKOFF;
-                let duties = try_join5(
-                    self.beat(),
-                    self.repeat_passes(Kind::Strong),
-                    self.repeat_passes(Kind::Eventual),
-                    self.keep_up(),
-                    self.check_segments(),
-                );
-                // They only end if the head is no longer this cluster's.
-                let _ended = duties.await;
+                // These only end if the head is no longer this cluster's.
+                let _ended =
+                    try_join3(self.beat(), self.archive_data(), self.check_segments()).await;
             }
             let known = self.writer.archive.known_head();
             if known.is_some_and(|head| self.writer.is_succeeded(&head)) {
@@ -279,7 +306,8 @@ impl Archiver {
     async fn recover(&self, duty: Duty, backoff: &mut Backoff) -> Result<()> {
         loop {
             let pause = backoff.jittered(&self.core.env);
-            self.core.env.sleep(pause.min(self.writer.interval())).await;
+            let pause_max = self.writer.interval() / 2;
+            self.core.env.sleep(pause.min(pause_max)).await;
             match self.writer.archive.read_head().await {
                 Ok(Some(head)) => return self.writer.check_own(&head),
                 Ok(None) => return Err(vanished()),
@@ -323,14 +351,46 @@ impl Archiver {
         }
     }
 
+    /// Uploads and merges, once it is certain that the cluster does not run on old disk images.
+    async fn archive_data(&self) -> Result<()> {
+        let mut backoff = BACKOFF;
+        loop {
+            let head = self.writer.archive.known_head().ok_or_else(vanished)?;
+            let checked = self.writer.check_voters(&head).await;
+            self.note(Duty::Voters, &checked);
+            if checked.is_ok() {
+                break;
+            }
+            self.recover(Duty::Voters, &mut backoff).await?;
+        }
+        let duties = try_join4(
+            self.repeat_raises(),
+            self.repeat_passes(Kind::Strong),
+            self.repeat_passes(Kind::Eventual),
+            self.keep_up(),
+        );
+        duties.await.map(drop)
+    }
+
+    async fn repeat_raises(&self) -> Result<()> {
+        loop {
+            self.writer.raise_watermarks().await?;
+            self.core.env.sleep(WATERMARK_INTERVAL).await;
+        }
+    }
+
     async fn repeat_passes(&self, kind: Kind) -> Result<()> {
         let mut backoff = BACKOFF;
+        let mut coverage = Coverage {
+            last_pass: self.progress.change(|progress| *progress.of(kind)),
+            behind: BTreeMap::new(),
+        };
         let demands = &self.core.archive_status.demands;
         loop {
             let demand = demands.get();
             let epoch = self.writer.topology()?.epoch;
             let mut next_tick = self.core.env.deadline(self.writer.interval());
-            let passed = Box::pin(self.pass(kind, demand)).await;
+            let passed = Box::pin(self.pass(kind, demand, &mut coverage)).await;
             self.note(Duty::Pass(kind), &passed);
             if passed.is_err() {
                 self.recover(Duty::Pass(kind), &mut backoff).await?;
@@ -354,8 +414,9 @@ impl Archiver {
         }
     }
 
-    /// Archives all writes to the buckets of one kind that were acknowledged before this call.
-    async fn pass(&self, kind: Kind, demand: u64) -> Result<()> {
+    /// Archives all writes to the buckets of one kind that were acknowledged before this call. If a shard fails, the
+    /// others are still archived.
+    async fn pass(&self, kind: Kind, demand: u64, coverage: &mut Coverage) -> Result<()> {
         let began_ms = self.core.env.unix_ms();
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
@@ -368,25 +429,36 @@ impl Archiver {
         let topology = self.writer.topology()?;
         let is_described = base.buckets == topology.archived_buckets()
             && base.unfinished_restore == topology.restoring;
+        let this_pass = Reached {
+            time_ms: Some(began_ms),
+            demand,
+        };
+        let next_coverage = coverage.after(this_pass, upload.left_out.keys().copied());
+        let reached = next_coverage.of_all_shards();
         // A caller that waits must not rely on a head that was read a while ago.
-        let is_demanded = demand > before.demand && kind == Kind::Strong;
-        let is_recorded = upload.is_complete() && before.time_ms.is_some() && is_described;
-        if upload.has_changes() || is_demanded || !is_recorded {
-            let completion = |head: &mut Head| {
+        let is_demanded = reached.demand > before.demand && kind == Kind::Strong;
+        let completes_base = before.time_ms.is_none() && reached.time_ms.is_some();
+        if upload.has_changes() || is_demanded || completes_base || !is_described {
+            let record_time = |head: &mut Head| {
                 let time_ms = time_of(head, kind);
-                *time_ms = Some(began_ms).max(*time_ms);
+                *time_ms = reached.time_ms.max(*time_ms);
                 Ok(())
             };
-            upload.finish(&completion).await?;
+            upload.commit(&record_time).await?;
         }
+        *coverage = next_coverage;
         self.progress.change(|progress| {
-            *progress.of(kind) = Reached {
-                time_ms: Some(began_ms),
-                demand,
-            };
+            *progress.of(kind) = reached;
             progress.edition += 1;
         });
-        Ok(())
+        let Some((_, error)) = upload.left_out.pop_first() else {
+            return Ok(());
+        };
+        if reached > before {
+            // No shard has failed for long.
+            self.note(Duty::Pass(kind), &Ok(()));
+        }
+        Err(error)
     }
 
     /// Finds missing segments while the cluster still has their data.
@@ -454,4 +526,35 @@ fn has_turn(core: &NodeCore, joined: Instant) -> bool {
     let last_news = core.archive_status.lower_heard.get().unwrap_or(joined);
     let silence = core.env.now().saturating_duration_since(last_news);
     rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ringkeep_base::{BucketId, PartitionId};
+
+    #[test]
+    fn the_archive_advances_although_each_pass_lacks_a_shard() {
+        let at = |time_ms| Reached {
+            time_ms: Some(time_ms),
+            demand: 0,
+        };
+        let mut coverage = Coverage {
+            last_pass: Reached::default(),
+            behind: BTreeMap::new(),
+        };
+        let mut pass = |time_ms, left_out: Option<u32>| {
+            let shard = left_out.map(|bucket| ShardId {
+                partition: PartitionId(0),
+                bucket: BucketId(bucket),
+            });
+            coverage = coverage.after(at(time_ms), shard.into_iter());
+            coverage.of_all_shards().time_ms
+        };
+        assert_eq!(pass(10, Some(1)), None);
+        assert_eq!(pass(20, Some(2)), Some(10));
+        assert_eq!(pass(30, Some(1)), Some(20));
+        assert_eq!(pass(40, Some(1)), Some(20));
+        assert_eq!(pass(50, None), Some(50));
+    }
 }

@@ -41,10 +41,10 @@ impl NodeCore {
             .archive
             .known_head()
             .is_some_and(|head| head.is_complete());
-        let defect = self
-            .archive_status
-            .damage()
-            .or(mismatch.filter(|_| !is_complete));
+        let mut defect = self.archive_status.damage();
+        if !is_complete {
+            defect = defect.or(mismatch);
+        }
         let Some(error) = uploaded.err().or(defect) else {
             return Ok(());
         };
@@ -86,6 +86,8 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
     if is_restoring(&head) || writer.is_removed(&head) {
         return Ok(());
     }
+    writer.core.archive_status.check_directories()?;
+    writer.raise_own_watermark().await;
     let identity = &writer.core.identity;
     let close = |head: &mut Head| {
         for member in &mut head.members {

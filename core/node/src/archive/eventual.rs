@@ -126,7 +126,7 @@ impl Plan {
                 }
                 continue;
             };
-            let since = changes.since.filter(|_| !plan.is_whole);
+            let since = if plan.is_whole { None } else { changes.since };
             if (plan.is_whole || since.is_some()) && !plan.roots.contains(&changes.root) {
                 let changed = copies.iter().filter_map(|(_, changes)| *changes);
                 let copies = changed.filter(|other| other.root == changes.root).count();
@@ -291,7 +291,7 @@ pub(super) async fn add_acknowledged(writer: &HeadWriter, upload: &mut Upload<'_
                 let plan = Plan::of(&copies, owners.needed);
                 plan.add_to(writer, upload, shard).await?;
             }
-            None => upload.leave_out(too_few_owners(shard)),
+            None => upload.leave_out(shard, too_few_owners(shard)),
         }
     }
     Ok(())

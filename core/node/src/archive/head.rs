@@ -4,21 +4,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::{Buf, Bytes};
-
 use crate::NodeCore;
 use crate::ephemeral::notice;
 use ringkeep_archive::{Archive, Head, Mark, Member, State, Writer};
 use ringkeep_base::{BucketId, Error, NodeNumber, Result};
 use ringkeep_peers::current;
 use ringkeep_ring::{Kind, Topology, majority};
-use ringkeep_storage::key::meta_key;
-use ringkeep_storage::{Batch, Lsn};
-
-/// The entry with the time of this node's last write of the head, in Unix milliseconds.
-const LAST_WRITE: &str = "archive/written";
-/// A power failure cannot make a directory forget writes for longer than this.
-const UNNOTED_MS_MAX: u64 = 30_000;
 
 /// A change of the head. It may run several times.
 pub(super) type HeadChange<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
@@ -82,44 +73,7 @@ impl HeadWriter {
                 head.cluster
             )));
         }
-        if self.is_written_by_a_copy(head)? {
-            return Err(Error::invalid(
-                "a newer copy of this node's directory has written it: give this node another prefix, or start it \
-                on an empty directory to continue with the archived data",
-            ));
-        }
-        Ok(())
-    }
-
-    /// Whether a head has this node's id from a write that its directory knows nothing of.
-    fn is_written_by_a_copy(&self, head: &Head) -> Result<bool> {
-        let identity = &self.core.identity;
-        let Writer { id, start, nonce } = &head.writer;
-        if *id != identity.id || *nonce == identity.nonce {
-            return Ok(false);
-        }
-        if *start >= identity.start {
-            return Ok(true);
-        }
-        let unknown_ms = head.written_ms.saturating_sub(self.last_write_ms()?);
-        let has_served = !self.topology()?.opening && head.is_complete();
-        Ok(has_served && unknown_ms > UNNOTED_MS_MAX)
-    }
-
-    fn last_write_ms(&self) -> Result<u64> {
-        let stored = self.core.engine.get(&meta_key(LAST_WRITE))?;
-        Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
-    }
-
-    /// Notes in the directory that this node is about to write the head.
-    fn note_write(&self) -> Result<Lsn> {
-        let now_ms = self.core.env.unix_ms().max(self.last_write_ms()?);
-        let mut batch = Batch::new();
-        batch.put(
-            meta_key(LAST_WRITE),
-            Bytes::copy_from_slice(&now_ms.to_be_bytes()),
-        );
-        self.core.engine.apply(batch)
+        self.check_directory(head)
     }
 
     /// Creates the archive for this cluster, unless it exists. Returns its head.
@@ -157,14 +111,6 @@ impl HeadWriter {
 
     /// Changes the head, if it is this cluster's.
     pub(super) async fn change(&self, change: HeadChange<'_>) -> Result<Arc<Head>> {
-        if let Some(known) = self.archive.known_head() {
-            self.check_own(&known)?;
-            // The archive matters most when the disk fails.
-            if let Ok(noted) = self.note_write() {
-                let limit = self.core.env.deadline(self.interval());
-                let _synced = limit.limit(self.core.engine.synced(noted)).await;
-            }
-        }
         let stamped = |head: &mut Head| {
             self.stamp(head)?;
             change(head)
@@ -206,14 +152,10 @@ impl HeadWriter {
         head.name.clone_from(&settings.cluster_name);
         head.silence_ms = settings.archive_silence_ms;
         head.time = head.time.max(hlc.read(env.reading()));
-        head.writer = match self.note_write() {
-            Ok(_) => Writer {
-                id: identity.id.clone(),
-                start: identity.start,
-                nonce: identity.nonce,
-            },
-            // The next start would take this write for that of a copy.
-            Err(_) => Writer::default(),
+        head.writer = Writer {
+            id: identity.id.clone(),
+            start: identity.start,
+            nonce: identity.nonce,
         };
         let topology = self.topology()?;
         head.version = head.version.max(topology.version);
@@ -254,6 +196,7 @@ impl HeadWriter {
 
     fn members(&self, head: &Head, topology: &Topology) -> Vec<Member> {
         let peers = self.core.topology.known_peers();
+        let watermarks = self.core.archive_status.watermarks.lock();
         let mut members = Vec::new();
         for (number, member) in &topology.members {
             if topology.is_removed(*number) {
@@ -263,11 +206,14 @@ impl HeadWriter {
             let before = head.members.iter().find(|before| before.id == member.id);
             let address = peer.map(|peer| &peer.address);
             let address = address.or(before.map(|before| &before.address));
+            let recorded_ms = before.map(|before| before.watermark_ms);
+            let raised_ms = watermarks.get(number).copied();
             members.push(Member {
                 id: member.id.clone(),
                 address: address.cloned().unwrap_or_default(),
                 is_ephemeral: member.ephemeral,
                 closed_start: before.and_then(|before| before.closed_start),
+                watermark_ms: recorded_ms.max(raised_ms).unwrap_or(0),
             });
         }
         members

@@ -5,6 +5,7 @@
 //! - `opening` loads the archive before a new cluster serves anybody.
 //! - `closing` uploads the replicas of a member that ends.
 //! - `survivor` gives up a cluster of ephemeral members that has lost a majority.
+//! - `watermark` refuses directories from old disk images.
 //! - All of them change the head through `HeadWriter`. `ArchiveStatus` has what every member knows.
 
 mod archiver;
@@ -20,6 +21,7 @@ mod status;
 mod strong;
 mod survivor;
 mod upload;
+mod watermark;
 
 use std::sync::Arc;
 use std::time::Duration;

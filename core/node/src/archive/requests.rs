@@ -10,7 +10,7 @@ use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_peers::current;
 use ringkeep_wire::control::{
     self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, Kind, PollArchive,
-    PolledArchive,
+    PolledArchive, Watermark,
 };
 use ringkeep_wire::{Request, Response};
 
@@ -70,6 +70,14 @@ impl NodeCore {
                     *demands
                 });
                 Ok(Kind::ArchiveTicket(self.ticket(demand)))
+            }
+            Kind::AskWatermark(ask) => {
+                let unix_ms = if ask.raises {
+                    self.raise_watermark().await?
+                } else {
+                    self.watermark()?
+                };
+                Ok(Kind::Watermark(Watermark { unix_ms }))
             }
             _ => Err(Error::invalid("not a request about the archive")),
         }

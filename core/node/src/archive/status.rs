@@ -1,12 +1,14 @@
 //! A member's view of the archive: the last news of the archiver. The status, the metrics and the readiness
 //! of a new cluster come from it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use ringkeep_archive::{Archive, Head};
+use ringkeep_base::error::Detail;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
@@ -52,6 +54,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) rival_seen: Mutex<Option<Instant>>,
     /// Counts the callers that have asked this node's archiver to hurry.
     pub(super) demands: Watched<u64>,
+    /// The watermarks that this node has last raised, for the head.
+    pub(super) watermarks: Mutex<BTreeMap<NodeNumber, u64>>,
 }
 
 /// Whether only an operator can end a failure of the archive.
@@ -81,6 +85,7 @@ impl ArchiveStatus {
             lower_heard: Watched::new(None),
             rival_seen: Mutex::default(),
             demands: Watched::new(0),
+            watermarks: Mutex::default(),
         })
     }
 
@@ -157,6 +162,14 @@ impl ArchiveStatus {
     pub(super) fn damage(&self) -> Option<Error> {
         let failure = self.heard.get().news.failure;
         failure.filter(|error| error.kind() == ErrorKind::Corruption)
+    }
+
+    /// Checks that the archiver has not found the cluster's directories to be older than the archive.
+    pub(super) fn check_directories(&self) -> Result<()> {
+        match self.heard.get().news.failure {
+            Some(error) if matches!(error.detail(), Detail::OldDirectory) => Err(error),
+            _ => Ok(()),
+        }
     }
 
     /// Says why the archive lacks more writes than usual, if it does.

@@ -63,7 +63,7 @@ pub(super) async fn add_committed(writer: &HeadWriter, upload: &mut Upload<'_>) 
         let owners = poll.owners(shard);
         let mut answers = owners.answers.iter();
         if owners.answers.len() < owners.needed {
-            upload.leave_out(too_few_owners(shard));
+            upload.leave_out(shard, too_few_owners(shard));
         } else if answers.any(|(_, answer)| answer.ahead.contains_key(&shard)) {
             changed.push(shard);
         }
@@ -175,13 +175,13 @@ impl Snapshot<'_> {
             }
             // No leader of the same history has an earlier term and a later version.
             Ok(page) if page.position.version > self.since.version => {
-                upload.leave_out(Error::invalid(
+                upload.leave_out(self.shard, Error::invalid(
                     "it is newer than the directories of this cluster: give the cluster another prefix, or start \
                     all nodes on empty directories to continue with the archived data",
                 ));
             }
             Ok(_) => {}
-            Err(error) => upload.leave_out(error),
+            Err(error) => upload.leave_out(self.shard, error),
         }
         Ok(())
     }

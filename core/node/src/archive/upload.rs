@@ -1,6 +1,7 @@
 //! Uploads the changes of shards as runs, and moves their marks in the head. A long upload commits after each
 //! interval, so that another member can go on from there.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::head::{HeadChange, HeadWriter, is_restoring};
@@ -21,8 +22,8 @@ pub(super) struct Upload<'a> {
     commit_due: Deadline,
     /// Whether a segment could not be uploaded, which spoils the run.
     is_broken: bool,
-    /// Why the first of the shards that are missing was left out.
-    left_out: Option<Error>,
+    /// The shards that are missing, each with the reason.
+    pub(super) left_out: BTreeMap<ShardId, Error>,
 }
 
 fn overtaken() -> Error {
@@ -40,7 +41,7 @@ impl<'a> Upload<'a> {
             marks: Vec::new(),
             commit_due: writer.core.env.deadline(writer.interval()),
             is_broken: false,
-            left_out: None,
+            left_out: BTreeMap::new(),
             writer,
         }
     }
@@ -65,7 +66,7 @@ impl<'a> Upload<'a> {
             Err(error) if self.is_broken => return Err(error),
             Err(error) => {
                 self.run.discard_shard();
-                self.leave_out(error);
+                self.leave_out(shard, error);
             }
         }
         if self.commit_due.passed() && self.has_changes() {
@@ -75,21 +76,17 @@ impl<'a> Upload<'a> {
     }
 
     /// Notes that a shard is missing. The others are still committed.
-    pub(super) fn leave_out(&mut self, error: Error) {
-        self.left_out.get_or_insert(error);
+    pub(super) fn leave_out(&mut self, shard: ShardId, error: Error) {
+        self.left_out.insert(shard, error);
     }
 
     pub(super) fn has_changes(&self) -> bool {
         !self.marks.is_empty()
     }
 
-    pub(super) fn is_complete(&self) -> bool {
-        self.left_out.is_none()
-    }
-
     /// Commits the rest. If no shard is missing, `completion` changes the head, too.
     pub(super) async fn finish(mut self, completion: HeadChange<'_>) -> Result<()> {
-        let Some(error) = self.left_out.take() else {
+        let Some((_, error)) = self.left_out.pop_first() else {
             return self.commit(completion).await;
         };
         if self.has_changes() {
@@ -100,7 +97,7 @@ impl<'a> Upload<'a> {
 
     /// Commits the rest, and begins an upload whose shards start from the first one again.
     pub(super) async fn begin_next(self) -> Result<Self> {
-        if !self.has_changes() && self.is_complete() {
+        if !self.has_changes() && self.left_out.is_empty() {
             return Ok(Self::new(self.writer, self.base));
         }
         let writer = self.writer;
@@ -112,7 +109,8 @@ impl<'a> Upload<'a> {
         ))
     }
 
-    async fn commit(&mut self, also: HeadChange<'_>) -> Result<()> {
+    /// Commits the shards that have ended. `also` changes the head, too.
+    pub(super) async fn commit(&mut self, also: HeadChange<'_>) -> Result<()> {
         let writer = self.writer;
         let base = &self.base;
         let run = std::mem::replace(&mut self.run, writer.archive.writer(base));

@@ -85,6 +85,7 @@ impl NodeCore {
             Kind::PollArchive(_)
             | Kind::FetchChanges(_)
             | Kind::ArchiveNews(_)
+            | Kind::AskWatermark(_)
             | Kind::HurryArchive(_) => {
                 let sender = self.handshakes.speaker(hello);
                 self.handshakes.check_sender(from_member, sender)?;

@@ -95,4 +95,16 @@ messages! {
         /// The number of the demand.
         demand: u64,
     }
+
+    /// Asks a member for its `Watermark`.
+    pub struct AskWatermark {
+        /// Whether the member first raises it, durably.
+        raises: bool,
+    }
+
+    /// Tells a member's directory from an old image of it.
+    pub struct Watermark {
+        /// When it was last raised.
+        unix_ms: u64,
+    }
 }

@@ -11,8 +11,8 @@ use ringkeep_ring::shard::ShardId;
 
 /// The most records in a `ChangesPage`.
 pub const CHANGES_PAGE_ITEMS_MAX: usize = 2_048;
-/// The limit of a list of shards: every bucket in every partition.
-const SHARDS: (usize, ()) = (PARTITIONS.0 * BUCKETS_MAX, ());
+/// Every bucket in every partition.
+const SHARDS_MAX: usize = PARTITIONS.0 * BUCKETS_MAX;
 
 messages! {
     /// A copy of an eventual shard that may have records which the archive lacks.
@@ -30,7 +30,7 @@ messages! {
     #[derive(PartialEq, Eq, Default)]
     pub struct PolledCopies {
         /// The copies that the archive has to read.
-        changed: Vec<CopyChanges> = SHARDS,
+        changed: Vec<CopyChanges> = (SHARDS_MAX, ()),
         /// The partitions whose Merkle trees are unknown. `changed` says nothing about their shards.
         unsure: Vec<PartitionId> = PARTITIONS,
         /// The partitions whose copies do not count in quorums yet.

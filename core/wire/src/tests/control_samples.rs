@@ -585,6 +585,14 @@ fn archive() -> Samples {
             Kind::HurryArchive(control::HurryArchive {}),
         ),
         ("archive_ticket", Kind::ArchiveTicket(ticket)),
+        (
+            "ask_watermark",
+            Kind::AskWatermark(control::AskWatermark { raises: true }),
+        ),
+        (
+            "watermark",
+            Kind::Watermark(control::Watermark { unix_ms: 7 }),
+        ),
     ]
 }
 

@@ -426,6 +426,40 @@ fn an_old_image_of_a_disk_does_not_replace_the_archive() {
     });
 }
 
+#[test]
+fn old_images_of_all_disks_do_not_replace_the_archive() {
+    // A member that is down meanwhile cannot tell that the images of the others are old.
+    for absent in [None, Some(0), Some(1), Some(2)] {
+        Deployment::run_archived(1, 3, keep_disks, async |app| {
+            if let Some(replica) = absent {
+                app.kill(replica);
+                app.env.sleep(SECOND * 30).await;
+            }
+            let images = [app.copy(0), app.copy(1), app.copy(2)];
+            app.env.sleep(SECOND * 60).await;
+            app.stop(&app.running()).await;
+            app.lose(&[0, 1, 2]);
+            let before = app.head().await;
+            for _ in 0..2 {
+                for image in images {
+                    app.start(image).await;
+                }
+                app.env.sleep(SECOND * 60).await;
+                for image in images {
+                    require_note(app, image, "newer cop").await;
+                    let closed = app.node(image).close(Some(GRACE)).await;
+                    app.require(closed.is_err(), "no last upload").await;
+                    app.kill(image);
+                }
+                app.env.sleep(SECOND).await;
+            }
+            let after = app.head().await;
+            let is_kept = after.runs == before.runs && after.marks == before.marks;
+            app.require(is_kept, "the archive has the same data").await;
+        });
+    }
+}
+
 async fn require_note(app: &Deployment, replica: u32, part: &str) {
     let status = app.node(replica).status().await.unwrap();
     let has_note = status.notes.iter().any(|note| note.contains(part));

@@ -1,0 +1,146 @@
+//! Keeps directories from old disk images away from the archive. Each member stores a **watermark**: a time that rises
+//! while its cluster archives. The head records them, so a directory with a lower one is older than the archive.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Buf, Bytes};
+use futures_util::future::join_all;
+
+use super::head::HeadWriter;
+use crate::NodeCore;
+use ringkeep_archive::Head;
+use ringkeep_base::error::Detail;
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_ring::majority;
+use ringkeep_storage::Batch;
+use ringkeep_storage::key::meta_key;
+use ringkeep_wire::control::{AskWatermark, Kind};
+
+/// The entry with this node's watermark, in Unix milliseconds.
+const WATERMARK: &str = "archive/watermark";
+/// A node that closes waits this long for its disk. Its last upload matters most when the disk fails.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn old_directories(cause: &str) -> Error {
+    let text = format!(
+        "{cause}: give the cluster another prefix. To continue with the archived data, use empty directories"
+    );
+    Error::invalid(text).with_detail(Detail::OldDirectory)
+}
+
+/// Whether a head has recorded a later watermark for a member.
+fn is_old(head: &Head, id: &str, watermark_ms: u64) -> bool {
+    let recorded = head.members.iter().find(|member| member.id == id);
+    recorded.is_some_and(|member| member.watermark_ms > watermark_ms)
+}
+
+impl NodeCore {
+    pub(super) fn watermark(&self) -> Result<u64> {
+        let stored = self.engine.get(&meta_key(WATERMARK))?;
+        Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
+    }
+
+    /// Returns the new watermark once a power failure cannot take it back.
+    pub(super) async fn raise_watermark(&self) -> Result<u64> {
+        // Of two concurrent raises, the earlier one must not be stored last.
+        let (raised_ms, lsn) = {
+            let _exclusive = self.archive_status.watermarks.lock();
+            let raised_ms = self.env.unix_ms().max(self.watermark()?);
+            let value = Bytes::copy_from_slice(&raised_ms.to_be_bytes());
+            let mut batch = Batch::new();
+            batch.put(meta_key(WATERMARK), value);
+            (raised_ms, self.engine.apply(batch)?)
+        };
+        self.engine.synced(lsn).await?;
+        Ok(raised_ms)
+    }
+}
+
+impl HeadWriter {
+    /// Checks that no newer copy of this node's directory has been a member of a head.
+    pub(super) fn check_directory(&self, head: &Head) -> Result<()> {
+        let identity = &self.core.identity;
+        let writer = &head.writer;
+        let is_other_process = writer.id == identity.id && writer.nonce != identity.nonce;
+        let has_rival = is_other_process && writer.start >= identity.start;
+        // A disk that fails must not stop the uploads.
+        let watermark_ms = self.core.watermark().unwrap_or(u64::MAX);
+        if has_rival || is_old(head, &identity.id, watermark_ms) {
+            return Err(old_directories(&format!(
+                "it has data from a newer copy of the directory of {}",
+                identity.id
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks that a majority of the voters has directories that are as new as a head.
+    pub(super) async fn check_voters(&self, head: &Head) -> Result<()> {
+        let topology = self.topology()?;
+        let watermarks = self.ask_watermarks(&topology.voters, false).await;
+        let mut old_ids = Vec::new();
+        for (voter, watermark_ms) in &watermarks {
+            if let Some(member) = topology.members.get(voter)
+                && is_old(head, &member.id, *watermark_ms)
+            {
+                old_ids.push(member.id.as_str());
+            }
+        }
+        if watermarks.len() - old_ids.len() >= majority(topology.voters.len()) {
+            return Ok(());
+        }
+        if old_ids.is_empty() {
+            let text = "no majority of the voters has answered: check the members with \"ringkeep status\"";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        Err(old_directories(&format!(
+            "it has data from newer copies of the directories of {}",
+            old_ids.join(" and ")
+        )))
+    }
+
+    /// Raises the watermarks of all members. The next write of the head records them.
+    pub(super) async fn raise_watermarks(&self) -> Result<()> {
+        let members = Vec::from_iter(self.topology()?.members.keys().copied());
+        let raised = self.ask_watermarks(&members, true).await;
+        *self.core.archive_status.watermarks.lock() = raised;
+        Ok(())
+    }
+
+    /// Raises the watermark of this member before its last upload, if its disk allows that.
+    pub(super) async fn raise_own_watermark(&self) {
+        let core = &self.core;
+        let limit = core.env.deadline(SYNC_TIMEOUT);
+        if let Ok(Ok(raised_ms)) = limit.limit(core.raise_watermark()).await
+            && let Some(me) = core.topology.number()
+        {
+            core.archive_status.watermarks.lock().insert(me, raised_ms);
+        }
+    }
+
+    /// Returns the watermarks of those members that answer.
+    async fn ask_watermarks(
+        &self,
+        members: &[NodeNumber],
+        raises: bool,
+    ) -> BTreeMap<NodeNumber, u64> {
+        let core = &self.core;
+        let timeout = Duration::from_millis(core.settings.timeouts.peer_ms);
+        let deadline = core.env.deadline(timeout);
+        let mut asked = members.to_vec();
+        asked.retain(|node| !core.peers.is_down(*node));
+        let ask = |node: &NodeNumber| {
+            let request = Kind::AskWatermark(AskWatermark { raises });
+            deadline.limit(core.ask_member(*node, request, deadline))
+        };
+        let replies = join_all(asked.iter().map(ask)).await;
+        let mut watermarks = BTreeMap::new();
+        for (node, reply) in asked.into_iter().zip(replies) {
+            if let Ok(Ok(Kind::Watermark(watermark))) = reply {
+                watermarks.insert(node, watermark.unix_ms);
+            }
+        }
+        watermarks
+    }
+}
