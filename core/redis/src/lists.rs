@@ -30,6 +30,7 @@ fn push(cx: &mut Context<'_>, list: &mut Collection, at_right: bool, value: &Byt
 
 /// Removes elements from one end, after those that it leaves to earlier waiters. Returns them in that order.
 fn pop(cx: &mut Context<'_>, list: &mut Collection, turn: Turn, count: u64) -> Result<Vec<Bytes>> {
+    // A large list has a tree between its ends. Moving a whole leaf out of it makes the next pops cheap.
     list.fill_end(cx, turn.at_right)?;
     let range = turn.ranks(count, list.len());
     let values = list
@@ -44,26 +45,38 @@ fn pop(cx: &mut Context<'_>, list: &mut Collection, turn: Turn, count: u64) -> R
     })
 }
 
-/// The positions of at most `most` elements that equal a value, among the first `within` from one end.
-fn search(
-    cx: &mut Context<'_>,
-    list: &mut Collection,
-    value: &Bytes,
-    at_right: bool,
-    most: u64,
-    within: u64,
-) -> Result<Vec<u64>> {
+/// A search for the elements that equal a value.
+#[derive(Clone, Copy)]
+struct Search<'a> {
+    value: &'a Bytes,
+    from_right: bool,
+    /// It ends after this many equal elements.
+    matches_max: u64,
+    /// It ends after this many elements, equal or not.
+    compared_max: u64,
+}
+
+/// The positions of the equal elements, in the order in which the search meets them.
+fn find(cx: &mut Context<'_>, list: &mut Collection, search: Search<'_>) -> Result<Vec<u64>> {
+    let Search {
+        value,
+        from_right,
+        matches_max,
+        compared_max,
+    } = search;
     let length = list.len();
     let mut found = Vec::new();
-    let mut skipped = 0;
-    while skipped < within.min(length) && (found.len() as u64) < most {
-        let count = skipped.clamp(CHUNK_MIN, CHUNK_MAX).min(within - skipped);
-        let range = Turn {
-            at_right,
-            skipped,
-            spared: 0,
-        }
-        .ranks(count, length);
+    let mut compared = 0;
+    while compared < compared_max.min(length) && (found.len() as u64) < matches_max {
+        // The chunks double, so that an early match costs little.
+        let count = compared
+            .clamp(CHUNK_MIN, CHUNK_MAX)
+            .min(compared_max - compared);
+        let rest = Turn {
+            skipped: compared,
+            ..Turn::first(from_right)
+        };
+        let range = rest.ranks(count, length);
         let mut equal = Vec::new();
         let mut ranks = range.clone();
         list.visit(cx.view, &range, &mut |_, slot| {
@@ -74,15 +87,21 @@ fn search(
             }
             Ok(())
         })?;
-        cx.view.work(equal.len().min(index(most)) * ENTRY_WORK)?;
-        if at_right {
+        cx.view
+            .work(equal.len().min(index(matches_max)) * ENTRY_WORK)?;
+        if from_right {
             equal.reverse();
         }
         found.append(&mut equal);
-        skipped += count;
+        compared += count;
     }
-    found.truncate(index(most));
+    found.truncate(index(matches_max));
     Ok(found)
+}
+
+/// Converts a limit of Redis, in which 0 means that there is none.
+fn or_all(limit: u64) -> u64 {
+    if limit == 0 { u64::MAX } else { limit }
 }
 
 /// `LPUSH`, `RPUSH`, `LPUSHX` and `RPUSHX`.
@@ -147,7 +166,8 @@ pub(crate) fn blpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 /// `LMPOP` and `BLMPOP`.
 pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let blocks = cx.name == "blmpop";
-    let (keys, demand) = Args(args.from(blocks.into())).multi_pop(ENDS)?;
+    let after_timeout = if blocks { Args(args.from(1)) } else { args };
+    let (keys, demand) = after_timeout.multi_pop(ENDS)?;
     let timeout_ms = if blocks { args.timeout_ms(0)? } else { 0 };
     let ready = cx.first_ready(keys, Type::List, demand, timeout_ms)?;
     let Some((mut list, turn)) = ready else {
@@ -161,11 +181,10 @@ pub(crate) fn lmpop(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 /// `LMOVE`, `RPOPLPUSH`, `BLMOVE` and `BRPOPLPUSH`.
 pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let is_right = |at| {
-        ENDS.iter()
-            .position(|end| *end == args.word(at))
-            .map(|end| end == 1)
-            .ok_or_else(syntax_error)
+    let is_right = |at| match &args.word(at)[..] {
+        b"LEFT" => Ok(false),
+        b"RIGHT" => Ok(true),
+        _ => Err(syntax_error()),
     };
     let (from_right, to_right) = if cx.name.ends_with("move") {
         (is_right(2)?, is_right(3)?)
@@ -187,12 +206,15 @@ pub(crate) fn lmove(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         timeout_ms,
     )?;
     let Some((mut source, turn)) = ready else {
-        return Ok(if cx.waiting.is_some() {
+        // Redis has different nulls for a timeout and for a command that may not block.
+        let may_block = cx.waiting.is_some();
+        return Ok(if may_block {
             Reply::NullArray
         } else {
             Reply::Null
         });
     };
+    // `None` if the source is also the target: two open copies of one list would overwrite each other.
     let mut target = match Collection::open(cx, args.at(1), Type::List) {
         Ok(target) if target.key == source.key => None,
         Ok(target) => Some(target),
@@ -228,6 +250,7 @@ pub(crate) fn lrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 
 pub(crate) fn lindex(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut list = open(cx, args)?;
+    // Like Redis, answer null for a missing key, even if the index is no integer.
     let at = if list.exists { args.integer(1)? } else { 0 };
     Ok(Reply::value(
         list.read(cx, positions(at, at, list.len()))?
@@ -269,7 +292,13 @@ pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         _ => return Err(syntax_error()),
     };
     let mut list = open(cx, args)?;
-    let Some(at) = search(cx, &mut list, args.at(2), false, 1, u64::MAX)?.pop() else {
+    let pivot = Search {
+        value: args.at(2),
+        from_right: false,
+        matches_max: 1,
+        compared_max: u64::MAX,
+    };
+    let Some(at) = find(cx, &mut list, pivot)?.pop() else {
         return Ok(Reply::Integer(if list.exists { -1 } else { 0 }));
     };
     list.insert_at(cx, at + offset, args.at(3))?;
@@ -281,13 +310,15 @@ pub(crate) fn linsert(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 pub(crate) fn lrem(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let count = args.integer(1)?;
     let mut list = open(cx, args)?;
-    let most = if count == 0 {
-        u64::MAX
-    } else {
-        count.unsigned_abs()
+    let search = Search {
+        value: args.at(2),
+        from_right: count < 0,
+        matches_max: or_all(count.unsigned_abs()),
+        compared_max: u64::MAX,
     };
-    let mut found = search(cx, &mut list, args.at(2), count < 0, most, u64::MAX)?;
+    let mut found = find(cx, &mut list, search)?;
     found.sort_unstable();
+    // Remove runs of neighbours from the right, so that the other positions stay valid.
     for run in found.chunk_by(|at, next| at + 1 == *next).rev() {
         let start = run.first().copied().unwrap_or(0);
         list.remove(cx, start..start + run.len() as u64)?;
@@ -315,11 +346,15 @@ pub(crate) fn lpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             _ => return Err(syntax_error()),
         }
     }
-    let or_all = |number| if number == 0 { u64::MAX } else { number };
     let mut list = open(cx, args)?;
     let skipped = rank.unsigned_abs() - 1;
-    let most = skipped.saturating_add(or_all(count.unwrap_or(1)));
-    let found = search(cx, &mut list, args.at(1), rank < 0, most, or_all(within))?;
+    let search = Search {
+        value: args.at(1),
+        from_right: rank < 0,
+        matches_max: skipped.saturating_add(or_all(count.unwrap_or(1))),
+        compared_max: or_all(within),
+    };
+    let found = find(cx, &mut list, search)?;
     let mut found = found.into_iter().skip(index(skipped)).map(Reply::count);
     Ok(if count.is_some() {
         Reply::Array(found.collect())

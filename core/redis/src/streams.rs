@@ -15,6 +15,10 @@ use ringkeep_commands::{Done, Reply, Stop, number};
 
 /// Redis trims approximately by removing whole blocks of this many entries.
 const BLOCK: u64 = 100;
+/// The most entries that an approximate trim removes without the option `LIMIT`, as in Redis.
+const DEFAULT_TRIM_LIMIT: u64 = 100 * BLOCK;
+/// The longest text that Redis accepts as an id.
+const ID_BYTES_MAX: usize = 127;
 
 /// The milliseconds of an id in the upper half, and its sequence number in the lower one.
 type Id = u128;
@@ -27,6 +31,11 @@ fn parts(id: Id) -> [u64; 2] {
     [id >> 64, id & Id::from(u64::MAX)].map(|part| u64::try_from(part).unwrap_or(0))
 }
 
+fn ms_of(id: Id) -> u64 {
+    let [ms, _sequence] = parts(id);
+    ms
+}
+
 fn text_of(id: Id) -> Bytes {
     let [ms, sequence] = parts(id);
     format!("{ms}-{sequence}").into()
@@ -35,7 +44,7 @@ fn text_of(id: Id) -> Bytes {
 /// Parses an id. `sequence` applies if it has none.
 fn parse_id(text: &[u8], sequence: u64) -> Result<Id, Stop> {
     let parse = || {
-        if text.len() >= 128 {
+        if text.len() > ID_BYTES_MAX {
             return None;
         }
         let text = std::str::from_utf8(text).ok()?;
@@ -51,6 +60,7 @@ fn open(cx: &mut Context<'_>, key: &Bytes) -> Result<Collection, Stop> {
     Collection::open(cx, key, Type::Stream)
 }
 
+/// The highest id that was ever added. Its entry may be deleted.
 fn last_id(stream: &Collection) -> Id {
     id_of(stream.numbers[0], stream.numbers[1])
 }
@@ -85,6 +95,13 @@ fn entries(cx: &mut Context<'_>, stream: &mut Collection, ranks: Range<u64>) -> 
     entries.into_iter().map(reply).collect()
 }
 
+/// The commands that can trim a stream.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TrimCommand {
+    Xadd,
+    Xtrim,
+}
+
 /// The options of `XADD` and `XTRIM`.
 #[derive(Default)]
 struct Trim {
@@ -98,7 +115,8 @@ struct Trim {
 }
 
 impl Trim {
-    fn parse(args: Args<'_>, adds: bool) -> Result<Self, Stop> {
+    fn parse(args: Args<'_>, command: TrimCommand) -> Result<Self, Stop> {
+        let adds = command == TrimCommand::Xadd;
         let mut trim = Self {
             end: 1,
             ..Self::default()
@@ -120,22 +138,16 @@ impl Trim {
                     if word == b"MINID" {
                         trim.least = Some(parse_id(args.at(trim.end), 0)?);
                     } else {
-                        args.integer(trim.end)?;
-                        trim.length = Some(args.at_least(
-                            trim.end,
-                            0,
-                            "The MAXLEN argument must be >= 0.",
-                        )?);
+                        trim.length = Some(parse_count(args, trim.end, "MAXLEN")?);
                     }
                 }
                 b"LIMIT" if remaining > 0 => {
                     trim.end += 1;
-                    args.integer(trim.end)?;
-                    trim.limit =
-                        Some(args.at_least(trim.end, 0, "The LIMIT argument must be >= 0.")?);
+                    trim.limit = Some(parse_count(args, trim.end, "LIMIT")?);
                 }
                 b"NOMKSTREAM" if adds => trim.must_exist = true,
                 _ if adds => {
+                    // The id ends the options. Its error comes before those below.
                     parse_new_id(args.at(trim.end))?;
                     break;
                 }
@@ -144,6 +156,7 @@ impl Trim {
             trim.end += 1;
         }
         let trims = trim.length.is_some() || trim.least.is_some();
+        // `LIMIT 0` means no limit, so it needs no strategy. It still needs the `~`.
         match trim.limit {
             Some(1..) if !trims => Err(refusal(
                 "syntax error, LIMIT cannot be used without specifying a trimming strategy",
@@ -167,11 +180,12 @@ impl Trim {
         };
         if self.is_approximate {
             let limit = match self.limit {
-                None => 100 * BLOCK,
+                None => DEFAULT_TRIM_LIMIT,
                 Some(0) => u64::MAX,
                 Some(limit) => limit,
             };
             count = count.min(limit);
+            // Only the last block can be partly filled.
             if count < stream.len() {
                 count -= count % BLOCK;
             }
@@ -181,25 +195,42 @@ impl Trim {
     }
 }
 
-/// Parses the id of `XADD`: its milliseconds and its sequence number, each unless it is `*`.
-fn parse_new_id(text: &[u8]) -> Result<[Option<u64>; 2], Stop> {
-    Ok(
-        match text.strip_suffix(b"-*").filter(|ms| !ms.contains(&b'-')) {
-            _ if text == b"*" => [None, None],
-            Some(ms) => [Some(parts(parse_id(ms, 0)?)[0]), None],
-            None => parts(parse_id(text, 0)?).map(Some),
-        },
-    )
+/// Parses the value of an option. Redis has one error for a text that is no integer, and one for a negative number.
+fn parse_count(args: Args<'_>, at: usize, option: &str) -> Result<u64, Stop> {
+    let count = args.integer(at)?;
+    u64::try_from(count).map_err(|_| refusal(format!("The {option} argument must be >= 0.")))
+}
+
+/// The id that `XADD` asks for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NewId {
+    /// `*`: the stream chooses it.
+    Any,
+    /// `5-*`: the stream chooses the sequence number.
+    InMillisecond(u64),
+    Exactly(Id),
+}
+
+fn parse_new_id(text: &[u8]) -> Result<NewId, Stop> {
+    if text == b"*" {
+        return Ok(NewId::Any);
+    }
+    if let Some(ms) = text.strip_suffix(b"-*")
+        && !ms.contains(&b'-')
+    {
+        return Ok(NewId::InMillisecond(ms_of(parse_id(ms, 0)?)));
+    }
+    parse_id(text, 0).map(NewId::Exactly)
 }
 
 pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let trim = Trim::parse(args, true)?;
+    let trim = Trim::parse(args, TrimCommand::Xadd)?;
     let fields = args.from(trim.end + 1);
     if fields.is_empty() || fields.len() % 2 == 1 {
         return Err(Reply::wrong_arity("xadd").into());
     }
     let wanted = parse_new_id(args.at(trim.end))?;
-    if wanted == [Some(0); 2] {
+    if wanted == NewId::Exactly(0) {
         return Err(refusal("The ID specified in XADD must be greater than 0-0"));
     }
     let mut stream = open(cx, args.at(0))?;
@@ -210,9 +241,10 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         || refusal("The stream has exhausted the last possible ID, unable to add more items");
     let next = last_id(&stream).checked_add(1).ok_or_else(exhausted)?;
     let id = match wanted {
-        [None, _] => next.max(id_of(cx.view.now_ms(), 0)),
-        [Some(ms), None] if ms == parts(next)[0] => next,
-        [Some(ms), sequence] => id_of(ms, sequence.unwrap_or(0)),
+        NewId::Any => next.max(id_of(cx.view.now_ms(), 0)),
+        NewId::InMillisecond(ms) if ms == ms_of(next) => next,
+        NewId::InMillisecond(ms) => id_of(ms, 0),
+        NewId::Exactly(id) => id,
     };
     if id < next {
         return Err(refusal(
@@ -231,7 +263,7 @@ pub(crate) fn xadd(cx: &mut Context<'_>, args: Args<'_>) -> Done {
 }
 
 pub(crate) fn xtrim(cx: &mut Context<'_>, args: Args<'_>) -> Done {
-    let trim = Trim::parse(args, false)?;
+    let trim = Trim::parse(args, TrimCommand::Xtrim)?;
     let mut stream = open(cx, args.at(0))?;
     let count = trim.apply(cx, &mut stream)?;
     stream.save(cx)?;
@@ -255,19 +287,27 @@ pub(crate) fn xdel(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     Ok(Reply::Integer(removed))
 }
 
-/// Parses an end of a range. Returns the first or the last id that it includes.
-fn parse_end(text: &[u8], is_upper: bool) -> Result<Id, Stop> {
-    let sequence = if is_upper { u64::MAX } else { 0 };
+/// Parses the start of a range. Returns the first id that it includes.
+fn parse_start(text: &[u8]) -> Result<Id, Stop> {
     match text {
         b"-" => Ok(0),
         b"+" => Ok(Id::MAX),
-        [b'(', id @ ..] if is_upper => parse_id(id, sequence)?
-            .checked_sub(1)
-            .ok_or_else(|| refusal("invalid end ID for the interval")),
-        [b'(', id @ ..] => parse_id(id, sequence)?
+        [b'(', excluded @ ..] => parse_id(excluded, 0)?
             .checked_add(1)
             .ok_or_else(|| refusal("invalid start ID for the interval")),
-        id => parse_id(id, sequence),
+        id => parse_id(id, 0),
+    }
+}
+
+/// Parses the end of a range. Returns the last id that it includes.
+fn parse_end(text: &[u8]) -> Result<Id, Stop> {
+    match text {
+        b"-" => Ok(0),
+        b"+" => Ok(Id::MAX),
+        [b'(', excluded @ ..] => parse_id(excluded, u64::MAX)?
+            .checked_sub(1)
+            .ok_or_else(|| refusal("invalid end ID for the interval")),
+        id => parse_id(id, u64::MAX),
     }
 }
 
@@ -276,8 +316,8 @@ pub(crate) fn xrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let reversed = cx.name == "xrevrange";
     let mut count = u64::MAX;
     let (lower, upper) = if reversed { (2, 1) } else { (1, 2) };
-    let first = parse_end(args.at(lower), false)?;
-    let last = parse_end(args.at(upper), true)?;
+    let first = parse_start(args.at(lower))?;
+    let last = parse_end(args.at(upper))?;
     for option in args.from(3).chunks(2).map(Args) {
         if option.len() < 2 || option.word(0) != b"COUNT" {
             return Err(syntax_error());
@@ -326,7 +366,7 @@ fn read_options(args: Args<'_>) -> Result<ReadOptions, Stop> {
                     .ok_or_else(|| refusal("timeout is not an integer or out of range"))?;
                 timeout_ms = Some(args.at_least(at + 1, 0, "timeout is negative")?);
             }
-            b"STREAMS" if (args.len() - at) % 2 == 1 => {
+            b"STREAMS" if args.from(at + 1).len().is_multiple_of(2) => {
                 let count = if count == 0 { u64::MAX } else { count };
                 return Ok(ReadOptions {
                     count,
@@ -353,7 +393,7 @@ pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     } = read_options(args)?;
     let (keys, ids) = args.from(first_key).split_at((args.len() - first_key) / 2);
     let mut found = Vec::new();
-    let mut later = args.before(first_key + keys.len()).to_vec();
+    let mut retry_args = args.before(first_key + keys.len()).to_vec();
     for (key, id) in keys.iter().zip(ids) {
         let mut stream = cx.open_awaited(key, Type::Stream)?;
         let after = if id == "$" {
@@ -361,7 +401,7 @@ pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         } else {
             parse_id(id, 0)?
         };
-        later.push(text_of(after));
+        retry_args.push(text_of(after));
         let start = rank_after(cx, &mut stream, after)?;
         let replies = entries(cx, &mut stream, start..start.saturating_add(count))?;
         if !replies.is_empty() {
@@ -371,7 +411,7 @@ pub(crate) fn xread(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if found.is_empty() {
         // Later attempts have the id in place of each `$`.
         if let Some(timeout_ms) = timeout_ms {
-            cx.block(keys, Type::Stream, timeout_ms, later)?;
+            cx.block(keys, Type::Stream, timeout_ms, retry_args)?;
         }
         return Ok(Reply::NullArray);
     }

@@ -37,6 +37,18 @@ const MESSAGE_BYTES_MAX: usize = 1 << 20;
 const PRELUDE: &str = include_str!("prelude.lua");
 /// The name of a script in error messages.
 const CHUNK_NAME: &str = "@user_script";
+/// The work that each script costs its transaction, in bytes. So many short scripts in one transaction end, too.
+const SCRIPT_WORK: usize = 64 << 10;
+/// The work that each published message costs its transaction, besides its own bytes.
+const MESSAGE_WORK: usize = 2 << 10;
+/// Each command of a script counts as this many instructions.
+const COMMAND_STEPS: usize = 100;
+/// Hashing this many bytes counts as one instruction.
+const HASHED_BYTES_PER_STEP: usize = 8;
+/// The digits of a number in an argument, as in Redis. They identify every double.
+const ARGUMENT_DIGITS: u8 = 17;
+/// The innermost calls, among which an error looks for a line of the script.
+const ERROR_FRAMES_MAX: usize = 16;
 
 /// The bytecode of recent scripts.
 #[derive(Default, Debug)]
@@ -86,6 +98,8 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
     } else {
         (source::adapt(source).ok_or_else(too_long)?, CHUNK_NAME)
     };
+    // Errors need the line numbers.
+    let strips_lines = false;
     let dump = || {
         let lua = Lua::new_with(StdLib::NONE, LuaOptions::new())?;
         lua.set_memory_limit(MEMORY_BYTES_MAX)?;
@@ -94,7 +108,7 @@ fn compile(source: &[u8]) -> Result<Bytecode, Reply> {
             .set_name(name)
             .set_mode(ChunkMode::Text)
             .into_function()?
-            .dump(false)
+            .dump(strips_lines)
             .into())
     };
     dump().map_err(|error| {
@@ -170,7 +184,9 @@ impl Run<'_, '_> {
         let now_ms = self.cx.view.now_ms();
         match (&name[..], args.0) {
             (b"publish", [channel, message]) => {
-                check(3, true)?;
+                let arity = 3;
+                let writes = true;
+                check(arity, writes)?;
                 if !(1..=self.cx.shard.key_bytes_max).contains(&channel.len())
                     || message.len() > MESSAGE_BYTES_MAX
                 {
@@ -180,7 +196,7 @@ impl Run<'_, '_> {
                 }
                 self.cx
                     .view
-                    .work(channel.len() + message.len() + (2 << 10))?;
+                    .work(channel.len() + message.len() + MESSAGE_WORK)?;
                 self.messages
                     .extend([channel, message].map(|part| Reply::Bulk(part.clone())));
                 Ok(Reply::Integer(0))
@@ -202,12 +218,12 @@ impl Run<'_, '_> {
     /// `redis.pcall`.
     fn call(&mut self, lua: &Lua, budget: &Budget, arguments: &MultiValue) -> mlua::Result<Value> {
         let mut words = Vec::with_capacity(arguments.len());
-        budget.spend(100)?;
+        budget.spend(COMMAND_STEPS)?;
         for argument in arguments {
             words.push(match argument {
                 Value::String(text) => budget.copy(text)?,
                 Value::Integer(number) => number.to_string().into(),
-                Value::Number(number) => format_float(*number, 17).into(),
+                Value::Number(number) => format_float(*number, ARGUMENT_DIGITS).into(),
                 _ => {
                     let refusal =
                         Reply::error("Lua redis lib command arguments must be strings or integers");
@@ -228,8 +244,8 @@ impl Run<'_, '_> {
 /// The functions in Rust on which the prelude builds its libraries.
 fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
     type Native = fn(&Lua, &Budget, MultiValue) -> mlua::Result<MultiValue>;
-    let table = lua.create_table_with_capacity(0, 12)?;
     let functions: [(&str, Native); 8] = [
+        // Every function checks the budget when it returns. This one does nothing else.
         ("check", |_, _, _| Ok(MultiValue::new())),
         ("search", patterns::search),
         ("encode", json::encode),
@@ -239,10 +255,12 @@ fn natives(lua: &Lua, budget: &Rc<Budget>) -> mlua::Result<Table> {
         ("caught", budget::caught),
         ("sha1hex", |lua, budget, arguments| {
             let text: LuaString = lua.unpack_multi(arguments)?;
-            budget.spend(text.as_bytes().len() / 8)?;
+            budget.spend(text.as_bytes().len() / HASHED_BYTES_PER_STEP)?;
             lua.pack_multi(sha1_hex(&text.as_bytes()))
         }),
     ];
+    // The room is also for `null`, and for the four entries that `interpret` adds.
+    let table = lua.create_table_with_capacity(0, functions.len() + 5)?;
     for (name, native) in functions {
         let budget = Rc::clone(budget);
         let checked = move |lua: &Lua, arguments| {
@@ -261,10 +279,20 @@ fn current_line(lua: &Lua) -> Option<usize> {
         let is_in_script = frame.source().source.as_deref() == Some(CHUNK_NAME);
         is_in_script.then_some(line)
     };
-    (0..16).find_map(|level| lua.inspect_stack(level, line)?)
+    (0..ERROR_FRAMES_MAX).find_map(|level| lua.inspect_stack(level, line)?)
 }
 
-/// Runs compiled code. Returns the reply, or the error of the script with its line.
+/// How a script has ended.
+enum Ending {
+    Returned(Reply),
+    /// It has raised an error, and has not caught it.
+    Raised {
+        text: String,
+        line: usize,
+    },
+}
+
+/// Runs compiled code in a new interpreter.
 fn interpret(
     run: &RefCell<Run<'_, '_>>,
     budget: &Rc<Budget>,
@@ -272,7 +300,7 @@ fn interpret(
     script: &[u8],
     keys: &[Bytes],
     arguments: &[Bytes],
-) -> mlua::Result<Result<Reply, (String, usize)>> {
+) -> mlua::Result<Ending> {
     let lua = Lua::new_with(
         StdLib::STRING | StdLib::TABLE | StdLib::MATH,
         LuaOptions::new(),
@@ -286,7 +314,9 @@ fn interpret(
     let list = |items: &[Bytes]| lua.create_sequence_from(items.iter().map(LuaString::wrap));
     let natives = natives(&lua, budget)?;
     let uses_resp3 = Cell::new(false);
-    natives.raw_set("seed", run.borrow().cx.shard.env.random() >> 32)?;
+    // The seed must be an integer of Lua, which cannot hold every `u64`.
+    let seed = run.borrow().cx.shard.env.random() >> 32;
+    natives.raw_set("seed", seed)?;
     let failed_line = Cell::new(None);
     let client_resp3 = run.borrow().cx.resp3;
     lua.scope(|scope| {
@@ -311,10 +341,15 @@ fn interpret(
         natives.raw_set("handler", handler)?;
         let start: Function = load(prelude)?.call((&natives, list(keys)?, list(arguments)?))?;
         budget.check(&lua)?;
-        Ok(match start.call::<(bool, Value)>(load(script)?)? {
-            (true, value) => Ok(values::to_reply(&value, budget, client_resp3, 0)?),
-            (false, error) => Err((values::text_of(&error), failed_line.get().unwrap_or(1))),
-        })
+        let (has_returned, value): (bool, Value) = start.call(load(script)?)?;
+        if !has_returned {
+            return Ok(Ending::Raised {
+                text: values::text_of(&value),
+                line: failed_line.get().unwrap_or(1),
+            });
+        }
+        let depth = 0;
+        values::to_reply(&value, budget, client_resp3, depth).map(Ending::Returned)
     })
 }
 
@@ -332,8 +367,8 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
         .from(2)
         .split_at_checked(index(count))
         .ok_or_else(too_many)?;
-    // Many short scripts in one transaction must end, too.
-    cx.view.work((64 << 10) + args.at(0).len())?;
+    cx.view.work(SCRIPT_WORK + args.at(0).len())?;
+    // The budget measures time from here on, so it includes the compilation.
     let budget = Rc::new(Budget::new(cx.shard.env, cx.shard.script_bytes_max));
     let may_write = cx.name == "eval" && !source::has_no_writes(args.at(0));
     let compiled = cx.compiled.get(args.at(0));
@@ -358,8 +393,8 @@ pub(crate) fn eval(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let ended = ended
         .map_err(|error| Error::invalid(format!("the script has failed: {}", describe(&error))))?;
     let reply = match ended {
-        Ok(reply) => reply,
-        Err((text, line)) => Reply::Error(format!(
+        Ending::Returned(reply) => reply,
+        Ending::Raised { text, line } => Reply::Error(format!(
             "{text} script: {}, on {CHUNK_NAME}:{line}.",
             sha1_hex(args.at(0))
         )),
