@@ -1,4 +1,5 @@
 //! Batches of transactions on the shards of a strong bucket, and their answers.
+//! Most encoders return the last value of their part instead of copying it, so that a large one is sent as it is.
 
 use std::borrow::Cow;
 
@@ -28,14 +29,54 @@ pub const TRANSACTIONS_MAX: usize = 1_024;
 const DEPTH_MAX: usize = 16;
 /// The most items in the lists of all replies. The leader counts the memory of each towards a frame of 16 MiB.
 const ITEMS_MAX: usize = (16 << 20) / size_of::<Reply>();
+/// The size of the shortest answer: a tag and the number of a node.
+const ANSWER_BYTES_MIN: usize = 5;
 
+// The flags of a `Transaction`.
 const FLAG_AGAIN: u8 = 1;
+/// Says that the token of a request id follows the flags.
+pub(super) const FLAG_TOKEN: u8 = 2;
 const FLAG_SENDER: u8 = 4;
+
+// The flags of a `Transact`.
 const FLAG_STALE: u8 = 1;
 const FLAG_FORWARD: u8 = 2;
 const FLAG_SHARED: u8 = 4;
-/// Says that the token of a request id follows the flags.
-pub(super) const FLAG_TOKEN: u8 = 2;
+
+/// The first byte of an encoded `Answer`.
+mod answer_tag {
+    pub(super) const TRANSACTED: u8 = 0;
+    pub(super) const NOT_LEADER: u8 = 1;
+    pub(super) const MOVED: u8 = 2;
+    pub(super) const FAILED: u8 = 3;
+    pub(super) const EARLY: u8 = 4;
+}
+
+/// The first byte of an encoded `Outcome`.
+mod outcome_tag {
+    pub(super) const DONE: u8 = 0;
+    pub(super) const REFUSED: u8 = 1;
+    pub(super) const FORGOTTEN: u8 = 2;
+    pub(super) const UNKNOWN: u8 = 3;
+}
+
+/// The first byte of an encoded `Reply`. `read_found` reads the first two as a boolean.
+mod reply_tag {
+    pub(super) const NULL: u8 = 0;
+    pub(super) const VALUE: u8 = 1;
+    pub(super) const OK: u8 = 2;
+    pub(super) const NULL_ARRAY: u8 = 3;
+    pub(super) const INTEGER: u8 = 4;
+    pub(super) const BULK: u8 = 5;
+    pub(super) const SIMPLE: u8 = 6;
+    pub(super) const ERROR: u8 = 7;
+    pub(super) const TEXT: u8 = 8;
+    pub(super) const ARRAY: u8 = 9;
+    pub(super) const SET: u8 = 10;
+    pub(super) const MAP: u8 = 11;
+    pub(super) const DOUBLE: u8 = 12;
+    pub(super) const VALUE_ERROR: u8 = 13;
+}
 
 /// Identifies a client's request, so that retries are recognised. A client reuses a slot with the
 /// next number as soon as it has the answer.
@@ -98,7 +139,8 @@ pub struct Transact {
     /// request like that of a client, instead of naming the leader.
     pub forward: bool,
     /// Whether the transactions have different callers, who must not wait for each other. If one needs an election
-    /// or a reserved key, the leader names itself, and gets it again in a batch of its own.
+    /// or a reserved key, the leader answers `NotLeader` with its own number. The sender then repeats that
+    /// transaction in a batch of its own.
     pub is_shared: bool,
     /// Timeout of the leader in milliseconds.
     pub timeout_ms: u32,
@@ -120,7 +162,8 @@ pub struct Transacted {
     pub now: Time,
 }
 
-/// An answer that counts once the sender of the transaction has stored its batch, in the same term.
+/// An answer that the leader sends before a majority has the changes. It counts once the sender of the transaction
+/// has stored them too, in the same term.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Early {
     /// The end of the transaction.
@@ -190,14 +233,14 @@ impl RequestId {
     /// Decodes the output of `put_token`: the flags, of which only `known` ones may be set, and the token.
     pub(super) fn read_token(reader: &mut Reader, known: u8) -> Result<(u8, u64)> {
         let flags = read_flags(reader, known | FLAG_TOKEN)?;
-        match if flags & FLAG_TOKEN == 0 {
-            None
-        } else {
-            Some(reader.u64()?)
-        } {
-            Some(0) => Err(Error::corrupt("a request has the token 0")),
-            token => Ok((flags, token.unwrap_or(0))),
+        if flags & FLAG_TOKEN == 0 {
+            return Ok((flags, 0));
         }
+        let token = reader.u64()?;
+        if token == 0 {
+            return Err(Error::corrupt("a request has the token 0"));
+        }
+        Ok((flags, token))
     }
 }
 
@@ -251,6 +294,7 @@ impl Transaction {
         let seen = reader.time()?;
         let count = read_count(reader, &mut room.calls)?;
         let calls: Calls = match count {
+            // Most transactions have one call. An array becomes an `Arc` without a temporary `Vec`.
             1 => [read_call(reader, &mut room.items)?].into(),
             _ => (0..count)
                 .map(|_| read_call(reader, &mut room.items))
@@ -335,7 +379,8 @@ impl Transact {
             calls: CALLS_MAX,
             items: ARGUMENTS_MAX,
         };
-        let transactions = read_items(reader, &mut { TRANSACTIONS_MAX }, |reader| {
+        let mut transactions_room = TRANSACTIONS_MAX;
+        let transactions = read_items(reader, &mut transactions_room, |reader| {
             Transaction::read(reader, &mut room)
         })?;
         if transactions.is_empty() {
@@ -406,10 +451,12 @@ fn put_list<'a, T>(
     put: impl Fn(&mut Vec<u8>, &'a T) -> &'a Bytes,
 ) -> &'a Bytes {
     put_count(out, items.len());
-    items.iter().fold(&EMPTY, |tail, item| {
+    let mut tail = &EMPTY;
+    for item in items {
         buffer::extend(out, tail);
-        put(out, item)
-    })
+        tail = put(out, item);
+    }
+    tail
 }
 
 /// The limits for the rest of a message.
@@ -474,23 +521,23 @@ pub(super) fn put_answers<'a>(out: &mut Vec<u8>, answers: &'a [Answer]) -> &'a B
     put_list(out, answers, |out, answer| {
         match answer {
             Answer::Transacted(done) => {
-                out.put_u8(0);
+                out.put_u8(answer_tag::TRANSACTED);
                 return done.put(out);
             }
             Answer::Early(early) => {
-                out.put_u8(4);
+                out.put_u8(answer_tag::EARLY);
                 return early.put(out);
             }
             Answer::NotLeader(leader) => {
-                out.put_u8(1);
+                out.put_u8(answer_tag::NOT_LEADER);
                 out.put_u32_le(leader.0);
             }
             Answer::Moved(epoch) => {
-                out.put_u8(2);
+                out.put_u8(answer_tag::MOVED);
                 put_epoch(out, *epoch);
             }
             Answer::Failed(error) => {
-                out.put_u8(3);
+                out.put_u8(answer_tag::FAILED);
                 failure::encode(out, error);
             }
         }
@@ -503,13 +550,13 @@ pub(super) fn read_answers(reader: &mut Reader) -> Result<Answers> {
         calls: CALLS_MAX,
         items: ITEMS_MAX,
     };
-    read_list(reader, TRANSACTIONS_MAX, 5, |reader| {
+    read_list(reader, TRANSACTIONS_MAX, ANSWER_BYTES_MIN, |reader| {
         Ok(match reader.u8()? {
-            0 => Answer::Transacted(Transacted::read(reader, &mut room)?),
-            1 => Answer::NotLeader(NodeNumber(reader.u32()?)),
-            2 => Answer::Moved(reader.epoch()?),
-            3 => Answer::Failed(failure::decode(reader)?),
-            4 => Answer::Early(Box::new(Early::read(reader, &mut room)?)),
+            answer_tag::TRANSACTED => Answer::Transacted(Transacted::read(reader, &mut room)?),
+            answer_tag::NOT_LEADER => Answer::NotLeader(NodeNumber(reader.u32()?)),
+            answer_tag::MOVED => Answer::Moved(reader.epoch()?),
+            answer_tag::FAILED => Answer::Failed(failure::decode(reader)?),
+            answer_tag::EARLY => Answer::Early(Box::new(Early::read(reader, &mut room)?)),
             other => {
                 return Err(Error::corrupt(format!(
                     "a transaction has the unknown answer {other}"
@@ -546,47 +593,46 @@ pub fn decode_outcome(bytes: Bytes) -> Result<Outcome> {
 fn put_outcome<'a>(out: &mut Vec<u8>, outcome: &'a Outcome) -> &'a Bytes {
     match outcome {
         Outcome::Done { version, replies } => {
-            out.put_u8(0);
+            out.put_u8(outcome_tag::DONE);
             out.put_u64_le(version.map_or(0, |version| version.0));
             return put_list(out, replies, put_reply);
         }
         Outcome::Refused { index, found } => {
-            out.put_u8(1);
+            out.put_u8(outcome_tag::REFUSED);
             out.put_u16_le(*index);
             return put_found(out, found.as_ref());
         }
         Outcome::Forgotten { version } => {
-            out.put_u8(2);
+            out.put_u8(outcome_tag::FORGOTTEN);
             out.put_u64_le(version.0);
         }
-        Outcome::Unknown => out.put_u8(3),
+        Outcome::Unknown => out.put_u8(outcome_tag::UNKNOWN),
     }
     &EMPTY
 }
 
 fn read_outcome(reader: &mut Reader, room: &mut Room) -> Result<Outcome> {
     match reader.u8()? {
-        0 => Ok(Outcome::Done {
+        outcome_tag::DONE => Ok(Outcome::Done {
             version: Some(reader.time()?).filter(|version| *version != Time(0)),
             replies: read_items(reader, &mut room.calls, |reader| {
                 read_reply(reader, &mut room.items, DEPTH_MAX)
             })?,
         }),
-        1 => Ok(Outcome::Refused {
+        outcome_tag::REFUSED => Ok(Outcome::Refused {
             index: reader.u16()?,
             found: read_found(reader)?,
         }),
-        2 => Ok(Outcome::Forgotten {
+        outcome_tag::FORGOTTEN => Ok(Outcome::Forgotten {
             version: reader.time()?,
         }),
-        3 => Ok(Outcome::Unknown),
+        outcome_tag::UNKNOWN => Ok(Outcome::Unknown),
         other => Err(Error::corrupt(format!(
             "a transaction has the unknown outcome {other}"
         ))),
     }
 }
 
-/// The tags 0 and 1 are those of `put_found`.
 fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
     let mut text = |tag, text: &str| {
         out.put_u8(tag);
@@ -595,35 +641,35 @@ fn put_reply<'a>(out: &mut Vec<u8>, reply: &'a Reply) -> &'a Bytes {
     match reply {
         Reply::Null => return put_found(out, None),
         Reply::Value(found) => return put_found(out, Some(found)),
-        Reply::Ok => out.put_u8(2),
-        Reply::NullArray => out.put_u8(3),
+        Reply::Ok => out.put_u8(reply_tag::OK),
+        Reply::NullArray => out.put_u8(reply_tag::NULL_ARRAY),
         Reply::Integer(number) => {
-            out.put_u8(4);
+            out.put_u8(reply_tag::INTEGER);
             out.put_i64_le(*number);
         }
         Reply::Bulk(bytes) => {
-            out.put_u8(5);
+            out.put_u8(reply_tag::BULK);
             put_length(out, bytes);
             return bytes;
         }
-        Reply::Simple(simple) => text(6, simple),
-        Reply::Error(error) => text(7, error),
+        Reply::Simple(simple) => text(reply_tag::SIMPLE, simple),
+        Reply::Error(error) => text(reply_tag::ERROR, error),
         Reply::ValueError(error) => {
-            out.put_u8(13);
+            out.put_u8(reply_tag::VALUE_ERROR);
             out.put_u8(*error as u8);
         }
-        Reply::Text(verbatim) => text(8, verbatim),
-        Reply::Double(number) => text(12, number),
-        Reply::Array(replies) | Reply::Set(replies) => {
-            out.put_u8(if matches!(reply, Reply::Array(_)) {
-                9
-            } else {
-                10
-            });
+        Reply::Text(verbatim) => text(reply_tag::TEXT, verbatim),
+        Reply::Double(number) => text(reply_tag::DOUBLE, number),
+        Reply::Array(replies) => {
+            out.put_u8(reply_tag::ARRAY);
+            return put_list(out, replies, put_reply);
+        }
+        Reply::Set(replies) => {
+            out.put_u8(reply_tag::SET);
             return put_list(out, replies, put_reply);
         }
         Reply::Map(entries) => {
-            out.put_u8(11);
+            out.put_u8(reply_tag::MAP);
             return put_list(out, entries, |out, (name, value)| {
                 let tail = put_reply(out, name);
                 buffer::extend(out, tail);
@@ -640,27 +686,29 @@ fn read_reply(reader: &mut Reader, room: &mut usize, depth: usize) -> Result<Rep
             .map_err(|_| Error::corrupt("a reply is not UTF-8"))
     };
     Ok(match reader.u8()? {
-        0 => Reply::Null,
-        1 => Reply::Value(read_value(reader)?),
-        2 => Reply::Ok,
-        3 => Reply::NullArray,
-        4 => Reply::Integer(i64::from_le_bytes(reader.array()?)),
-        5 => Reply::Bulk(reader.long_bytes(usize::MAX)?),
-        6 => Reply::Simple(Cow::Owned(text(reader)?)),
-        7 => Reply::Error(text(reader)?),
-        8 => Reply::Text(text(reader)?),
-        12 => Reply::Double(text(reader)?),
-        13 => {
+        reply_tag::NULL => Reply::Null,
+        reply_tag::VALUE => Reply::Value(read_value(reader)?),
+        reply_tag::OK => Reply::Ok,
+        reply_tag::NULL_ARRAY => Reply::NullArray,
+        reply_tag::INTEGER => Reply::Integer(i64::from_le_bytes(reader.array()?)),
+        reply_tag::BULK => Reply::Bulk(reader.long_bytes(usize::MAX)?),
+        reply_tag::SIMPLE => Reply::Simple(Cow::Owned(text(reader)?)),
+        reply_tag::ERROR => Reply::Error(text(reader)?),
+        reply_tag::TEXT => Reply::Text(text(reader)?),
+        reply_tag::DOUBLE => Reply::Double(text(reader)?),
+        reply_tag::VALUE_ERROR => {
             let code = reader.u8()?;
             let unknown = || Error::corrupt(format!("a reply has the unknown error {code}"));
             Reply::ValueError(*ValueError::ALL.get(usize::from(code)).ok_or_else(unknown)?)
         }
-        tag @ 9..=11 if depth > 0 => {
+        tag @ (reply_tag::ARRAY | reply_tag::SET | reply_tag::MAP) if depth > 0 => {
             let count = read_count(reader, room)?;
             let mut next = || read_reply(reader, room, depth - 1);
             match tag {
-                9 => Reply::Array((0..count).map(|_| next()).collect::<Result<_>>()?),
-                10 => Reply::Set((0..count).map(|_| next()).collect::<Result<_>>()?),
+                reply_tag::ARRAY => {
+                    Reply::Array((0..count).map(|_| next()).collect::<Result<_>>()?)
+                }
+                reply_tag::SET => Reply::Set((0..count).map(|_| next()).collect::<Result<_>>()?),
                 _ => Reply::Map(
                     (0..count)
                         .map(|_| Ok((next()?, next()?)))
@@ -679,10 +727,10 @@ fn read_reply(reader: &mut Reader, room: &mut usize, depth: usize) -> Result<Rep
 /// Encodes everything except the value, which it returns.
 pub(super) fn put_found<'a>(out: &mut Vec<u8>, found: Option<&'a FoundValue>) -> &'a Bytes {
     let Some(found) = found else {
-        out.put_u8(0);
+        out.put_u8(reply_tag::NULL);
         return &EMPTY;
     };
-    out.put_u8(1);
+    out.put_u8(reply_tag::VALUE);
     out.put_u64_le(found.version.0);
     out.put_u64_le(found.expires.unwrap_or(0));
     put_length(out, &found.value);
