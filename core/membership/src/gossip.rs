@@ -17,6 +17,8 @@ pub const FANOUT: usize = 3;
 const TELLS_PER_DOUBLING: usize = 3;
 /// The most states of unheard members that one message asks for.
 const UNHEARD_MAX: usize = 32;
+/// The start number in a digest that asks for the state of an unheard member. Real ones are higher.
+const UNHEARD_START: u64 = 0;
 
 /// The first message of an exchange.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -47,6 +49,7 @@ fn doublings(members: usize) -> usize {
 
 /// Digests per message: two for each doubling of the cluster beyond two members, and at least two.
 pub(super) fn digests_max(members: usize) -> usize {
+    // log2(n² / 4) is 2 × (log2(n) - 1), but is rounded only once.
     let quarter_of_square = members.saturating_mul(members) / 4;
     quarter_of_square
         .checked_ilog2()
@@ -55,9 +58,14 @@ pub(super) fn digests_max(members: usize) -> usize {
 
 /// Expected number of rounds between two heartbeats of a neighbour, received directly or through others.
 pub(super) fn heard_every(members: usize, neighbours: usize) -> u32 {
-    // Requests and replies of others bring as many digests as this node sends. About half of them are news.
-    let through_others = 2 * members / (FANOUT * 2 * digests_max(members));
-    u32::try_from(1 + through_others.min(neighbours / (FANOUT * 2))).unwrap_or(u32::MAX)
+    // In a round, a node gets the replies to its own requests, and on average as many requests.
+    let messages_per_round = 2 * FANOUT;
+    // Each message has the heartbeat of the neighbour that sends it.
+    let rounds_directly = neighbours / messages_per_round;
+    // The digests are spread over all members. Only about every second one has a new heartbeat.
+    let digests_per_round = messages_per_round * digests_max(members);
+    let rounds_through_others = 2 * members / digests_per_round;
+    u32::try_from(1 + rounds_directly.min(rounds_through_others)).unwrap_or(u32::MAX)
 }
 
 impl Members {
@@ -150,13 +158,13 @@ impl Members {
             {
                 continue;
             }
-            if digest.start == 0 {
+            if digest.start == UNHEARD_START {
                 if let Some(state) = self.state(digest.number) {
                     states.push(state.clone());
                 }
                 continue;
             }
-            if let Err(refused) = self.reach(*digest, now) {
+            if let Err(refused) = self.hear_digest(*digest, now) {
                 refuse(digest.number, refused);
                 continue;
             }
@@ -174,32 +182,21 @@ impl Members {
     /// ask for the states of unheard members.
     fn sample(&mut self, mut random: impl FnMut(u64) -> u64) -> Vec<Digest> {
         let members = self.entries.len() + 1;
-        let most = digests_max(members);
+        let room = digests_max(members);
         let doublings = doublings(members);
         // News gets at most one entry per doubling, so that heartbeats always have room.
-        let news = self.news.to_spread.iter().take(doublings.min(most - 1));
-        let news: Vec<(u32, NodeNumber)> = news.copied().collect();
-        let tells = u32::try_from(doublings * TELLS_PER_DOUBLING).unwrap_or(u32::MAX);
-        for (count, node) in &news {
-            self.news.to_spread.remove(&(*count, *node));
-            if count + 1 < tells
-                && let Some(entry) = self.entries.get_mut(node)
-            {
-                entry.sent_count = count + 1;
-                self.news.to_spread.insert((count + 1, *node));
-            }
-        }
-        let start = usize::try_from(random(self.numbers.len().max(1) as u64)).unwrap_or(0);
-        let (before, after) = self.numbers.split_at_checked(start).unwrap_or_default();
-        let news = || news.iter().map(|(_, node)| node);
+        let news = self.take_news(doublings.min(room - 1), doublings * TELLS_PER_DOUBLING);
+        let position = usize::try_from(random(self.numbers.len().max(1) as u64)).unwrap_or(0);
+        let (before, after) = self.numbers.split_at_checked(position).unwrap_or_default();
         let others = after
             .iter()
             .chain(before)
-            .filter(|node| news().all(|told| told != *node));
-        let mut digests: Vec<_> = news()
+            .filter(|node| !news.contains(node));
+        let mut digests: Vec<_> = news
+            .iter()
             .chain(others)
             .filter_map(|node| self.digest(*node))
-            .take(most)
+            .take(room)
             .collect();
         let first = after.first().copied().unwrap_or_default();
         let unheard = self
@@ -209,11 +206,31 @@ impl Members {
             .take(UNHEARD_MAX);
         digests.extend(unheard.map(|node| Digest {
             number: *node,
-            start: 0,
+            start: UNHEARD_START,
             heartbeat: 0,
             version: 0,
         }));
         digests
+    }
+
+    /// Returns up to `count` members whose news was sent least often, and counts this message for each. News that
+    /// has then been sent `sends_max` times is no longer spread.
+    fn take_news(&mut self, count: usize, sends_max: usize) -> Vec<NodeNumber> {
+        let sends_max = u32::try_from(sends_max).unwrap_or(u32::MAX);
+        let least_sent: Vec<_> = self.news.to_spread.iter().take(count).copied().collect();
+        let mut nodes = Vec::new();
+        for (sent_before, node) in least_sent {
+            self.news.to_spread.remove(&(sent_before, node));
+            let sent_count = sent_before + 1;
+            if sent_count < sends_max
+                && let Some(entry) = self.entries.get_mut(&node)
+            {
+                entry.sent_count = sent_count;
+                self.news.to_spread.insert((sent_count, node));
+            }
+            nodes.push(node);
+        }
+        nodes
     }
 
     fn digest(&self, node: NodeNumber) -> Option<Digest> {

@@ -219,7 +219,7 @@ impl Members {
         if !state.is_sound() {
             return Err(Refused::Unsound);
         }
-        self.reach(state.digest(), now)?;
+        self.hear_digest(state.digest(), now)?;
         if self
             .entries
             .get(&state.number)
@@ -234,7 +234,7 @@ impl Members {
     ///
     /// # Errors
     /// The reason for a refusal. Nothing has changed then.
-    pub fn reach(&mut self, digest: Digest, now: Instant) -> Result<(), Refused> {
+    pub fn hear_digest(&mut self, digest: Digest, now: Instant) -> Result<(), Refused> {
         if digest.number == self.own.number {
             // Other members cannot know more about this node than it does.
             return Ok(());
