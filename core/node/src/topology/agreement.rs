@@ -15,6 +15,7 @@ use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::settings::Settings;
+use ringkeep_membership::MemberState;
 use ringkeep_membership::chain::{Decree, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
@@ -87,13 +88,15 @@ impl Agreement {
         change: &TopologyChange,
         deadline: Deadline,
     ) -> Result<Arc<Topology>> {
-        // One proposal at a time: a hundred concurrent first writes then need only one seal.
+        // One proposal at a time, so that equal ones need only one epoch. For example, each of a hundred
+        // concurrent first writes proposes to seal the topology, which records that data may exist.
         let _turn = deadline.limit(self.proposing.lock()).await?;
         let mut outbid = Ballot::default();
         let mut maybe_applied = false;
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
             let Some(next) = change.apply(&topology)? else {
+                // The topology has the change, perhaps from the previous attempt.
                 return Ok(topology);
             };
             if matches!(
@@ -103,9 +106,9 @@ impl Agreement {
                 let checked = self.check_shards(&topology, &next);
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
             }
-            if matches!(change, TopologyChange::Leave(_))
-                || next.relocating.len() > topology.relocating.len()
-            {
+            // A member that moves to another data centre hands over its data like one that leaves.
+            let relocates = next.relocating.len() > topology.relocating.len();
+            if matches!(change, TopologyChange::Leave(_)) || relocates {
                 let checked = self.check_leave(&next).await;
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
             }
@@ -135,6 +138,7 @@ impl Agreement {
                 .await
             {
                 Ok(Attempt::Decided(value)) => {
+                    // The value may be that of another proposer, so the loop checks again.
                     self.decided(&value)
                         .await
                         .map_err(|error| error.maybe_applied_if(true))?;
@@ -219,10 +223,10 @@ impl Agreement {
             return Ok(());
         };
         // Ask a member that is suspected, or was not heard since this node started.
-        let up = match self.topology.state_of(number) {
-            "up" => true,
-            "down" => false,
-            _ => self
+        let up = match self.topology.member_state(number) {
+            MemberState::Up => true,
+            MemberState::Down => false,
+            MemberState::Suspect | MemberState::Unheard => self
                 .reach([number].into_iter(), topology.epoch, deadline)
                 .await
                 .contains_key(&number),
@@ -272,8 +276,8 @@ impl Agreement {
         ))
     }
 
-    /// Tries once to found a cluster with the nodes at these addresses, of which `own` is this one. `ballots` is
-    /// its number in ballots, and `outbid` the highest ballot that earlier attempts have met.
+    /// Tries once to found a cluster with the nodes at these addresses, of which `own` is this one. `proposer`
+    /// makes its ballots unique, and `outbid` is the highest ballot that earlier attempts have met.
     ///
     /// # Errors
     /// `QuorumUnavailable` if too few agree.
@@ -281,7 +285,7 @@ impl Agreement {
         &self,
         addresses: &[String],
         own: usize,
-        ballots: NodeNumber,
+        proposer: NodeNumber,
         outbid: &mut Ballot,
     ) -> Result<()> {
         let Some(decree) = self.paxos.founding() else {
@@ -297,13 +301,14 @@ impl Agreement {
             });
         }
         let value = |members: Vec<Member>| {
-            first_topology(&self.env, &self.settings, members, false)
+            let sealed = false;
+            first_topology(&self.env, &self.settings, members, sealed)
                 .map(|first| encode_topology(&first))
         };
         let deadline = self.env.deadline(self.settings.timeout());
         match self
             .paxos
-            .attempt(decree, ballots, &voters, *outbid, deadline, value)
+            .attempt(decree, proposer, &voters, *outbid, deadline, value)
             .await?
         {
             Attempt::Decided(value) => self.decided(&value).await?,
@@ -493,12 +498,15 @@ impl Agreement {
                 && !topology.is_removed(member.number)
         };
         let lost: Vec<_> = topology.members.values().filter(is_lost).collect();
-        let voters = topology
+        let reached_voters = topology
             .voters
             .iter()
             .filter(|voter| reached.contains(voter))
             .count();
-        if lost.is_empty() || voters < majority(topology.voters.len()) {
+        let has_majority = reached_voters >= majority(topology.voters.len());
+        let only_removes = has_majority && !lost.is_empty();
+        if !only_removes {
+            // With a majority and no lost member, this fails: there is nothing to recover.
             let next = topology.with_era(me, &reached)?;
             tracing::warn!(epoch = %next.epoch, voters = ?next.voters, "replacing the lost voters");
             self.announce(next.clone())
@@ -544,7 +552,7 @@ impl Agreement {
     }
 
     /// Asks nodes for their epochs and the state of their copies. Returns the reports of those that
-    /// answered, and of this node. Fetches the latest topology among them.
+    /// answered, and of this node, which must have `epoch`. Fetches the latest topology among them.
     pub(crate) async fn reach(
         &self,
         nodes: impl Iterator<Item = NodeNumber>,

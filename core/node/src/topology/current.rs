@@ -311,13 +311,18 @@ impl NodeTopology {
         self.number.get().copied()
     }
 
+    /// The state of a member, as gossip knows it. This node is always up.
+    pub(crate) fn member_state(&self, number: NodeNumber) -> MemberState {
+        if self.number() == Some(number) {
+            return MemberState::Up;
+        }
+        self.with_members(|members| members.member_state(number))
+            .unwrap_or(MemberState::Unheard)
+    }
+
     /// The state of a member, as `status` shows it.
     pub(crate) fn state_of(&self, number: NodeNumber) -> &'static str {
-        if self.number() == Some(number) {
-            return "up";
-        }
-        let member_state = self.with_members(|members| members.member_state(number));
-        match member_state.unwrap_or(MemberState::Unheard) {
+        match self.member_state(number) {
             MemberState::Unheard => "joining",
             MemberState::Up => "up",
             MemberState::Suspect => "suspect",

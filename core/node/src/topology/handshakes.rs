@@ -22,6 +22,9 @@ use ringkeep_wire::{Hello, Role};
 const PREFIX: &str = "peer/";
 /// Largest plausible increase of a member's start number since it was last seen.
 const STARTS_AHEAD_MAX: u64 = 1 << 20;
+/// The most entries, and the most bytes, that `load` reads at a time.
+const PAGE_ENTRIES_MAX: usize = 1_024;
+const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// A remembered member.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -41,6 +44,21 @@ struct KnownMembers {
     restarts: u64,
     /// `restarts` plus `Peers::address_changes` at the last store. While the sum stays the same, nothing is new.
     changes_stored: u64,
+}
+
+/// The differences between the remembered members and those on disk.
+struct MemberChanges {
+    changed: Vec<(NodeNumber, KnownMember)>,
+    former: Vec<NodeNumber>,
+    /// The value of `KnownMembers::changes_stored` once these are stored.
+    changes: u64,
+}
+
+/// Why a peer may not act as the member that it claims to be.
+pub(crate) struct Rejection {
+    /// The name under which the metrics count it.
+    metric: &'static str,
+    reason: String,
 }
 
 /// The checks of handshakes and senders.
@@ -80,7 +98,9 @@ impl Handshakes {
         let mut from = bounds.from;
         let mut known = self.known.lock();
         loop {
-            let page = self.engine.scan(&from, &bounds.to, 1_024, 1 << 20)?;
+            let page = self
+                .engine
+                .scan(&from, &bounds.to, PAGE_ENTRIES_MAX, PAGE_BYTES_MAX)?;
             for (key, value) in &page.items {
                 let (node, entry) = decode(key, value)?;
                 self.peers.locate(node, &entry.address);
@@ -106,38 +126,22 @@ impl Handshakes {
 
     /// Stores changed entries, and deletes those of former members.
     pub(crate) async fn store(&self) -> Result<()> {
-        let topology = self.topology.current();
-        let (changes, former);
-        let changed: Vec<(NodeNumber, KnownMember)> = {
-            let mut known = self.known.lock();
-            changes = known.restarts + self.peers.address_changes();
-            if changes == known.changes_stored {
-                return Ok(());
-            }
-            for (node, address) in self.peers.addresses() {
-                address
-                    .as_ref()
-                    .clone_into(&mut known.now.entry(node).or_default().address);
-            }
-            let is_former =
-                |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.is_former(*node));
-            known.now.retain(|node, _| !is_former(node));
-            let KnownMembers { now, stored, .. } = &*known;
-            former = Vec::from_iter(stored.keys().copied().filter(is_former));
-            let news = now.iter().filter(|(node, known)| {
-                stored
-                    .get(node)
-                    .is_none_or(|old| (old.start, &old.address) != (known.start, &known.address))
-            });
-            news.map(|(node, known)| (*node, known.clone())).collect()
+        let Some(MemberChanges {
+            changed,
+            former,
+            changes,
+        }) = self.unstored()
+        else {
+            return Ok(());
         };
         if !changed.is_empty() || !former.is_empty() {
             let mut batch = Batch::new();
-            let key = |node: &NodeNumber| meta_key(&format!("{PREFIX}{:010}", node.0));
-            changed
-                .iter()
-                .for_each(|(node, known)| batch.put(key(node), encode(known)));
-            former.iter().for_each(|node| batch.delete(key(node)));
+            for (node, member) in &changed {
+                batch.put(key_of(*node), encode(member));
+            }
+            for node in &former {
+                batch.delete(key_of(*node));
+            }
             let lsn = self.engine.apply(batch)?;
             self.engine.synced(lsn).await?;
         }
@@ -146,6 +150,38 @@ impl Handshakes {
         known.stored.retain(|node, _| !former.contains(node));
         known.changes_stored = changes;
         Ok(())
+    }
+
+    /// Takes over the current addresses, and forgets former members. `None` if no address or start number is new.
+    fn unstored(&self) -> Option<MemberChanges> {
+        let topology = self.topology.current();
+        let mut known = self.known.lock();
+        let changes = known.restarts + self.peers.address_changes();
+        if changes == known.changes_stored {
+            return None;
+        }
+        for (node, address) in self.peers.addresses() {
+            let member = known.now.entry(node).or_default();
+            address.as_ref().clone_into(&mut member.address);
+        }
+        let is_former =
+            |node: &NodeNumber| topology.as_ref().is_some_and(|now| now.is_former(*node));
+        known.now.retain(|node, _| !is_former(node));
+        let former = known.stored.keys().copied().filter(is_former).collect();
+        let mut changed = Vec::new();
+        for (node, member) in &known.now {
+            let stored = known.stored.get(node);
+            let is_stored = stored
+                .is_some_and(|old| old.start == member.start && old.address == member.address);
+            if !is_stored {
+                changed.push((*node, member.clone()));
+            }
+        }
+        Some(MemberChanges {
+            changed,
+            former,
+            changes,
+        })
     }
 
     /// Checks the handshake of a peer. Rejects nodes of other clusters, clones, and nodes
@@ -183,9 +219,8 @@ impl Handshakes {
             self.rejections.report("hello_client_number", None, &reason);
             return Err(Error::new(ErrorKind::InvalidArgument, reason));
         }
-        let (what, reason) = match self.judge_hello(number, theirs) {
-            Ok(()) => return Ok(()),
-            Err(refused) => refused,
+        let Err(Rejection { metric, reason }) = self.judge_hello(number, theirs) else {
+            return Ok(());
         };
         if self
             .topology
@@ -193,18 +228,19 @@ impl Handshakes {
             .is_some_and(|topology| topology.is_former(number))
         {
             // A member that has just left often learns of it in this way.
-            self.rejections.count_quietly(what);
+            self.rejections.count_quietly(metric);
         } else {
-            self.rejections.report(what, Some(number), &reason);
+            self.rejections.report(metric, Some(number), &reason);
         }
         // `Locked` stops the peer for good. But a later start of this node's own number
         // may be the legitimate one.
-        let later = self.topology.number() == Some(number) && theirs.start > self.identity.start;
-        if later {
+        let is_own_later_start =
+            self.topology.number() == Some(number) && theirs.start > self.identity.start;
+        if is_own_later_start {
             return Err(Error::invalid(reason));
         }
-        let is_former = self.judge_membership(number).is_err();
-        let detail = if is_former {
+        let has_departed = self.judge_membership(number).is_err();
+        let detail = if has_departed {
             Detail::FormerMember
         } else {
             Detail::None
@@ -250,11 +286,8 @@ impl Handshakes {
         Err(Error::new(ErrorKind::Unauthorized, reason))
     }
 
-    pub(crate) fn judge_hello(
-        &self,
-        number: NodeNumber,
-        theirs: &Hello,
-    ) -> Result<(), (&'static str, String)> {
+    /// Checks a peer's claim to be a member. If it is accepted, remembers its start number and its nonce.
+    pub(crate) fn judge_hello(&self, number: NodeNumber, theirs: &Hello) -> Result<(), Rejection> {
         if self.topology.number() == Some(number) {
             if theirs.nonce == self.identity.nonce {
                 return Ok(());
@@ -263,7 +296,10 @@ impl Handshakes {
                 "another process claims to be n{number}, with start number {}",
                 theirs.start
             );
-            return Err(("hello_own_number", reason));
+            return Err(Rejection {
+                metric: "hello_own_number",
+                reason,
+            });
         }
         self.judge_membership(number)?;
         let topology = self.topology.current();
@@ -279,38 +315,42 @@ impl Handshakes {
         let seen = known.start;
         let shown = theirs.start;
         if shown < seen {
-            return Err((
-                "hello_old_start",
-                format!(
-                    "n{number} has start number {shown} after {seen}: its disk is a copy or was rolled back; \
+            let reason = format!(
+                "n{number} has start number {shown} after {seen}: its disk is a copy or was rolled back; \
                     start it on an empty directory, as a new node"
-                ),
-            ));
+            );
+            return Err(Rejection {
+                metric: "hello_old_start",
+                reason,
+            });
         }
         if shown - seen > STARTS_AHEAD_MAX {
-            return Err((
-                "hello_forged_start",
-                format!("n{number} has start number {shown} after {seen}"),
-            ));
+            let reason = format!("n{number} has start number {shown} after {seen}");
+            return Err(Rejection {
+                metric: "hello_forged_start",
+                reason,
+            });
         }
         if shown == seen && known.nonce != 0 && known.nonce != theirs.nonce {
-            return Err((
-                "hello_clone",
-                format!(
-                    "two processes claim to be n{number} with start number {shown}: one runs on a copy of \
+            let reason = format!(
+                "two processes claim to be n{number} with start number {shown}: one runs on a copy of \
                     the other's disk"
-                ),
-            ));
+            );
+            return Err(Rejection {
+                metric: "hello_clone",
+                reason,
+            });
         }
         if member.id != theirs.id {
             // A member's certificate is valid only for its own id.
-            return Err((
-                "hello_foreign_number",
-                format!(
-                    "{} claims to be n{number}, which is {}",
-                    theirs.id, member.id
-                ),
-            ));
+            let reason = format!(
+                "{} claims to be n{number}, which is {}",
+                theirs.id, member.id
+            );
+            return Err(Rejection {
+                metric: "hello_foreign_number",
+                reason,
+            });
         }
         known.start = shown;
         known.nonce = theirs.nonce;
@@ -318,11 +358,8 @@ impl Handshakes {
         Ok(())
     }
 
-    /// Rejects a former member, even if its disk still says that it is one.
-    ///
-    /// # Errors
-    /// The metric name of the rejection, and its reason.
-    fn judge_membership(&self, number: NodeNumber) -> Result<(), (&'static str, String)> {
+    /// Rejects a member that is gone or is being removed, even if its disk still says that it is one.
+    fn judge_membership(&self, number: NodeNumber) -> Result<(), Rejection> {
         let Some(topology) = self.topology.current() else {
             return Ok(());
         };
@@ -330,7 +367,10 @@ impl Handshakes {
             let reason = format!(
                 "n{number} has left the cluster or was removed; start it on an empty directory, as a new node"
             );
-            return Err(("hello_departed", reason));
+            return Err(Rejection {
+                metric: "hello_departed",
+                reason,
+            });
         }
         Ok(())
     }
@@ -378,6 +418,10 @@ impl Handshakes {
     }
 }
 
+fn key_of(node: NodeNumber) -> Bytes {
+    meta_key(&format!("{PREFIX}{:010}", node.0))
+}
+
 fn encode(known: &KnownMember) -> Bytes {
     let mut bytes = BytesMut::with_capacity(8 + known.address.len());
     bytes.put_u64(known.start);
@@ -388,7 +432,7 @@ fn encode(known: &KnownMember) -> Bytes {
 fn decode(key: &Bytes, value: &Bytes) -> Result<(NodeNumber, KnownMember)> {
     let fault = || Error::corrupt(format!("the entry {key:?} about a member is damaged"));
     let digits = key
-        .get(1 + PREFIX.len()..)
+        .get(meta_key(PREFIX).len()..)
         .and_then(|digits| std::str::from_utf8(digits).ok());
     let number = digits
         .and_then(|digits| digits.parse().ok())
