@@ -33,13 +33,15 @@ impl BucketEngine for Strong {
 
     fn doubt<'a>(&'a self, ranges: &'a [Bounds]) -> BoxFuture<'a, Result<Doubted>> {
         Box::pin(async move {
+            let without_other_owner = self.replicas.doubt_ranges(ranges)?;
             Ok(Doubted {
-                alone: self.replicas.damaged(ranges)?,
+                alone: without_other_owner,
                 ..Doubted::default()
             })
         })
     }
 
+    /// The doubted replicas may now catch up from other owners. They have no vote until they have done so.
     fn begin_repair(&self, _: &Doubted) {
         self.replicas.end_salvage();
     }
@@ -74,14 +76,16 @@ impl BucketEngine for Strong {
 
     fn hand_over(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            // If this fails, the next leaders count from an earlier checkpoint.
-            self.checkpoints.store_due(&self.leader, u64::MAX).await;
+            // Store the remaining time of every lock. If this fails, the next leaders count from an earlier
+            // checkpoint.
+            let all_due_ms = u64::MAX;
+            self.checkpoints.store_due(&self.leader, all_due_ms).await;
             self.replicas.begin_closing();
             self.local_reads.release_leases().await;
             self.maintenance.transfers.resign().await;
         })
     }
 
-    /// Replicas keep nothing only in memory that a start needs.
+    /// The disk already has everything that the next start needs.
     fn close(&self) {}
 }

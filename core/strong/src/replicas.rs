@@ -96,7 +96,7 @@ impl LocalReplicas {
             }
         }
         for lost in replicas.deps.engine().lost_at_opening() {
-            replicas.damaged(&lost.ranges)?;
+            replicas.doubt_ranges(&lost.ranges)?;
         }
         replicas.end_salvage();
         Ok(Arc::new(replicas))
@@ -351,7 +351,7 @@ impl LocalReplicas {
     /// Records that the disk has lost data in these ranges. The affected replicas have no vote
     /// until another owner has repaired them. Returns the ranges of shards that have no
     /// other owner; they continue with the remaining data. No repair begins before `end_salvage`.
-    pub(crate) fn damaged(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
+    pub(crate) fn doubt_ranges(&self, ranges: &[Bounds]) -> Result<Vec<Bounds>> {
         self.is_salvaging
             .store(!ranges.is_empty(), Ordering::Release);
         let topology = self.deps.source.current();
@@ -397,7 +397,7 @@ impl LocalReplicas {
         self.incomplete.lock().insert(id);
     }
 
-    /// Records that the disk goes on without the damaged data.
+    /// Lets the repair of doubted replicas begin, because the disk now goes on without the damaged data.
     pub(crate) fn end_salvage(&self) {
         self.is_salvaging.store(false, Ordering::Release);
     }

@@ -4,6 +4,7 @@
 
 use super::{Coordinator, KeyReplicas};
 use ringkeep_base::error::Result;
+use ringkeep_base::ids::Dot;
 use ringkeep_base::planted;
 use ringkeep_causality::Payload;
 use ringkeep_causality::encoding;
@@ -11,7 +12,7 @@ use ringkeep_peers::{ReadRequest, WriteRequest};
 use ringkeep_ring::{Consistency, Level, RequestedLevel, Resolver};
 
 impl Coordinator {
-    /// Whether other owners must be read before this write is minted.
+    /// Whether other owners must be read before this write gets its version.
     pub(super) fn needs_read_first(&self, replicas: &KeyReplicas, request: &WriteRequest) -> bool {
         planted!(DeleteCoversOwnCopy => return false);
         if self.is_alone(replicas) {
@@ -23,16 +24,20 @@ impl Coordinator {
                 request.change == Payload::Tombstone
                     && replicas.settings().resolver == Resolver::Siblings
             }
-            Some(context) => context.write.is_some_and(|write| {
-                let stored = self
-                    .context
-                    .replica
-                    .read_cached(replicas.copy, request.bucket, &request.key)
-                    .flatten();
-                let record = stored.and_then(|bytes| encoding::decode(&bytes).ok());
-                !record.is_some_and(|record| record.clock.covers(write))
-            }),
+            Some(context) => context
+                .write
+                .is_some_and(|write| !self.is_known_here(replicas, request, write)),
         }
+    }
+
+    /// Whether this node's copy has seen an earlier write of the key. False if only the disk could tell.
+    fn is_known_here(&self, replicas: &KeyReplicas, request: &WriteRequest, write: Dot) -> bool {
+        let replica = &self.context.replica;
+        let cached = replica.read_cached(replicas.copy, request.bucket, &request.key);
+        let Some(bytes) = cached.flatten() else {
+            return false;
+        };
+        encoding::decode(&bytes).is_ok_and(|record| record.clock.covers(write))
     }
 
     /// Reads the key at its bucket's read level, and merges the result into this node's copy.
@@ -41,31 +46,34 @@ impl Coordinator {
         replicas: &KeyReplicas,
         request: &WriteRequest,
     ) -> Result<()> {
-        let level = match request.level {
-            level if level.is_local() => Level::Consistency(Consistency::LocalQuorum),
-            _ => replicas.settings().r,
+        let level = if request.level.is_local() {
+            Level::Consistency(Consistency::LocalQuorum)
+        } else {
+            replicas.settings().r
         };
         let read = ReadRequest {
             bucket: request.bucket,
             key: request.key.clone(),
             level,
+            // Only a forwarded read uses this form of the level. This node coordinates the read itself.
             need: RequestedLevel::Default,
             sloppy: request.sloppy,
             deadline: request.deadline,
             caller: request.caller,
             trace: request.trace,
         };
+        // Until the merge, the key must not be collected here: an old record could bring it back.
         let pending = self.context.replica.locks.begin_fetch(
             request.bucket,
             &request.key,
             self.context.replica.clock.now(),
         );
-        let (record, _) = self.get(&read).await?;
+        let (record, _own_clock) = self.get(&read).await?;
         let Some(record) = record else { return Ok(()) };
         let merged = self
             .merge_here(replicas.copy, request, &record, &pending)
             .await;
-        // The write itself has not been applied yet.
+        // The merge may have been applied, but the write itself has not.
         merged.map_err(|error| error.maybe_applied_if(false))
     }
 }

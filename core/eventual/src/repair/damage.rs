@@ -9,10 +9,13 @@ use ringkeep_ring::{BucketSettings, Topology};
 use ringkeep_storage::key::{Bounds, bucket_bounds, copy_bounds};
 
 impl Eventual {
-    /// Marks the copies with data in these ranges as recovering. Older versions are removed where another owner can
-    /// restore the newest. Elsewhere, and in fallback copies, they are shown.
+    /// Marks the copies with data in these damaged ranges as recovering.
+    ///
+    /// The disk may still have older versions of the lost records. The result asks to remove them where another
+    /// owner can restore the newest. Elsewhere, and in fallback copies, they are all that is left, so they stay.
     pub(crate) async fn doubt_copies(&self, ranges: &[Bounds]) -> Result<Doubted> {
         let replica = &self.replica;
+        // Each doubted copy gets a new actor number from the clock, whose lease may be used up.
         let partitions = loop {
             match replica.doubt_copies(ranges) {
                 Ok(partitions) => break partitions,
@@ -20,7 +23,7 @@ impl Eventual {
             }
         };
         for partition in &partitions {
-            self.scheduler.has_met_nobody(*partition);
+            self.scheduler.forget_comparisons(*partition);
         }
         let topology = current(self.context.source.as_ref())?;
         let mut removes_older = false;
@@ -54,8 +57,8 @@ impl Eventual {
         for partition in doubted.partitions.iter().copied() {
             // Comparisons and tree scans made meanwhile may date from before the loss.
             self.replica.trees.doubt(partition);
-            self.scheduler.has_met_nobody(partition);
-            self.scheduler.begin_again(partition);
+            self.scheduler.forget_comparisons(partition);
+            self.scheduler.schedule_comparisons(partition);
         }
     }
 }

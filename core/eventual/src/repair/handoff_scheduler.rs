@@ -403,12 +403,12 @@ impl HandoffScheduler {
     }
 
     /// Forgets all comparisons of a copy that may have lost writes.
-    pub(super) fn has_met_nobody(&self, partition: PartitionId) {
+    pub(super) fn forget_comparisons(&self, partition: PartitionId) {
         self.progress.lock().met.remove(&partition);
     }
 
     /// Schedules comparisons of a copy with all other owners. Without other owners its recovery ends at once.
-    pub(super) fn begin_again(&self, partition: PartitionId) {
+    pub(super) fn schedule_comparisons(&self, partition: PartitionId) {
         let Ok(topology) = current(self.context.source.as_ref()) else {
             return;
         };

@@ -27,6 +27,7 @@ pub(super) struct Batcher {
 
 impl Batcher {
     /// Adds a record that was read at `captured`. Returns the previous batch if the record begins a new one.
+    /// A batch has the time of its first record.
     pub(super) fn add(
         &mut self,
         route: Route,
@@ -100,10 +101,11 @@ impl Exchange {
         } = *batch;
         let replica = &self.context.replica;
         let mut began = self.context.env.now();
-        let others = replica.ingest(partition, bucket, records, captured)?;
+        // This stores the records of new keys, and writes them to the log.
+        let to_merge = replica.ingest(partition, bucket, records, captured)?;
         let mut confirmed = vec![true; records.len()];
-        let mut last = Lsn::default();
-        for (number, indexes) in others.chunks(LOOKUPS_MAX).enumerate() {
+        let mut last_merge = Lsn::default();
+        for (number, indexes) in to_merge.chunks(LOOKUPS_MAX).enumerate() {
             if number > 0 {
                 self.rest(began).await;
                 began = self.context.env.now();
@@ -118,10 +120,10 @@ impl Exchange {
             for (index, (key, record)) in chunk() {
                 let merged = replica.merge(partition, bucket, key, record, captured)?;
                 confirmed[index] = !is_left_out(merged.winner, record);
-                last = merged.lsn;
+                last_merge = merged.lsn;
             }
         }
-        replica.unsynced.write_log(last)?;
+        replica.unsynced.write_log(last_merge)?;
         self.rest(began).await;
         Ok(confirmed)
     }
@@ -136,9 +138,11 @@ impl Exchange {
         }
         let count = batch.records.len();
         match self.call(owner, Request::Ingest(batch)).await? {
-            Response::Shipped { confirmed, .. } if confirmed.len() == count => Ok(
-                Delivery::Stored(confirmed.into_iter().map(|mask| mask != 0).collect()),
-            ),
+            Response::Shipped { confirmed, .. } if confirmed.len() == count => {
+                // Each mask has a bit for each owner that got the record. Here that is only the receiver.
+                let stored = confirmed.into_iter().map(|mask| mask != 0).collect();
+                Ok(Delivery::Stored(stored))
+            }
             Response::StaleRecord { now } => {
                 self.context.replica.clock.absorb(now);
                 Ok(Delivery::Stale(now))
