@@ -61,7 +61,7 @@ pub(super) enum Command {
     /// List the points in time of an archive, verify them, or wait until all writes are archived.
     Archive(Archive),
     /// Explain an error and what to do about it.
-    Error(Kind),
+    Error(ErrorCode),
     /// Print all settings of a node, with their defaults and trade-offs.
     Settings(Common),
     /// Print the completion script of a shell.
@@ -132,7 +132,7 @@ impl Command {
             Self::Demo(demo) => demo.json,
             Self::Certs(Certs { common, .. })
             | Self::Token(Token { common, .. })
-            | Self::Error(Kind { common, .. })
+            | Self::Error(ErrorCode { common, .. })
             | Self::Secret(common)
             | Self::Settings(common)
             | Self::Completions(Completions { common, .. }) => common.json,
@@ -404,7 +404,7 @@ pub(super) struct Certs {
 }
 
 #[derive(Args, Debug)]
-pub(super) struct Kind {
+pub(super) struct ErrorCode {
     /// Error code, such as TIMEOUT, RINGKEEP_TIMEOUT or RK_TIMEOUT. Without it, all codes are listed.
     pub(super) code: Option<String>,
     #[command(flatten)]

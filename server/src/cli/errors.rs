@@ -3,7 +3,7 @@
 use ringkeep::ErrorKind;
 use serde_json::json;
 
-use super::arguments::Kind;
+use super::arguments::ErrorCode;
 use super::outcome::{Failure, Outcome};
 use super::output::Output;
 
@@ -11,7 +11,8 @@ const PAGES: &str = include_str!("../../../docs/ERRORS.md");
 /// Prefixes of error codes in other languages.
 const PREFIXES: [&str; 2] = ["RINGKEEP_", "RK_"];
 
-pub(super) fn tell(asked: &Kind) -> Outcome {
+/// Prints the documentation of an error code. Without a code, lists all of them.
+pub(super) fn explain(asked: &ErrorCode) -> Outcome {
     let out = Output::new(asked.common.json);
     let codes = ErrorKind::ALL.map(ErrorKind::code);
     let Some(code) = &asked.code else {

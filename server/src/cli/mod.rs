@@ -108,7 +108,7 @@ fn carry_out(command: Command) -> Outcome {
         Command::Backup(backup) => backup::backup(&backup),
         Command::Restore(restore) => backup::restore(&restore),
         Command::Archive(archive) => archive::run(&archive),
-        Command::Error(kind) => errors::tell(&kind),
+        Command::Error(code) => errors::explain(&code),
         Command::Settings(common) => reference::print(&common),
         Command::Completions(asked) => {
             let out = Output::new(asked.common.json);
