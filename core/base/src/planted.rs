@@ -1,5 +1,6 @@
 //! The bugs that the simulation plants, one at a time, to prove that its checkers find them. They exist
-//! only with the Cargo feature `planted`, and act only on the thread that planted them.
+//! only with the Cargo feature `planted`, and act only on the thread that planted them. The macro
+//! `planted!`, in the root of this crate, marks the place of each bug.
 
 use std::cell::Cell;
 

@@ -46,7 +46,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// The result of a command.
+/// The result of one command. [`Outcome`] is that of its whole transaction.
 pub type Done = Result<Reply, Stop>;
 
 /// Why a command has ended early.
@@ -182,7 +182,7 @@ impl Reply {
         Self::Integer(count.try_into().unwrap_or(i64::MAX))
     }
 
-    /// Creates a bulk string, or null for `None`.
+    /// Creates a bulk string, or null for `None`. For a [`Reply::Value`], which has a version, use [`Reply::found`].
     #[must_use]
     pub fn value(value: Option<Bytes>) -> Self {
         value.map_or(Self::Null, Self::Bulk)

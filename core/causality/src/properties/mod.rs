@@ -41,20 +41,20 @@ fn any_clock() -> impl Strategy<Value = Clock> {
 fn any_record() -> impl Strategy<Value = Record> {
     any_clock()
         .prop_flat_map(|clock| {
-            let mut held: Vec<Dot> = clock
+            let mut covered: Vec<Dot> = clock
                 .iter()
                 .flat_map(|(actor, until)| (1..=until.0).map(move |time| dot(actor.node.0, time)))
                 .collect();
-            held.sort_unstable();
-            let count = held.len();
+            covered.sort_unstable();
+            let count = covered.len();
             (
                 Just(clock),
-                Just(held),
+                Just(covered),
                 prop::collection::vec(any::<bool>(), count),
             )
         })
-        .prop_map(|(clock, held, chosen)| {
-            let siblings = held
+        .prop_map(|(clock, covered, chosen)| {
+            let siblings = covered
                 .into_iter()
                 .zip(chosen)
                 .filter(|(_, chosen)| *chosen)
