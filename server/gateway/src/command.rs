@@ -17,7 +17,7 @@ use super::keyspace::Keyspace;
 use super::reply::Reply;
 use super::request::Request;
 use super::session::Session;
-use super::{answers, channels, cluster, keys, scan, scripts, siblings, transaction};
+use super::{channels, cluster, keys, scan, scripts, server_info, siblings, transaction};
 
 /// A command.
 #[derive(Clone, Debug)]
@@ -159,8 +159,8 @@ static OWN: &[Command] = &[
     own("auth", -2, Keys::None, Run::Now(Session::auth), "connection", SESSION, "Authenticates the connection."),
     own("client", -2, Keys::None, Run::Now(Session::client), "connection", "", "Returns and changes properties of the connection."),
     own("cluster", -2, Keys::None, Run::Now(cluster::run), "cluster", "", "Describes the nodes and their hash slots."),
-    own("command", -1, Keys::None, Run::Now(answers::command), "server", "loading stale", "Describes the commands."),
-    own("config", -2, Keys::None, Run::Now(answers::config), "server", "", "Returns settings by their Redis names."),
+    own("command", -1, Keys::None, Run::Now(server_info::command), "server", "loading stale", "Describes the commands."),
+    own("config", -2, Keys::None, Run::Now(server_info::config), "server", "", "Returns settings by their Redis names."),
     own("discard", 1, Keys::None, Run::Now(transaction::discard), "transactions", TRANSACTION, "Ends a transaction without running its commands."),
     own("echo", 2, Keys::None, Run::Now(Session::echo), "connection", "loading stale fast", "Returns its argument."),
     own("evalsha", -3, Keys::LaterCounted, Run::Script, "scripting", "noscript stale skip_monitor no_mandatory_keys movablekeys", "Runs a known script.").for_writers(),
@@ -169,7 +169,7 @@ static OWN: &[Command] = &[
     own("flushall", -1, Keys::Everything, Run::Alone(keys::flush), "server", "write", "Deletes all keys, one by one.").for_writers(),
     own("flushdb", -1, Keys::Everything, Run::Alone(keys::flush), "server", "write", "Deletes all keys, one by one.").for_writers(),
     own("hello", -1, Keys::None, Run::Now(Session::hello), "connection", SESSION, "Selects the protocol version, and can authenticate."),
-    own("info", -1, Keys::None, Run::Now(answers::info), "server", "loading stale", "Describes this node."),
+    own("info", -1, Keys::None, Run::Now(server_info::info), "server", "loading stale", "Describes this node."),
     own("multi", 1, Keys::None, Run::Alone(transaction::multi), "transactions", TRANSACTION, "Begins a transaction."),
     own("ping", -1, Keys::None, Run::Now(Session::ping), "connection", "fast", "Returns PONG, or its argument."),
     own("psubscribe", -2, Keys::None, Run::Subscription(channels::subscribe), "pubsub", SUBSCRIPTION, "Subscribes to patterns."),

@@ -27,12 +27,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use super::answers::server_lines;
 use super::channels::Subscribers;
 use super::connection::Connection;
 use super::keyspace::Keyspace;
 use super::reply::{self, Version};
 use super::scripts::Scripts;
+use super::server_info::server_lines;
 use super::session::Session;
 
 /// Pause after a failed `accept`. The process is short of file descriptors, which other connections will

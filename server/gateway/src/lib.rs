@@ -11,7 +11,6 @@
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
 mod access;
-mod answers;
 mod batch;
 mod blocking;
 mod buffers;
@@ -29,6 +28,7 @@ pub mod reply;
 pub mod request;
 mod scan;
 mod scripts;
+mod server_info;
 pub mod session;
 mod siblings;
 mod socket;

@@ -9,7 +9,7 @@ use futures_util::future::{join_all, try_join};
 
 use super::head::{HeadWriter, is_closed, is_restoring};
 use super::loader::Loader;
-use super::silence::{Silence, lists_silent_member, needed_silence};
+use super::silence::{Silence, lists_silent_member, long_silence, usual_silence};
 use super::{eventual, strong};
 use crate::administration::version_floor;
 use crate::ephemeral::notice;
@@ -103,12 +103,16 @@ impl<'a> Vigil<'a> {
         let broken_for = self.broken.observe(head.beat);
         // Members that crash again and again write the head, but never run long enough to give up.
         let is_ephemeral = head.members.iter().all(|member| member.is_ephemeral);
-        self.keeps_crashing = is_ephemeral && broken_for >= needed_silence(head, true);
+        self.keeps_crashing = is_ephemeral && broken_for >= long_silence(head);
         if is_closed(head) || self.keeps_crashing {
             return Duration::ZERO;
         }
-        let has_listed_member = lists_silent_member(self.writer, head).await;
-        needed_silence(head, has_listed_member).saturating_sub(unwritten_for)
+        let needed = if lists_silent_member(self.writer, head).await {
+            long_silence(head)
+        } else {
+            usual_silence(head)
+        };
+        needed.saturating_sub(unwritten_for)
     }
 
     /// Whether a cluster has shown that it lives between two reads of the head.

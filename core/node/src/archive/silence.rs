@@ -30,13 +30,13 @@ pub(super) struct Silence<'a> {
 }
 
 /// How long a head must stay unchanged before its cluster counts as dead.
-pub(super) fn needed_silence(head: &Head, has_listed_member: bool) -> Duration {
-    let usual = Duration::from_millis(head.silence_ms);
-    if has_listed_member {
-        usual.saturating_mul(LONG_WAITS) / USUAL_WAITS
-    } else {
-        usual
-    }
+pub(super) fn usual_silence(head: &Head) -> Duration {
+    Duration::from_millis(head.silence_ms)
+}
+
+/// The same if a member of that cluster may still return.
+pub(super) fn long_silence(head: &Head) -> Duration {
+    usual_silence(head).saturating_mul(LONG_WAITS) / USUAL_WAITS
 }
 
 impl<'a> Silence<'a> {
@@ -94,7 +94,7 @@ impl<'a> Silence<'a> {
 
 /// The addresses of the members of a head that have not closed, and that the seeds still list. Not this node's.
 /// `None` if a seed cannot be looked up.
-pub(super) async fn listed_members(writer: &HeadWriter, head: &Head) -> Option<Vec<String>> {
+pub(super) async fn members_among_seeds(writer: &HeadWriter, head: &Head) -> Option<Vec<String>> {
     let core = &writer.core;
     let mut listed = core.settings.seeds.clone();
     for seed in &core.settings.seeds {
@@ -113,7 +113,7 @@ pub(super) async fn listed_members(writer: &HeadWriter, head: &Head) -> Option<V
 
 /// Whether the seeds still list a member of a head that does not answer. It may return with data that is newer.
 pub(super) async fn lists_silent_member(writer: &HeadWriter, head: &Head) -> bool {
-    let Some(addresses) = listed_members(writer, head).await else {
+    let Some(addresses) = members_among_seeds(writer, head).await else {
         return true;
     };
     let pool = writer.core.peers.pool();

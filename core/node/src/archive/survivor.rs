@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use super::closing::upload_own;
 use super::head::{HeadWriter, is_closed, is_restoring};
-use super::silence::{Silence, listed_members, lists_silent_member, needed_silence};
+use super::silence::{
+    Silence, lists_silent_member, long_silence, members_among_seeds, usual_silence,
+};
 use crate::ephemeral::{Incarnation, notice};
 use ringkeep_archive::{Head, State};
 use ringkeep_base::{Error, ErrorKind, Result};
@@ -55,7 +57,7 @@ async fn yield_to_living(writer: &HeadWriter, last_head: &mut Option<Arc<Head>>)
     let works =
         before.is_some_and(|before| before.cluster == head.cluster && before.beat < head.beat);
     if works && head.cluster != topology.cluster {
-        let listed = listed_members(writer, &head).await.unwrap_or_default();
+        let listed = members_among_seeds(writer, &head).await.unwrap_or_default();
         if !listed.is_empty() && writer.core.topology.is_opening() {
             writer.core.gate.start_afresh();
         }
@@ -65,14 +67,14 @@ async fn yield_to_living(writer: &HeadWriter, last_head: &mut Option<Arc<Head>>)
 /// Lets a former member found a cluster if none writes the archive. It would otherwise block all other founders.
 async fn check_applicant(writer: &HeadWriter, silence: &mut Silence<'_>) -> Result<()> {
     if writer.core.incarnation == Incarnation::First {
-        // Founders pass over the members of the head that refuse connections. Without the head, they only wait.
+        // Keep the head for `has_member_at`: founders need not wait for its members if these refuse connections.
         let _known = writer.archive.read_head().await;
         return Ok(());
     }
     let Some(head) = writer.archive.read_head().await? else {
         return Ok(());
     };
-    let is_dead = is_closed(&head) || silence.observe(head.counter) >= needed_silence(&head, false);
+    let is_dead = is_closed(&head) || silence.observe(head.counter) >= usual_silence(&head);
     if is_dead && head.is_complete() && writer.core.topology.number().is_none() {
         writer.core.gate.start_afresh();
     }
@@ -102,12 +104,12 @@ async fn check_cluster(writer: &HeadWriter, silence: &mut Silence<'_>) -> Result
     }
     if head.state != State::Abandoned {
         let waited = silence.observe(head.beat);
-        let usual = needed_silence(&head, false);
+        let usual = usual_silence(&head);
         if waited < usual || writer.has_majorities(usual) {
             return Ok(());
         }
         check_lag(writer, &head).await?;
-        if waited < needed_silence(&head, lists_silent_member(writer, &head).await) {
+        if lists_silent_member(writer, &head).await && waited < long_silence(&head) {
             return Ok(());
         }
         abandon(writer, &head).await?;
