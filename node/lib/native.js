@@ -20,16 +20,33 @@ function fileName() {
   return `ringkeep.${platformName()}.node`
 }
 
-/** Whether Node.js uses musl. The name of its loader is near the start of the executable. */
+/** Whether Node.js uses musl. The name of its loader can be anywhere in the executable, and a program header says where. */
 function usesMusl() {
-  const head = Buffer.alloc(4096)
+  const ELF_64_LITTLE_ENDIAN = '\x7fELF\x02\x01'
+  const PT_INTERP = 3
   const file = fs.openSync(process.execPath)
+  const read = (position, length) => {
+    const bytes = Buffer.alloc(length)
+    fs.readSync(file, bytes, 0, length, position)
+    return bytes
+  }
   try {
-    fs.readSync(file, head)
+    const header = read(0, 64)
+    if (!header.toString('latin1').startsWith(ELF_64_LITTLE_ENDIAN)) return false
+    const table = Number(header.readBigUInt64LE(32))
+    const entrySize = header.readUInt16LE(54)
+    const entries = header.readUInt16LE(56)
+    for (let index = 0; index < entries; index++) {
+      const entry = read(table + index * entrySize, entrySize)
+      if (entry.readUInt32LE(0) !== PT_INTERP) continue
+      const position = Number(entry.readBigUInt64LE(8))
+      const length = Number(entry.readBigUInt64LE(32))
+      return read(position, length).includes('/ld-musl-')
+    }
+    return false
   } finally {
     fs.closeSync(file)
   }
-  return head.includes('/ld-musl-')
 }
 
 function load() {

@@ -74,6 +74,24 @@ test('the_error_names_a_platform_without_a_package', (t) => {
   assert.throws(load, new RegExp(`there is no package for sunos-${process.arch}, only for linux-x64-gnu, `))
 })
 
+test('musl_is_recognised_if_the_name_of_its_loader_is_at_the_end_of_the_executable', { skip: process.platform !== 'linux' }, (t) => {
+  // patchelf moves the name there. This executable has one program header, of the type PT_INTERP.
+  const loader = Buffer.from('/lib/ld-musl-x86_64.so.1\0')
+  const head = Buffer.alloc(65536)
+  head.write('\x7fELF\x02\x01', 'latin1')
+  head.writeBigUInt64LE(64n, 32)
+  head.writeUInt16LE(56, 54)
+  head.writeUInt16LE(1, 56)
+  head.writeUInt32LE(3, 64)
+  head.writeBigUInt64LE(BigInt(head.length), 64 + 8)
+  head.writeBigUInt64LE(BigInt(loader.length), 64 + 32)
+  const { execPath } = process
+  t.after(() => (process.execPath = execPath))
+  process.execPath = path.join(temporary(t), 'node')
+  fs.writeFileSync(process.execPath, Buffer.concat([head, loader]))
+  assert.equal(platformName(), `linux-${process.arch}-musl`)
+})
+
 test('the_types_pass_the_strict_check_with_every_kind_of_call', () => {
   const tsc = path.join(ROOT, 'node_modules', '.bin', 'tsc')
   assert.ok(fs.existsSync(tsc), 'run `npm install` in node/ first: TypeScript is missing')
