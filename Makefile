@@ -6,7 +6,7 @@ HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 TARGET ?= $(HOST)
 export CARGO_TARGET_DIR ?= $(CURDIR)/target
 
-.PHONY: help demo test test-all lint docs build install dist bench soak fmt clean
+.PHONY: help demo test test-all lint docs build install dist dist-sources bench soak fmt clean
 
 help:
 	@echo 'make demo [DATA=dir]  store real files in a ring of three processes in three languages, replace each, delete all'
@@ -17,6 +17,7 @@ help:
 	@echo 'make build            build the packages of all languages for tests'
 	@echo 'make install PREFIX=  install the C library and the program ringkeep'
 	@echo 'make dist [TARGET=]   make the packages for users: a wheel, an npm package, an archive of the C library'
+	@echo 'make dist-sources     make the source distribution for Python and the crates, and compile them'
 	@echo 'make bench soak       benchmarks beside other stores; hours of random tests'
 	@echo 'make fmt clean        format the sources; remove everything that was built'
 
@@ -53,8 +54,15 @@ dist:
 	@scripts/setup dist
 	@scripts/build release $(TARGET)
 	@scripts/pack dist $(TARGET)
+	@scripts/registries dist
 	@! find dist -name '*.whl' -size +15360k | grep . || { echo 'the wheel exceeds 15 MiB'; exit 1; }
 	@if [ $(TARGET) = $(HOST) ]; then scripts/packages dist; else scripts/foreign-packages dist $(TARGET); fi
+
+dist-sources:
+	@scripts/setup dist
+	@scripts/pack-sources dist/sources
+	@scripts/registries dist/sources
+	@scripts/packages dist/sources sdist
 
 bench:
 	@scripts/bench

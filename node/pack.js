@@ -14,15 +14,19 @@ const { scripts, devDependencies, ...main } = require('./package.json')
 const [, version] = /^\[workspace\.package\]\nversion = "(.*)"/m.exec(fs.readFileSync(path.join(TOP, 'Cargo.toml'), 'utf8'))
 // npm refuses packages from GitHub Actions that do not name their repository.
 const { GITHUB_SERVER_URL: server, GITHUB_REPOSITORY: name } = process.env
-const repository = name && { type: 'git', url: `git+${server}/${name}.git` }
+const repository = name && { type: 'git', url: `git+${server}/${name}.git`, directory: 'node' }
 
-/** Packs files and folders of this directory, and the licences. */
+/** Packs files and folders of this directory, and the licences. An addon also gets those of the crates in it. */
 function pack(to, manifest, files) {
   const work = fs.mkdtempSync(path.join(os.tmpdir(), 'ringkeep-pack-'))
   try {
     for (const file of files) fs.cpSync(path.join(__dirname, file), path.join(work, file), { recursive: true })
     for (const file of LICENCES) fs.copyFileSync(path.join(TOP, file), path.join(work, file))
-    fs.writeFileSync(path.join(work, 'package.json'), JSON.stringify({ ...manifest, version, repository, files: [...files, ...LICENCES] }, null, 2))
+    if (manifest.main.endsWith('.node')) {
+      const script = path.join(TOP, 'scripts', 'licences')
+      execFileSync(process.env.PYTHON ?? 'python3', [script, path.join(work, 'LICENSE-THIRD-PARTY')], { stdio: 'inherit' })
+    }
+    fs.writeFileSync(path.join(work, 'package.json'), JSON.stringify({ ...manifest, version, repository, files: fs.readdirSync(work) }, null, 2))
     execFileSync('npm', ['pack', work, '--pack-destination', to, '--silent'], { stdio: ['ignore', 'ignore', 'inherit'] })
   } finally {
     fs.rmSync(work, { recursive: true })

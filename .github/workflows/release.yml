@@ -34,8 +34,7 @@ jobs:
       - run: rustup target add ${{ matrix.target }}
       # Also installs the packages and runs small programs with them.
       - run: make dist TARGET=${{ matrix.target }}
-      # Python without a GIL needs a wheel of its own. maturin adds the licences if they are there.
-      - run: cp LICENSE-* python/
+      # Python without a GIL needs a wheel of its own. It gets the licences that `make dist` has put in python/.
       - uses: PyO3/maturin-action@v1
         with:
           working-directory: python
@@ -51,8 +50,20 @@ jobs:
             node/*.node
           if-no-files-found: error
 
+  sources:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - run: make dist-sources
+      - uses: actions/upload-artifact@v4
+        with:
+          name: sources
+          # The pattern keeps the directory, so this file stays apart from the archives of the C library.
+          path: dist/source*/*.tar.gz
+          if-no-files-found: error
+
   publish:
-    needs: [test, build]
+    needs: [test, build, sources]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -68,6 +79,7 @@ jobs:
         with:
           merge-multiple: true
       - run: node node/pack.js dist
+      - run: scripts/registries dist
       - name: Check that the tag is the version, and that no platform is missing
         run: |
           ls dist
@@ -76,7 +88,7 @@ jobs:
           test "$(find dist -name '*.whl' | wc -l)" -eq 12
           test "$(find dist -name '*.tar.gz' | wc -l)" -eq 6
           mkdir wheels
-          mv dist/*.whl wheels
+          mv dist/*.whl sources/*.tar.gz wheels
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
           packages-dir: wheels

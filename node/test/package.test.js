@@ -52,7 +52,12 @@ test('the_packages_contain_what_they_need_and_no_more', (t) => {
     return { files: files.map((each) => each.replace('package/', '')), manifest }
   }
   const addon = read(`ringkeep-${platformName()}`)
-  assert.deepEqual(addon.files.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'package.json', fileName()])
+  assert.deepEqual(addon.files.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'LICENSE-THIRD-PARTY', 'package.json', fileName()])
+  run('tar', ['--extract', '--file', `${addon.manifest.name}-${version}.tgz`, 'package/LICENSE-THIRD-PARTY'], dir)
+  const licences = fs.readFileSync(path.join(dir, 'package', 'LICENSE-THIRD-PARTY'), 'utf8')
+  for (const holder of ['Lua.org, PUC-Rio', 'Brian Smith', 'Apache Arrow', 'Yinan Long', 'The Rust Standard Library']) {
+    assert.ok(licences.includes(holder), holder)
+  }
   assert.deepEqual([addon.manifest.os, addon.manifest.cpu], [[process.platform], [process.arch]])
 
   const { files, manifest } = read('ringkeep')
