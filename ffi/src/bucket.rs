@@ -94,7 +94,8 @@ pub unsafe extern "C" fn rk_get(
     unsafe { guard(err, body) }
 }
 
-/// A get in C is a read, because its entry has the context and the version too.
+/// A get in C is a read, because its entry has the context and the version too. `event_loop` is true for
+/// asynchronous calls.
 ///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.

@@ -124,7 +124,7 @@ struct Call {
 }
 
 impl Call {
-    fn sound(name: &'static str) -> Self {
+    fn valid(name: &'static str) -> Self {
         Self {
             name,
             key: (b"k", 1),
@@ -187,7 +187,7 @@ unsafe extern "C" fn called(
 }
 
 /// A function that deletes the key.
-unsafe extern "C" fn nothing(_: *mut c_void, _: *const rk_entry, _: *mut rk_bytes) -> rk_status {
+unsafe extern "C" fn delete_key(_: *mut c_void, _: *const rk_entry, _: *mut rk_bytes) -> rk_status {
     errors::NOT_FOUND
 }
 
@@ -284,7 +284,7 @@ impl Held {
                 "merge" => rk_merge(
                     self.bucket,
                     key,
-                    Some(nothing),
+                    Some(delete_key),
                     null_mut(),
                     o,
                     &raw mut entry,
@@ -352,7 +352,15 @@ impl Held {
                     rk_bucket_free(self.bucket);
                     rk_bucket_open(self.store, c"strong".as_ptr(), &raw mut self.bucket, err)
                 }
-                "update" => rk_update(self.bucket, key, Some(nothing), null_mut(), o, entry, err),
+                "update" => rk_update(
+                    self.bucket,
+                    key,
+                    Some(delete_key),
+                    null_mut(),
+                    o,
+                    entry,
+                    err,
+                ),
                 "incr" => rk_incr(self.bucket, key, i64::MAX, o, null_mut(), err),
                 "append" => rk_append(self.bucket, key, value, o, null_mut(), err),
                 "begin" => {
@@ -391,7 +399,9 @@ impl Held {
         // SAFETY: as above.
         unsafe {
             match call.name {
-                "get_or_set" => rk_get_or_set(b, key, Some(nothing), null_mut(), 0, o, entry, err),
+                "get_or_set" => {
+                    rk_get_or_set(b, key, Some(delete_key), null_mut(), 0, o, entry, err)
+                }
                 "rate_limit" => {
                     let [limit, cost] = [first, second].map(i64::unsigned_abs);
                     rk_rate_limit(b, key, limit, third.abs(), cost, o, null_mut(), err)
@@ -542,7 +552,7 @@ proptest! {
     fn calls_in_any_order_have_clear_outcomes(calls in vec(any_call(), 1..32)) {
         let mut held = Held::new();
         for name in ["open", "bucket", "queue"] {
-            assert_eq!(held.make(&Call::sound(name)), errors::OK);
+            assert_eq!(held.make(&Call::valid(name)), errors::OK);
         }
         for call in &calls {
             held.make(call);

@@ -104,7 +104,7 @@ pub(crate) unsafe fn array<'a, T>(first: *const T, count: usize, what: &str) -> 
 }
 
 /// Converts the options of a read. Ignores write options, so that one struct can serve all calls of a
-/// program.
+/// program. `event_loop` is true for asynchronous calls, whose thread must not wait for the disk.
 ///
 /// # Safety
 /// `given` is NULL or readable, including its context.
@@ -321,6 +321,7 @@ fn number(name: &str, given: i32) -> Result<Option<i64>> {
 
 /// Converts a number of things; -1 means not given.
 pub(crate) fn count(name: &str, given: i64) -> Result<Option<u64>> {
+    // `time` only checks the sign here. Its float could round a large count.
     Ok(time(name, given)?.map(|_| given.unsigned_abs()))
 }
 

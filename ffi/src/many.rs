@@ -118,7 +118,7 @@ pub unsafe extern "C" fn rk_get_many(
     // SAFETY: the caller passes NULL or valid pointers.
     let mut each = unsafe { Statuses::new(each, n) };
     let body = || {
-        let started = || {
+        let run_all = || {
             check_count(n)?;
             if out.is_null() && n > 0 {
                 return Err(Error::invalid(
@@ -129,11 +129,12 @@ pub unsafe extern "C" fn rk_get_many(
             let bucket = unsafe { input::handle(b, "the bucket")? };
             // SAFETY: as above.
             let keys = unsafe { list(keys, n, "keys")? };
+            let event_loop = false;
             // SAFETY: as above.
-            let options = unsafe { input::read_options(o, false)? };
+            let options = unsafe { input::read_options(o, event_loop)? };
             bucket.run::<Vec<Result<Entry>>>(Operation::ReadMany { keys, options })
         };
-        let entries = started().map_err(|error| each.fail_all(error.during("get_many")))?;
+        let entries = run_all().map_err(|error| each.fail_all(error.during("get_many")))?;
         for (index, entry) in entries.iter().enumerate() {
             let outcome = match entry {
                 Ok(entry) => shown(entry),
@@ -174,21 +175,22 @@ pub unsafe extern "C" fn rk_put_many(
     // SAFETY: the caller passes NULL or valid pointers.
     let mut each = unsafe { Statuses::new(each, n) };
     let body = || {
-        let started = || {
+        let run_all = || {
             check_count(n)?;
             // SAFETY: as above.
             let bucket = unsafe { input::handle(b, "the bucket")? };
             // SAFETY: as above.
             let (keys, values) = unsafe { (list(keys, n, "keys")?, list(values, n, "values")?) };
+            let event_loop = false;
             // SAFETY: as above.
-            let options = unsafe { input::write_options(o, false)? };
+            let options = unsafe { input::write_options(o, event_loop)? };
             bucket.run::<Vec<Result<()>>>(Operation::PutMany {
                 keys,
                 values,
                 options,
             })
         };
-        let receipts = started().map_err(|error: Error| each.fail_all(error.during("put_many")))?;
+        let receipts = run_all().map_err(|error: Error| each.fail_all(error.during("put_many")))?;
         for (index, receipt) in receipts.into_iter().enumerate() {
             match receipt {
                 Ok(()) => each.set(index, errors::OK),

@@ -38,8 +38,9 @@ pub unsafe extern "C" fn rk_scan(
         let out = out.required()?;
         // SAFETY: as above.
         let bucket = unsafe { input::handle(b, "the bucket")? };
+        let event_loop = false;
         // SAFETY: as above.
-        let options = unsafe { input::scan_options(range, o, false) }
+        let options = unsafe { input::scan_options(range, o, event_loop) }
             .map_err(|error| error.during("scan"))?;
         // Report a closed or inherited store here, not at the first step.
         bucket.store.check()?;
@@ -65,7 +66,7 @@ pub unsafe extern "C" fn rk_iter_next(
 ) -> rk_status {
     // SAFETY: the caller passes NULL or valid pointers.
     unsafe {
-        show(
+        write_out(
             key,
             e,
             rk_bytes {
@@ -91,7 +92,7 @@ pub unsafe extern "C" fn rk_iter_next(
             entry: made.unwrap_or_else(|| rk_entry::all(&entry)),
         });
         // SAFETY: as above. `current` keeps the borrowed item until the next step.
-        unsafe { show(key, e, borrowed(&item.key), &raw const item.entry) };
+        unsafe { write_out(key, e, borrowed(&item.key), &raw const item.entry) };
         *iter.current.lock() = Some(item);
         Ok(if status == errors::NOT_FOUND {
             errors::OK
@@ -112,7 +113,7 @@ fn step(scan: &ScanHandle) -> ringkeep_surface::Result<Option<ScanItem>> {
 
 /// # Safety
 /// `key` and `e` are NULL or writable.
-unsafe fn show(
+unsafe fn write_out(
     key: *mut rk_bytes,
     e: *mut *const rk_entry,
     bytes: rk_bytes,

@@ -80,6 +80,7 @@ impl rk_store {
         closed
     }
 
+    /// Registers a completion queue, so that `close` drains it.
     pub(crate) fn adopt(&self, queue: &Arc<Queue>) {
         let mut queues = self.queues.lock();
         queues.retain(|known| known.strong_count() > 0);

@@ -39,6 +39,7 @@ pub unsafe extern "C" fn rk_begin(
             bucket
                 .handle
                 .begin("transaction", options.timeout, options.retry.as_deref())?;
+        // `retry` returns false if the earlier call has taken effect.
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {

@@ -54,7 +54,7 @@ pub unsafe extern "C" fn rk_merge(
             bucket,
             key,
             options,
-        } = unsafe { changing(b, key, r#fn, o)? };
+        } = unsafe { change_arguments(b, key, r#fn, o)? };
         let limit = bucket.handle.time_limit(options.timeout)?;
         let read = bucket.run(Operation::ReadToMerge {
             key: key.clone(),
@@ -113,12 +113,13 @@ pub unsafe extern "C" fn rk_update(
             bucket,
             key,
             options,
-        } = unsafe { changing(b, key, r#fn, o)? };
+        } = unsafe { change_arguments(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
         let transaction =
             bucket
                 .handle
                 .begin("update", options.timeout, options.retry.as_deref())?;
+        // `retry` returns false if the earlier call has taken effect.
         if let Some(request) = options.retry
             && !wait(transaction.retry(request))?
         {
@@ -137,6 +138,7 @@ pub unsafe extern "C" fn rk_update(
                 Some(value) => transaction.put(key.clone(), value.clone(), options.ttl)?,
                 None => transaction.delete(key.clone())?,
             }
+            // `commit` returns false if another writer has changed the key. Then `fn` runs again.
             if wait(transaction.commit())? {
                 out.give(rk_entry::of(value, None));
                 return Ok(errors::OK);
@@ -174,7 +176,7 @@ pub unsafe extern "C" fn rk_get_or_set(
             bucket,
             key,
             options,
-        } = unsafe { changing(b, key, r#fn, o)? };
+        } = unsafe { change_arguments(b, key, r#fn, o)? };
         input::check_atomic(&options)?;
         if options.retry.is_some() {
             return Err(Error::invalid(
@@ -225,7 +227,7 @@ struct ChangeArguments<'a> {
 ///
 /// # Safety
 /// Pointers are NULL or valid, as the header requires.
-unsafe fn changing<'a>(
+unsafe fn change_arguments<'a>(
     b: *mut rk_bucket,
     key: rk_bytes,
     r#fn: rk_change_fn,

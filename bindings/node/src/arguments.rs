@@ -38,11 +38,12 @@ impl FromNapiValue for Octets {
             )
         };
         Ok(Self(match short.get(..length) {
+            // The value is not a string.
             _ if status != sys::Status::napi_ok => {
                 // SAFETY: as above. It checks the type of the value.
                 Bytes::copy_from_slice(&unsafe { BufferSlice::from_napi_value(env, value)? })
             }
-            // Another character and the zero byte would have fitted, so the text is complete.
+            // Another character (up to 4 bytes) and the zero byte would have fitted, so the text is complete.
             Some(text) if length + 4 < SHORT_TEXT_BYTES => Bytes::copy_from_slice(text),
             // SAFETY: as above.
             _ => unsafe { String::from_napi_value(env, value)? }.into(),

@@ -31,7 +31,7 @@ impl Cluster {
     /// Returns the current handle of the node at `index`.
     #[napi]
     pub fn node(&self, index: u32) -> Option<Store> {
-        let node = self.cluster.nodes().into_iter().nth(place(index))?;
+        let node = self.cluster.nodes().into_iter().nth(to_usize(index))?;
         Some(Store::new(Rc::clone(&self.thread), node))
     }
 
@@ -46,14 +46,14 @@ impl Cluster {
     #[napi]
     pub fn kill(&self, id: u32, index: u32) -> i64 {
         self.thread
-            .start_elsewhere(id, || Ok(self.cluster.kill(place(index))))
+            .start_elsewhere(id, || Ok(self.cluster.kill(to_usize(index))))
     }
 
     /// Restarts a killed member.
     #[napi]
     pub fn restart(&self, id: u32, index: u32) -> i64 {
         self.thread
-            .start_elsewhere(id, || Ok(self.cluster.restart(place(index))))
+            .start_elsewhere(id, || Ok(self.cluster.restart(to_usize(index))))
     }
 
     /// Cuts the network between groups of nodes.
@@ -61,7 +61,7 @@ impl Cluster {
     pub fn partition(&self, id: u32, groups: Vec<Vec<u32>>) -> i64 {
         let groups = groups
             .into_iter()
-            .map(|group| group.into_iter().map(place).collect())
+            .map(|group| group.into_iter().map(to_usize).collect())
             .collect();
         self.thread
             .start_elsewhere(id, || Ok(self.cluster.partition(groups)))
@@ -91,6 +91,6 @@ impl Cluster {
     }
 }
 
-fn place(index: u32) -> usize {
+fn to_usize(index: u32) -> usize {
     usize::try_from(index).unwrap_or(usize::MAX)
 }

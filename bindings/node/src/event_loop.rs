@@ -33,9 +33,11 @@ const EXIT_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State shared by all objects of a thread.
 pub(crate) struct ThreadState {
+    /// The shared buffer, from which JavaScript reads replies.
     scratch: RefCell<Buffer>,
     // Reused for every reply, to avoid allocations.
     encoded: RefCell<Vec<u8>>,
+    /// The last reply that did not fit into `scratch`.
     large: RefCell<Vec<u8>>,
     shared: Arc<Shared>,
 }
@@ -48,6 +50,7 @@ struct Shared {
 
 #[derive(Default)]
 struct State {
+    /// The encoded completions that `drain` passes on next.
     finished: Vec<u8>,
     tickets: BTreeMap<u32, Ticket>,
     /// Handles that JavaScript has not fetched yet. A reply is plain bytes, so each crosses separately.
@@ -116,6 +119,7 @@ impl ThreadState {
         move |result| shared.finish(id, result.map(Into::into))
     }
 
+    /// Returns the length of the reply, as `pass` does, or 0 if the operation is pending.
     fn started<T: Into<Reply>>(&self, id: u32, started: Result<Started<T>>) -> i64 {
         match started {
             Ok(Started::Ready(result)) => self.reply(id, result),
@@ -127,7 +131,7 @@ impl ThreadState {
         }
     }
 
-    /// Replies with a result that is already known.
+    /// Replies with a result that is already known. `id` only serves to fetch a handle, so calls without one pass 0.
     pub(crate) fn reply<T: Into<Reply>>(&self, id: u32, result: Result<T>) -> i64 {
         let mut encoded = self.encoded.borrow_mut();
         encoded.clear();

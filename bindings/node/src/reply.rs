@@ -136,6 +136,7 @@ pub(crate) fn framed<R>(out: &mut Vec<u8>, write: impl FnOnce(&mut Vec<u8>) -> R
     result
 }
 
+/// Appends the index of the shown sibling, the context token, and all siblings.
 fn entry(entry: &Entry, token: &[u8], out: &mut Vec<u8>) {
     let shown = match entry.value() {
         Err(_) => CONFLICTED,
@@ -166,6 +167,7 @@ fn version(number: Option<u64>, out: &mut Vec<u8>) {
     reason = "a JavaScript date; it ends long before 2^53 ms"
 )]
 fn expiry(unix_ms: Option<u64>, out: &mut Vec<u8>) {
+    // -1 means that the value never expires.
     out.extend_from_slice(&unix_ms.map_or(-1.0, |ms| ms as f64).to_le_bytes());
 }
 

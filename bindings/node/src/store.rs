@@ -96,6 +96,7 @@ impl Store {
     /// Closes the store.
     #[napi]
     pub fn close(&self, id: u32, timeout_ms: Option<f64>) -> i64 {
+        // At most a day, like every other timeout.
         let timeout =
             timeout_ms.map(|ms| Duration::from_secs_f64((ms / 1_000.0).clamp(0.0, 86_400.0)));
         self.thread

@@ -119,7 +119,7 @@ impl Codec {
         }
     }
 
-    /// Returns the value that a read would return after this write.
+    /// Returns the result of a write that has encoded `value` as `bytes`. A text or a JSON value is not decoded again.
     pub(crate) fn stored(self, value: &Bound<'_, PyAny>, bytes: &[u8]) -> Py<PyAny> {
         match self {
             Self::Bytes => PyBytes::new(value.py(), bytes).into_any().unbind(),

@@ -169,17 +169,17 @@ impl Entry {
 
 /// Converts Unix milliseconds to a UTC datetime, limited to the last one that Python supports.
 fn datetime(py: Python<'_>, unix_ms: Option<u64>) -> PyResult<Option<Py<PyAny>>> {
-    static END: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
+    static DATETIME: PyOnceLock<Py<PyAny>> = PyOnceLock::new();
     // 9999-12-31T23:59:59 UTC.
     const LAST_MS: u64 = 253_402_300_799_000;
     let Some(unix_ms) = unix_ms else {
         return Ok(None);
     };
     let utc = PyTzInfo::utc(py)?;
-    let whole = unix_ms.min(LAST_MS);
-    let seconds = i64::try_from(whole / 1_000).unwrap_or(i64::MAX);
-    let micros = whole % 1_000 * 1_000;
-    let class = END.import(py, "datetime", "datetime")?;
+    let capped_ms = unix_ms.min(LAST_MS);
+    let seconds = i64::try_from(capped_ms / 1_000).unwrap_or(i64::MAX);
+    let micros = capped_ms % 1_000 * 1_000;
+    let class = DATETIME.import(py, "datetime", "datetime")?;
     let time = class.call_method1("fromtimestamp", (seconds, utc))?;
     let fields = pyo3::types::PyDict::new(py);
     fields.set_item("microsecond", micros)?;

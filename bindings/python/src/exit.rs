@@ -87,8 +87,7 @@ pub(crate) fn close_all(py: Python<'_>) {
     let open = std::mem::take(&mut *OPEN.lock());
     py.detach(|| {
         ringkeep_surface::exit::close_ephemeral();
-        // Close all stores together, so that they share the time limit. Stores inherited through a fork only
-        // return an error.
+        // All stores refuse new work before the first wait. Stores inherited through a fork only return an error.
         let closing: Vec<_> = open
             .values()
             .map(|store| store.close(Some(CLOSE_TIMEOUT)))

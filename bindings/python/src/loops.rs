@@ -166,6 +166,7 @@ impl Loops {
                 .and_then(|event_loop| self.queue(&event_loop))
                 .is_ok();
         }
+        // This is the first local operation of the turn. The loop runs the callback when it gets control again.
         let turned = Py::new(py, TurnEnded).and_then(|turned| {
             running_loop(py)?
                 .call_method1(intern!(py, "call_soon"), (turned,))
@@ -181,7 +182,7 @@ impl Loops {
     }
 
     /// Removes the queues from their loops. If another thread runs a loop, the removal is scheduled on that
-    /// loop.
+    /// loop. With `cancels`, running operations are canceled instead of awaited.
     pub(crate) fn detach(&self, py: Python<'_>, cancels: bool) {
         // A forked child shares the parent's epoll instance: removing a descriptor would stop the parent's
         // notifications.

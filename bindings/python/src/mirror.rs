@@ -30,6 +30,7 @@ use crate::{Object, options};
 pub(crate) struct Mirror {
     handle: MirrorHandle,
     source: MirrorSource,
+    /// The mirror that a forked child has loaded in place of `handle`.
     heir: Mutex<Option<MirrorHandle>>,
     is_closed: AtomicBool,
     // Never locked while Python code runs, which may switch to another reader.
@@ -177,6 +178,7 @@ impl Mirror {
         if decoded.len() > 2 * keys {
             deleted.extend(decoded.extract_if(|key, _| !matches!(mirror.get(key), Ok(Some(_)))));
         }
+        // Dropping an object may run Python code, so the lock goes first.
         drop(decoded);
         drop((replaced, deleted));
         Ok(object)

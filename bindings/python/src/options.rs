@@ -185,6 +185,7 @@ fn call_options<'a>(
                 return Err(invalid(value.py(), message));
             }
             _ if value.is_none() => {}
+            // The caller has converted it, because `CallOptions` only borrows the text.
             "consistency" => {}
             "r" => call.r = Some(whole("r", &value)?),
             "w" => call.w = Some(whole("w", &value)?),

@@ -11,7 +11,8 @@ const URI_DEFAULT: &str = "ringkeep://127.0.0.1:7400";
 
 const SCHEME: &str = "ringkeep://";
 
-/// Merges all connection strings: collects their addresses, and rejects options with different values.
+/// Merges all connection strings, and collects their addresses. Different values of `consistency`, `sloppy` or
+/// `timeout` are an error. For other options the last value wins, and `given` comes last.
 pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::ConnectOptions> {
     let mut merged = remote::ConnectOptions::default();
     for uri in uris {
@@ -81,6 +82,7 @@ pub(crate) fn merge(uris: &[String], given: ConnectOptions) -> Result<remote::Co
     Ok(merged)
 }
 
+/// Sets an option, unless it is not given. Fails if it already has another value.
 fn once<T: PartialEq>(name: &str, known: &mut Option<T>, given: Option<T>) -> Result<()> {
     match (&known, &given) {
         (Some(before), Some(now)) if before != now => Err(Error::invalid(format!(

@@ -64,6 +64,7 @@ impl Delivery {
 }
 
 impl Signal {
+    /// Wakes the thread. With `end`, it exits after it has drained the queue.
     fn post(&self, end: bool) {
         let mut state = self.state.lock();
         state.ready = true;

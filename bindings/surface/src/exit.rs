@@ -39,8 +39,8 @@ impl Remembered {
         Duration::from_millis(self.store.driver().settings().timeouts.close_ms)
     }
 
-    /// Whether another process keeps the node in the cluster.
-    fn is_shared(&self) -> bool {
+    /// Notes that this process is about to end. Returns whether another one keeps the node in the cluster.
+    fn withdraw_and_check_shared(&self) -> bool {
         self.attached
             .as_ref()
             .is_some_and(|attached| !attached.withdraw())
@@ -64,7 +64,8 @@ impl Remembered {
             return self.close().await;
         }
         while !self.scope.is_closed() {
-            let has_left = (is_process_1() || !self.is_shared()) && self.leave().await.is_ok();
+            let has_left =
+                (is_process_1() || !self.withdraw_and_check_shared()) && self.leave().await.is_ok();
             self.store
                 .env()
                 .sleep(if has_left {
@@ -79,7 +80,7 @@ impl Remembered {
     async fn close(self) {
         // No caller is left to receive an error.
         if is_process_1()
-            && self.is_shared()
+            && self.withdraw_and_check_shared()
             && let Some(attached) = &self.attached
         {
             attached.forbid_takeover();

@@ -29,6 +29,7 @@ struct Claimed {
 }
 
 impl Claimed {
+    /// Returns the claim, and notes that the job was seen.
     fn claim(&self) -> &Claim {
         self.seen.store(true, Ordering::Relaxed);
         &self.claim

@@ -62,6 +62,7 @@ pub enum Started<T> {
 }
 
 /// Handle to a running operation. Dropping it does not cancel the operation.
+// The fields are the id of the process that started the task, and the task. `None` if no task was started.
 #[derive(Clone, Debug)]
 pub struct Ticket(Option<(u32, tokio::task::AbortHandle)>);
 
@@ -136,6 +137,7 @@ impl<T: Send + 'static> Op<T> {
                 if let Poll::Ready(result) = Open::poll(&mut open.future, &mut context) {
                     return result;
                 }
+                // False if the time has passed without a wake-up.
                 if !parker.park() {
                     interrupted()?;
                     open.check_not_ended()?;

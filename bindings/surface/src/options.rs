@@ -14,7 +14,7 @@ use serde::Deserialize;
 
 /// The longest time, about 3000 years. A longer one is most likely a mistake in the unit.
 const TIME_MS_MAX: f64 = 1e14;
-/// The largest whole number that no other one is rounded to.
+/// 2^53 - 1: the largest whole number that no other one is rounded to as an `f64`.
 const COUNT_MAX: f64 = 9_007_199_254_740_991.0;
 
 /// Unchecked options of one call. Times are in milliseconds; `None` means not given.

@@ -31,7 +31,7 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Creates a scope on this process's runtime.
+    /// Creates a scope on this process's runtime. `threads` only counts if this starts the runtime; 0 is the default.
     pub(crate) fn new(threads: u32) -> Result<Arc<Self>> {
         Ok(Arc::new(Self {
             pid: fork::pid(),

@@ -38,6 +38,7 @@ pub(crate) struct Inner {
     queue: Mutex<Option<Arc<Queue>>>,
     /// The test cluster of this node or client. It runs as long as any of their handles exists.
     cluster: Option<Arc<Running>>,
+    /// The settings with which a forked child opens the store again. `None` if it cannot.
     origin: Option<StoreSettings>,
     /// The store that a forked child has opened from the origin.
     heirs: Generations<StoreHandle>,
@@ -132,11 +133,12 @@ impl<T> Drop for Shared<T> {
 }
 
 /// Opens a directory that several processes share. The process that is the node serves the further ports.
+/// `is_heir` says that a forked child opens it in place of an inherited store.
 async fn attach(settings: Settings, env: Env, is_heir: bool) -> Result<Opened> {
     let ports = Arc::<Mutex<Ports>>::default();
-    let shown = Arc::clone(&ports);
+    let served_ports = Arc::clone(&ports);
     let open: OpenNode = Arc::new(move |settings, env| {
-        let shown = Arc::clone(&shown);
+        let served_ports = Arc::clone(&served_ports);
         Box::pin(async move {
             // A parent may kill its children at any time, and they would not hand over.
             if is_heir && settings.ephemeral {
@@ -144,7 +146,7 @@ async fn attach(settings: Settings, env: Env, is_heir: bool) -> Result<Opened> {
                 return Err(Error::new(ErrorKind::Forked, text));
             }
             let (node, ports) = ringkeep_gateway::open(settings, env).await?;
-            *shown.lock() = ports;
+            *served_ports.lock() = ports;
             Ok(node)
         })
     });
@@ -410,6 +412,7 @@ impl StoreHandle {
         if let Err(error) = self.0.scope.check_process() {
             return Op::ready(Err(error));
         }
+        // Work under a claim or a lock may still need the store, which then stays open until `drain` has returned.
         if !self.0.store().is_ok_and(Store::begin_close) {
             self.0.scope.begin_close();
         }

@@ -138,6 +138,7 @@ impl Archive {
             let mut conditions = self.conditions.lock().await;
             let is_exact = self.probe_once(&mut conditions).await? == Conditions::Exact;
             let known = self.known.lock().clone();
+            // Saves the read of the head. If the known one is outdated, the swap finds out.
             if is_exact
                 && let Some(old) = known
                 && let Ok(new) = self.successor(&old.head, change)
@@ -203,6 +204,7 @@ impl Archive {
         let mut backoff = CONFLICT;
         for _ in 0..SWAPS_MAX {
             let bytes = self.secrets.seal(&new)?;
+            // The new head lacks points in time of the old one, which therefore goes to the history.
             if new.ledger.span != old.head.ledger.span {
                 let name = copy_name(&old.head, new.ledger.clock_ms);
                 self.requests.put_new(&name, old.bytes.clone()).await?;
@@ -236,6 +238,7 @@ impl Archive {
             }
             env.sleep(backoff.jittered(env)).await;
             let present = self.fetch_existing().await?;
+            // The write was stored, although its answer did not say so.
             if present.head.descends_from(new) {
                 return Ok(None);
             }

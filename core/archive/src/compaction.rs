@@ -36,6 +36,7 @@ pub(crate) fn plan(runs: &[RunSize]) -> Option<Range<usize>> {
     let (first, later) = runs.split_first()?;
     let later_bytes: u64 = later.iter().map(|run| run.bytes).sum();
     let is_worthwhile = runs.len() >= FAN_IN || later_bytes >= GARBAGE_BYTES_MIN;
+    // A merge of all runs rewrites the first one, so it waits until the later ones are as large.
     let all = (later_bytes >= first.bytes && is_worthwhile).then_some(0..runs.len());
     if all.is_some() && runs.len() <= INPUTS_MAX {
         return all;
@@ -94,6 +95,7 @@ impl Archive {
         let is_base = range.start == 0;
         let inputs = head.runs.get(range).expect("the plan is for this head");
         let level = inputs.iter().map(|run| run.level).max().unwrap_or(0);
+        // A new base leaves out the shards without a mark.
         let shards = is_base.then(|| head.marks.keys().copied().collect());
         let mut compaction = Compaction {
             merger: Merger::new(self, inputs, shards),
@@ -199,6 +201,7 @@ async fn throttled<T>(env: &Env, throttle: &Throttle, work: impl Future<Output =
         polled
     });
     let result = timed.await;
+    // The throttle takes the start of the work, so this is the start that it would have had without waits.
     throttle.rest(env.now() - busy).await;
     result
 }

@@ -43,6 +43,7 @@ impl Cursor {
             download: Download {
                 requests: Arc::clone(requests),
                 segments,
+                // Half, because the current piece and the next one are in memory together.
                 piece_bytes: (memory_bytes / 2)
                     .clamp(FRAME_BYTES as u64 / 2, 2 * SEGMENT_BYTES as u64),
                 current: None,
@@ -251,6 +252,7 @@ impl Download {
                 }
             }
         };
+        // Downloads ahead, unless the rest of `wanted` is larger than a piece and so gets a request of its own.
         if piece.range.end == segment.bytes {
             self.prefetch(index + 1, 0);
         } else if wanted.end <= piece.range.end + self.piece_bytes {

@@ -151,6 +151,7 @@ impl Objects for Directory {
 }
 
 impl Files {
+    /// Notes whether the directory is an archive now. Fails if it was one, and no longer is.
     fn check_present(&self) -> io::Result<()> {
         let was_present = self.was_present.load(Ordering::Acquire);
         if self.root.join(LOCK).try_exists()? || self.root.join(HEAD).try_exists()? {

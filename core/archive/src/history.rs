@@ -191,7 +191,7 @@ impl Archive {
         })
     }
 
-    /// Reads and authenticates all segments of these heads, or of all points. Reports its progress from 0 to 1.
+    /// Reads and authenticates all segments of the head `only`, or of all points. Reports its progress from 0 to 1.
     /// Returns the number of segments.
     ///
     /// # Errors

@@ -158,6 +158,7 @@ impl Head {
 
     /// Whether `attempt` is this head, or one of the last before it.
     pub(crate) fn descends_from(&self, attempt: &Self) -> bool {
+        // Each write adds one token at the front, so the difference of the counters is the index of its token.
         let distance = self.counter.checked_sub(attempt.counter);
         let distance = distance.and_then(|distance| usize::try_from(distance).ok());
         let token = distance.and_then(|distance| self.ledger.tokens.get(distance));

@@ -43,6 +43,7 @@ pub(crate) async fn probe(requests: &Requests) -> Result<Conditions> {
     let checked = probe.check().await;
     // The collector deletes the object if this fails.
     let is_deleted = requests.delete(&name).await.is_ok();
+    // The object is gone, so an exact server refuses a write with its last version.
     let condition = Condition::Version(checked?);
     if is_deleted && matches!(probe.put("absent", &condition).await, Ok(Put::Refused)) {
         return Ok(Conditions::Exact);

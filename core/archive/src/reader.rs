@@ -226,6 +226,7 @@ impl Merger {
         if place.key.is_none() {
             self.cleared = Some((place.shard, newest.run));
         }
+        // Runs before the one that has cleared the shard do not count.
         let oldest_run = match self.cleared {
             Some((shard, run)) if shard == place.shard => run,
             _ => 0,
@@ -289,6 +290,7 @@ impl Merger {
                 break;
             }
             let replacing = Action::Record { generation };
+            // The earlier entry is no record of this generation. The result replaces it, and all before it.
             if front.entry.action != action && front.entry.action != replacing {
                 action = replacing;
                 break;

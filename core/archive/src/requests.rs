@@ -44,7 +44,7 @@ pub(crate) struct Requests {
     traffic: Mutex<Traffic>,
 }
 
-/// Whether another attempt may succeed.
+/// Whether the error is temporary, so that another attempt may succeed.
 pub(crate) fn is_passing(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Io | ErrorKind::Timeout)
 }

@@ -65,15 +65,12 @@ pub(crate) struct Segment {
 pub(crate) enum Action {
     /// Removes the key. An entry without a key removes all keys of its shard.
     Delete,
-    Value {
-        expires: Option<u64>,
-    },
-    Record {
-        generation: u32,
-    },
-    Merge {
-        generation: u32,
-    },
+    /// Sets the value of a key in a strong bucket.
+    Value { expires: Option<u64> },
+    /// Replaces the record of a key in an eventual bucket. `generation` is that of the cluster that wrote it.
+    Record { generation: u32 },
+    /// Merges with an earlier record of the same generation, and replaces anything else.
+    Merge { generation: u32 },
 }
 
 /// The position of an entry in a run.

@@ -247,6 +247,7 @@ impl RunWriter {
             shard.frame_start = 0;
             shard.output_start = self.output.extent();
         }
+        // Without the earlier shards, the frame may no longer be full.
         if self.frame.len() >= FRAME_BYTES || !value_frames.is_empty() {
             self.seal(self.frame.len())?;
             shard.is_named = false;
@@ -372,6 +373,7 @@ impl Output {
         Ok(())
     }
 
+    /// Drops all after `extent`. An uploaded segment stays as it is, but fewer of its bytes count.
     fn truncate(&mut self, extent: Extent) {
         if extent.bytes == 0 {
             self.uploaded.truncate(extent.segments);

@@ -365,6 +365,7 @@ impl Account {
         // Charge first, then check, so that two threads cannot take the same room.
         let mut charge = self.results();
         charge.force(READ_BYTES);
+        // Further reads leave an eighth of the account free.
         if self.held() <= self.bytes_max() / 8 * 7 {
             return read();
         }

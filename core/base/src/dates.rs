@@ -19,9 +19,11 @@ impl Date {
     fn from_unix_days(days: u64) -> Self {
         let era = (days + EPOCH_DAYS) / ERA_DAYS;
         let day_of_era = (days + EPOCH_DAYS) % ERA_DAYS;
+        // Takes out the leap days: one in 4 years, but none in 100, and again one in 400.
         let year_of_era =
             (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+        // From March on, the lengths of the months repeat after 5 months, which have 153 days.
         let months_since_march = (5 * day_of_year + 2) / 153;
         let month = (months_since_march + 2) % 12 + 1;
         Self {
@@ -76,6 +78,7 @@ pub fn parse_rfc3339(text: &str) -> Option<u64> {
     if hour > 23 || minute > 59 || second > 59 || !is_digits(fraction) {
         return None;
     }
+    // Cuts or pads the fraction to three digits.
     let ms: u64 = format!("{fraction:0<3.3}").parse().ok()?;
     let days = Date { year, month, day }.unix_days()?;
     let local_ms = (days * DAY_SECONDS + hour * 3600 + minute * 60 + second) * 1000 + ms;

@@ -249,6 +249,7 @@ impl Env {
         inner.started = *started;
         inner.pause_switch = pause_switch.clone();
         inner.capabilities = *capabilities;
+        // This task ends when either environment stops. In both cases, its drop stops the child.
         let stopping = Stopping(child.clone());
         self.spawn_until_stop(Box::pin(async move {
             stopping.0.stopping().await;

@@ -162,6 +162,7 @@ impl Events {
     /// Ends all current and future waits.
     pub fn end(&self) {
         self.ended.store(true, Ordering::Release);
+        // Wakes the waiters.
         self.last.change(|_| {});
     }
 

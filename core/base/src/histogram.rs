@@ -52,6 +52,8 @@ impl Histogram {
     }
 }
 
+/// The first `FINE` steps are one unit wide. Above them, the highest bit selects the doubling, and the two bits
+/// below it select one of its `FINE` steps.
 fn step_of(units: u64) -> usize {
     if units < FINE as u64 {
         return usize::try_from(units).unwrap_or(0);

@@ -30,6 +30,7 @@ pub struct Reading {
 }
 
 impl Reading {
+    /// The uptime in the units of `Time`, on a clock that runs `SLOWDOWN` times slower.
     fn slow(self) -> u64 {
         Time::from_duration(self.uptime).0 / SLOWDOWN
     }
@@ -77,6 +78,7 @@ impl Hlc {
     #[inline]
     pub fn read(&self, now: Reading) -> Time {
         let origin = self.origin.load(Ordering::Acquire);
+        // The latest absorbed time, advanced by the slow clock since then.
         let running = if origin == 0 { 0 } else { origin + now.slow() };
         Time(
             now.wall

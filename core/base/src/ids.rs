@@ -49,12 +49,14 @@ impl Time {
     #[must_use]
     pub fn from_duration(since: Duration) -> Self {
         let whole = Self::from_unix_ms(u64::try_from(since.as_millis()).unwrap_or(u64::MAX));
+        // The lower 16 bits are the fraction of the millisecond.
         Self(whole.0 | ((u64::from(since.subsec_nanos() % 1_000_000) << 16) / 1_000_000))
     }
 
     /// Converts Unix milliseconds.
     #[must_use]
     pub fn from_unix_ms(unix_ms: u64) -> Self {
+        // At most 47 bits, so that the time stays below `LIMIT`.
         Self(unix_ms.min((1 << 47) - 1) << 16)
     }
 

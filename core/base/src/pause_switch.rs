@@ -15,7 +15,7 @@ pub struct PauseSwitch(Arc<Mutex<State>>);
 
 #[derive(Default, Debug)]
 struct State {
-    still: bool,
+    is_paused: bool,
     /// Tasks that were due during the pause, in order.
     held: Vec<Waker>,
 }
@@ -23,14 +23,14 @@ struct State {
 impl PauseSwitch {
     /// Pauses the process: futures from `hold` are no longer polled.
     pub fn begin(&self) {
-        self.0.lock().still = true;
+        self.0.lock().is_paused = true;
     }
 
     /// Resumes the process.
     pub fn end(&self) {
         let held = {
             let mut state = self.0.lock();
-            state.still = false;
+            state.is_paused = false;
             std::mem::take(&mut state.held)
         };
         for waker in held {
@@ -46,12 +46,13 @@ impl PauseSwitch {
         }
     }
 
+    /// Whether a task may run now. If not, its waker is kept for the end of the pause.
     fn let_pass(&self, waker: &Waker) -> bool {
         let mut state = self.0.lock();
-        if state.still && !state.held.iter().any(|held| held.will_wake(waker)) {
+        if state.is_paused && !state.held.iter().any(|held| held.will_wake(waker)) {
             state.held.push(waker.clone());
         }
-        !state.still
+        !state.is_paused
     }
 }
 

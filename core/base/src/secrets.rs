@@ -91,6 +91,7 @@ fn credentials(text: &str) -> Option<Range<usize>> {
 
 /// Finds a long run of base64 with its line breaks. A path has the same characters, but few capitals.
 fn base64(text: &str) -> Option<Range<usize>> {
+    // At least a sixth of the characters are capitals, and at least a sixth are lower case.
     let is_mixed = |run: &[u8]| {
         let kinds = [u8::is_ascii_uppercase, u8::is_ascii_lowercase];
         kinds

@@ -342,6 +342,7 @@ impl Settings {
                 faults.push(format!("seeds: {}", error.message()));
             }
         }
+        // With seeds, a node that listens on all addresses finds its own, so only `advertise` can be wrong.
         let announced = if self.advertise.is_none() && self.seeds.is_empty() {
             &self.listen
         } else {

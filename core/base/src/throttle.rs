@@ -55,7 +55,7 @@ pub struct Throttle {
 
 #[derive(Debug)]
 struct State {
-    /// The number of requests at the last look.
+    /// The number of requests at the last `update_quiet`.
     seen: u64,
     /// When the node counts as quiet, unless there are further requests.
     quiet_at: Instant,
@@ -154,7 +154,7 @@ impl Throttle {
     #[must_use]
     pub fn rest_of_thread(&self, took: Duration) -> Duration {
         let mut state = self.state.lock();
-        let factor = if self.look(&mut state, self.env.now()) {
+        let factor = if self.update_quiet(&mut state, self.env.now()) {
             0.0
         } else {
             state.factor
@@ -165,7 +165,7 @@ impl Throttle {
     /// Whether the node has had no requests for a moment.
     #[must_use]
     pub fn is_quiet(&self) -> bool {
-        self.look(&mut self.state.lock(), self.env.now())
+        self.update_quiet(&mut self.state.lock(), self.env.now())
     }
 
     /// Whether the node had a request within about this time.
@@ -173,12 +173,12 @@ impl Throttle {
     pub fn had_requests(&self, within: Duration) -> bool {
         let mut state = self.state.lock();
         let now = self.env.now();
-        self.look(&mut state, now);
+        self.update_quiet(&mut state, now);
         !state.is_urgent && state.seen > 0 && now < state.quiet_at + within
     }
 
     /// Notices new requests. Returns whether the node is quiet.
-    fn look(&self, state: &mut State, now: Instant) -> bool {
+    fn update_quiet(&self, state: &mut State, now: Instant) -> bool {
         let requests = self.requests.load(Ordering::Relaxed);
         if state.seen != requests {
             state.seen = requests;
@@ -192,7 +192,7 @@ impl Throttle {
         let mut state = self.state.lock();
         let took = now.saturating_duration_since(began).max(UNIT_MIN);
         state.worked += took;
-        if self.look(&mut state, now) {
+        if self.update_quiet(&mut state, now) {
             return Duration::ZERO;
         }
         state.free_at = (state.free_at.max(now) + took.mul_f64(state.factor)).min(now + REST_MAX);

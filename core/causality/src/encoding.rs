@@ -182,7 +182,7 @@ fn values(record: &Record) -> impl Iterator<Item = &Bytes> {
         })
 }
 
-fn place(record: &Record, sibling: &Sibling) -> usize {
+fn actor_index(record: &Record, sibling: &Sibling) -> usize {
     record
         .clock
         .index_of(sibling.dot.actor)
@@ -194,7 +194,9 @@ fn header_len(record: &Record) -> usize {
         .siblings
         .iter()
         .map(|sibling| {
-            varint_len(place(record, sibling)) + if sibling.expires.is_some() { 17 } else { 9 }
+            // The kind has 1 byte, the time 8, and an expiry time 8 more.
+            varint_len(actor_index(record, sibling))
+                + if sibling.expires.is_some() { 17 } else { 9 }
         })
         .sum();
     let entries = record.clock.len();
@@ -209,7 +211,7 @@ fn put_header(record: &Record, out: &mut Vec<u8>) {
         put_entry(out, actor, time);
     }
     for sibling in &record.siblings {
-        put_varint(out, place(record, sibling));
+        put_varint(out, actor_index(record, sibling));
         let mut kind = 0;
         if matches!(sibling.payload, Payload::Value(_)) {
             kind |= KIND_VALUE;
@@ -230,6 +232,7 @@ fn read_header(bytes: &[u8]) -> Result<(&[u8], Option<Dot>)> {
     let mut cursor = Cursor::new(bytes);
     let (clock, count) = read_clock(&mut cursor)?;
     let mut winner = None;
+    // Siblings are sorted by dot, so the last one wins.
     read_siblings(&mut cursor, &clock, count, |dot, _, _| winner = Some(dot))?;
     let header = bytes
         .get(1..bytes.len() - cursor.remaining())
@@ -268,15 +271,15 @@ fn read_siblings(
 ) -> Result<()> {
     let mut last: Option<Dot> = None;
     for _ in 0..count {
-        let place = cursor.varint("sibling actor")?;
+        let actor_index = cursor.varint("sibling actor")?;
         let kind = cursor.u8("sibling kind")?;
         if kind & !(KIND_VALUE | KIND_EXPIRES) != 0 {
             return Err(Error::corrupt(format!("sibling kind {kind} is unknown")));
         }
         let time = cursor.time("sibling time")?;
-        let Some((actor, covered)) = clock.entry_at(place) else {
+        let Some((actor, covered)) = clock.entry_at(actor_index) else {
             return Err(Error::corrupt(format!(
-                "sibling actor {place} of {} clock entries",
+                "sibling actor {actor_index} of {} clock entries",
                 clock.len()
             )));
         };

@@ -37,6 +37,7 @@ pub fn collectable(record: &Record, lww: bool, now_ms: u64) -> Option<Collect> {
 /// not before the next write.
 #[must_use]
 pub fn due_ms(record: &Record) -> Option<u64> {
+    // No value has expired at time 0, so this finds tombstones.
     let dead = |sibling: &super::Sibling| !sibling.is_live(0);
     if record.siblings.is_empty()
         || record.siblings.iter().any(dead)

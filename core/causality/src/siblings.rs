@@ -155,9 +155,9 @@ impl Record {
             .sibling(write)
             .is_some_and(|sibling| sibling.payload == Payload::Tombstone);
         self.siblings.retain(|sibling| {
-            let idle = deletes && sibling.payload == Payload::Tombstone;
+            let is_redundant_tombstone = deletes && sibling.payload == Payload::Tombstone;
             let expired = sibling.expires.is_some_and(|expires| expires <= expired_ms);
-            sibling.dot == write || !idle && !expired
+            sibling.dot == write || !is_redundant_tombstone && !expired
         });
         self
     }

@@ -164,6 +164,7 @@ impl Call {
     /// Whether the command may read a stored value.
     #[must_use]
     pub fn reads(&self) -> bool {
+        // Only a write without options, such as `NX`, and with an expiry of its own is blind.
         !matches!(self.command, Command::Set | Command::Restore)
             || self.arguments.len() > 2
             || self.expiry == Expiry::Keep
@@ -244,6 +245,7 @@ impl Call {
 /// Whether a key can be that of an inner record.
 #[must_use]
 pub fn is_inner_key(key: &[u8]) -> bool {
+    // 96 bytes are left for the mark, the kind, the length of the name, and the suffix.
     inner::name(key).is_some() && key.len() <= inner::NAME_BYTES_MAX + 96
 }
 

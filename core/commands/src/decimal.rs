@@ -41,6 +41,7 @@ impl Decimal {
                 .checked_mul(10)?
                 .checked_add(i128::from(digit - b'0'))?;
         }
+        // The digits times 10^shift are the units of the last place. A division rounds to the nearest.
         let shift = exponent
             .saturating_add(PLACES)
             .saturating_sub(i32::try_from(part.len()).ok()?);

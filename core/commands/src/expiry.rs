@@ -185,6 +185,7 @@ pub(crate) fn getex(view: &mut dyn View, call: &Call) -> Done {
     let Some(found) = get_string(view, call.key())? else {
         return Ok(Reply::Null);
     };
+    // Writes nothing without an option, or for `PERSIST` on a value that never expires.
     if expiry != Expiry::Keep && (expiry != Expiry::Never || found.expires.is_some()) {
         put_string(view, call.key(), found.value.clone(), expiry)?;
     }

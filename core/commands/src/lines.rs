@@ -184,7 +184,7 @@ impl Lines {
         self.place(ticket).map(|place| place.demand)
     }
 
-    /// The ticket with its time of arrival. A newcomer comes last.
+    /// The ticket with its time of arrival. A newcomer gets `u64::MAX`, so it comes last.
     fn complete(&self, ticket: Ticket) -> Ticket {
         let arrival = if ticket.arrival == 0 {
             u64::MAX
@@ -230,7 +230,7 @@ impl Lines {
                 .saturating_add(1)
                 .max(unix_ms.saturating_mul(1_000));
         }
-        // A later leader continues after the arrivals of an earlier one, unless they lie absurdly far ahead.
+        // A later leader continues after the arrivals of an earlier one, unless they lie over a day ahead.
         let plausible = unix_ms.saturating_add(86_400_000).saturating_mul(1_000);
         self.last_arrival = self.last_arrival.max(ticket.arrival.min(plausible));
         self.remove(ticket);
@@ -252,11 +252,12 @@ impl Lines {
         Ok(Reply::Bulk(pack([ticket.arrival, incarnation])))
     }
 
+    /// Returns the session with this id, and creates it if there is none.
     fn open(&mut self, id: u64) -> Result<&mut Session> {
         let end_ms = self.now_ms + SESSION_MS;
-        let mut opened = None;
+        let mut session_charge = None;
         if !self.sessions.contains_key(&id) {
-            opened = charge(ENTRY_BYTES)?;
+            session_charge = charge(ENTRY_BYTES)?;
             self.last_incarnation = self.last_incarnation.wrapping_add(1);
             self.set_timer(end_ms, Timer::Session(id));
         }
@@ -267,7 +268,7 @@ impl Lines {
             confirmed: 0,
             end_ms,
             poll: None,
-            _charge: opened,
+            _charge: session_charge,
         }))
     }
 
@@ -434,6 +435,7 @@ impl Lines {
         }
     }
 
+    /// Ends a session, and passes the signals of its waiters on.
     fn close(&mut self, id: u64) {
         let Some(session) = self.sessions.get(&id) else {
             return;
@@ -495,6 +497,7 @@ impl Lines {
         let now_ms = self.now_ms;
         self.reservations
             .retain(|_, reservation| reservation.end_ms > now_ms);
+        // A transaction that begins with `Reserve` names its owner, and never waits for its own reservations.
         let first = calls
             .first()
             .filter(|call| call.command == Command::Reserve);

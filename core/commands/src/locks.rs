@@ -29,6 +29,7 @@ struct Permits {
     records: Vec<(Bytes, Option<FoundValue>)>,
     /// The number that the caller allows.
     count: u64,
+    /// The stored width, and when its record expires. Without a record, they are 1 and 0.
     width: u64,
     width_expires_ms: u64,
 }
@@ -207,6 +208,7 @@ pub(crate) fn release(view: &mut dyn View, call: &Call) -> Done {
     if Inner::Computing.has(&permit) {
         view.lines()?.signal_all(&permit);
     } else {
+        // `permits` still counts the released one as taken.
         view.lines()?.signal_first(call.key(), permits.free() + 1);
     }
     Ok(Reply::Ok)

@@ -75,6 +75,7 @@ struct Queue<'a> {
     offset_ms: u64,
     /// Whether the wall clock has gone back since the last write.
     has_new_offset: bool,
+    /// The serial number of the last job that was pushed.
     serial: u64,
     head: Id,
     /// No timer is earlier. Scans begin there, so they pass each deleted timer only once.
@@ -122,6 +123,7 @@ impl<'a> Queue<'a> {
             settled @ ..,
         ] = match view.get(&key)? {
             Some(found) => unpack::<13>(&found.value)?,
+            // A new queue: a random serial number of 62 bits, and the head and the floor at the present time.
             None => [
                 0,
                 0,
@@ -348,6 +350,7 @@ impl<'a> Queue<'a> {
             return Ok(true);
         };
         for timer in &timers {
+            // If its lease has ended, the job waits again as if it was given back.
             if timer.attempts_max > 0 && self.fire(*timer)? {
                 self.set_timer(Timer {
                     attempts_max: 0,
@@ -436,11 +439,12 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
     let mut queue = Queue::load(view, call)?;
     let due = queue.due_timers()?;
     let is_unfinished = due.len() == TIMERS_MAX;
+    // Whether the queue must be stored even if there is no job: for its timers, its clock or its floor.
     let is_changed = !due.is_empty()
         || queue.has_new_offset
         || queue.timers > 0 && queue.floor.saturating_add(FLOOR_MS) < queue.now;
     let mut job = queue.take_returned(due)?;
-    let mut next = u64::MAX;
+    let mut next_due = u64::MAX;
     if job.is_none() {
         match queue.first_fresh()? {
             Some((id @ [due, _], value)) if due <= queue.now => {
@@ -457,7 +461,7 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
                     value,
                 ));
             }
-            Some(([due, _], _)) => next = due,
+            Some(([due, _], _)) => next_due = due,
             None => {}
         }
     }
@@ -477,15 +481,15 @@ pub(crate) fn claim(view: &mut dyn View, call: &Call) -> Done {
         if is_unfinished {
             return Ok(Reply::Null);
         }
-        let next = if queue.timers > 0 {
-            next.min(queue.after(RECHECK_MS)?)
+        let next_due = if queue.timers > 0 {
+            next_due.min(queue.after(RECHECK_MS)?)
         } else {
-            next
+            next_due
         };
         let unix_ms = queue.view.now_ms();
         let lines = queue.view.lines()?;
         let place = lines.join(&queue.key, ticket, waits != 0, unix_ms)?;
-        lines.set_alarm(&queue.key, next - queue.now);
+        lines.set_alarm(&queue.key, next_due - queue.now);
         return Ok(Reply::Array(vec![Reply::Null, place]));
     };
     let at = queue.now.saturating_add(lease_ms.max(1));
@@ -707,7 +711,7 @@ pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
         if Inner::Dead.has(key) || job.value == value {
             return Ok(Reply::Ok);
         }
-        // Both queues have used this id.
+        // Both queues have used this id. A large step avoids the numbers of the jobs that were pushed after it.
         number = number.wrapping_add(1 << 32);
     }
     let id = [due, number];

@@ -36,6 +36,7 @@ pub(crate) fn rate_limit(view: &mut dyn View, call: &Call) -> Done {
     // Limits with different periods count apart, so one key can have a limit for each second and one for each day.
     let key = Inner::Rate.key(call.key(), [period_ms])?;
     let now = view.now_ms().saturating_mul(NANOS_PER_MS);
+    // `full` is when the whole limit is available again. The time until then is the debt. All are in nanoseconds.
     let [full, stored_limit] = view
         .get(&key)?
         .map_or(Ok([now, limit]), |found| unpack(&found.value))?;
@@ -59,6 +60,7 @@ pub(crate) fn rate_limit(view: &mut dyn View, call: &Call) -> Done {
         store(stored_debt, stored_limit)?;
     }
     let remaining = rate.burst.saturating_sub(after) / rate.interval;
+    // A refused call stores no new limit, so the debt is paid off at the stored rate.
     let retry = rate.convert(wanted.saturating_sub(rate.burst), stored_rate);
     Ok(Reply::Bulk(pack([
         allowed.into(),

@@ -17,7 +17,7 @@ const NAME: &str = "clock/lease";
 /// Least extension of a lease, in milliseconds. A restart begins at the end of the last lease. Large steps
 /// would push a node that restarts often far ahead of the wall clock, until others reject its times.
 const STEP_MS: u64 = 100;
-/// The rest of a lease at which other owners take over, in milliseconds.
+/// If the disk hangs, other owners take over once the lease has only this many milliseconds left.
 const SOON_MS: u64 = 1_000;
 
 /// Extends the lease on disk, then in the clock.

@@ -69,7 +69,7 @@ impl Quarantine {
         // The start has already marked all copies as recovering.
         let engine = &self.engine;
         let lost = engine.lost_at_opening();
-        self.tell(&lost);
+        self.report(&lost);
         while !lost.is_empty()
             && self
                 .loss_batch()
@@ -92,10 +92,11 @@ impl Quarantine {
                 self.env.sleep(PAUSE).await;
             }
             self.marked.fetch_add(lost.len() as u64, Ordering::Release);
-            self.tell(&lost);
+            self.report(&lost);
         }
     }
 
+    /// Marks the affected replicas on disk, lets the engine go on without the lost data, and begins the repair.
     async fn accept(&self, lost: &[Lost]) -> Result<()> {
         let ranges = lost.iter().flat_map(|lost| lost.ranges.clone());
         let ranges: Vec<Bounds> = ranges.collect();
@@ -129,7 +130,7 @@ impl Quarantine {
         Ok(batch.freeing_space())
     }
 
-    fn tell(&self, lost: &[Lost]) {
+    fn report(&self, lost: &[Lost]) {
         for Lost { place, ranges } in lost {
             tracing::error!(place, ranges = ranges.len(), "found damaged data");
             for lost in named(ranges) {
@@ -181,6 +182,7 @@ fn range(bounds: &Bounds) -> String {
                 .key
                 .get(..parts.key.len().min(SHOWN_BYTES_MAX))
                 .unwrap_or_default();
+            // A bound just after a key is that key with a zero byte.
             let shown = shown.strip_suffix(&[0]).unwrap_or(shown).escape_ascii();
             format!(
                 "partition {} bucket {} key \"{shown}\"",

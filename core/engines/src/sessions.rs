@@ -69,7 +69,7 @@ struct Session {
     key_bytes: usize,
     messages: VecDeque<Published>,
     message_bytes: usize,
-    /// The number of the last message, which several topics may include.
+    /// The number of the last message. A message that matches several topics of the session is queued only once.
     last_message: u64,
     /// The other fields of the next page.
     page: FeedPage,
@@ -118,7 +118,8 @@ impl Sessions {
             return;
         };
         for key in keys.into_iter().filter(|key| !is_inner(key)) {
-            followers.visit(false, key, |id| {
+            let is_channel = false;
+            followers.visit(is_channel, key, |id| {
                 if let Some(session) = sessions.get_mut(id) {
                     session.note(key, version, self.part_bytes_max);
                 }
@@ -165,8 +166,10 @@ impl Sessions {
             value: Bytes::copy_from_slice(&message.value),
             ..*message
         });
+        // Any unique number will do: see `Session::last_message`.
         let number = self.env.trace().0;
-        followers.visit(true, &message.channel, |id| {
+        let is_channel = true;
+        followers.visit(is_channel, &message.channel, |id| {
             budget::work(ITEM_BYTES);
             make_room(sessions, *id, message.byte_len());
             if let Some(session) = sessions.get_mut(id) {
@@ -247,7 +250,7 @@ impl Sessions {
         let sessions = Arc::clone(self);
         self.env.spawn(async move {
             sessions.env.sleep(IDLE_MAX).await;
-            while sessions.keep(bucket, id) {
+            while sessions.keep_or_end(bucket, id) {
                 sessions.env.sleep(IDLE_MAX).await;
             }
         });
@@ -255,7 +258,7 @@ impl Sessions {
     }
 
     /// Ends a session unless it was polled since the last call. Returns whether it goes on.
-    fn keep(&self, bucket: BucketId, id: SessionId) -> bool {
+    fn keep_or_end(&self, bucket: BucketId, id: SessionId) -> bool {
         let mut buckets = self.buckets.lock();
         let Some(BucketSessions {
             followers,
@@ -286,7 +289,7 @@ impl Sessions {
         false
     }
 
-    /// Changes the topics of a session.
+    /// Sets the number of listeners of each topic; 0 removes it. Later pages repeat `revision`, unless it is 0.
     ///
     /// # Errors
     /// `QuorumUnavailable` if the session has ended, `Overloaded` if the client's account has no room.
@@ -336,7 +339,7 @@ impl Sessions {
             }
         }
         session.was_polled = true;
-        session.settle();
+        session.update_charge();
         if revision > 0 {
             session.page.revision = revision;
             session.wake();
@@ -380,6 +383,7 @@ impl Sessions {
         self.with(bucket, id, |session| session.take_page(began, waited))
     }
 
+    /// Calls `act` with a session, and notes that it was polled.
     fn with<T>(
         &self,
         bucket: BucketId,
@@ -429,7 +433,7 @@ impl Session {
     }
 
     /// Sets the charge to the present size.
-    fn settle(&mut self) {
+    fn update_charge(&mut self) {
         let bytes = self.byte_len();
         if let Some(charge) = &mut self.charge {
             charge.force(bytes);
@@ -450,7 +454,7 @@ impl Session {
         } else if self.key_bytes + bytes <= bytes_max && self.has_room(bytes) {
             self.keys.insert(Bytes::copy_from_slice(key), version);
             self.key_bytes += bytes;
-            self.settle();
+            self.update_charge();
             self.wake();
         } else {
             self.drop_keys();
@@ -478,7 +482,7 @@ impl Session {
         }
         self.messages.push_back(message.clone());
         self.message_bytes += bytes;
-        self.settle();
+        self.update_charge();
         self.wake();
     }
 
@@ -488,7 +492,7 @@ impl Session {
         self.message_bytes = 0;
         self.is_stalled = true;
         self.page.lacks_messages = true;
-        self.settle();
+        self.update_charge();
         self.wake();
     }
 
@@ -518,7 +522,7 @@ impl Session {
         self.key_bytes = 0;
         self.is_stalled = false;
         self.has_news = !self.messages.is_empty();
-        self.settle();
+        self.update_charge();
         page
     }
 }

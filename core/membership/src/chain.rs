@@ -27,6 +27,8 @@ pub struct Decree {
 
 /// The epoch that founds a cluster.
 pub const FIRST: Epoch = Epoch { era: 0, number: 1 };
+/// The bytes of the decree that begins an acceptor entry: cluster, era and number of the epoch.
+const DECREE_BYTES: usize = 16 + 4 + 8;
 
 /// A change of the topology that a member can propose.
 #[derive(Clone, PartialEq, Debug)]
@@ -156,6 +158,7 @@ impl TopologyChange {
             Self::Restoring(backup, floor) => {
                 Ok(Some(topology.next().with_restoring(*backup, *floor)))
             }
+            // A generation above 1 shows that the cluster has inherited already.
             Self::Inherit(_) if !topology.opening || topology.generation > 1 => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
             Self::Open if !topology.opening => Ok(None),
@@ -291,7 +294,9 @@ impl Chain {
     /// `Corruption` for damaged bytes.
     pub fn decode(bytes: &Bytes) -> Result<Self> {
         let fault = || Error::corrupt("the acceptor entry is damaged");
-        let (head, _) = bytes.split_first_chunk::<28>().ok_or_else(fault)?;
+        let (head, _) = bytes
+            .split_first_chunk::<DECREE_BYTES>()
+            .ok_or_else(fault)?;
         let (cluster, rest) = head.split_first_chunk::<16>().ok_or_else(fault)?;
         let (era, number) = rest.split_first_chunk::<4>().ok_or_else(fault)?;
         let number: [u8; 8] = number.try_into().map_err(|_| fault())?;
@@ -305,7 +310,7 @@ impl Chain {
         };
         Ok(Self {
             decree: Some(decree),
-            acceptor: Acceptor::decode(&bytes.slice(28..))?,
+            acceptor: Acceptor::decode(&bytes.slice(DECREE_BYTES..))?,
         })
     }
 
@@ -317,7 +322,7 @@ impl Chain {
             epoch: Epoch::default(),
         });
         let acceptor = self.acceptor.encode();
-        let mut out = Vec::with_capacity(28 + acceptor.len());
+        let mut out = Vec::with_capacity(DECREE_BYTES + acceptor.len());
         out.extend_from_slice(&decree.cluster.0);
         out.extend_from_slice(&decree.epoch.era.to_be_bytes());
         out.extend_from_slice(&decree.epoch.number.to_be_bytes());

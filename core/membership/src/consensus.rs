@@ -10,6 +10,8 @@ use ringkeep_base::ids::NodeNumber;
 
 /// Maximum size of a value in bytes, enough for a topology of thousands of members and partitions.
 pub const VALUE_BYTES_MAX: usize = 8 << 20;
+/// The version of the format in which an acceptor's state is stored.
+const FORMAT_VERSION: u8 = 1;
 
 /// A ballot number. It is unique, because it contains the proposer's number.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
@@ -79,7 +81,7 @@ impl Acceptor {
     #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(32);
-        out.put_u8(1);
+        out.put_u8(FORMAT_VERSION);
         put_ballot(&mut out, self.promised);
         if let Some(vote) = &self.accepted {
             put_ballot(&mut out, vote.ballot);
@@ -100,7 +102,7 @@ impl Acceptor {
             ))
         };
         let mut rest = bytes.clone();
-        if rest.try_get_u8().map_err(|_| fault())? != 1 {
+        if rest.try_get_u8().map_err(|_| fault())? != FORMAT_VERSION {
             return Err(fault());
         }
         let promised = get_ballot(&mut rest).ok_or_else(fault)?;

@@ -15,6 +15,8 @@ const DEVIATIONS_OVERDUE: f64 = 3.06;
 const UNANSWERED_MIN: u32 = 3;
 /// A member with that many unanswered requests becomes a suspect after at most this many silent rounds.
 const ROUNDS_IGNORED: u32 = 6;
+/// Rounds that a silent member gets to answer this node directly, before it becomes a suspect.
+const ROUNDS_TO_ANSWER: u32 = 2;
 /// Number of remembered intervals, about half a minute in a small cluster.
 const INTERVALS: usize = 32;
 /// A refused connection counts until this many heartbeats have followed. Fewer may have been in flight
@@ -164,7 +166,7 @@ impl Detector {
                 now.saturating_duration_since(at) >= self.timing.interval * rounds
             })
         };
-        (silence > self.suspect_after && ignored_for(2))
+        (silence > self.suspect_after && ignored_for(ROUNDS_TO_ANSWER))
             || (self.unanswered >= UNANSWERED_MIN
                 && (silence > self.overdue_after || ignored_for(ROUNDS_IGNORED)))
     }

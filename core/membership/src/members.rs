@@ -19,6 +19,9 @@ const STARTS_AHEAD_MAX: u64 = 8;
 
 /// How far gossip may be ahead of a member's own heartbeat and version, because messages overtake each other.
 const OVERTAKEN_MAX: u64 = 64;
+/// Gossip may raise a heartbeat above the member's own report by this much per round since, plus a margin.
+const BEATS_PER_ROUND_MAX: u64 = 8;
+const BEATS_MARGIN: u64 = 1_024;
 
 /// Why gossip was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -205,7 +208,8 @@ impl Members {
             entry.heartbeat = 0;
             entry.state = None;
         }
-        self.advance(state.digest(), true, now);
+        let shows_life = true;
+        self.advance(state.digest(), shows_life, now);
         self.see(state.number, Evidence::Answered, now);
         self.store(state);
         Ok(())
@@ -256,8 +260,8 @@ impl Members {
             if digest.heartbeat
                 > report
                     .heartbeat
-                    .saturating_add(rounds.saturating_mul(8))
-                    .saturating_add(1_024)
+                    .saturating_add(rounds.saturating_mul(BEATS_PER_ROUND_MAX))
+                    .saturating_add(BEATS_MARGIN)
             {
                 return Err(Refused::Unsound);
             }
@@ -382,7 +386,7 @@ impl Members {
         let own = &mut self.own;
         let same =
             own.recovering == recovering && own.problems == problems && own.address == address;
-        // No news: every member changes them at the same time or often.
+        // The epoch and the load do not raise the version: all members change them at the same time, or often.
         own.epoch = epoch;
         own.load = load;
         if !same {

@@ -28,7 +28,7 @@ pub struct GossipState {
     pub start: u64,
     /// Gossip rounds since that start.
     pub heartbeat: u64,
-    /// Changes to the fields below since that start.
+    /// Changes of this state since that start, except those of heartbeat, epoch, load and clocks.
     pub version: u64,
     /// The newest topology epoch that it has confirmed.
     pub epoch: Epoch,
@@ -82,6 +82,7 @@ impl GossipState {
                 .iter()
                 .all(|problem| problem.len() <= PROBLEM_BYTES_MAX)
             && self.now < Time::LIMIT
+            // So that additions to these cannot overflow.
             && self.heartbeat < u64::MAX / 2
             && self.version < u64::MAX / 2
     }

@@ -31,6 +31,7 @@ pub fn down<'a>(
             }
         }
     }
+    // At most this node and the members that it does not suspect can accuse.
     let needed = ACCUSERS.min(1 + others.saturating_sub(suspects.len()));
     accusers
         .into_iter()

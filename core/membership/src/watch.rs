@@ -49,6 +49,7 @@ impl Watchlist {
 fn neighbours(me: NodeNumber, others: &[NodeNumber]) -> BTreeSet<NodeNumber> {
     let (before, after) = others.split_at(others.partition_point(|node| *node < me));
     let is_neighbour = |(steps, _): &(usize, &NodeNumber)| {
+        // The shorter way around the circle.
         let distance = (steps + 1).min(others.len() - steps);
         distance <= NEIGHBOUR_DISTANCE || distance.is_power_of_two()
     };

@@ -25,11 +25,13 @@ const HEDGE_MAX: Duration = Duration::from_millis(100);
 /// Health of one member. Times are nanoseconds since an origin that the caller chooses.
 #[derive(Debug, Default)]
 pub(super) struct Circuit {
+    /// Number of requests in flight.
     under_way: AtomicU32,
     /// Start of the current silence while requests are in flight.
     silent_since: AtomicU64,
     /// Length of the silence when callers gave up. Reset by the next answer.
     given_up_after: AtomicU64,
+    /// Failures since the last answer. Each doubles the time for which the breaker stays open.
     failures: AtomicU32,
     open_until: AtomicU64,
     /// Earliest time of the next health probe.
@@ -158,6 +160,7 @@ impl Circuit {
         now.saturating_sub(began) < self.silence()
     }
 
+    /// How long the member may be silent before that counts as a failure.
     fn silence(&self) -> u64 {
         nanos(SILENCE_MIN).max(
             self.usual

@@ -293,6 +293,7 @@ impl Peers {
 
     /// Sends a small request. Its answer shows that the member runs. The receiver completes when it has ended.
     fn probe(&self, node: NodeNumber, timeout: Duration) -> oneshot::Receiver<()> {
+        // No topology is newer than this, so the reply contains none.
         let everything = Epoch {
             era: u32::MAX,
             number: u64::MAX,
@@ -333,6 +334,7 @@ impl Peers {
             .or_else(|| self.members.read().get(&node).cloned())
     }
 
+    /// The current time as `Circuit` counts it: nanoseconds since `origin`.
     fn nanos(&self) -> u64 {
         u64::try_from(
             self.env
@@ -424,6 +426,7 @@ impl Peers {
             return done(Err(Error::new(ErrorKind::Overloaded, text)));
         }
         let done = self.watched(node, circuit, &request, done);
+        // The member that must be at the other end. A relay answers for all of them.
         let meant = if self.relay.is_some() {
             None
         } else {

@@ -98,6 +98,7 @@ pub(super) fn restore(
         } else {
             0
         };
+        // Setting the unknown bits on both sides leaves them out of the comparison.
         if checksum(cluster, request, transaction) | unknown == *sum | unknown {
             transaction.again = request.canceled.is_none();
             transaction.seen = request.canceled.unwrap_or(Time(*seen));
@@ -110,6 +111,7 @@ pub(super) fn restore(
     ))
 }
 
+/// The last number of a name. For a replaceable request, the bits `PARTITION` and `KEY` replace parts of the hash.
 fn checksum(
     cluster: ClusterId,
     request: &TransactRequest,

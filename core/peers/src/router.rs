@@ -45,11 +45,13 @@ pub struct Router {
 /// Outcome of a request to one member.
 pub(super) enum Tried {
     Answer(Response),
+    /// Another member may be asked. `newer` is the epoch of a member that has rejected the route.
     Again {
         node: NodeNumber,
         error: Error,
         newer: Option<Epoch>,
     },
+    /// The request ends with this error.
     Failed(Error),
 }
 
@@ -218,7 +220,8 @@ impl Router {
         self.env.sleep(pause.min(deadline.remaining())).await;
         if self.peers.pool().is_client() {
             let limit = deadline.min(self.env.deadline(self.try_timeout));
-            // The old addresses remain if nobody answers.
+            // A client always asks once, and any topology satisfies the first epoch. The old addresses remain if
+            // nobody answers.
             let _asked = self
                 .source
                 .refresh(Epoch { era: 0, number: 1 }, limit)
@@ -382,6 +385,7 @@ impl Router {
         nodes
     }
 
+    /// The deadline of one attempt. Unless the request is `repeatable`, the attempt may take all its time.
     pub(super) fn attempt(&self, deadline: Deadline, repeatable: bool) -> Deadline {
         if repeatable {
             deadline.min(self.env.deadline(self.try_timeout))

@@ -18,15 +18,26 @@ impl Router {
     /// # Errors
     /// The error of the member that coordinated the scan, or the reasons why no member could.
     pub async fn scan(&self, request: &ScanRequest) -> Result<Scanned> {
+        // A scan only reads.
+        let repeatable = true;
         let mut failures = Failures::default();
         let mut backoff = RetryBackoff::default();
         while backoff.rounds > 0 {
             let topology = current(self.source.as_ref())?;
             let home = self.data_centre.as_deref();
-            for node in self.in_order(&topology, topology.members.keys().copied(), home, true) {
-                let deadline = self.attempt(request.deadline, true);
+            for node in self.in_order(
+                &topology,
+                topology.members.keys().copied(),
+                home,
+                repeatable,
+            ) {
+                let deadline = self.attempt(request.deadline, repeatable);
                 let message = scan_of(request, topology.epoch, deadline);
-                match self.tried(node, self.peers.call(node, message, deadline).await, true) {
+                match self.tried(
+                    node,
+                    self.peers.call(node, message, deadline).await,
+                    repeatable,
+                ) {
                     Tried::Answer(Response::Page {
                         items, more, now, ..
                     }) => {

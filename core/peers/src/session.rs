@@ -13,7 +13,7 @@ use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_wire::strong::RequestId;
 
-/// How long the client counts on from the clock of an answer. Its own clock drifts by milliseconds meanwhile.
+/// How long the client extrapolates the clock of an answer. Its own clock drifts by milliseconds meanwhile.
 const ESTIMATE_MAX: Duration = Duration::from_secs(60);
 
 /// Per-client state for strong buckets.
@@ -49,6 +49,7 @@ impl Session {
         }
     }
 
+    /// Returns the id for a new request: a free or new slot, with the next number of that slot.
     pub(super) fn begin(&self) -> RequestId {
         let mut slots = self.slots.lock();
         let slot = slots.free.pop().unwrap_or_else(|| {

@@ -84,6 +84,7 @@ impl<'a> Args<'a> {
         if seconds < 0.0 {
             return Err(refusal("timeout is negative"));
         }
+        // The milliseconds must fit into an `i64`.
         if seconds > 9e15 {
             return Err(refusal("timeout is out of range"));
         }
@@ -130,6 +131,7 @@ pub(crate) fn index(position: u64) -> usize {
 
 /// The positions from `first` to `last`, both included, among `length` elements. Negative ones count from the end.
 pub(crate) fn positions(first: i64, last: i64, length: u64) -> Range<u64> {
+    // `past` is 1 for the end of the range, which lies after the last position.
     let place = |at: i64, past: u64| match u64::try_from(at) {
         Ok(at) => (at + past).min(length),
         Err(_) => length

@@ -30,6 +30,7 @@ fn offset(text: &[u8], step: u64) -> Result<u64, Stop> {
 fn bit(bytes: &[u8], at: u64) -> bool {
     bytes
         .get(index(at / 8))
+        // The shift makes the bit the highest one.
         .is_some_and(|byte| byte << (at % 8) >= 0x80)
 }
 
@@ -153,6 +154,7 @@ pub(crate) fn bitpos(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let bits = span(first, last, unit, bytes.len())?;
     cx.view.work(bytes.len())?;
     let (before, words, _) = words(&bytes, &bits);
+    // A word without the wanted bit.
     let other = if wanted { 0 } else { u64::MAX };
     let skipped = words
         .iter()
@@ -326,6 +328,7 @@ pub(crate) fn bitfield(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     if end.is_some() && cx.name != "bitfield" {
         return Err(refusal("BITFIELD_RO only supports the GET subcommand"));
     }
+    // Work is counted in bytes. Each field counts as 1 KiB.
     cx.view.work(fields.len() << 10)?;
     let before = get_string(cx.view, args.at(0))?;
     let Some(end) = end else {

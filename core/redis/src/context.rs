@@ -219,12 +219,13 @@ impl Context<'_> {
             return Ok(());
         };
         let now_ms = self.view.now_ms();
+        let waits = true;
         let mut places = Vec::new();
         for (key, ticket) in keys.iter().zip(&waiting.attempt.tickets) {
             places.push(
                 self.view
                     .lines()?
-                    .join(&topic(kind, key), *ticket, true, now_ms)?,
+                    .join(&topic(kind, key), *ticket, waits, now_ms)?,
             );
         }
         let arguments = Reply::Array(arguments.into_iter().map(Reply::Bulk).collect());

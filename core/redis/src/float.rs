@@ -47,6 +47,7 @@ pub(crate) fn format_float(number: f64, digits: u8) -> String {
 pub(crate) fn sortable(score: f64) -> u64 {
     // The sum turns -0 into 0.
     let bits = (score + 0.0).to_bits();
+    // Negative numbers sort in reverse, so all their bits are flipped. The highest bit puts the others after them.
     if bits >> 63 == 1 {
         !bits
     } else {

@@ -62,7 +62,9 @@ pub(crate) fn copy(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let Reply::Bulk(dumped) = dump(cx, args)? else {
         return Ok(Reply::Integer(0));
     };
-    store(cx, args.at(1), &dumped, args.len() > 2)
+    // Any other option has failed above.
+    let replaces = args.len() > 2;
+    store(cx, args.at(1), &dumped, replaces)
 }
 
 /// `RINGKEEP.DUMP`: the expiry, the type, and the contents.
@@ -143,6 +145,7 @@ fn list(cx: &mut Context<'_>, pattern: &[u8], kind: Option<&Bytes>) -> Result<Ve
         }
         match page.last() {
             Some((last, _)) if page.len() == PAGE_KEYS && last.starts_with(prefix) => {
+                // The least key after `last`.
                 from = [&last[..], &[0]].concat().into();
             }
             _ => return Ok(keys),

@@ -31,6 +31,7 @@ fn kind_of(name: &str) -> Type {
 /// Gives names the order that they have in a small collection of Redis.
 pub(crate) fn sort(kind: Type, entries: &mut [Entry]) {
     match kind {
+        // Redis keeps no order in large collections either. Its default limit for sets of integers is 512.
         _ if entries.len() as u64 > 4 * SMALL_MAX => {}
         Type::Hash => entries.sort_by_cached_key(|(_, stored)| hashes::insertion_of(stored)),
         Type::Set => entries.sort_by_cached_key(|(member, _)| number(member)),
@@ -84,6 +85,7 @@ pub(crate) fn matches(cx: &mut Context<'_>, pattern: &[u8], name: &[u8]) -> Resu
 
 /// Parses the cursor of a scan.
 pub(crate) fn cursor(text: &[u8]) -> Result<u64, Stop> {
+    // A `u64` has at most 20 digits.
     let text = if text.len() <= 20 {
         std::str::from_utf8(text).ok()
     } else {

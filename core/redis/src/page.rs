@@ -137,6 +137,7 @@ fn compare(one: &[u8], other: &[u8]) -> Ordering {
 
 /// Whether a page of this size can and should be split.
 pub(crate) fn is_full(height: u8, slots: usize, bytes: usize) -> bool {
+    // A split needs `least` slots: one for each new leaf, two for each new inner page.
     let (least, most) = if height == 0 {
         (2, PAGE_BYTES)
     } else {
@@ -307,6 +308,7 @@ impl Page {
                 put_bytes(&mut body, slot.key);
                 put_bytes(&mut body, slot.value);
             } else {
+                // The key of the first child does not count, so it is not stored.
                 let key = if body.is_empty() { &[] } else { slot.key };
                 put_bytes(&mut body, key);
                 put_number(&mut body, slot.child);

@@ -147,6 +147,8 @@ pub(crate) fn sort(cx: &mut Context<'_>, args: Args<'_>) -> Done {
             entries.into_iter().map(|(_, value)| value).collect()
         }
     };
+    // A `BY` without a star means no sorting. As in Redis, a set is still sorted for `STORE` and for scripts,
+    // which need a deterministic order.
     if options.by.is_none_or(|by| by.contains(&b'*')) {
         elements = order(cx, elements, &options)?;
     } else if kind == Some(Type::Set) && (options.target.is_some() || cx.is_in_script) {

@@ -257,9 +257,11 @@ impl By {
             } else {
                 parse_float(text)
             };
+            // The range is half-open. So an open lower end and a closed upper end move to the next score.
             let key = score.map(|score| sortable(score) + u64::from(is_open != is_upper));
             key.ok_or_else(|| refusal("min or max is not a float"))
         };
+        // Likewise, a zero byte at its end makes a member the next possible one.
         let member = |text: &[u8], is_upper: bool| match text {
             b"-" => Ok(Some(Vec::new())),
             b"+" => Ok(None),
@@ -386,6 +388,7 @@ pub(crate) fn zrange(cx: &mut Context<'_>, args: Args<'_>) -> Done {
     let mut set = open(cx, args.at(0))?;
     let ranks = span.ranks(cx, &mut set)?;
     let length = set.len();
+    // A negative offset selects nothing, and a negative limit everything.
     let [offset, limit] = [offset, limit].map(|number| u64::try_from(number).unwrap_or(u64::MAX));
     let size = ranks.end - ranks.start;
     let skipped = offset.min(size);

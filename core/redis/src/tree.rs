@@ -62,6 +62,7 @@ impl Pager {
         Self {
             pages,
             is_restoring,
+            // A damaged head must not make `allocate` overflow.
             last: last.min(1 << 62),
             ..Self::default()
         }
@@ -190,6 +191,7 @@ impl Pager {
         while !page.fits_into_head() {
             page = Page::new(
                 page.height + 1,
+                // A root has no slot and no record, so all its parts get new pages.
                 &self.split(&page, &Slot::default(), &Page::default(), ends),
             );
         }
@@ -359,8 +361,11 @@ impl Pager {
             slots += 1;
             entries += slot.count;
             let child = match (page.height, part == (0..slot.count)) {
+                // An entry of a leaf.
                 (0, _) => continue,
+                // A whole leaf is freed without being read.
                 (1, true) => Page::default(),
+                // A large subtree is freed later, so that this command stays short.
                 (_, true) if index(slot.count) > SLOTS_MAX => {
                     self.detached.push(slot.child);
                     continue;

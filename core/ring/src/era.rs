@@ -47,6 +47,7 @@ impl Topology {
         };
         let mut remaining = self.remaining_members();
         remaining.retain(|node, _| reached.contains(node));
+        // Each member skips a different amount, so that eras started concurrently assign different numbers.
         let place = self
             .members
             .keys()

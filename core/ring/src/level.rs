@@ -182,6 +182,7 @@ impl Level {
 pub fn scaled(count: usize, n: &Replicas, there: &Replicas) -> usize {
     let from = n.total();
     let to = there.total();
+    // Reads and writes each take half of the added replicas, rounded up, so their quorums still overlap.
     count.min(to) + to.saturating_sub(from).div_ceil(2)
 }
 

@@ -222,6 +222,7 @@ impl NextEpoch {
         }
     }
 
+    /// Checks a new member, adds it under the next number, and chooses the voters. The placement stays.
     fn admitted(self, member: Member) -> Result<(Self, NodeNumber)> {
         member.validate()?;
         self.check_capabilities(member.capabilities)?;
@@ -260,6 +261,7 @@ impl NextEpoch {
         Ok((next, number))
     }
 
+    /// Marks a member as departing, and chooses the voters. Promotes the newcomers if no proven member would stay.
     fn without(self, number: NodeNumber, departure: Departure) -> Result<Self> {
         if self.departing.get(&number) == Some(&departure) {
             return Err(Error::invalid(format!(
@@ -405,6 +407,7 @@ impl Topology {
         })
     }
 
+    /// Returns the number of the member with this id. Fails if it is departing.
     fn remaining(&self, id: &str) -> Result<NodeNumber> {
         let number = self.known(id)?.number;
         match self.departing.get(&number) {

@@ -179,6 +179,7 @@ impl Topology {
         self.prefers(node) || self.moves.values().any(holds)
     }
 
+    /// Whether a member is in any current or next preference list.
     pub(super) fn prefers(&self, node: NodeNumber) -> bool {
         self.placement.lists_node(node)
             || self

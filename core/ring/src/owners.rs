@@ -280,6 +280,7 @@ impl<'a> ReplicaSet<'a> {
         next.contains(&node) && (!present.contains(&node) || self.may_miss(&present, &next))
     }
 
+    /// Whether a majority of `next` may lie outside a majority of `present`, in total or in one data centre.
     fn may_miss(&self, present: &Nodes, next: &Nodes) -> bool {
         let before = self.topology.by_data_centre(present);
         let after = self.topology.by_data_centre(next);

@@ -36,6 +36,9 @@ const OWNERS_FIRST: usize = 3;
 
 /// Index that stands for nodes that are no longer members.
 const GONE: u32 = u32::MAX;
+/// The values of `trade` in `Rows::extend`. Only owners are worth the search for exact shares.
+const EXACT_SHARES: bool = true;
+const ROUGH_SHARES: bool = false;
 
 /// The ordered nodes of each partition per data centre, and how these lists are merged.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -60,7 +63,7 @@ fn counted(previous: &Placement, members: &[&Member], partitions: u32) -> (Place
     let tree = Tree::new(members);
     let before = Before::new(previous, members, partitions);
     let mut rows = Rows::new(&tree, vec![Vec::new(); partitions]);
-    rows.extend(OWNERS_FIRST, &before.merged, true);
+    rows.extend(OWNERS_FIRST, &before.merged, EXACT_SHARES);
     rows.order(OWNERS_FIRST, &before.merged);
 
     let mut groups: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
@@ -126,7 +129,7 @@ fn data_centre(
     let mut rows = Rows::new(&tree, merged.iter().map(inward).collect());
     let none = vec![Vec::new(); merged.len()];
     let wish: Vec<Vec<u32>> = wish.unwrap_or(&none).iter().map(inward).collect();
-    rows.extend(OWNERS_FIRST, &leading(&wish, OWNERS_FIRST), true);
+    rows.extend(OWNERS_FIRST, &leading(&wish, OWNERS_FIRST), EXACT_SHARES);
     lengthen(&mut rows, &wish);
     let outward = |row: &Vec<u32>| {
         row.iter()
@@ -139,9 +142,9 @@ fn data_centre(
 /// Adds the remaining owners, one position at a time, then the fallbacks.
 fn lengthen(rows: &mut Rows<'_>, wish: &[Vec<u32>]) {
     for width in OWNERS_FIRST + 1..=OWNERS_MAX {
-        rows.extend(width, &leading(wish, width), true);
+        rows.extend(width, &leading(wish, width), EXACT_SHARES);
     }
-    rows.extend(POSITIONS_MAX, &leading(wish, POSITIONS_MAX), false);
+    rows.extend(POSITIONS_MAX, &leading(wish, POSITIONS_MAX), ROUGH_SHARES);
 }
 
 /// Returns the nodes of the first `width` positions that are still members.

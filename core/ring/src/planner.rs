@@ -312,7 +312,8 @@ impl<'a> MovePlanner<'a> {
         let is_lost = |partition: PartitionId, bucket: &BucketSettings| {
             let owners = self.topology.replica_set(partition, bucket).present();
             let is_strong = bucket.kind == Kind::Strong;
-            // Fewer owners may lack committed writes. So may a replica that has lost data.
+            // This many owners include one of every majority. Fewer may lack committed writes, and so may a replica
+            // that has lost data.
             let needed = if is_strong || by_majority {
                 owners.len() + 1 - majority(owners.len())
             } else {

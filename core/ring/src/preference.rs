@@ -15,6 +15,7 @@ impl Placement {
     /// Returns the merged list of a partition over all data centres. Empty if the partition does not exist.
     pub fn merged(&self, partition: PartitionId) -> impl Iterator<Item = NodeNumber> + '_ {
         let at = usize::from(partition.0);
+        // One data centre has no `order`, and its list is the result. So only one of `plain` and `merged` has nodes.
         let plain = if self.order.is_empty() {
             self.lists.values().next()
         } else {

@@ -79,7 +79,7 @@ impl<'a> TurnoverPlanner<'a> {
             .values()
             .map(|bucket| bucket.n.total())
             .fold(COPIES_MIN, usize::max);
-        let places = self.places();
+        let places = self.staying_proven();
         let mut silent = self.topology.proven_members();
         silent.retain(|member| self.is_silent(member));
         let mut newcomers = self.newcomers();
@@ -112,7 +112,7 @@ impl<'a> TurnoverPlanner<'a> {
     /// The removal of a member that has been silent for too long, if the cluster can do without it.
     #[must_use]
     pub fn after_silence(&self) -> Option<Turnover> {
-        let has_enough = self.places() >= members_min(self.settings);
+        let has_enough = self.staying_proven() >= members_min(self.settings);
         let is_due = |member: &&Member| {
             if member.on_probation || self.topology.departing.contains_key(&member.number) {
                 return self.may_remove(member, self.patience());
@@ -162,7 +162,7 @@ impl<'a> TurnoverPlanner<'a> {
     }
 
     /// Counts the proven members that answer and stay.
-    fn places(&self) -> usize {
+    fn staying_proven(&self) -> usize {
         self.topology
             .proven_members()
             .iter()

@@ -73,7 +73,7 @@ impl Batch {
     pub fn concat(&mut self, parts: &[&[u8]]) -> Bytes {
         let length = parts.iter().map(|part| part.len()).sum::<usize>();
         if self.space.capacity() < length {
-            // Larger allocations take the slow path of the allocator.
+            // Most batches are small. Allocations above a kilobyte take the slow path of the allocator.
             let usual = if self.operations.len() < 2 {
                 320
             } else {

@@ -54,6 +54,7 @@ struct State {
     applied: Lsn,
     /// Incremented when an engine is opened or killed, so that an old engine can no longer access the disk.
     session: u64,
+    /// Whether an engine has the disk open.
     held: bool,
     full: bool,
     failing: bool,
@@ -64,6 +65,7 @@ struct State {
     opening: Opening,
     /// Whether no batches are missing, or their loss has been handled (`accept_opening`).
     complete: bool,
+    /// Whether the last engine was closed, and had no loss left to handle.
     clean: bool,
     /// Whether all acknowledged batches survive a machine crash.
     synced: bool,
@@ -188,6 +190,7 @@ impl State {
         self.write_back(self.pending.len());
     }
 
+    /// Fails if the disk is broken, and notes that in `has_refused`.
     fn check_disk(&mut self) -> Result<()> {
         self.has_refused = self.failing;
         if self.failing {
@@ -321,6 +324,7 @@ impl MemoryEngine {
         state.held = true;
         state.clean = false;
         state.opening = opening;
+        // After a kill, the last run's batches may still be unsynced. After a machine crash, none are left.
         let found_on_disk = opening.clean || opening.synced || opening.may_have_forgotten();
         state.synced = durability == Durability::Sync && found_on_disk;
         Ok(Self {

@@ -13,7 +13,7 @@ pub(crate) enum TreeKey {
 }
 
 impl TreeKey {
-    /// The length of the longest key that needs no allocation.
+    /// The length of the longest key that needs no allocation. With its length and the tag, it fills 40 bytes.
     pub(crate) const INLINE_BYTES: usize = 38;
 
     pub(crate) fn new(key: &[u8]) -> Self {
@@ -56,6 +56,7 @@ impl Ord for TreeKey {
                 return one.cmp(&other);
             }
         }
+        // The keys can only differ in zeros at their end, which look like the padding.
         length.cmp(other_length)
     }
 }

@@ -69,6 +69,7 @@ impl Bucket {
         many: Many,
     ) -> Vec<Option<Result<Replied>>> {
         let mut results = vec![None; calls.len()];
+        // The shards with a command that must run by itself. Their later commands must not overtake it.
         let mut stopped = BTreeSet::new();
         for round in rounds(&resolved.topology, resolved.id, calls) {
             let mut transactions = Transactions::new();

@@ -191,6 +191,7 @@ impl Bucket {
             resolver: settings.resolver,
             r: default_level(settings, settings.r),
             w: default_level(settings, settings.w),
+            // Bucket 0 is the default bucket, to which the store's defaults apply.
             sloppy: (settings.id != BucketId(0)).then_some(settings.sloppy),
             n: u32::try_from(settings.n.total()).unwrap_or(u32::MAX),
             topology,

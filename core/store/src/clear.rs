@@ -71,6 +71,7 @@ impl Clear {
             else {
                 continue;
             };
+            // A delete ends the lock of the computation. With this condition, it removes no value.
             let condition = Some(Condition::Absent);
             let options = WriteOptions {
                 condition,

@@ -75,6 +75,7 @@ impl StoreInner {
         Time(self.floor.load(Ordering::Acquire))
     }
 
+    /// Raises the floor to a time from a reply.
     pub(crate) fn absorb(&self, now: Time) {
         self.floor.fetch_max(now.0, Ordering::AcqRel);
     }
@@ -255,6 +256,7 @@ impl Store {
     pub async fn drain(&self, timeout: Option<Duration>) -> Duration {
         let settings = self.0.driver.settings();
         let timeout = timeout.unwrap_or(Duration::from_millis(settings.timeouts.close_ms));
+        // The time that stays for `close_now`, in which an ephemeral node also hands over its data.
         let kept = if settings.ephemeral {
             timeout / 2
         } else {

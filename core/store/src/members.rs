@@ -82,7 +82,7 @@ impl Store {
         let store = self.clone();
         Box::pin(async move {
             let deadline = store.env().deadline(timeout);
-            for look in 1_u64.. {
+            for polls in 1_u64.. {
                 let topology = store.topology().ok_or_else(no_cluster)?;
                 if !topology.is_moving() {
                     return Ok(());
@@ -102,7 +102,7 @@ impl Store {
                     return Err(Error::new(ErrorKind::Timeout, text).during("moved"));
                 }
                 store.env().sleep(POLL_INTERVAL).await;
-                if look.is_multiple_of(POLLS_PER_FETCH) {
+                if polls.is_multiple_of(POLLS_PER_FETCH) {
                     // If no member answers now, a later poll tries again.
                     let _fetched = store.0.driver.refresh(deadline).await;
                 }

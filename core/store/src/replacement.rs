@@ -13,7 +13,9 @@ const OPEN: [&str; 4] = ["/dev/fd", "/dev/stdout", "/dev/stderr", "/proc"];
 #[derive(Debug)]
 pub struct Replacement {
     file: File,
+    /// The path of the temporary file.
     path: PathBuf,
+    /// The path of the target.
     place: PathBuf,
 }
 

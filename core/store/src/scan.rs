@@ -295,6 +295,7 @@ impl Scan {
         Ok(())
     }
 
+    /// Buffers a page, and moves the position to its end. May start to fetch the next page.
     fn take(&mut self, page: Page) {
         if page.more {
             self.after = page.last.clone();
@@ -342,6 +343,7 @@ async fn fetch(
                 .map(|(key, _)| Bytes::copy_from_slice(key))
                 .unwrap_or_default();
             let listed = items.len();
+            // Version 0 marks a large value that the list has left out, and that was deleted before it was read.
             items.retain(|(_, found)| {
                 found.version > Time(0) && (with_collections || !is_collection(&found.value))
             });

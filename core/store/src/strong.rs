@@ -521,6 +521,7 @@ impl IntoFuture for Touch {
     type Output = Result<bool>;
     type IntoFuture = BoxFuture<'static, Self::Output>;
     fn into_future(self) -> Self::IntoFuture {
+        // The method `ttl` puts it into the options, where it replaces any other.
         let ttl = self.ttl;
         let Self {
             bucket,

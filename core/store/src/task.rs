@@ -133,7 +133,7 @@ impl Task {
                 None => ended.await,
                 Some(timeout) => match store.driver.env().deadline(timeout).limit(ended).await {
                     Ok(outcome) => outcome,
-                    Err(_) => Err(over(&watch.get(), timeout)),
+                    Err(_) => Err(still_running(&watch.get(), timeout)),
                 },
             };
             outcome.map_err(|error| error.during(kind))
@@ -175,7 +175,7 @@ async fn ended(store: &StoreInner, watch: &TaskWatch) -> Result<()> {
     }
 }
 
-fn over(report: &TaskReport, timeout: Duration) -> Error {
+fn still_running(report: &TaskReport, timeout: Duration) -> Error {
     let percent = report.progress * 100.0;
     let text = format!(
         "it is still running, {percent:.0} % done after {timeout:?}: {}. Wait again, or cancel it",

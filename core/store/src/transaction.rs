@@ -193,6 +193,7 @@ impl Steps {
     /// Refuses keys with different tags, even if they happen to lie in one partition.
     fn check_tags(&self, bucket: &Bucket, next: Option<&Bytes>) -> Result<()> {
         let changed = self.changes.keys().chain(self.pushes.iter().map(Call::key));
+        // All keys that were read have passed this check, so one stands for them. Only the commit checks all changes.
         let changed = changed.take(if next.is_some() { 1 } else { usize::MAX });
         let mut keys = self.seen.keys().take(1).chain(changed).chain(next);
         let Some(first) = keys.next() else {
@@ -243,6 +244,7 @@ impl Transaction {
     async fn repeat<T>(&mut self, mut steps: impl AsyncFnMut(&mut Self) -> Result<T>) -> Result<T> {
         loop {
             let result = steps(self).await;
+            // An error after a conflict means nothing: `commit` then returns false, and the steps run again.
             if result.is_err() && !self.conflicted() || self.commit().await? {
                 return result;
             }
@@ -415,6 +417,7 @@ impl Transaction {
             (steps.earlier, steps.waited)
         };
         let own = self.deadline.age().saturating_sub(earlier + waited);
+        // The error stays if waiting for the cluster took the most time, or if enough time is left for it.
         if !error.retryable() || waited >= earlier.max(own) || self.deadline.remaining() > waited {
             return error;
         }
@@ -535,6 +538,7 @@ impl Transaction {
         let mut steps = self.open_steps()?;
         steps.ended = true;
         let mut contention = self.contention.lock();
+        // If this run fails too, the next one reserves its keys.
         if contention.conflicts + 1 >= CONFLICTS_MAX {
             let room = RESERVED_MAX.saturating_sub(contention.keys.len());
             contention
@@ -578,6 +582,7 @@ impl Transaction {
                     .owner
                     .get_or_insert_with(|| self.bucket.env().random());
             }
+            // The reservation must outlast the next run: four times as long as the last one, plus 20 ms.
             contention.reserve(milliseconds(took).saturating_mul(4).saturating_add(20))
         };
         let send = async {

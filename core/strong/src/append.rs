@@ -88,19 +88,21 @@ impl Appender {
         // No request is answered before the next sync, or before a follower has answered the next message. Both write
         // the buffer. Learners alone delay no answer.
         let is_alone = state.leading.as_ref().is_none_or(Leading::is_majority);
-        let waits = self.deps.engine().durability() == Durability::Sync || is_alone && shares_write;
-        match state.lead(id, info, changes, waits || !is_alone, self.deps.engine()) {
+        let needs_store =
+            self.deps.engine().durability() == Durability::Sync || is_alone && shares_write;
+        let is_buffered = needs_store || !is_alone;
+        match state.lead(id, info, changes, is_buffered, self.deps.engine()) {
             Ok(lsn) => {
                 for (key, lock) in &locks {
                     self.checkpoints.track_lock(id, state, key, *lock);
                 }
                 if let Some(leading) = &mut state.leading {
                     self.replicator.unannounced.add(id, leading);
-                    if !waits {
+                    if !needs_store {
                         leading.stored(version);
                     }
                 }
-                Ok(waits.then_some((lsn, position)))
+                Ok(needs_store.then_some((lsn, position)))
             }
             Err(error) => {
                 // Unless the disk was full, the batch may or may not have been stored. Step down,

@@ -194,7 +194,8 @@ impl Backlog {
         }
     }
 
-    /// Whether the batches take more than this many times their memory.
+    /// Whether the batches take more than this many times their memory. Beyond 1, `trim` drops those that are noted
+    /// or on all owners. Beyond 2, `changed` notes the keys of the older half, so that `trim` can drop them.
     pub(crate) fn exceeds(&self, times: usize) -> bool {
         self.bytes_max.is_some_and(|most| self.bytes > times * most)
             && self.batches.len() > times * KEPT_MIN

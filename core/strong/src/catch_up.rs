@@ -152,6 +152,7 @@ impl Source<'_> {
             page.to = match (known, digest) {
                 (Some(position), _) => builder.add_changed(range, position, &progress.diverged)?,
                 (None, Some(digest)) => builder.add_different(range, digest)?,
+                // The page ends here, and `compare` asks the follower for the hashes of this section.
                 (None, None) => Some(section.from.clone()),
             };
             if page.to.is_some() {
@@ -170,7 +171,7 @@ impl Source<'_> {
             records,
         };
         if page.to.is_none() {
-            // The follower continues with the leader's last batches.
+            // The follower continues with the leader's last batches. They get half of the room, and outcomes the rest.
             let room = bytes_max.saturating_sub(builder.bytes) / 2;
             part.since = backlog.tail(room.min(MESSAGE_BYTES));
             part.batches = backlog.later_than(part.since.version).cloned().collect();

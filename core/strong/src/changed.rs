@@ -72,6 +72,7 @@ impl ChangedKeys {
         Ok(Self {
             span,
             is_stored: true,
+            // Its length is unknown, and this lets the pruner measure it.
             noted: SURPLUS_MAX,
             measured: 0,
         })
@@ -146,6 +147,7 @@ impl State {
             Some(index) => added.get(index),
             None => self.backlog.back(removed + STORED - 1 - added.len()),
         };
+        // A backlog that takes too much memory can only drop batches whose keys are noted.
         let crowded = if self.backlog.exceeds(2) {
             self.backlog.back(removed + self.backlog.len() / 2)
         } else {

@@ -217,6 +217,7 @@ impl Elections {
         } = electorate;
         let epoch = *epoch;
         let trial = term.is_none();
+        // Nobody promises anything in a trial, so its round does not matter.
         let term = term.unwrap_or(Term {
             epoch,
             round: u32::MAX,
@@ -238,6 +239,7 @@ impl Elections {
             failures,
         };
         if owners.contains(&self.deps.number) {
+            // Always a trial: a candidate has already promised its own term in `campaign`.
             let mut own = shard
                 .vote(
                     &Ballot {
@@ -402,6 +404,7 @@ impl Elections {
     /// shard needs no leader to pass to its next owners.
     fn needs_learners(&self, id: ShardId, state: &State, electorate: &Electorate) -> Result<bool> {
         let leading = state.leading.as_ref();
+        // The present leader only campaigns again to promote its learners.
         if leading.is_some_and(|leading| leading.term.epoch == electorate.epoch) {
             return Ok(false);
         }

@@ -377,7 +377,7 @@ impl View for ShardView<'_> {
 
     fn put(&mut self, key: &Bytes, value: Bytes, expiry: commands::Expiry) -> Result<()> {
         if key.is_empty() {
-            // An extension may read the empty key, which never has a value.
+            // This always fails. An extension may read the empty key, which must never have a value.
             check_key(key, 0)?;
         }
         if Inner::Usage.has(key) {

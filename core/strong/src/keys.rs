@@ -18,6 +18,7 @@ use ringkeep_storage::key::{self, Bounds, EXPIRIES, STRONG};
 use ringkeep_storage::{Batch, Cached, Engine};
 use ringkeep_wire::strong::BatchInfo;
 
+// The parts of a replica. This byte follows the generation in each key.
 const BACKLOG: u8 = 0;
 const RECORDS: u8 = 1;
 const COMMITTED: u8 = 2;
@@ -326,6 +327,7 @@ pub(crate) fn shard_of(key: &Bytes) -> Result<ShardId> {
 }
 
 const VERSION: u8 = 1;
+/// The format version, the replica state, the generation, and the term: era, epoch number, round and leader.
 const HARD_STATE_BYTES: usize = 1 + 1 + 8 + 4 + 8 + 4 + 4;
 
 impl HardState {

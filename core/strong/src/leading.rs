@@ -252,6 +252,7 @@ impl Leading {
             followers,
             holders: Holders::default(),
             waiting: VecDeque::new(),
+            // Each leader numbers its sessions from here. The rotation puts close versions about a million apart.
             lines: Lines::new(first.0.rotate_left(20)),
         }
     }
@@ -628,6 +629,7 @@ impl Leading {
             .map(|node| self.get(node).map_or(Time(0), |holder| holder.stored));
         let committed = held.fold(agreed, Time::min).max(self.committed);
         planted!(CommitsWithoutHolders => let committed = agreed);
+        // The leader itself confirms every read index.
         let confirmed = self.agreed(u64::MAX, |follower| follower.read_index);
         self.committed = committed;
         self.confirmed = confirmed;

@@ -98,6 +98,7 @@ impl Leader {
             let record = cursor.ready.pop().and_then(|(_, record)| record);
             let merged = page.items.len();
             let missing = listing.items_max as usize - page.items.len();
+            // Read more at a time after many expired keys, because those do not fill the page.
             let items = |taken| refill(taken, merged, missing).max(skipped).min(PIECE_ITEMS);
             let following = self.next_key(cursor, items, chunk_bytes)?;
             let Some(key) = keys.replace_first(following) else {

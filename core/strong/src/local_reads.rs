@@ -155,6 +155,7 @@ impl LocalReads {
                 )),
             };
             let mut room_left = *room;
+            // The policy needs no time of an election: only locks depend on it, and `is_final` refuses those.
             let (outcome, _) = execute(
                 calls,
                 &|| self.replicas.expiry_policy(0),
@@ -306,7 +307,8 @@ impl LocalReads {
         Some(renewal)
     }
 
-    /// Returns the node with its answers. There are none if the request fails.
+    /// Returns the node with its answers. There are none if the request fails. With `releases`, it returns the
+    /// leases instead of asking for them.
     async fn ask_grantor(
         &self,
         node: NodeNumber,

@@ -150,13 +150,14 @@ impl Maintenance {
 
     /// Maintains the shards for as long as the node runs.
     pub(crate) async fn run(self: Arc<Self>, topologies: Arc<Watched<Option<Arc<Topology>>>>) {
+        // The last view whose shards were made due, and the last one in which all checks of moves succeeded.
         let mut seen = ClusterView::default();
         let mut agreed = ClusterView::default();
         let mut latest = Epoch::default();
         let mut work = Work::default();
-        let mut reminder = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
+        let mut leader_check = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
         let mut unload = self.deps.env.deadline(UNLOAD_INTERVAL);
-        let mut review = self.deps.env.deadline(FULL_DISK_INTERVAL);
+        let mut disk_check = self.deps.env.deadline(FULL_DISK_INTERVAL);
         loop {
             let newer = |topology: &Option<Arc<Topology>>| {
                 topology
@@ -192,10 +193,10 @@ impl Maintenance {
             if !has_strong_buckets && !must_sweep && work.due.is_empty() {
                 continue;
             }
-            if review.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
+            if disk_check.passed() || self.deps.lease.runs_out() || self.deps.has_wrong_clock() {
                 self.transfers.replace_impaired_leaders(&topology).await;
                 self.find_orphans(&mut work);
-                review = self.deps.env.deadline(FULL_DISK_INTERVAL);
+                disk_check = self.deps.env.deadline(FULL_DISK_INTERVAL);
             }
             let down = self.deps.peers.down();
             let departing = topology.departing.clone();
@@ -221,9 +222,9 @@ impl Maintenance {
             let damaged = self.replicas.take_damaged();
             work.unconfirmed.extend(&damaged);
             work.due.extend(damaged);
-            if reminder.passed() {
+            if leader_check.passed() {
                 work.due.extend(&work.unconfirmed);
-                reminder = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
+                leader_check = self.deps.env.deadline(LEADER_CHECK_INTERVAL);
             }
             self.maintain_all(&mut work, &topology).await;
             if !work.due.iter().any(|id| topology.has_dropped(id.bucket)) {

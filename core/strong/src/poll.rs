@@ -120,7 +120,9 @@ impl Poll {
         };
         // If most disks are full, a full owner leads. It refuses writes at once, while reads and deletes
         // continue to work. Another leader would accept writes that it cannot commit.
-        let has_space = self.votes.values().filter(|vote| vote.has_space).count() >= quorum;
+        let majority_has_space =
+            self.votes.values().filter(|vote| vote.has_space).count() >= quorum;
+        // Reversed, because `max_by_key` returns the last of equals.
         let voters = owners
             .iter()
             .rev()
@@ -133,7 +135,7 @@ impl Poll {
                     !vote.is_partial,
                     vote.reaches_majority,
                     vote.can_lead,
-                    vote.has_space == has_space,
+                    vote.has_space == majority_has_space,
                     vote.position,
                 )
             });

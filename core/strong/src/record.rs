@@ -39,6 +39,8 @@ pub(crate) struct Record {
     pub(crate) value: Bytes,
 }
 
+// The first byte of an encoded record. Little-endian numbers of 8 bytes follow: the version at offset 1, with an expiry
+// `at_ms` at 9, and with a countdown `timer`, `since_ms` and `left_ms` at 17, 25 and 33. The value comes last.
 const PLAIN: u8 = 0;
 const EXPIRES: u8 = 1;
 const COUNTS_DOWN: u8 = 2;

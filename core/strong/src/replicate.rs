@@ -159,7 +159,8 @@ impl Replicator {
         let follower = leading.follower(node)?;
         follower.position = sent.position;
         follower.committed = sent.committed;
-        // Other requests have skipped this follower since it was claimed.
+        // Other requests have skipped this follower since it was claimed. Only what it lacks of those needs a message,
+        // so `lacks` must not count the carried update.
         follower.is_unconfirmed = false;
         follower.busy = follower.lacks(latest, awaited, announced);
         follower.is_unconfirmed = true;
@@ -460,7 +461,8 @@ impl Replicator {
         if !follower.busy {
             return Ok(None);
         }
-        let is_consistent =
+        // Each stored page but the last leaves the follower with at least two sections.
+        let has_one_section =
             matches!(&follower.mode, Mode::CatchingUp(progress) if progress.sections.len() == 1);
         let source = Source {
             id: shard.id,
@@ -502,7 +504,7 @@ impl Replicator {
             room,
         );
         drop(guard);
-        let is_first_page = is_consistent && page.as_ref().is_some_and(|page| page.to.is_some());
+        let is_first_page = has_one_section && page.as_ref().is_some_and(|page| page.to.is_some());
         let committed = if page.is_some() {
             Time(0)
         } else {
@@ -594,6 +596,8 @@ impl Replicator {
                     None if ends.is_empty() && !is_learner => Some(Position::default()),
                     common => common,
                 };
+                // The follower has just refused an update from `sent.since`, so it needs a catch-up instead of that
+                // again.
                 let common = common.filter(|common| *common != sent.since);
                 follower.mode = if common.is_some() {
                     Mode::Following

@@ -62,12 +62,13 @@ impl Source<'_> {
         };
         let since = follower.position;
         match &follower.mode {
+            // The follower lacks only the last batch, whose records may still be in memory.
             Mode::Following
                 if self
                     .state
                     .backlog
                     .back(1)
-                    .is_some_and(|last| last.position() == since) =>
+                    .is_some_and(|previous| previous.position() == since) =>
             {
                 match self.uncommitted(leading, follower) {
                     Some(part) => Ok(Some(part)),
@@ -166,7 +167,7 @@ impl Source<'_> {
                 fits.then(|| Part::extending(follower.position, vec![info.clone()], records))
             );
         }
-        // Only looked up by key: the order of this map is never used.
+        // The index and the version of the last batch that changes each key. The order of this map is never used.
         let mut last: HashMap<&[u8], (usize, Time), FxBuildHasher> = HashMap::default();
         for (number, info) in since.clone().enumerate() {
             last.extend(
@@ -178,7 +179,8 @@ impl Source<'_> {
         let mut records = Vec::new();
         let mut bytes = 0;
         // Records are current, not historical. So an update may only end after the last change of
-        // every key that it contains.
+        // every key that it contains. `open` is the index of the last such batch so far, and `end` has the numbers of
+        // batches and records at the last place where the update could end.
         let mut open = 0;
         let mut end = None;
         for key in &follower.diverged {

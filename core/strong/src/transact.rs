@@ -181,6 +181,7 @@ impl Leader {
                 Ok(
                     Started::Lease(_) | Started::Reserved(..) | Started::Full(_) | Started::Follows,
                 ) => {
+                    // `elect_for` replaces the answer. Otherwise it tells the sender to repeat the transaction.
                     if shards == Shards::Owned && !request.is_shared {
                         later.push((index, transaction));
                     }
@@ -490,6 +491,7 @@ impl Leader {
                 && leading.may_carry(sender.node, &state.backlog)
         });
         // Under load, updates should wait in the queue and share a message. Otherwise that only wakes another thread.
+        // A caller without a task id is a thread of the application.
         let is_lone_call = carrier.is_some() || tokio::task::try_id().is_none();
         let claimed = if is_lone_call && run.request.transactions.len() == 1 {
             leading.claim_followers(before)
@@ -553,6 +555,7 @@ impl Leader {
             Some(reading) => self
                 .snapshots
                 .read(reading, &mut run.room, &self.deps.env)?,
+            // The snapshot was lost, so the client has to begin again.
             None => Outcome::Refused {
                 index: 0,
                 found: None,

@@ -57,11 +57,11 @@ impl Transfers {
         loop {
             self.deps.env.sleep(INTERVAL).await;
             let shards = stream::iter(self.replicas.loaded(|state| state.leading.is_some()));
-            let strong = &self;
+            let transfers = &self;
             // The next round tries again.
             shards
                 .for_each_concurrent(CONCURRENCY, |shard| async move {
-                    drop(strong.balance(&shard).await);
+                    drop(transfers.balance(&shard).await);
                 })
                 .await;
         }

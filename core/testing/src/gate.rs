@@ -18,7 +18,7 @@ pub(super) struct Switchboard(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    /// The group of each node.
+    /// The group of each node. Group 0 has the nodes that no partition names.
     groups: Watched<Vec<usize>>,
     /// Which node listens at each address.
     addresses: Mutex<BTreeMap<String, usize>>,
@@ -99,7 +99,7 @@ struct Wire {
 }
 
 impl Wire {
-    fn cut(&self) -> bool {
+    fn is_cut(&self) -> bool {
         self.network.groups.look(|groups| self.apart(groups))
     }
 
@@ -139,7 +139,7 @@ impl Transport for Gate {
             let Some(wire) = self.board.wire(self.index, address) else {
                 return self.transport.dial(address).await;
             };
-            if wire.cut() {
+            if wire.is_cut() {
                 return Err(wire.error(ErrorKind::Io));
             }
             let Duplex {
@@ -179,7 +179,7 @@ struct GatedSender {
 
 impl FrameSender for GatedSender {
     fn send(&self, frame: Outgoing<'_>) -> Result<()> {
-        if self.wire.cut() {
+        if self.wire.is_cut() {
             return Err(self.wire.error(ErrorKind::Closed));
         }
         self.sender.send(frame)
@@ -242,7 +242,7 @@ mod tests {
             to: other,
             network: Arc::clone(&board.0),
         }
-        .cut()
+        .is_cut()
     }
 
     #[test]

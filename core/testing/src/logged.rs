@@ -26,8 +26,8 @@ impl Logged {
     #[must_use]
     pub fn here() -> Self {
         let lines = Lines::default();
-        let second = Dispatch::new(Ear(Lines::default()));
-        let heard = set_default(Ear(Arc::clone(&lines)));
+        let second = Dispatch::new(Recorder(Lines::default()));
+        let heard = set_default(Recorder(Arc::clone(&lines)));
         Self {
             lines,
             _second: second,
@@ -47,9 +47,9 @@ impl Logged {
     }
 }
 
-struct Ear(Lines);
+struct Recorder(Lines);
 
-impl Subscriber for Ear {
+impl Subscriber for Recorder {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
         metadata.is_event() && *metadata.level() <= Level::INFO
     }

@@ -61,6 +61,10 @@ pub struct Progress {
 const FLAG_LAST: u8 = 1;
 const FLAG_COMPARE: u8 = 2;
 const FLAG_URGENT: u8 = 4;
+/// The smallest encoded section: the length of its key, and whether it has a position.
+const SECTION_BYTES_MIN: usize = 2 + 1;
+/// The smallest encoded item of a digest: the length of its key, and the hash.
+const KEY_HASH_BYTES_MIN: usize = 2 + 8;
 /// A range can begin just after the longest key.
 const BOUND_BYTES_MAX: usize = KEY_BYTES_MAX + 1;
 
@@ -118,7 +122,7 @@ impl Section {
     }
 
     fn read_all(reader: &mut Reader) -> Result<Vec<Self>> {
-        let sections = read_list(reader, UPDATE_PARTS_MAX, 3, |reader| {
+        let sections = read_list(reader, UPDATE_PARTS_MAX, SECTION_BYTES_MIN, |reader| {
             let from = reader.short_bytes(BOUND_BYTES_MAX)?;
             Ok(Self {
                 from,
@@ -171,7 +175,7 @@ impl Progress {
             let from = reader.short_bytes(BOUND_BYTES_MAX)?;
             let hash =
                 |reader: &mut Reader| Ok((reader.short_bytes(KEY_BYTES_MAX)?, reader.u64()?));
-            let hashes = read_list(reader, UPDATE_PARTS_MAX, 10, hash)?;
+            let hashes = read_list(reader, UPDATE_PARTS_MAX, KEY_HASH_BYTES_MIN, hash)?;
             progress.digest = Some(Digest {
                 from,
                 hashes,

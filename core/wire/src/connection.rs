@@ -67,6 +67,7 @@ pub struct Connection {
     /// Wakes the sweeper if a new request expires before its next check.
     sweep: Notify,
     open: AtomicBool,
+    /// Set once the connection accepts no new requests, and closes after the pending ones.
     retired: AtomicBool,
     closing: Latch,
     /// The error that ended the connection, if any.
@@ -353,6 +354,7 @@ impl Connection {
         )))
     }
 
+    /// Handles the frames that arrive, and drives the short requests in `answers`, until the connection ends.
     async fn read(self: &Arc<Self>, mut receiver: Box<dyn FrameReceiver>, answers: &mut Answers) {
         let mut frames = Vec::new();
         let mut closing = pin!(self.closing.wait());
@@ -392,6 +394,7 @@ impl Connection {
             }
             self.sender.uncork();
             frames.shrink_to(REQUESTS_PER_TURN);
+            // `received` says whether the peer may send more.
             match received {
                 // Pause only clients. Members also send responses and writes that others have accepted.
                 Ok(true) if refused && self.theirs.role == Role::Client => {
@@ -511,6 +514,7 @@ impl Connection {
         self.reply(id, &Response::Failed(error), None);
     }
 
+    /// The sweeper: fails each pending request at its deadline, until the connection ends.
     async fn sweep_deadlines(&self) {
         let mut closing = pin!(self.closing.wait());
         loop {

@@ -99,6 +99,7 @@ pub struct ConnectionPermit {
     address: Option<IpAddr>,
     /// The key of its pending handshake.
     number: u64,
+    /// Whether it has finished its handshake without being evicted.
     known: AtomicBool,
     evicted: CancellationToken,
 }
@@ -207,6 +208,7 @@ impl ConnectionPermit {
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         let mut taken = self.taken.lock();
+        // If neither holds, the connection was evicted, and that has freed its slot.
         if taken.end_handshake(self.number) || self.known.load(Ordering::Relaxed) {
             taken.close(self.address);
         }

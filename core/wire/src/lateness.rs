@@ -20,7 +20,7 @@ const OFFSET_TTL: Duration = Duration::from_secs(2);
 /// side that answers nothing, and may then write something newer.
 pub const WRITE_LATE_MAX: Duration = Duration::from_secs(2);
 /// Maximum clock offset at the first request. Both clocks start at the handshake, so it is small.
-const FIRST_MS: u64 = 1_000;
+const FIRST_OFFSET_MS_MAX: u64 = 1_000;
 
 /// Returns the time stamp for a request that is sent at this age of the connection.
 pub(super) fn stamp(age: Duration) -> u64 {
@@ -46,14 +46,15 @@ impl Arrivals {
     /// Returns how much longer this request took than the fastest recent one. `now` is the connection's age.
     pub(super) fn late(&mut self, id: u64, now: Duration) -> Duration {
         let ahead = millis(now).wrapping_sub(id >> ID_BITS) & MASK;
+        // The offset to compare with. After `OFFSET_TTL`, the smallest one of the last measurement replaces it.
         let known = match self.ahead {
             None => {
                 self.measuring_since = now;
                 self.next_ahead = ahead;
-                if after(ahead, 0) < FIRST_MS {
+                if distance(ahead, 0) < FIRST_OFFSET_MS_MAX {
                     ahead
                 } else {
-                    FIRST_MS
+                    FIRST_OFFSET_MS_MAX
                 }
             }
             Some(_) if now.saturating_sub(self.measuring_since) > OFFSET_TTL => {
@@ -68,17 +69,19 @@ impl Arrivals {
         Duration::from_millis(if is_before(ahead, known) {
             0
         } else {
-            after(ahead, known)
+            distance(ahead, known)
         })
     }
 }
 
-fn after(one: u64, other: u64) -> u64 {
+/// How far `one` is after `other`. Time stamps wrap around, so they cannot be compared directly.
+fn distance(one: u64, other: u64) -> u64 {
     one.wrapping_sub(other) & MASK
 }
 
+/// Whether `one` is before `other`: a distance of more than half the range stands for a negative one.
 fn is_before(one: u64, other: u64) -> bool {
-    after(one, other) > MASK / 2
+    distance(one, other) > MASK / 2
 }
 
 /// Subtracts the delay of a request from its timeout. Control requests have none and use `patience`.

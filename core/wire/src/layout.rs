@@ -3,6 +3,9 @@
 //!
 //! Messages about keys have fixed numbers, and each value has exactly one encoding. Control messages are
 //! `extensible`: they have varints, and a later release may add fields.
+//!
+//! A limit has the shape of its field: `()` for a type that needs none, a size for `Bytes`, `(most items, limit of an
+//! item)` for a list, and `(most entries, limit of a key, limit of a value)` for a map.
 
 pub(super) mod extensible;
 

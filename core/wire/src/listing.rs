@@ -14,6 +14,10 @@ use ringkeep_commands::FoundValue;
 const PARTITIONS_MAX: usize = 16_384;
 /// Maximum number of items in a page.
 const ITEMS_MAX: usize = 1 << 16;
+/// The size of an encoded partition id.
+const PARTITION_BYTES: usize = 2;
+/// The smallest encoded item: the length of its key, and the tag of its value.
+const ITEM_BYTES_MIN: usize = 2 + 1;
 
 /// How many items to request from each of several sources, to merge them into a page of `items_max`: a source's
 /// share of randomly spread keys, and one standard deviation more, to avoid most second requests.
@@ -132,9 +136,9 @@ impl Listed {
         Ok(Self {
             now: reader.time()?,
             more: reader.bool()?,
-            partitions: read_list(reader, PARTITIONS_MAX, 2, Reader::partition)?,
-            unused: read_list(reader, PARTITIONS_MAX, 2, Reader::partition)?,
-            items: read_list(reader, ITEMS_MAX, 3, item)?,
+            partitions: read_list(reader, PARTITIONS_MAX, PARTITION_BYTES, Reader::partition)?,
+            unused: read_list(reader, PARTITIONS_MAX, PARTITION_BYTES, Reader::partition)?,
+            items: read_list(reader, ITEMS_MAX, ITEM_BYTES_MIN, item)?,
         })
     }
 }

@@ -280,6 +280,7 @@ impl fmt::Debug for MemoryTransport {
 }
 
 impl MemoryTransport {
+    /// Waits while one packet of a connection attempt travels between two hosts.
     async fn cross(&self, from: &str, to: &str) {
         match self.net.fate(from, to, from == self.host, 0) {
             // Nobody answers. The caller's deadline ends the attempt.

@@ -1,5 +1,5 @@
-//! Names the client for which a request runs, and the room for its results. A member wraps the requests that it sends for a client, so that
-//! the receiver charges them to that client's account, and not to the member's.
+//! Names the client for which a request runs, and the room for its results. A member wraps the requests that it sends
+//! for a client, so that the receiver charges them to that client's account, and not to the member's.
 
 use std::net::IpAddr;
 
@@ -55,6 +55,7 @@ pub(super) struct Origin {
 
 /// Begins the body of a `Forwarded` frame. The request follows.
 pub(super) fn put(head: &mut Vec<u8>, origin: Origin, kind: Kind) {
+    // On the wire, 0 means that no room is reserved, and `u32::MAX` a room without a limit.
     let room = origin.room.map_or(0, |bytes| bytes.max(1));
     head.put_u64_le(origin.principal.id);
     head.put_u8(u8::from(origin.principal.writes));

@@ -50,6 +50,7 @@ impl Serving {
     }
 }
 
+/// Refuses a client that shows the certificate of a node that is no member, or would take a slot kept for members.
 fn admit_client(
     duplex: &Duplex,
     handler: &dyn Handler,
@@ -77,7 +78,7 @@ pub fn serve(
     handler: Arc<dyn Handler>,
     limits: Limits,
 ) -> Serving {
-    let serving = env.clone();
+    let accept_env = env.clone();
     let connections = ConnectionLimit::new(limits);
     let closing = CancellationToken::new();
     let served = Serving {
@@ -92,7 +93,7 @@ pub fn serve(
                 mut proving,
             }) = accepted
             else {
-                serving.sleep(ACCEPT_PAUSE).await;
+                accept_env.sleep(ACCEPT_PAUSE).await;
                 continue;
             };
             let permit = match connections.take(address) {
@@ -109,11 +110,11 @@ pub fn serve(
                     continue;
                 }
             };
-            let env = serving.clone();
+            let env = accept_env.clone();
             let handler = Arc::clone(&handler);
             let closing = closing.clone();
             let connections = connections.clone();
-            serving.spawn(async move {
+            accept_env.spawn(async move {
                 let greeted = env.deadline(limits.handshake).limit(greet(
                     proving,
                     address,
@@ -126,6 +127,7 @@ pub fn serve(
                     () = permit.evicted() => return,
                     greeted = greeted => greeted,
                 };
+                // `known` marks the handshake as finished. It returns false if the connection was just evicted.
                 if let Ok(Ok(Greeted {
                     duplex,
                     theirs,
@@ -215,7 +217,8 @@ async fn greet(
     }
 }
 
-/// Checks the peer's certificate, or its token if it has no certificate.
+/// Checks the peer's certificate, or its token if it has no certificate. The token's rights then replace
+/// `duplex.grant`.
 fn admit(duplex: &mut Duplex, theirs: &Hello, handler: &dyn Handler) -> Result<()> {
     let Some(grant) = &mut duplex.grant else {
         return Ok(());

@@ -37,6 +37,18 @@ const INFO_BYTES_MIN: usize = 33;
 const INFO_HEAD_BYTES: usize = 32;
 /// Bytes of a request in a log entry between its token and its outcome: the id and a length.
 const REQUEST_HEAD_BYTES: usize = 20;
+/// Set in the flags of a log entry if a request follows.
+const INFO_FLAG_REQUEST: u8 = 1;
+/// Bytes of the length before a key.
+const KEY_LENGTH_BYTES: usize = 2;
+/// Bytes of a position: the term and the version.
+const POSITION_BYTES: usize = 20 + 8;
+/// Bytes of a large outcome before its content: the token and a length.
+const OUTCOME_BYTES_MIN: usize = 8 + 4;
+/// Bytes of a deleted record besides its key.
+const RECORD_BYTES_MIN: usize = KEY_LENGTH_BYTES + 1;
+/// Bytes of an update without changes: flags, shard, term, four versions, and the counts of batches and records.
+const UPDATE_BYTES_MIN: usize = 1 + 6 + 20 + 4 * 8 + 2 * 4;
 
 /// A log entry without its records: its position, the keys that it changed, and the request that created it.
 /// That is enough to find out what another replica lacks, and to recognise a retried request. It stays
@@ -144,7 +156,7 @@ pub fn decode_positions(bytes: Bytes) -> Result<Vec<Position>> {
 }
 
 fn read_positions(reader: &mut Reader) -> Result<Vec<Position>> {
-    read_list(reader, UPDATE_PARTS_MAX, 28, Position::read)
+    read_list(reader, UPDATE_PARTS_MAX, POSITION_BYTES, Position::read)
 }
 
 impl BatchInfo {
@@ -164,7 +176,7 @@ impl BatchInfo {
             request
                 .map(|(id, _)| id)
                 .unwrap_or_default()
-                .put_token(u8::from(request.is_some()), out);
+                .put_token(flag(request.is_some(), INFO_FLAG_REQUEST), out);
             if let Some((id, outcome)) = request {
                 id.put(out);
                 put_long_bytes(out, outcome);
@@ -199,7 +211,11 @@ impl BatchInfo {
     /// The request that created the batch, with its encoded outcome.
     #[must_use]
     pub fn request(&self) -> Option<(RequestId, &[u8])> {
-        let start = INFO_HEAD_BYTES + self.keys().map(|key| 2 + key.len()).sum::<usize>();
+        let start = INFO_HEAD_BYTES
+            + self
+                .keys()
+                .map(|key| KEY_LENGTH_BYTES + key.len())
+                .sum::<usize>();
         let (flags, mut rest) = self.encoded.get(start..)?.split_first()?;
         let token = if flags & FLAG_TOKEN == 0 {
             0
@@ -249,10 +265,11 @@ impl BatchInfo {
     /// Reads past an entry, so that the other methods can rely on its layout. Returns its position.
     fn check(reader: &mut Reader) -> Result<Position> {
         let position = Position::read(reader)?;
-        read_list(reader, UPDATE_PARTS_MAX, 2, |reader| {
+        read_list(reader, UPDATE_PARTS_MAX, KEY_LENGTH_BYTES, |reader| {
             reader.short_bytes(KEY_BYTES_MAX).map(drop)
         })?;
-        if RequestId::read_token(reader, 1)?.0 != 0 {
+        let (flags, _token) = RequestId::read_token(reader, INFO_FLAG_REQUEST)?;
+        if flags != 0 {
             RequestId::read(reader)?;
             reader.long_bytes(usize::MAX)?;
         }
@@ -326,7 +343,7 @@ impl Update {
         let large_outcomes = if flags & FLAG_OUTCOMES == 0 {
             Vec::new()
         } else {
-            read_list(reader, UPDATE_PARTS_MAX, 12, outcome)?
+            read_list(reader, UPDATE_PARTS_MAX, OUTCOME_BYTES_MIN, outcome)?
         };
         if flags & FLAG_OUTCOMES != 0 && large_outcomes.is_empty() {
             return Err(Error::corrupt("an update announces outcomes, and has none"));
@@ -342,7 +359,7 @@ impl Update {
             replicated,
             page,
             batches: read_batches(reader)?,
-            records: read_list(reader, UPDATE_PARTS_MAX, 3, read_record)?,
+            records: read_list(reader, UPDATE_PARTS_MAX, RECORD_BYTES_MIN, read_record)?,
             large_outcomes,
         })
     }
@@ -367,7 +384,7 @@ pub(super) fn put_keys(out: &mut Vec<u8>, keys: &[Bytes]) {
 }
 
 pub(super) fn read_keys(reader: &mut Reader) -> Result<Vec<Bytes>> {
-    read_list(reader, UPDATE_PARTS_MAX, 2, |reader| {
+    read_list(reader, UPDATE_PARTS_MAX, KEY_LENGTH_BYTES, |reader| {
         reader.short_bytes(KEY_BYTES_MAX)
     })
 }
@@ -406,7 +423,7 @@ pub(super) fn put_updates<'a>(head: &mut Vec<u8>, updates: &'a [Update]) -> &'a 
 }
 
 pub(super) fn read_updates(reader: &mut Reader) -> Result<Vec<Update>> {
-    read_list(reader, UPDATE_PARTS_MAX, 67, Update::read)
+    read_list(reader, UPDATE_PARTS_MAX, UPDATE_BYTES_MIN, Update::read)
 }
 
 impl Updated {

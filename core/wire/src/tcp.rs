@@ -85,7 +85,7 @@ impl TcpTransport {
         })
     }
 
-    fn clear(&self, stream: TcpStream, remote: String) -> Duplex {
+    fn unencrypted(&self, stream: TcpStream, remote: String) -> Duplex {
         let (reader, writer) = stream.into_split();
         self.plain(reader, Plain::Tcp(writer), remote)
     }
@@ -141,7 +141,7 @@ impl TcpTransport {
         configure(&stream)
             .map_err(|error| Error::io(format!("socket options to {remote}"), error))?;
         let Some(tls) = &self.tls else {
-            return Ok(self.clear(stream, remote));
+            return Ok(self.unencrypted(stream, remote));
         };
         Ok(self.secured(tls.accept(stream, &remote).await?, remote))
     }
@@ -149,6 +149,7 @@ impl TcpTransport {
 
 impl Transport for TcpTransport {
     fn lacks_descriptors(&self) -> bool {
+        // The pipe only shows which descriptor a new connection would get.
         rustix::pipe::pipe().map_or(true, |(probe, _)| !leaves_descriptors(&probe))
     }
 
@@ -190,7 +191,7 @@ impl Transport for TcpTransport {
                 .map_err(|error| Error::io(format!("socket options to {address}"), error))?;
             let remote = address.to_owned();
             match &self.tls {
-                None => Ok(self.clear(stream, remote)),
+                None => Ok(self.unencrypted(stream, remote)),
                 Some(tls) => Ok(self.secured(tls.dial(stream, address).await?, remote)),
             }
         })

@@ -64,6 +64,7 @@ impl Access {
         }
         let host = text(headers, &HOST);
         // An unknown hostname that resolves to this node is a sign of DNS rebinding.
+        // Only HTTP/1.0 may leave the host out, and browsers always send it.
         let unnamed = host.is_empty() && version < Version::HTTP_11;
         if !unnamed && !self.knows(host) {
             let text = format!(

@@ -96,7 +96,8 @@ impl Changes {
         Ok(changed)
     }
 
-    /// Returns the recent keys of a range, or `None` if it is not followed.
+    /// Takes in the new changes of a range, follows it for another `IDLE_MAX`, and returns its recent keys. `None` if
+    /// it is not followed.
     fn take(&self, node: &Node, range: &KeyRange) -> Option<VecDeque<(Bytes, u64)>> {
         let mut subscriptions = self.0.lock();
         let index = subscriptions

@@ -42,11 +42,11 @@ struct Kept {
 }
 
 impl History {
-    /// Adds a point: the difference between `now` and the previous totals, which are `after` old.
+    /// Adds a point: the difference between `now` and the previous totals, which are `elapsed` old.
     pub(super) fn add(
         &self,
         time_ms: u64,
-        after: Duration,
+        elapsed: Duration,
         now: Vec<(Operation, OperationLatency)>,
     ) {
         let kept = &mut *self.0.lock();
@@ -56,7 +56,7 @@ impl History {
             let done = latency.done.since(&last.done);
             let failed = latency.failed.since(&last.failed);
             if done.count() + failed.count() > 0 {
-                operations.insert(operation.name(), Pace::of(&done, &failed, after));
+                operations.insert(operation.name(), Pace::of(&done, &failed, elapsed));
             }
             *last = latency;
         }
@@ -83,8 +83,8 @@ impl History {
 
 impl Pace {
     #[expect(clippy::cast_precision_loss, reason = "counts of some seconds")]
-    fn of(done: &Distribution, failed: &Distribution, after: Duration) -> Self {
-        let per_second = |count: u64| count as f64 / after.as_secs_f64().max(0.001);
+    fn of(done: &Distribution, failed: &Distribution, elapsed: Duration) -> Self {
+        let per_second = |count: u64| count as f64 / elapsed.as_secs_f64().max(0.001);
         let quantile = |share| done.quantile(share).map(|took| took.as_secs_f64() * 1e3);
         Self {
             per_second: per_second(done.count()),

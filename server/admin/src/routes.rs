@@ -43,6 +43,7 @@ const QUEUES: usize = 50;
 #[derive(Clone, Copy, Debug)]
 enum Endpoint {
     Page,
+    /// The content type and the text.
     File(&'static str, &'static str),
     Health,
     Ready,
@@ -267,10 +268,11 @@ async fn carry_out(
     }
     let token = grant.and_then(|grant| grant.token);
     if token.is_some() {
+        // From now on, new connections cannot evict this one.
         peer.permit.known();
     }
     if route.right == Right::Administer {
-        let body = whole(&shared.node, body).await?;
+        let body = read_body(&shared.node, body).await?;
         // Audit log of the request. The node logs the outcome separately.
         let by = asker(token.as_deref());
         let asked = String::from_utf8_lossy(&body);
@@ -311,8 +313,8 @@ fn note(shared: &Shared, route: &Route, refused: &Refused) {
     }
 }
 
-async fn whole(node: &Node, body: Incoming) -> Result<Bytes, Refused> {
-    let come = node
+async fn read_body(node: &Node, body: Incoming) -> Result<Bytes, Refused> {
+    let received = node
         .env()
         .deadline(BODY_TIMEOUT)
         .limit(Limited::new(body, BODY_BYTES_MAX).collect())
@@ -327,7 +329,7 @@ async fn whole(node: &Node, body: Incoming) -> Result<Bytes, Refused> {
             "the body did not arrive in time",
         )
     };
-    Ok(come.map_err(slow)?.map_err(too_much)?.to_bytes())
+    Ok(received.map_err(slow)?.map_err(too_much)?.to_bytes())
 }
 
 fn parse_json<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
@@ -346,6 +348,7 @@ async fn act(node: &Node, endpoint: Endpoint, body: &[u8]) -> Result<Answer, Ref
             let OfMember { id, force } = parse_json(body)?;
             node.remove(&id, force).await?
         }
+        // Only `Leave` gets here.
         _ => {
             let node_id = Some(parse_json::<OfMember>(body)?.id);
             node.start_task(AdminOperation::Leave { node_id }).await?
@@ -444,6 +447,7 @@ async fn show(shared: &Shared, endpoint: Endpoint, query: &Query) -> Result<Answ
                 .transpose()?;
             answer::json(ok, &views::siblings(node, query.bucket(), after).await?)
         }
+        // Only `Health` gets here: `act` handles the others.
         Endpoint::Health | Endpoint::Repair | Endpoint::Leave | Endpoint::Remove => {
             answer::line(ok, "alive")
         }

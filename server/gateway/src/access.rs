@@ -112,7 +112,7 @@ impl Access {
             let grant = tokens.grant(token).map_err(gone)?;
             self.level = level(&grant, shared)?;
             self.buckets = buckets(&grant);
-            // The size of the account follows the role.
+            // The lookup resizes the account for the token's new role.
             let _account = shared.accounts().of(grant.principal());
             *edition = now;
         }

@@ -77,6 +77,7 @@ impl Batch {
             match parser.next(input) {
                 Ok(Some(request)) => {
                     batch.bytes += memory_of(&request);
+                    // A single request needs no batch, and runs alone as `last`.
                     let is_pipelined = !batch.calls.is_empty() || !input.is_empty();
                     if is_pipelined {
                         batch.add(request, session, keyspace);

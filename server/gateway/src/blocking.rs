@@ -49,6 +49,7 @@ pub(super) async fn run(
     let mut charge = keyspace.account.input();
     charge.set(count * PLACE_BYTES)?;
     let places = Places::new(keyspace, count);
+    // `None` until the first attempt has blocked: the leader's reply has the timeout.
     let mut deadline = None::<Deadline>;
     let ended = loop {
         let attempt = Attempt {

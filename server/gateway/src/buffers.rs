@@ -64,6 +64,7 @@ impl Input {
     pub(super) fn make_space(&mut self, missing: usize, parsed: usize) -> bool {
         let length = self.bytes.len();
         let wanted = missing.max(INPUT_BYTES / 4);
+        // Return to the initial size if that is enough. Keep a larger buffer only while over a quarter is needed.
         let size = if length + wanted <= INPUT_BYTES {
             INPUT_BYTES
         } else if self.size / 4 < length + wanted
@@ -147,7 +148,7 @@ impl Output {
                 if value.len() >= IN_PLACE_BYTES =>
             {
                 self.write(|out| head(out, b'$', value.len()));
-                self.close();
+                self.seal();
                 self.length += value.len();
                 self.full.push_back(
                     self.charge
@@ -197,12 +198,12 @@ impl Output {
                 .max(self.open.capacity().saturating_sub(OUTPUT_BYTES_KEPT)),
         );
         if self.open.len() >= OUTPUT_BYTES {
-            self.close();
+            self.seal();
         }
     }
 
     /// Moves the open buffer to the full ones.
-    fn close(&mut self) {
+    fn seal(&mut self) {
         if self.open.is_empty() {
             return;
         }

@@ -143,6 +143,7 @@ impl Subscriptions {
     }
 
     /// The parts of a message for the client. `None` if it does not match its pattern, or the client has unsubscribed.
+    /// The label of a delivery is the pattern of its subscription, if that has one.
     pub(super) fn parts(
         &self,
         Delivery {
@@ -220,6 +221,7 @@ impl Subscriptions {
                     name: Bytes::copy_from_slice(name),
                 };
                 let label = is_pattern.then(|| topic.name.clone());
+                // Members know only prefixes. `parts` matches the rest of a pattern when a message arrives.
                 let start = if is_pattern {
                     topic.name.slice(..glob::prefix(name).len())
                 } else {
@@ -248,6 +250,7 @@ impl Subscriptions {
             }
             replies.push(self.confirmation(&command, Some(name.clone())));
         }
+        // Confirming the last subscription confirms all earlier ones.
         if let Some(inbox) = &self.inbox
             && let Some(topic) = added.last()
             && let Some(last) = self.topics.get(topic)
@@ -356,8 +359,10 @@ pub(super) fn publish<'a>(
     Box::pin(async move {
         let channel = argument(request, 1);
         let subscribers = &session.shared.subscribers;
+        let with_patterns = true;
         // Count first, because a subscriber may leave as soon as it has the message.
-        let mut count = subscribers.of_channel(&channel) + distant(keyspace, &channel, true).await;
+        let mut count =
+            subscribers.of_channel(&channel) + distant(keyspace, &channel, with_patterns).await;
         let patterns = subscribers.patterns(|pattern| channel.starts_with(glob::prefix(pattern)));
         if let Err(error) = send(keyspace, channel.clone(), argument(request, 2)).await {
             return error.into();
@@ -388,7 +393,9 @@ pub(super) fn pubsub<'a>(
             (b"numsub", names) => {
                 let mut replies = Vec::new();
                 for name in names {
-                    let count = subscribers.of_channel(name) + distant(keyspace, name, false).await;
+                    let with_patterns = false;
+                    let count =
+                        subscribers.of_channel(name) + distant(keyspace, name, with_patterns).await;
                     replies.extend([Reply::Bulk(name.clone()), Reply::count(count)]);
                 }
                 Reply::Array(replies)

@@ -144,6 +144,7 @@ fn info(nodes: usize) -> String {
 fn slot(key: &[u8]) -> u16 {
     let crc = tag(key).iter().fold(0_u16, |crc, byte| {
         (0..8).fold(crc ^ u16::from(*byte) << 8, |crc, _| {
+            // 0x1021 is the polynomial of this CRC.
             if crc & 0x8000 == 0 {
                 crc << 1
             } else {

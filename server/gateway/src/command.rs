@@ -195,6 +195,7 @@ static OWN: &[Command] = &[
 /// Finds a command by name, ignoring case.
 #[must_use]
 pub fn find(name: &[u8]) -> Option<&'static Command> {
+    // No command has a longer name, so a huge one is not copied.
     let lower: SmallVec<[u8; 24]> = name.iter().take(24).map(u8::to_ascii_lowercase).collect();
     let at = COMMANDS
         .binary_search_by(|command| command.name.as_bytes().cmp(&lower))
@@ -234,6 +235,7 @@ impl Command {
 
     /// Whether `keys_of` returns all keys that the command may use.
     pub(super) fn names_its_keys(&self) -> bool {
+        // `SORT` reads further keys through its patterns `BY` and `GET`.
         self.keys != Keys::Everything && !self.name.starts_with("sort")
     }
 

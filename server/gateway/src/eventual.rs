@@ -119,6 +119,8 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
     if call.command == Command::Get {
         return Ok(Reply::value(bucket.get(key.clone()).await?));
     }
+    // The first run has not read the key, because a plain `SET` needs no read. A command that asks for the value
+    // fails there, and runs again after a read.
     let mut entry: Option<Entry> = None;
     loop {
         let before = entry
@@ -140,6 +142,7 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
             continue;
         };
         let keeps_value = |new: &FoundValue| matches!(&view.before, Some(Some(before)) if before.value == new.value);
+        // In this order: the command has changed nothing, deleted the key, changed only the expiry, or set a value.
         match (view.after.take(), entry.take()) {
             (None, _) => {}
             (Some(None), seen) => {

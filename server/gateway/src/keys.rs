@@ -85,6 +85,7 @@ pub(super) fn shard_key<'a>(
         Some(_) => Err(Reply::Error(
             "CROSSSLOT Keys in request don't hash to the same slot".to_owned(),
         )),
+        // Without keys, any shard will do.
         None => Ok(Bytes::from_static(b"?")),
     }
 }
@@ -188,11 +189,13 @@ async fn run_for_each_key(bucket: &Keyspace, call: &Call) -> Result<Reply> {
             _ if call.writes() || budget::expects_large_result() => 1,
             _ => READ_CONCURRENCY,
         };
+        // `None` marks a call that has not run yet. `finish` runs it by itself.
         let done = if is_strong {
             bucket.run_together(&calls).await
         } else {
             vec![None; calls.len()]
         };
+        // Only a count of 0 shows that a write has changed nothing.
         let has_effect = |done: &Result<Reply>| {
             done.as_ref()
                 .map_or_else(Error::maybe_applied, |reply| *reply != Reply::Integer(0))
@@ -280,7 +283,7 @@ async fn count_keys(bucket: &Keyspace) -> Result<Reply> {
 pub(super) async fn clear(bucket: &Keyspace) -> Result<()> {
     let has_begun = AtomicBool::new(false);
     let clear = || async {
-        // A second run only deletes the rest.
+        // A second run only deletes the rest. `in_room` repeats only a run without effect, so hide the effect from it.
         bucket.clear(ScanOptions::default()).await.map_err(|error| {
             has_begun.fetch_or(error.maybe_applied(), Ordering::Relaxed);
             error.maybe_applied_if(false)

@@ -50,7 +50,8 @@ impl Keyspace {
             .first()
             .cloned()
             .unwrap_or_else(|| store.default_bucket());
-        // Start at a random number, so that cursors of an earlier process are recognised as invalid.
+        // Start at a random number, so that cursors of an earlier process are recognised as invalid. It has 48 bits,
+        // so counting on never overflows.
         let first = bucket.env().random() >> 16;
         Self {
             store: store.clone(),
@@ -151,6 +152,7 @@ impl Keyspace {
             return;
         }
         let mut charge = Some(self.account.results());
+        // The first value carries the charge for the whole reply.
         reply.for_each_mut(&mut |part| {
             if let Reply::Bulk(value) | Reply::Value(FoundValue { value, .. }) = part
                 && let Some(charge) = charge.take()
@@ -183,6 +185,7 @@ impl Keyspace {
 
     /// Like `known_rules`, but asks the other members. `None` if the bucket does not exist.
     pub(super) async fn fetch_rules(&self) -> Result<Option<Rules>> {
+        // A read of any key makes this node learn of the bucket. Its result does not matter.
         if self.known_rules().is_none()
             && let Err(error) = self.read("?").await
             && error.kind() != ErrorKind::NoSuchBucket

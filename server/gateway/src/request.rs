@@ -41,6 +41,7 @@ impl RequestLimits {
         let most = Self::default();
         let account_bytes = account.bytes_max();
         Self {
+            // One argument for each KiB of the account.
             arguments: most.arguments.min(account_bytes >> 10),
             bytes: most.bytes.min(account_bytes / 4),
             ..most
@@ -330,8 +331,8 @@ fn escape(rest: &[u8]) -> Option<(u8, usize)> {
         b'n' => (b'\n', 1),
         b'r' => (b'\r', 1),
         b't' => (b'\t', 1),
-        b'b' => (8, 1),
-        b'a' => (7, 1),
+        b'b' => (0x08, 1), // Backspace.
+        b'a' => (0x07, 1), // Bell.
         other => (*other, 1),
     })
 }

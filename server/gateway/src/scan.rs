@@ -1,5 +1,5 @@
-//! `KEYS`, and `SCAN`, which returns pages of keys in key order. A cursor stands for the last key of a page. So a scan returns
-//! every key that exists throughout exactly once.
+//! `KEYS`, and `SCAN`, which returns pages of keys in key order. A cursor stands for the last key of a page. So a scan
+//! returns every key that exists throughout exactly once.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use ringkeep::{Result, ScanOptions};
@@ -48,6 +48,7 @@ impl Wanted {
                     wanted.pattern = value.clone();
                 }
                 b"TYPE" => {
+                    // No type has such a long name, so a huge one is not copied.
                     wanted.kind = Some(value.iter().take(16).map(u8::to_ascii_lowercase).collect());
                 }
                 b"COUNT" => {
@@ -139,6 +140,7 @@ async fn page(keyspace: &Keyspace, wanted: &Wanted, cursor: u64, start: Bytes) -
             .note(&keyspace.account, last, cursor, now_ms)?
     };
     Ok(Reply::Array(vec![
+        // The cursor carries the charge for the keys, as long as the reply exists.
         Reply::Bulk(charge.attach(bytes, next.to_string().into())),
         Reply::Array(keys),
     ]))

@@ -38,6 +38,7 @@ struct Known {
 }
 
 impl Scripts {
+    /// Returns the source of a script. An overlong hash is cut one byte too long, so it is cheap and matches nothing.
     fn get(&self, hash: &[u8]) -> Option<Bytes> {
         self.0
             .lock()
@@ -49,6 +50,7 @@ impl Scripts {
     /// Remembers a script if it is valid. Returns its hash.
     fn load(&self, source: &[u8]) -> Result<String, Reply> {
         budget::work(source.len());
+        // An overlong script is not hashed in full. `check_script` refuses it.
         let hash = sha1_hex(source.get(..=SCRIPT_BYTES_MAX).unwrap_or(source));
         if self.get(hash.as_bytes()).is_some() {
             return Ok(hash);
@@ -180,6 +182,7 @@ pub(super) fn call(session: &Session, request: &Request, key: Bytes) -> Result<C
 /// Publishes the messages of a script that has run, and returns its reply.
 pub(super) async fn finish(session: &Session, keyspace: &Keyspace, reply: Reply) -> Reply {
     let (reply, messages) = split_script_reply(reply);
+    // The channels belong to database 0.
     if !session.may_use(0) {
         return reply;
     }

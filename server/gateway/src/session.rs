@@ -81,12 +81,12 @@ impl Session {
             database: 0,
             subscriptions: Subscriptions::default(),
         };
-        session.describe();
+        session.update_description();
         Ok(session)
     }
 
     /// Updates the line of this connection in `CLIENT LIST`, and returns it.
-    fn describe(&self) -> String {
+    fn update_description(&self) -> String {
         let name = String::from_utf8_lossy(&self.name);
         let version = if self.has_resp3() { 3 } else { 2 };
         let line = format!(
@@ -277,7 +277,7 @@ impl Session {
                 }
             }
         }
-        self.describe();
+        self.update_description();
         Reply::simple("RESET")
     }
 
@@ -295,7 +295,7 @@ impl Session {
             Ok(database) => self.database = database,
             Err(refusal) => return refusal,
         }
-        self.describe();
+        self.update_description();
         Reply::Ok
     }
 
@@ -322,7 +322,7 @@ impl Session {
             _ => return Reply::error("syntax error"),
         };
         let logged_in = self.access.log_in(&self.shared, user, password);
-        self.describe();
+        self.update_description();
         logged_in.err().unwrap_or(Reply::Ok)
     }
 
@@ -346,7 +346,7 @@ impl Session {
                         Err(reply) => return reply,
                     }
                 }
-                (b"SETNAME", [new, after @ ..]) => match checked(new) {
+                (b"SETNAME", [new, after @ ..]) => match checked_name(new) {
                     Ok(new) => {
                         name = Some(new);
                         after
@@ -368,7 +368,7 @@ impl Session {
         if let Some(name) = name {
             self.name = name;
         }
-        self.describe();
+        self.update_description();
         Reply::map([
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(REDIS_VERSION)),
@@ -392,17 +392,17 @@ impl Session {
             (b"id", []) => Reply::count(self.id),
             (b"getname", []) if self.name.is_empty() => Reply::Null,
             (b"getname", []) => Reply::Bulk(self.name.clone()),
-            (b"setname", [name]) => match checked(name) {
+            (b"setname", [name]) => match checked_name(name) {
                 Ok(name) => {
                     self.name = name;
-                    self.describe();
+                    self.update_description();
                     Reply::Ok
                 }
                 Err(reply) => reply,
             },
             // Accepted and ignored.
             (b"setinfo", [_, _]) => Reply::Ok,
-            (b"info", []) => Reply::Text(self.describe()),
+            (b"info", []) => Reply::Text(self.update_description()),
             (b"list", []) => {
                 let descriptions = self.shared.descriptions.lock();
                 let own = self.account().principal().id;
@@ -432,7 +432,7 @@ fn is_http(request: &Request) -> bool {
     })
 }
 
-fn checked(name: &Bytes) -> Result<Bytes, Reply> {
+fn checked_name(name: &Bytes) -> Result<Bytes, Reply> {
     if name.len() > NAME_BYTES_MAX {
         return Err(Reply::error(format!(
             "a client's name has at most {NAME_BYTES_MAX} bytes"
@@ -454,8 +454,8 @@ mod tests {
     #[test]
     fn a_client_name_does_not_keep_the_input_buffer_in_memory() {
         let input = Bytes::from(b"CLIENT SETNAME ada".to_vec());
-        assert_eq!(checked(&input.slice(15..)).unwrap(), "ada");
+        assert_eq!(checked_name(&input.slice(15..)).unwrap(), "ada");
         assert!(input.is_unique());
-        assert!(checked(&input).is_err(), "it has spaces");
+        assert!(checked_name(&input).is_err(), "it has spaces");
     }
 }

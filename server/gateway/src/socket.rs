@@ -86,6 +86,8 @@ impl Socket {
         None
     }
 
+    /// Transfers once. If the work only reads and the client has closed its sending side, the client counts as gone
+    /// once a transfer takes longer than `LINGER_TIMEOUT`.
     async fn transfer_or_give_up(&mut self, writes: bool) {
         if writes || self.expects_input {
             let reads = self.expects_input && self.input.has_space();

@@ -134,7 +134,8 @@ impl Queue {
         }
         // The list of calls grows by doubling.
         let held_bytes = self.bytes + self.calls.len() * size_of::<Queued>();
-        // Open transactions must leave room for further input, or that would wait until one of them ends.
+        // Open transactions must leave room for further input, or that would wait until one of them ends. So check
+        // that another such request would fit, but charge only the memory that is held.
         self.charge.set(held_bytes + request_bytes)?;
         self.charge.force(held_bytes);
         // Copy the arguments, because they share their memory with other requests.
@@ -327,7 +328,7 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         .into_iter()
         .map(|(key, expected)| Call::check(key, expected))
         .collect();
-    let checked = calls.len();
+    let check_count = calls.len();
     let mut sources = Vec::with_capacity(queue.calls.len());
     for queued in &queue.calls {
         budget::turn().await;
@@ -350,8 +351,9 @@ async fn run_queue(session: &mut Session, keyspace: &Keyspace) -> Result<Reply> 
         keyspace.run(calls).await
     };
     let mut done = match result {
+        // A watched key has changed.
         Err(error) if error.kind() == ErrorKind::ConditionFailed => return Ok(Reply::NullArray),
-        done => done?.into_iter().skip(checked),
+        done => done?.into_iter().skip(check_count),
     };
     let mut replies = Vec::with_capacity(queue.calls.len());
     let mut charge = keyspace.account.results();

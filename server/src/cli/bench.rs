@@ -244,6 +244,7 @@ impl Seen {
 /// Draws the latency distribution. Each line covers up to twice the latency of the line before.
 fn bars(micros: &Histogram<u64>) -> Vec<String> {
     let steps: Vec<_> = micros
+        // The first line ends at 64 microseconds.
         .iter_log(64, 2.0)
         .map(|step| (step.value_iterated_to(), step.count_since_last_iteration()))
         .collect();

@@ -272,6 +272,7 @@ fn ignored() -> u64 {
 }
 
 /// The signals that this program passes on to the command.
+/// Each listener has the signal to pass on, or `None` if it only keeps its signal from ending this program.
 struct Signals(Vec<(unix::Signal, Option<Signal>)>);
 
 impl Signals {

@@ -83,7 +83,7 @@ fn carry_out(command: Command) -> Outcome {
                     _ => connect(options).await?,
                 };
                 let out = Output::new(options.json);
-                let ends_in_order = match &command {
+                let handles_interrupt = match &command {
                     RingCommand::Export(export) => export.file.as_deref().is_some_and(Replacement::suits),
                     RingCommand::Buckets(buckets) => {
                         matches!(buckets.command, Some(BucketCommand::Clear { .. }))
@@ -94,7 +94,7 @@ fn carry_out(command: Command) -> Outcome {
                     biased;
                     // Handle Ctrl-C here: export must remove its temporary file, and clear must report its
                     // progress.
-                    _ = tokio::signal::ctrl_c(), if ends_in_order => Err(Failure::Reported(INTERRUPTED)),
+                    _ = tokio::signal::ctrl_c(), if handles_interrupt => Err(Failure::Reported(INTERRUPTED)),
                     outcome = ask(client, out, command) => outcome,
                 }
             })

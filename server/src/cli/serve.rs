@@ -109,6 +109,7 @@ fn raise_descriptor_limit() {
 /// Prints why the node ended. A reader that does not read cannot block the exit.
 fn tell(failure: Failure, json: bool) -> Failure {
     let reported = Failure::Reported(failure.exit_code());
+    // Nothing is sent: the receiver wakes up when the thread ends and drops the sender.
     let (writes, written) = channel::<()>();
     let writer = std::thread::Builder::new()
         .name("ringkeep-lines".to_owned())
@@ -223,12 +224,12 @@ impl Log {
 }
 
 /// The signals that stop a service.
-struct Ends {
+struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl Ends {
+impl StopSignals {
     fn new() -> std::io::Result<Self> {
         Ok(Self {
             terminate: signal(SignalKind::terminate())?,
@@ -236,7 +237,7 @@ impl Ends {
         })
     }
 
-    async fn asked(&mut self) {
+    async fn received(&mut self) {
         tokio::select! {
             biased;
             _ = self.terminate.recv() => {}
@@ -246,19 +247,19 @@ impl Ends {
 }
 
 async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
-    let mut ends = Ends::new()?;
+    let mut signals = StopSignals::new()?;
     let patience = Duration::from_millis(settings.timeouts.close_ms);
     let (node, Ports { page, gateway }) = ringkeep_gateway::open(settings, env).await?;
     let outcome = tokio::select! {
         biased;
-        () = ends.asked() => Ok(()),
+        () = signals.received() => Ok(()),
         ended = serve(&node, gateway.as_ref(), page.as_ref(), log) => {
             log.say("ended", ended.message(), json!({}));
             // A node that has left the cluster ends normally. Every other end is a failure.
             if ended.kind() == ErrorKind::Closed { Ok(()) } else { Err(Failure::Store(ended)) }
         }
     };
-    stop(&node, gateway.as_ref(), patience, &mut ends, log).await?;
+    stop(&node, gateway.as_ref(), patience, &mut signals, log).await?;
     outcome
 }
 
@@ -268,7 +269,7 @@ async fn stop(
     node: &Node,
     gateway: Option<&Gateway>,
     patience: Duration,
-    ends: &mut Ends,
+    signals: &mut StopSignals,
     log: &Log,
 ) -> Outcome {
     notify::tell("STOPPING=1");
@@ -290,7 +291,7 @@ async fn stop(
     loop {
         tokio::select! {
             biased;
-            () = ends.asked() => {
+            () = signals.received() => {
                 log.say("stopped", "stopped at once after a second signal", json!({}));
                 return Ok(());
             }

@@ -57,8 +57,8 @@ pub(super) fn run(options: &ClientOptions) -> Outcome {
         client.clone(),
         runtime.handle().clone(),
     )));
-    let typed = io::stdin().is_terminal();
-    let history = if typed {
+    let is_interactive = io::stdin().is_terminal();
+    let history = if is_interactive {
         std::env::home_dir().map(|home| home.join(HISTORY))
     } else {
         None
@@ -80,16 +80,16 @@ pub(super) fn run(options: &ClientOptions) -> Outcome {
             tokio::select! {
                 biased;
                 // In a terminal, Ctrl-C cancels only the running command. In a script, it ends the shell.
-                _ = tokio::signal::ctrl_c(), if typed => Ok(false),
+                _ = tokio::signal::ctrl_c(), if is_interactive => Ok(false),
                 ended = carry_out(&line, &client, options) => ended,
             }
         });
         match ended {
             Ok(true) => return Ok(()),
             Ok(false) => {}
-            Err(Failure::Absent) if typed => complain("no such key"),
+            Err(Failure::Absent) if is_interactive => complain("no such key"),
             Err(Failure::Absent) => {}
-            Err(failure) if typed => failure.tell(options.json),
+            Err(failure) if is_interactive => failure.tell(options.json),
             Err(failure) => return Err(failure),
         }
     }

@@ -50,6 +50,7 @@ pub(super) async fn run(shared: Option<Client>, out: Output, options: &ClientOpt
         let mut share_done = None;
         if let Some(unsettled) = unsettled {
             unsettled_max = unsettled_max.max(unsettled);
+            // At least one counts as left, so that the bar is full only when the cluster is healthy.
             share_done =
                 Some(f64::from(unsettled_max - unsettled.max(1)) / f64::from(unsettled_max));
         }

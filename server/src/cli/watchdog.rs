@@ -10,6 +10,9 @@ use rustix::process::Pid;
 
 /// A shell runs the watchdog, because this program may be part of Python or Node.js, and then cannot start
 /// itself. Only Linux lists the children of a process. They matter if they are not in the command's group.
+///
+/// `$1` is the length of a step in seconds. `$2` is the command's group as `-ID`, or empty. The script reads the
+/// command's pid, and waits until its input closes. Then it sends SIGTERM, and SIGKILL if anything outlasts all steps.
 const SCRIPT: &str = r#"
 trap '' HUP INT QUIT TERM
 read -r pid && read -r end
@@ -36,7 +39,7 @@ for step in 1 2 3 4 5; do
 done
 kill -s KILL -- $groups $(for process in $known; do tree "$process"; done)
 "#;
-/// The number of steps in which the script waits for the command.
+/// The number of steps in which the script waits for the command. It must match the loop in `SCRIPT`.
 const STEPS: u32 = 5;
 
 /// The process that ends a command. Dropping this ends the command, too, and waits for that.

@@ -65,6 +65,7 @@ impl Answer {
         }
     }
 
+    /// A timeout, a rate limit, or any error of the server but 501 (not implemented).
     pub(super) fn is_temporary(&self) -> bool {
         matches!(self.status, 408 | 429 | 500 | 502..=599)
     }

@@ -88,6 +88,7 @@ impl Room {
             self.taken.fetch_add(bytes, Relaxed);
             return Ok(());
         }
+        // 0 tells the sender that its own room is large enough, and that this member had less.
         let needed = if self.is_short {
             0
         } else {
@@ -98,6 +99,7 @@ impl Room {
         Err(Error::new(ErrorKind::Overloaded, text).with_detail(Detail::NoRoom { needed }))
     }
 
+    /// A room with `parts` of `all` equal shares of the remaining bytes. It has the same reservation.
     pub(crate) fn share(&self, parts: usize, all: usize) -> Self {
         let bytes = match self.left() {
             usize::MAX if parts == all => usize::MAX,
@@ -145,6 +147,7 @@ impl Account {
                 return Err(error.with_detail(Detail::None));
             }
             let deadline = *deadline.get_or_insert_with(|| self.shared.env.deadline(wait_max));
+            // Otherwise another member was short of room, or this room is the largest. The same size is tried again.
             let grows = needed > 0 && bytes < usize::MAX;
             if grows {
                 bytes = self.room_after(bytes, needed);
@@ -177,6 +180,7 @@ impl Account {
     /// A room that needs no wait. An idle client gets a spare one, so that most values are read only once.
     fn first_room(self: &Arc<Self>, expected: Expected) -> Room {
         let results = self.usage.results.load(Relaxed);
+        // A sixteenth of the free part of an eighth of the account, so it shrinks as the results of the client grow.
         let spare = (self.bytes_max() / 8).saturating_sub(results) / 16;
         let bytes = match expected {
             Expected::Nothing => ROOM_MIN,
@@ -198,7 +202,8 @@ impl Account {
         Room::new(bytes, charge, None)
     }
 
-    /// The room that follows one in which results of `needed` bytes did not fit. Further ones may have followed.
+    /// The room that follows one in which results of `needed` bytes did not fit. It is larger than that, because
+    /// the request ended before it had read all results.
     fn room_after(&self, bytes: usize, needed: usize) -> usize {
         let half = self.bytes_max() / 2;
         if bytes >= half || needed > half {
@@ -207,11 +212,13 @@ impl Account {
         (needed + SMALL_BYTES).max(bytes * GROWTH).min(half)
     }
 
-    /// The charge for a room.
+    /// The charge for a room, at most three quarters of the account. That of the request covers `ROOM_MIN`.
     fn cost(&self, bytes: usize) -> usize {
         bytes.saturating_sub(ROOM_MIN).min(self.bytes_max() / 4 * 3)
     }
 
+    /// Waits in order for parts of the account, and then until the charge fits. Unless the room `grows`, it first
+    /// pauses, so that the member that had no room can free some.
     async fn wait_for_room(
         self: &Arc<Self>,
         bytes: usize,

@@ -91,6 +91,7 @@ impl Settings {
             } else {
                 storage.memtable_bytes.max(64 << 10)
             },
+            // All but ten sixteenths: the place of the cache (2) and of four memtables (4), and all beyond `work`.
             data: total - 10 * sixteenth,
             accounts: (6 * sixteenth).max(ACCOUNT_BYTES_MIN + 4 * MIB),
             writer: (4 * sixteenth).max(ACCOUNT_BYTES_MIN),

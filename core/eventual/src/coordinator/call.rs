@@ -129,6 +129,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
         }
     }
 
+    /// Counts the reply of a member. After a failure, it also adds a hint and asks the next fallbacks.
     fn take(self: &Arc<Self>, node: NodeNumber, reply: Result<Response>) {
         let (error, reported) = match reply.and_then(Response::into_result).map(self.accept) {
             Ok(Ok(reply)) => return self.answered(node, reply),

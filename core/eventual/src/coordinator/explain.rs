@@ -20,7 +20,9 @@ impl Coordinator {
     /// # Errors
     /// `NoSuchBucket`, and errors of the engine.
     pub fn inspect(&self, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
-        let replicas = self.key_replicas(bucket, key, true, TraceId::default())?;
+        // As in a sloppy read, a node that is no owner then looks at its fallback copy.
+        let sloppy = true;
+        let replicas = self.key_replicas(bucket, key, sloppy, TraceId::default())?;
         let record = self.context.replica.read(replicas.copy, bucket, key)?;
         let record = record
             .map(|bytes| encoding::decode(&bytes).map(without_values))

@@ -79,6 +79,7 @@ impl Coordinator {
                 Ok(_) => Epoch::default(),
                 Err(_) => *replicas.newest_epoch.lock(),
             };
+            // Repeats the read if the owners have changed, even after a success, unless the deadline has passed.
             if !self.catch_up(&replicas, reported, request.deadline).await {
                 let text = "the deadline passed while the owners were changing: try again";
                 return read.and_then(|_| Err(Error::new(ErrorKind::Timeout, text)));
@@ -157,6 +158,7 @@ impl Coordinator {
         });
         let digests = call.wait(hedged).await;
         replicas.note_epoch(call.newest_epoch());
+        // If the read fails, damage on this node says more than the missing quorum.
         let damaged = failed.filter(|error| error.kind() == ErrorKind::Corruption);
         let digests = digests.map_err(|error| damaged.unwrap_or(error))?;
         if digests.iter().all(|(_, hash)| *hash == own_hash) {
@@ -304,6 +306,7 @@ impl Coordinator {
         since: Time,
         mut digests: Digests,
     ) -> Result<Option<Bytes>> {
+        // Keeps the key from being collected here until the fetched records are merged.
         let pending = self
             .context
             .replica

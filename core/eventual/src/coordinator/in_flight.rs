@@ -28,8 +28,8 @@ impl InFlightLimit {
     /// partition moves.
     #[must_use]
     pub fn new(settings: &Settings) -> Self {
-        let bytes = u32::try_from(settings.memory().peer / PERMIT_BYTES).unwrap_or(u32::MAX);
-        let permits_max = (settings.limits.requests_in_flight.min(bytes) / 2).max(1);
+        let by_memory = u32::try_from(settings.memory().peer / PERMIT_BYTES).unwrap_or(u32::MAX);
+        let permits_max = (settings.limits.requests_in_flight.min(by_memory) / 2).max(1);
         Self {
             free: Arc::new(Semaphore::new(permits_max as usize)),
             permits_max,
@@ -39,7 +39,7 @@ impl InFlightLimit {
     /// Takes the permits for a request of this size. Returns `None` if it must wait.
     pub(super) fn take_now(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.free)
-            .try_acquire_many_owned(self.of(bytes))
+            .try_acquire_many_owned(self.permits_for(bytes))
             .ok()
     }
 
@@ -53,7 +53,7 @@ impl InFlightLimit {
         deadline: Deadline,
     ) -> Result<OwnedSemaphorePermit> {
         match deadline
-            .limit(Arc::clone(&self.free).acquire_many_owned(self.of(bytes)))
+            .limit(Arc::clone(&self.free).acquire_many_owned(self.permits_for(bytes)))
             .await
         {
             Ok(Ok(taken)) => Ok(taken),
@@ -71,7 +71,7 @@ impl InFlightLimit {
     }
 
     /// The number of permits for this many bytes. A request larger than the limit takes all permits.
-    fn of(&self, bytes: usize) -> u32 {
+    fn permits_for(&self, bytes: usize) -> u32 {
         let permits = 1 + bytes as u64 / PERMIT_BYTES;
         u32::try_from(permits)
             .unwrap_or(u32::MAX)

@@ -108,6 +108,7 @@ impl Coordinator {
             let Some(write) = self.admit(request)? else {
                 return Ok(None);
             };
+            // Without a permit, this node is the only owner.
             if write.permit.is_none() || self.in_flight.taken() < QUEUED_FROM {
                 let minted = self.context.replica.mint(&write.mint);
                 return self.send_minted(write, minted);
@@ -294,6 +295,7 @@ impl Coordinator {
                 )
             }
         };
+        // Without a context, a put adds a sibling if the bucket keeps them. Any other write replaces what is stored.
         let basis = match (&request.context, replicas.settings().resolver, &payload) {
             (Some(context), ..) => Basis::Seen(context.clone()),
             (None, Resolver::Siblings, Payload::Value(_)) => Basis::Nothing,
@@ -365,6 +367,7 @@ impl Coordinator {
             Ok(Ok(Ok(stored))) => Ok(stored),
             // This node has stored the write, so it may take effect.
             Ok(Ok(Err(error))) => Err((error.maybe_applied_if(true), call.newest_epoch())),
+            // The call was dropped without a result, or the deadline has passed.
             Ok(Err(_)) | Err(_) => Err(plain(call.timeout())),
         }
     }

@@ -135,10 +135,10 @@ impl Requirement {
             let near = |node: NodeNumber| {
                 !level.is_local() || place.is_none_or(|dc| dc == data_centre(topology, node))
             };
-            let taken =
+            let is_usable =
                 |node: &NodeNumber| !down(*node) && near(*node) && !group.owners.contains(node);
             let fallbacks = fallbacks.get(group.set).into_iter().flatten();
-            group.fallbacks = fallbacks.copied().filter(taken).collect();
+            group.fallbacks = fallbacks.copied().filter(is_usable).collect();
             // A fallback that failed recently may reply again, and there may be no other.
             group.fallbacks.sort_by_key(|node| !healthy(*node));
             group.away = group
@@ -322,6 +322,8 @@ pub(super) fn quorum_detail(
     }
 }
 
+/// The error of a level that cannot be met. `name` is `r` or `w`, and `whom` names the kind of nodes that count. The
+/// key has `there` owners, and `received` nodes have answered. `replicas` says why each of the others has not.
 pub(super) fn unavailable(
     name: &str,
     whom: &str,

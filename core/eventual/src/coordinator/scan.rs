@@ -60,6 +60,7 @@ impl Coordinator {
                     .await;
             }
             let now = current(self.context.source.as_ref())?;
+            // `changed` has the epochs in which the partitions last changed their owners.
             let overtaken =
                 now.changed != topology.changed || now.epoch > topology.epoch && ended.is_err();
             if !overtaken {
@@ -375,6 +376,7 @@ fn merge_lists(
             } else {
                 differs = true;
             }
+            // An empty record was too large for its list. The caller of `scan` then reads the key by itself.
             if bytes.is_empty() {
                 is_left_out = true;
             } else if first.is_none() {

@@ -52,7 +52,7 @@ pub struct Tally {
     /// The fallbacks that were asked.
     asked: Nodes,
     /// A fallback had no space left for a write.
-    full: bool,
+    has_full_fallback: bool,
     /// Whether a node has failed for another reason than a lack of space.
     has_other_failure: bool,
 }
@@ -70,7 +70,7 @@ impl Tally {
             answered,
             failed,
             asked,
-            full: false,
+            has_full_fallback: false,
             has_other_failure: false,
         }
     }
@@ -143,7 +143,7 @@ impl Count for Tally {
     fn failed(&mut self, node: NodeNumber, error: &Error) -> Progress {
         // A full disk of an owner is an ordinary failure, because a fallback replaces it.
         let no_space = self.name == "w" && error.kind() == ErrorKind::StorageFull;
-        self.full |=
+        self.has_full_fallback |=
             no_space && self.requirement.sloppy && !self.requirement.owners().contains(&node);
         self.has_other_failure |= !no_space;
         if !self.answered.contains(&node) {
@@ -183,7 +183,7 @@ impl Count for Tally {
         let error = unavailable(self.name, self.whom(), needed, received, there, replicas);
         // One full owner is an ordinary failure. With more, a coordinator that has space reports the same as a full one.
         let lacks_only_space = self.failed.len() > 1 && !self.has_other_failure;
-        if !self.full && !lacks_only_space {
+        if !self.has_full_fallback && !lacks_only_space {
             return error;
         }
         // Retrying does not help: space is free again only after an owner returns or the drain has finished.
@@ -256,6 +256,7 @@ impl Coverage {
         self.open.len()
     }
 
+    /// Takes a member that has replied or failed out of `open`, and returns the new state.
     fn count(&mut self, node: NodeNumber) -> Progress {
         self.open.retain(|open| *open != node);
         if self.is_met() {

@@ -76,6 +76,7 @@ impl AntiEntropy {
                 self.context.env.sleep(PAUSE.min(self.interval)).await;
                 continue;
             };
+            // Each pair gets an equal part of the interval, so that a round through all pairs takes about one.
             let share = self
                 .interval
                 .mul_f64(partitions.len() as f64 / pairs.len().max(1) as f64);

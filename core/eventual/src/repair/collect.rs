@@ -228,6 +228,7 @@ impl Collector {
     }
 
     fn is_paused(&self, partition: PartitionId) -> bool {
+        // A full disk needs the space now.
         if self.context.replica.engine().stats().is_full {
             return false;
         }
@@ -254,6 +255,7 @@ impl Collector {
         (!nodes.is_empty()).then_some(nodes)
     }
 
+    /// Whether this node collects a bucket's keys in a partition, as their first owner.
     fn drives(
         &self,
         topology: &Topology,
@@ -322,6 +324,7 @@ impl Collector {
                 break;
             }
         }
+        // This node scans only the partitions whose first owner it is: about an equal share.
         let partitions = u64::from(topology.partitions).div_ceil(topology.members.len() as u64);
         let pause = self.context.env.deadline(cost.pause(partitions));
         self.state.lock().pauses.insert(partition, pause);
@@ -368,6 +371,7 @@ impl Collector {
                 }
                 continue;
             };
+            // The record has a time in the future, which must pass first.
             if record.clock.greatest() > now {
                 let ahead_ms = record.clock.greatest().unix_ms() - now.unix_ms();
                 *due_ms = now_ms.saturating_add(ahead_ms).min(*due_ms);
@@ -601,6 +605,7 @@ impl Collector {
                     vec![Confirmation::No; request.items.len()]
                 }
             };
+            // The owners that have collected a key which this one keeps need its record back.
             self.add_hints(&request, &answers, Confirmation::No, &collected);
             keep_confirmed(&mut request, &answers);
             collected.push(owner);

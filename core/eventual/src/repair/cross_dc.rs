@@ -168,6 +168,7 @@ impl CrossDcReplicator {
             };
             let dc = remote_dcs.entry(dc.to_owned()).or_insert_with(fresh);
             if dc.busy {
+                // The other task also ships the hints of this caller.
                 return Round::Delivered;
             }
             dc.busy = true;
@@ -434,6 +435,7 @@ impl CrossDcReplicator {
         let mut took = BTreeSet::new();
         let mut lack = BTreeSet::new();
         for (record, hints) in sent.hints.iter().enumerate() {
+            // Bit `i` is set if the `i`-th owner of the record has stored it.
             let mask = confirmed.get(record).copied().unwrap_or_default();
             for (owner, (hint, noted)) in hints.iter().enumerate() {
                 if u32::from(mask) >> owner & 1 == 1 {

@@ -60,6 +60,7 @@ impl Drain {
             .collect()
     }
 
+    /// Publishes an event for each copy that is not in `reported`, and updates that set.
     fn tell(
         &self,
         copies: &BTreeSet<(PartitionId, CopyNumber)>,

@@ -140,6 +140,7 @@ impl Handoff {
                     captured,
                     record,
                 }) => {
+                    // After a refused batch, each record ends the batch of the one before it.
                     let single = if flight.splits.load(Ordering::Acquire) {
                         batcher.finish()
                     } else {
@@ -148,6 +149,7 @@ impl Handoff {
                     let full = batcher
                         .add(route, captured, hint.key.clone(), record)
                         .or(single);
+                    // A finished batch does not have this record, so it takes only the earlier hints.
                     let full = full.map(|batch| (batch, std::mem::take(&mut hints)));
                     hints.push((hint, noted));
                     full
@@ -211,6 +213,7 @@ impl Flight {
         Time(self.heard.load(Ordering::Acquire))
     }
 
+    /// Handles the owner's reply to a batch. Each case that does not return halts the round.
     fn take(&self, hints: &Hinted, reply: Result<Response>) {
         match reply {
             Ok(Response::Shipped { confirmed, .. }) if confirmed.len() == hints.len() => {

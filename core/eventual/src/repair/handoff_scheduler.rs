@@ -187,14 +187,14 @@ impl HandoffScheduler {
 
     /// Runs until the environment stops.
     pub async fn run(self: Arc<Self>) {
-        let mut judged = None;
+        let mut reviewed_epoch = None;
         let mut review = self.context.env.deadline(RECOVERY_INTERVAL);
         loop {
             let epoch = current(self.context.source.as_ref())
                 .ok()
                 .map(|topology| topology.epoch);
-            if judged != epoch || review.passed() {
-                judged = epoch;
+            if reviewed_epoch != epoch || review.passed() {
+                reviewed_epoch = epoch;
                 self.recover_copies();
                 review = self.context.env.deadline(RECOVERY_INTERVAL);
             }
@@ -271,12 +271,13 @@ impl HandoffScheduler {
         }
     }
 
+    /// Runs one pending comparison. Returns false if it has to be tried again.
     async fn compare(&self, partition: PartitionId, owner: NodeNumber) -> bool {
         let Ok(topology) = current(self.context.source.as_ref()) else {
             return false;
         };
         let mark = self.context.hints.mark();
-        let copy = self.actor(partition);
+        let actor_before = self.actor(partition);
         if !self.others(&topology, partition).contains(&owner) {
             // One of the two no longer owns the partition. Compare with the current owners, which may lack
             // the same writes.
@@ -295,10 +296,10 @@ impl HandoffScheduler {
         if exchanged.left_out > 0 {
             return false;
         }
-        self.met(
+        self.record_comparison(
             &topology,
             partition,
-            copy,
+            actor_before,
             owner,
             mark,
             exchanged.unsound == 0,
@@ -318,7 +319,7 @@ impl HandoffScheduler {
             .collect();
         for partitions in pending.chunks(ROOTS) {
             let mark = self.context.hints.mark();
-            let copies: BTreeMap<_, _> = partitions
+            let actors: BTreeMap<_, _> = partitions
                 .iter()
                 .map(|partition| (*partition, self.actor(*partition)))
                 .collect_map();
@@ -327,25 +328,33 @@ impl HandoffScheduler {
             self.count(exchanged);
             for (partition, state) in states.unwrap_or_default() {
                 if state.known && state.equal {
-                    let copy = copies.get(&partition).copied().flatten();
-                    self.met(&topology, partition, copy, owner, mark, state.counts);
+                    let actor_before = actors.get(&partition).copied().flatten();
+                    self.record_comparison(
+                        &topology,
+                        partition,
+                        actor_before,
+                        owner,
+                        mark,
+                        state.counts,
+                    );
                 }
             }
         }
     }
 
     /// Records a finished comparison and removes the hints that it covers (older than `mark`). Ignored if the
-    /// copy's actor number changed meanwhile: the copy may have lost writes since.
-    fn met(
+    /// copy's actor number changed meanwhile: the copy may have lost writes since. `sound` says whether the
+    /// owner's copy counted in quorums. This may end the recovery of this node's copy.
+    fn record_comparison(
         &self,
         topology: &Topology,
         partition: PartitionId,
-        copy: Option<CopyNumber>,
+        actor_before: Option<CopyNumber>,
         owner: NodeNumber,
         mark: Noted,
         sound: bool,
     ) {
-        if copy.is_some() && copy != self.actor(partition) {
+        if actor_before.is_some() && actor_before != self.actor(partition) {
             return;
         }
         let me = self.context.replica.number();

@@ -308,9 +308,9 @@ impl Exchange {
         theirs: &TreeRoot,
         exchanged: &mut Exchanged,
     ) -> Result<bool> {
-        let least = ours.bits.min(theirs.bits).min(BITS_MAX);
+        let leaf_bits = ours.bits.min(theirs.bits).min(BITS_MAX);
         let bucket = ours.bucket;
-        let Some(leaves) = self.descend(pair, bucket, least, exchanged).await? else {
+        let Some(leaves) = self.descend(pair, bucket, leaf_bits, exchanged).await? else {
             return Ok(false);
         };
         let before = exchanged.pulled + exchanged.pushed;
@@ -318,6 +318,7 @@ impl Exchange {
         for leaves in leaves.chunks(LEAVES) {
             differed += self.list(pair, bucket, leaves, exchanged).await?;
         }
+        // Leaves differed, but none of their keys did.
         if differed == 0 && before == exchanged.pulled + exchanged.pushed && !leaves.is_empty() {
             self.doubt_unless_changed(pair, ours, theirs, exchanged)
                 .await?;
@@ -351,19 +352,19 @@ impl Exchange {
         Ok(())
     }
 
-    /// Finds the leaves that differ, at a depth of `least` bits. Returns none if a tree is no longer
+    /// Finds the leaves that differ, at a depth of `leaf_bits` bits. Returns none if a tree is no longer
     /// available.
     async fn descend(
         &self,
         pair: Pair,
         bucket: BucketId,
-        least: u8,
+        leaf_bits: u8,
         exchanged: &mut Exchanged,
     ) -> Result<Option<Vec<Region>>> {
         let mut regions = vec![Region::WHOLE];
         let mut bits = 0;
-        while bits < least {
-            bits = (bits + LEVEL_BITS).min(least);
+        while bits < leaf_bits {
+            bits = (bits + LEVEL_BITS).min(leaf_bits);
             let mut differ = Vec::new();
             for regions in regions.chunks(REGIONS) {
                 let request = MerkleRequest::Sums {
@@ -461,7 +462,7 @@ impl Exchange {
     }
 
     /// Lists local keys in regions with their record hashes, from `after` (exclusive) to `until`. May stop
-    /// earlier; the second value is the last key covered.
+    /// earlier; the second value is the last key covered. An empty `until` means the end of the bucket.
     async fn list_regions(
         &self,
         partition: PartitionId,

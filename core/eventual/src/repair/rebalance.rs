@@ -71,7 +71,7 @@ struct Rest {
 }
 
 impl Rest {
-    /// Whether this check can be skipped.
+    /// Whether this check can be skipped. If so, it uses up one of the skips.
     fn passes(&mut self, epoch: Epoch) -> bool {
         let passes = self.epoch == epoch && self.left > 0;
         self.left = if passes { self.left - 1 } else { 0 };
@@ -151,6 +151,7 @@ impl Rebalance {
     /// move, because it counts again only after enough comparisons.
     fn compare_changed(&self, topology: &Topology, seen: Epoch) {
         let me = self.context.replica.number();
+        // The last epoch in which this node became an owner while it was down, without copying.
         let skipped = topology
             .members
             .get(&me)
@@ -279,6 +280,7 @@ impl Rebalance {
                 tasks.push((*partition, Task::Take(since)));
             }
         }
+        // The partitions with the fewest owners that stay are copied first.
         tasks.sort_by_cached_key(|(partition, _)| topology.staying_owners(*partition));
         let uniform = topology.is_uniform();
         let has_leftovers = |partition| {
@@ -307,7 +309,7 @@ impl Rebalance {
         }
         let mut met = BTreeSet::new();
         let losses = replica.copies().losses();
-        let began = replica.copies().get(partition);
+        let copy_before = replica.copies().get(partition);
         if topology.holders(partition).contains(&me) {
             // This node already owns the partition, for another bucket or in a larger set, and has most of
             // it.
@@ -339,7 +341,7 @@ impl Rebalance {
                 || now.is_met(&replica_set.present(), &|node| met.contains(&node))
         });
         if !has_met_enough {
-            return Err(waits(
+            return Err(postponed(
                 partition,
                 "too few owners have a complete copy to copy from",
             ));
@@ -347,11 +349,11 @@ impl Rebalance {
         self.on_disk().await?;
         if !now.holders(partition).contains(&me) {
             // The copy restored what was lost here before it began, but not what was lost since.
-            let actor = began
+            let actor = copy_before
                 .or_else(|| replica.copies().get(partition))
                 .map(|copy| copy.actor);
             if replica.copies().losses() != losses || !replica.recovered(partition, actor)? {
-                return Err(waits(
+                return Err(postponed(
                     partition,
                     "this node lost data while it copied the partition",
                 ));
@@ -403,6 +405,7 @@ impl Rebalance {
         let me = self.context.replica.number();
         let topology = current(self.context.source.as_ref())?;
         let since = topology.changed_at(partition);
+        // If this list is empty, the whole copy is handed over.
         let leftovers = if topology.owns_any(me, partition) {
             self.context
                 .replica
@@ -444,7 +447,7 @@ impl Rebalance {
         // Check all owners again: one may have lost the data before the next one had it.
         for (owner, before) in handed {
             if self.exchange.persist(owner).await? != before {
-                return Err(waits(
+                return Err(postponed(
                     partition,
                     "an owner may have lost data in the meantime",
                 ));
@@ -526,7 +529,7 @@ fn is_joint_since(topology: &Topology, partition: PartitionId, since: Epoch) -> 
     topology.moves.get(&partition) == Some(&Stage::Joint) && topology.changed_at(partition) == since
 }
 
-fn waits(partition: PartitionId, why: &str) -> Error {
+fn postponed(partition: PartitionId, why: &str) -> Error {
     Error::new(
         ringkeep_base::ErrorKind::QuorumUnavailable,
         format!("partition {partition}: {why}"),

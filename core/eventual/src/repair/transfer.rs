@@ -81,6 +81,7 @@ impl Exchange {
         let mut fetched = BTreeMap::new();
         while !keys.is_empty() {
             let epoch = self.topology()?.epoch;
+            // Spends nothing, but waits for the bytes that `merge_all` has counted.
             self.wait_for_rate_limit(peer, 0).await;
             let pending = self
                 .context

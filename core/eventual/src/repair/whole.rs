@@ -37,6 +37,7 @@ impl Exchange {
         let mut after: Option<Position> = None;
         loop {
             let topology = self.topology()?;
+            // Spends nothing, but waits for the bytes that `merge_all` has counted.
             self.wait_for_rate_limit(peer, 0).await;
             let pending = self
                 .context

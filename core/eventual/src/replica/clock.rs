@@ -60,6 +60,7 @@ impl RecordClock {
         Ok(())
     }
 
+    /// Mints a new generation or actor number for a copy. It is a time of this clock, so it is never issued twice.
     pub(super) fn copy_number(&self) -> Result<CopyNumber, Refusal> {
         let minted = self.hlc.mint(self.env.reading(), Time(0));
         minted

@@ -55,6 +55,7 @@ impl GcSchedule {
         let known = self
             .slot(partition)
             .map_or(0, |slot| slot.load(Ordering::Relaxed));
+        // 0 means that the partition is due already, so the record need not be decoded.
         if known > 0
             && let Some(due) = decode(record).ok().as_ref().and_then(due_ms)
         {

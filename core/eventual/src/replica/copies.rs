@@ -121,6 +121,8 @@ impl Replica {
 
 const NAME_PREFIX: &str = "copy/";
 const VERSION: u8 = 1;
+/// The size of a copy's entry: version, flags, generation and actor.
+const ENTRY_BYTES: usize = 1 + 1 + 8 + 8;
 const FLAG_RECOVERING: u8 = 1;
 /// The copy is being dropped; the next start finishes that.
 const FLAG_ENDING: u8 = 2;
@@ -354,7 +356,7 @@ pub(super) fn entries(engine: &dyn Engine, prefix: &str) -> Result<Vec<CopyEntry
     }
 }
 
-/// Stores a copy's entry.
+/// Stores a copy's entry. Only `end` sets `ending`, which marks the copy as being dropped.
 pub(super) fn store(
     engine: &dyn Engine,
     prefix: &str,
@@ -369,7 +371,7 @@ pub(super) fn store(
     if ending {
         flags |= FLAG_ENDING;
     }
-    let mut value = BytesMut::with_capacity(18);
+    let mut value = BytesMut::with_capacity(ENTRY_BYTES);
     value.put_u8(VERSION);
     value.put_u8(flags);
     value.put_u64(state.generation.0);
@@ -402,13 +404,14 @@ pub(super) fn name(prefix: &str, partition: PartitionId) -> Bytes {
 
 fn decode(prefix: &str, key: &Bytes, value: &Bytes) -> Result<CopyEntry> {
     let fault = || Error::corrupt(format!("the copy entry {key:?} is damaged"));
+    // The key is the tag byte of `meta_key`, the prefix, and the number of the partition.
     let digits = key
         .get(1 + prefix.len()..)
         .and_then(|digits| std::str::from_utf8(digits).ok());
     let partition = digits
         .and_then(|digits| digits.parse().ok())
         .ok_or_else(fault)?;
-    let bytes: &[u8; 18] = value.first_chunk().ok_or_else(fault)?;
+    let bytes: &[u8; ENTRY_BYTES] = value.first_chunk().ok_or_else(fault)?;
     let [
         version,
         flags,
@@ -429,7 +432,10 @@ fn decode(prefix: &str, key: &Bytes, value: &Bytes) -> Result<CopyEntry> {
         a6,
         a7,
     ] = *bytes;
-    if value.len() != 18 || version != VERSION || flags & !(FLAG_RECOVERING | FLAG_ENDING) != 0 {
+    if value.len() != ENTRY_BYTES
+        || version != VERSION
+        || flags & !(FLAG_RECOVERING | FLAG_ENDING) != 0
+    {
         return Err(fault());
     }
     let state = CopyState {

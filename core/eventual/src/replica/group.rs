@@ -54,6 +54,7 @@ impl Replica {
         captured: Time,
     ) -> Result<Vec<usize>, Refusal> {
         let all_indexes = || Ok((0..records.len()).collect());
+        // A single record needs only one lookup anyway.
         let [(first, _), .., (last, _)] = records else {
             return all_indexes();
         };
@@ -62,6 +63,7 @@ impl Replica {
         let generation = open.state.generation;
         let from = data_key(partition, generation, bucket, first);
         let to = after(&data_key(partition, generation, bucket, last));
+        // Scans the range for stored keys. `None` if the scan fails, or if they are too many.
         let stored = || {
             let page = self
                 .engine

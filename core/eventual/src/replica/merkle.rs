@@ -23,6 +23,10 @@ pub const LEVEL_BITS: u8 = 4;
 const LEAF_KEYS_MAX: u64 = 16;
 /// Most average keys per leaf in a new tree: half of the above, so that it is not soon rebuilt.
 const LEAF_KEYS_BUILT: u64 = 8;
+/// The bytes of an encoded tree before its leaves: the depth and the number of keys.
+const HEADER_BYTES: usize = 1 + 8;
+/// The bytes of an encoded leaf.
+const LEAF_BYTES: usize = size_of::<u128>();
 
 /// The keys whose tokens end in these bits. Low bits are used, as the high bits choose the partition.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -153,6 +157,7 @@ impl Tree {
         if region.bits == 0 {
             return self.total;
         }
+        // The indexes of a region's leaves share their low bits, so they are 2^bits apart.
         let leaves = self
             .leaves
             .iter()
@@ -182,7 +187,7 @@ impl Tree {
     /// Encodes the tree: depth, keys, leaves.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::with_capacity(9 + 16 * self.leaves.len());
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + LEAF_BYTES * self.leaves.len());
         bytes.put_u8(self.bits);
         bytes.put_u64_le(self.keys);
         for leaf in &self.leaves {
@@ -197,12 +202,12 @@ impl Tree {
     /// `Corruption` for anything else.
     pub fn decode(mut bytes: Bytes) -> Result<Self> {
         let fault = || Error::corrupt("a stored Merkle tree is damaged");
-        if bytes.len() < 9 {
+        if bytes.len() < HEADER_BYTES {
             return Err(fault());
         }
         let bits = bytes.get_u8();
         let keys = bytes.get_u64_le();
-        if bits > BITS_MAX || bytes.len() != 16 << bits {
+        if bits > BITS_MAX || bytes.len() != LEAF_BYTES << bits {
             return Err(fault());
         }
         let leaves: Vec<u128> = (0..1 << bits).map(|_| bytes.get_u128_le()).collect();

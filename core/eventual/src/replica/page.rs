@@ -209,7 +209,8 @@ impl PageListing {
             CopySet::Owned => owned().collect(),
             CopySet::All => owned().chain(held()).collect(),
         };
-        // One more, to see whether the page is the last.
+        // Each copy is read in chunks of about its share of the page: one item more, to see whether the page is the
+        // last, and a quarter more bytes.
         let items_max = share(
             u32::try_from(query.items_max).unwrap_or(u32::MAX),
             copies.len(),
@@ -234,7 +235,8 @@ impl PageListing {
         }
     }
 
-    /// Reads about this many keys. Returns whether the page is complete.
+    /// Reads about this many keys. Returns whether the page is complete. Only `page_in_pieces` passes `PIECE_ITEMS`.
+    /// The read then also stops when the client's turn is over.
     fn read(&mut self, replica: &Replica, keys_max: usize) -> Result<bool> {
         let mut keys = 0;
         while let Some(source) = self.sources.get_mut(self.opened) {
@@ -275,7 +277,8 @@ impl PageListing {
                 bucket,
                 ..
             } = parts;
-            let is_taken = record.is_some();
+            // `next_key` has taken a small record from the budget. A large one is read only now.
+            let is_in_budget = record.is_some();
             let record = match record {
                 None => replica
                     .engine
@@ -287,7 +290,7 @@ impl PageListing {
                 let is_left_out = budget::is_left_out(record.len(), self.bytes_max);
                 if is_left_out {
                     record = Bytes::new();
-                } else if !is_taken {
+                } else if !is_in_budget {
                     budget::take(record.len())?;
                 }
                 self.bytes += key.len() + record.len();

@@ -384,11 +384,13 @@ impl Replica {
         };
         let open = &open;
         let target = Target { copy, bucket, key };
-        let mut ordered = self.locks.stripe(bucket, key).lock.lock();
+        let mut recently_collected = self.locks.stripe(bucket, key).lock.lock();
         self.retired.check(bucket)?;
         self.clock.check_age(captured)?;
         let stored = self.engine.get(&target.engine_key(open))?;
-        if let Some(left_out) = self.left_out(&mut ordered, target, bytes, stored.is_some())? {
+        if let Some(left_out) =
+            self.left_out(&mut recently_collected, target, bytes, stored.is_some())?
+        {
             return Ok(left_out);
         }
         let merged = encoding::merge(stored.as_ref(), bytes)?;
@@ -426,16 +428,16 @@ impl Replica {
     }
 
     /// Ignores a record that was collected here by an order which other owners may still have to carry out.
-    /// If one of them keeps the record, the first owner restores it later. `ordered` is guarded by the key's
+    /// If one of them keeps the record, the first owner restores it later. `recently_collected` is guarded by the key's
     /// lock.
     pub(super) fn left_out(
         &self,
-        ordered: &mut RecentlyCollected,
+        recently_collected: &mut RecentlyCollected,
         target: Target<'_>,
         sent: &Bytes,
         stored: bool,
     ) -> Result<Option<Merged>> {
-        if !ordered.has(target, sent, stored, &self.env)? {
+        if !recently_collected.has(target, sent, stored, &self.env)? {
             return Ok(None);
         }
         Ok(Some(Merged {

@@ -17,6 +17,8 @@ use ringkeep_storage::key::{after, meta_bounds, meta_key};
 
 const NAME_PREFIX: &str = "tree/";
 const VERSION: u8 = 1;
+/// The size of a copy's main entry: version, generation and number of parts.
+const MAIN_ENTRY_BYTES: usize = 1 + 8 + 4;
 /// Bytes of a tree per entry, and roughly per batch.
 const PART_BYTES: usize = 64 << 10;
 /// Keys deleted per batch.
@@ -121,6 +123,7 @@ fn read(
     parts: &mut StoredTreeParts,
     expected: &mut BTreeMap<PartitionId, u32>,
 ) {
+    // After the tag byte of `meta_key` and the prefix comes `partition`, or `partition/bucket/part`.
     let name = key
         .get(1 + NAME_PREFIX.len()..)
         .and_then(|name| std::str::from_utf8(name).ok())
@@ -134,7 +137,7 @@ fn read(
     };
     let Some(Ok(bucket)) = numbers.next() else {
         let mut value = value.clone();
-        if value.len() == 13 && value.get_u8() == VERSION {
+        if value.len() == MAIN_ENTRY_BYTES && value.get_u8() == VERSION {
             parts.insert(partition, (CopyNumber(value.get_u64()), BTreeMap::new()));
             expected.insert(partition, value.get_u32());
         }

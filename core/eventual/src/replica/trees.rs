@@ -388,7 +388,7 @@ impl Trees {
 }
 
 impl State {
-    /// Checks which copy the trees describe. A copy started after the node did began empty.
+    /// Switches to the copy with this generation. A new one was started during this run, so its trees begin empty.
     fn meet(&mut self, generation: CopyNumber) {
         if self.generation != generation {
             self.generation = generation;
@@ -425,6 +425,7 @@ impl State {
     }
 }
 
+/// Applies a record's change to its bucket's tree. Returns false if the tree must be wrong.
 fn count(
     forest: &mut Forest,
     bucket: BucketId,
@@ -498,7 +499,8 @@ impl Replica {
         Ok(None)
     }
 
-    /// Compares the trees of every copy with a new count of its records. Returns the differences.
+    /// Compares the trees of every copy with a new count of its records. Returns the differences. The new
+    /// count replaces the trees, and the archive's checkpoints are lost.
     ///
     /// # Errors
     /// Errors of the engine.

@@ -215,6 +215,7 @@ fn checked(regions: &Regions) -> Result<Vec<Region>> {
 
 fn sums(replica: &Replica, named: &Regions, parts_bits: u8) -> Result<MerkleResponse> {
     let regions = checked(named)?;
+    // Each region has 2^further parts, and the answer has a sum for each.
     let further = parts_bits.checked_sub(named.bits);
     let is_within_limits = parts_bits <= BITS_MAX
         && further.is_some_and(|further| further <= 8 && (regions.len() << further) <= REGIONS_MAX);

@@ -40,6 +40,7 @@ impl ReplicaService {
         let mut confirmed = Vec::new();
         let mut stale = None;
         for (shipped, replies) in batches.iter().zip(join_all(deliveries).await) {
+            // One for each record. Bit `i` is set if the `i`-th owner of the batch has stored it.
             let mut masks = vec![0; shipped.batch.records.len()];
             for (owner, reply) in replies.into_iter().enumerate() {
                 match reply {

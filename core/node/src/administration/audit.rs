@@ -69,6 +69,7 @@ impl AuditLog {
         self.log(by, action.filter(|action| self.is_news(action, done)), done);
     }
 
+    /// Remembers the outcome of an action, and returns whether it differs from the last one.
     fn is_news<T>(&self, action: &str, done: &Result<T>) -> bool {
         let outcome = done.as_ref().err().map(Error::kind);
         let mut last = self.outcomes.lock();

@@ -104,11 +104,11 @@ impl Administration {
     /// A task that waits until other members hold the partitions of a departing one.
     fn taken_over_body(self: &Arc<Self>, id: &str, after: &Topology) -> Body {
         // If nothing has to move, the member is gone already.
-        let gone = after
+        let departing = after
             .member_with_id(id)
             .map(|member| (member.number, after.held_by(member.number)));
         let admin = Arc::clone(self);
-        body(async move |progress: Progress| match gone {
+        body(async move |progress: Progress| match departing {
             Some((number, total)) => admin.taken_over(number, total, &progress).await,
             None => Ok(()),
         })

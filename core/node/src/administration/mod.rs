@@ -195,6 +195,7 @@ impl Administration {
     async fn await_opening(&self, deadline: Deadline) -> Result<()> {
         while self.topology.is_opening() {
             let obstacle = self.archive_status.opening_obstacle();
+            // Gives up just before the deadline, so that the caller gets the reason instead of a timeout.
             if !obstacle.retryable() || deadline.remaining() <= 2 * OPENING_INTERVAL {
                 return Err(obstacle);
             }

@@ -59,7 +59,7 @@ enum Duty {
 struct Reached {
     /// The archive has all writes before this time, in Unix milliseconds.
     time_ms: Option<u64>,
-    /// It has all writes before this demand.
+    /// It has all writes before this demand. Demands number the requests of callers that wait for the archive.
     demand: u64,
 }
 
@@ -322,6 +322,7 @@ impl Archiver {
         let mut backoff = BACKOFF;
         let counter = || self.writer.archive.known_head().map(|head| head.counter);
         loop {
+            // Only a pass sets the first time of a kind. A heartbeat merely raises it.
             let renew = |head: &mut Head| {
                 for kind in [Kind::Strong, Kind::Eventual] {
                     let reached = self.progress.change(|progress| progress.of(kind).time_ms);
@@ -339,6 +340,7 @@ impl Archiver {
                 continue;
             }
             backoff = BACKOFF;
+            // Each other write of the head postpones the next heartbeat.
             let mut seen = counter();
             let mut due = self.core.env.deadline(period);
             while !due.passed() {
@@ -525,6 +527,7 @@ fn has_turn(core: &NodeCore, joined: Instant) -> bool {
     let rank = u32::try_from(rank).unwrap_or(u32::MAX);
     let last_news = core.archive_status.lower_heard.get().unwrap_or(joined);
     let silence = core.env.now().saturating_duration_since(last_news);
+    // Each further member waits one interval longer, so that they do not take over at the same time.
     rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
 }
 

@@ -141,6 +141,7 @@ impl Plan {
         plan
     }
 
+    /// The shard's new mark. The new roots come first, so the oldest are dropped.
     fn mark(&self, before: Option<&Mark>) -> Mark {
         let mut roots = self.roots.clone();
         if self.keeps_roots {

@@ -168,6 +168,7 @@ impl HeadWriter {
             }
         }
         self.note_returns(head, &topology);
+        // `beat` counts the writes with all majorities. Such a write also reopens an abandoned head.
         if self.is_working() {
             head.beat += 1;
             if head.state == State::Abandoned {

@@ -62,6 +62,7 @@ impl NodeCore {
                     self.stop_as_succeeded();
                 }
                 self.hear_archiver(news, from);
+                // News demand nothing: this ticket is only an acknowledgement.
                 Ok(Kind::ArchiveTicket(self.ticket(0)))
             }
             Kind::HurryArchive(_) => {

@@ -12,7 +12,8 @@ use ringkeep_base::{Deadline, ErrorKind};
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
 
-/// The wait is this many times longer while a missing member may return with its disk: ten minutes by default.
+/// While a missing member may return with its disk, the wait is `LONG_WAITS / USUAL_WAITS` times as long: by default
+/// ten minutes instead of 45 seconds.
 const LONG_WAITS: u32 = 40;
 const USUAL_WAITS: u32 = 3;
 /// The longest pause between two reads of the head.

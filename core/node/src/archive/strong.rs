@@ -123,6 +123,8 @@ pub(super) async fn present_marks(
         let owners = poll.owners(shard);
         let mut positions = Vec::new();
         for (_, answer) in &owners.answers {
+            // An owner that does not list the shard is at the first position. One that lists it without a position does
+            // not count.
             let position = answer.ahead.get(&shard).copied();
             positions.extend(position.unwrap_or(Some(Position::default())));
         }

@@ -221,6 +221,7 @@ impl AttachedCore {
             attach: true,
             ..settings
         };
+        // Validated with `attach` for its rules. The node itself is opened without it.
         settings.validate()?;
         let socket = socket_in(settings.path.as_deref().unwrap_or(Path::new("")))?;
         let settings = Settings {
@@ -288,9 +289,9 @@ impl AttachedCore {
     /// others: workers end together, and a takeover would cost the handover seconds.
     async fn outlast_others(&self, time: Duration) -> Option<Presence> {
         let presence = self.presence.lock().take()?;
-        let patience = self.env.deadline(time);
+        let deadline = self.env.deadline(time);
         while !presence.is_last() {
-            if self.node.get().is_none() || patience.passed() {
+            if self.node.get().is_none() || deadline.passed() {
                 return None;
             }
             presence.resume();
@@ -321,6 +322,7 @@ impl AttachedCore {
         }
         let Some(node) = node else { return Ok(()) };
         let env = node.env().clone();
+        // This future ends when another process attaches. The node then gives up leaving.
         let leaves = last.map(|last| -> BoxFuture<'static, ()> {
             Box::pin(async move {
                 while last.is_last() {
@@ -379,6 +381,7 @@ impl AttachedCore {
     async fn take_over(&self) -> Result<()> {
         let _turn = self.turn.lock().await;
         self.check_open()?;
+        // See `forbid_takeover`.
         if presence::is_ending(self.directory()) {
             return Err(Error::new(
                 ErrorKind::Locked,
@@ -441,6 +444,7 @@ impl AttachedCore {
         }
     }
 
+    /// Whether another process runs the node. If so, this also fetches the topology and sets `found`.
     async fn client_answers(&self) -> bool {
         let answered = self
             .client

@@ -92,6 +92,7 @@ struct Notices {
 }
 
 impl Notices {
+    /// An obstacle that stays the same becomes a warning, with pauses that double.
     fn log(&mut self, obstacle: &str) {
         let text = format!("this replica is not ready yet: {obstacle}");
         self.repeats = if text == self.last {
@@ -262,6 +263,7 @@ impl Arrival {
     }
 
     /// Checks whether any one other member may stop now. Asks all of them, because gossip notices a death late.
+    /// This is also where the node gets ready (`note_ready`).
     ///
     /// # Errors
     /// `QuorumUnavailable` with the reason why not.

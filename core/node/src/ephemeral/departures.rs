@@ -178,6 +178,7 @@ impl Departures {
             } else if silence.is_none() {
                 silence = Some(self.env.deadline(SILENCE_MAX));
             }
+            // `silence` is set while no member is known to stay. This node proposes to leave only if one does.
             match silence {
                 _ if others.is_empty() && (window.passed() || topology.members.len() == 1) => {
                     return Ok(());

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use ringkeep_base::{Error, Result, Settings};
 
 const SHELLS: [&str; 4] = ["sh", "ash", "bash", "dash"];
+/// SIGTERM is signal 15, and bit 0 of a mask stands for signal 1.
 const SIGTERM_MASK: u64 = 1 << (15 - 1);
 /// The numbers of two fields in proc_pid_stat(5).
 const PARENT: usize = 4;
@@ -70,5 +71,6 @@ fn stat_field(process: u64, number: usize) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{process}/stat")).ok()?;
     // The second field is a name in brackets, which may contain anything.
     let (_, rest) = stat.rsplit_once(')')?;
+    // Fields count from 1, and `rest` begins with the third.
     rest.split_whitespace().nth(number - 3)?.parse().ok()
 }

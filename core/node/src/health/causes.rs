@@ -78,6 +78,7 @@ pub(super) fn absence_notes(
         .iter()
         .filter(|member| up.contains_key(&member.number))
         .count();
+    let by_majority = true;
     let note = |member: &&MemberInfo| {
         let MemberInfo { id, state, .. } = member;
         let state = if state == "joining" {
@@ -89,7 +90,7 @@ pub(super) fn absence_notes(
             format!("start it again, or run \"ringkeep remove {id}\" if it is lost for good")
         } else if !has_voters
             || !MovePlanner::new(topology, &up)
-                .lost_without(number(member), true)
+                .lost_without(number(member), by_majority)
                 .is_empty()
         {
             format!("it is not removed, because data could be lost. Start it again; or {command}")

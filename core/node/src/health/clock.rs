@@ -46,7 +46,8 @@ struct State {
 }
 
 impl NodeClock {
-    /// Creates the clock of a node that starts. `hlc` is at the last time of the previous run.
+    /// Creates the clock of a node that starts. `previous` is the last time of the previous run, if this node may
+    /// have peers. `hlc` has reached that time.
     pub(crate) fn new(
         env: Env,
         hlc: Arc<Hlc>,
@@ -157,6 +158,7 @@ impl NodeClock {
         self.trusted
             .follow(if peers > 0 { Some(median) } else { None });
         let is_wrong = system.unix_ms().abs_diff(median_ms) > self.skew_ms_max;
+        // Three clocks outvote a wrong one. With a single peer, both clocks must agree.
         if peers > 1 || !is_wrong && state.peers.at(uptime_ms).any(|peer| agrees(&peer)) {
             state.suspicion_ms = None;
         }

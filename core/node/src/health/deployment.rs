@@ -63,6 +63,7 @@ pub(super) fn machine_note(topology: &Topology) -> Option<String> {
         let members = owners
             .iter()
             .filter_map(|owner| topology.members.get(owner));
+        // 0 stands for an unknown machine.
         let mut machines: Vec<_> = members
             .map(|member| member.machine)
             .filter(|machine| *machine != 0)

@@ -292,7 +292,7 @@ impl ProblemMonitor {
         ))
     }
 
-    /// The time that copies will take at their speed so far.
+    /// Notes that this many bytes are left to copy, and returns how long that takes at the speed so far.
     fn time_left(&self, bytes: u64) -> Option<Duration> {
         let mut copying = self.copying.lock();
         let now = self.env.now();

@@ -92,6 +92,7 @@ impl Shutdown {
             .then(|| self.topology.standing.announce_closing());
         // Another process takes over the node of an ephemeral member that does not leave.
         let archives = leaves.is_some() || !self.context.settings.ephemeral;
+        // The handover must end early enough for the last responses and the last upload.
         let mut last_steps = DRAIN_TIMEOUT.min(timeout / 4);
         if self.context.settings.archive.is_some() {
             last_steps += CLOSING_TIME.min(timeout / 4);

@@ -182,6 +182,7 @@ impl ShutdownGate {
         first
     }
 
+    /// Refuses new operations. Returns false if the gate was closed before.
     pub(crate) fn close(&self) -> bool {
         !self.closed.swap(true, Ordering::AcqRel)
     }
@@ -195,6 +196,7 @@ impl ShutdownGate {
         self.under_way().max(1).next_power_of_two().ilog2()
     }
 
+    /// Waits until no operation is in progress. Close the gate first, or nothing wakes this.
     pub(crate) async fn empty(&self) {
         loop {
             let left = self.left.notified();

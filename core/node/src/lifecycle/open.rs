@@ -462,6 +462,7 @@ impl NodeCore {
         let alone = self.settings.create || self.settings.listen.is_none();
         if self.topology.current().is_none() {
             if alone {
+                // Without a port, nobody can join, so the owners are fixed from the start.
                 let sealed = self.settings.listen.is_none();
                 let me = member(&self.env, &self.settings, &self.identity.id)?;
                 let first = first_topology(&self.env, &self.settings, vec![me], sealed)?;

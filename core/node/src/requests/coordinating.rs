@@ -29,7 +29,8 @@ use ringkeep_wire::{Connection, Request, Response, Role, Route, ScanPageRequest}
 
 impl NodeCore {
     /// Coordinates a read, or forwards it to an owner. A fallback coordinates a read from a member, which has
-    /// checked the owners. For other reads, the router decides when it is the fallback's turn.
+    /// checked the owners. For other reads, the router decides when it is the fallback's turn: it then
+    /// returns `None`, and this node coordinates.
     pub(crate) async fn read_anywhere(
         &self,
         request: &ReadRequest,
@@ -426,7 +427,8 @@ impl NodeCore {
 
     /// Coordinates one page of a scan, in a bucket of either kind.
     pub(crate) async fn scan_here(self: &Arc<Self>, request: &ScanRequest) -> Result<Scanned> {
-        // Lists leave out a large value, with which the page then ends. It may have been deleted meanwhile.
+        // Lists leave out a large value, with which the page then ends. Its item has the version 0 or an empty clock,
+        // and is read again here. It may have been deleted meanwhile.
         let ScanRequest {
             bucket,
             level,

@@ -173,6 +173,7 @@ impl NodeCore {
             .strong
             .replicas
             .inspect(ShardId { partition, bucket }, key)?;
+        // A strong value is shown as a record with one sibling, without its bytes and without an actor.
         let sibling = |found: FoundValue| Sibling {
             dot: Dot {
                 time: found.version,

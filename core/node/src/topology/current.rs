@@ -70,10 +70,11 @@ pub(crate) struct NodeTopology {
     pub(super) joiners: Mutex<BTreeMap<String, String>>,
     /// Epochs that members claimed but nobody could provide, each with the time until which it is ignored.
     disbelieved: Mutex<BTreeMap<NodeNumber, (Epoch, Deadline)>>,
-    /// The lowest such epoch that a recent request named.
+    /// The lowest epoch that a recent request named but nobody could provide, and until when it is ignored.
     unheard_of: Mutex<Option<(Epoch, Deadline)>>,
     /// Lets one request at a time search for a newer epoch.
     catching_up: tokio::sync::Mutex<()>,
+    /// Whether a background task of `hear` runs.
     fetching: AtomicBool,
     /// `Topology::opening`, which each request checks.
     is_opening: AtomicBool,
@@ -81,6 +82,7 @@ pub(crate) struct NodeTopology {
     number: OnceLock<NodeNumber>,
     /// Weak, because the engines hold the topology.
     serving: Weak<OnceLock<Serving>>,
+    /// Held while `confirm` stores a topology and makes it current.
     pub(crate) confirming: tokio::sync::Mutex<()>,
 }
 
@@ -207,7 +209,7 @@ impl NodeTopology {
                 .get()
                 .filter(|unstored| self.is_behind(unstored.epoch)),
         );
-        // Members that are gone in this epoch still have to hear of it.
+        // By the previous topology, because members that are gone in this epoch still have to hear of it.
         self.peers
             .retain(|node| before.as_ref().is_none_or(|before| !before.is_former(node)));
         self.publish_change(before.as_deref());
@@ -500,6 +502,7 @@ impl NodeTopology {
         })
     }
 
+    /// Tries to fetch an epoch from the members. If none has it, requests skip this search for a while.
     async fn look_for(&self, epoch: Epoch) {
         let patience = || self.env.deadline(self.peer_timeout);
         // One request fetches it. The others continue as soon as the topology arrives, in whatever way.
@@ -546,6 +549,7 @@ impl NodeTopology {
         if !known || peer.address.is_empty() || peer.address.len() > ADDRESS_BYTES_MAX {
             return;
         }
+        // This node knows better: it is that member, or gossip has its state from the same start or a later one.
         let heard = self.with_members(|members| {
             members.own().number == node
                 || members

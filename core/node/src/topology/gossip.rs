@@ -207,6 +207,7 @@ impl Gossip {
                 .into_iter()
                 .for_each(|seed| self.gossip_at(seed, true));
         } else if self.env.random_below(size as u64) == 0 {
+            // With a chance of one in `size`, the whole cluster sends about one such request per round.
             let at = self.env.random_below(seeds.len().max(1) as u64);
             if let Some(seed) = usize::try_from(at).ok().and_then(|at| seeds.get(at)) {
                 self.gossip_at(seed, false);
@@ -227,6 +228,7 @@ impl Gossip {
         }
     }
 
+    /// Tells `peers` which members are down, and publishes an event for each change of state.
     fn act_on_judgement(&self) {
         let judged = self
             .topology
@@ -312,6 +314,7 @@ impl Gossip {
         }
     }
 
+    /// Returns the request that opens an exchange, and its size in bytes.
     fn syn(&self) -> Option<(Request, u64)> {
         let cluster = self.topology.current()?.cluster;
         let random = |bound| self.env.random_below(bound);
@@ -342,7 +345,7 @@ impl Gossip {
             return Err(Error::new(ErrorKind::Locked, text).with_detail(Detail::FormerMember));
         }
         self.check_sender(&syn.own, hello)?;
-        self.take_own_state(&syn.own, None);
+        self.take_sender_state(&syn.own, None);
         let now = self.env.now();
         let random = |bound| self.env.random_below(bound);
         let mut ack = self
@@ -374,7 +377,7 @@ impl Gossip {
         if from.is_some_and(|from| from != own.number) {
             return self.refuse(own.number, Refused::Unsound);
         }
-        self.take_own_state(own, Some(self.env.uptime().saturating_sub(sent)));
+        self.take_sender_state(own, Some(self.env.uptime().saturating_sub(sent)));
         let now = self.env.now();
         let node = ack.own.number;
         let lacking = self.topology.with_members(|members| {
@@ -457,8 +460,8 @@ impl Gossip {
         Ok(())
     }
 
-    /// Takes over a member's epoch and clock, if they are plausible. A reply has a round trip.
-    fn take_own_state(self: &Arc<Self>, own: &GossipState, round_trip: Option<Duration>) {
+    /// Takes over the sender's epoch and clock, if they are plausible. Only a reply has a `round_trip`.
+    fn take_sender_state(self: &Arc<Self>, own: &GossipState, round_trip: Option<Duration>) {
         // Ignore nodes that are not members, and this node itself, reached through a seed's address.
         if self.topology.number() == Some(own.number) {
             return;

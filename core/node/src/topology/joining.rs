@@ -64,7 +64,8 @@ pub(crate) struct Joining {
     archive_status: Arc<ArchiveStatus>,
     /// Why each seed did not admit this node.
     turned_away: Mutex<BTreeMap<String, String>>,
-    /// The addresses that refuse connections, each with the time from which it may be passed over.
+    /// The addresses that refuse connections, each with the time from which it may be passed over. The `age` of that
+    /// deadline is the time since the first refusal.
     refusing: Mutex<BTreeMap<String, Deadline>>,
     /// Why it cannot join or found a cluster. May be empty.
     missing: Mutex<String>,
@@ -332,6 +333,7 @@ impl Joining {
                         .to_owned(),
                 );
             }
+            // Founders are numbered from 1. They take turns, so that they rarely outbid each other.
             let place = founders.me().0 as usize - 1;
             let turns = founders.addresses().len();
             if round as usize % turns == place {
@@ -386,7 +388,11 @@ impl Joining {
         }
         // Another node may have been the first address before, so the position does not make ballots unique.
         let ballots = NodeNumber(u32::try_from(xxh3_64(self.id.as_bytes()) >> 32).unwrap_or(0));
-        let founded = self.agreement.found(&founders, 0, ballots, outbid).await;
+        let own_place = 0;
+        let founded = self
+            .agreement
+            .found(&founders, own_place, ballots, outbid)
+            .await;
         founded.map_err(|error| {
             format!(
                 "all addresses must agree to create one, but {}",
@@ -430,11 +436,11 @@ impl Joining {
             let deadline = self
                 .env
                 .deadline(Duration::from_millis(self.settings.timeouts.connect_ms));
-            let hello = Request::Control(control::encode(Kind::AskMoves(
+            let probe = Request::Control(control::encode(Kind::AskMoves(
                 control::AskMoves::default(),
             )));
             // A seed of another cluster rejects this node's handshake.
-            let Err(error) = self.peers.pool().call(seed, &hello, deadline).await else {
+            let Err(error) = self.peers.pool().call(seed, &probe, deadline).await else {
                 continue;
             };
             if error.kind() == ErrorKind::InvalidArgument {
@@ -521,6 +527,7 @@ impl Joining {
         });
         match accepted? {
             Kind::JoinReply(_) if self.incarnation == Incarnation::Applicant => {
+                // An applicant has no disk. The next incarnation takes over its id, and becomes the member.
                 self.gate.supersede();
                 Ok(())
             }

@@ -48,8 +48,8 @@ const RESTART_GRACE: Duration = Duration::from_secs(30);
 struct Awaited(BTreeMap<NodeNumber, Instant>);
 
 impl Awaited {
-    /// Returns the partitions that have waited too long.
-    fn in_vain(
+    /// Notes which members delay moves now, and returns the partitions that have waited too long.
+    fn overdue_partitions(
         &mut self,
         held_up: BTreeMap<NodeNumber, BTreeSet<PartitionId>>,
         now: Instant,
@@ -121,6 +121,7 @@ impl Moves {
             {
                 self.fill_seats(&topology).await;
             }
+            // Each voter waits one `STALL_TIMEOUT` for every healthy voter before it, so the first does not wait.
             let stalled_for = self.env.now().saturating_duration_since(seen_at);
             if !topology.is_moving() || turn.is_none_or(|turn| stalled_for < STALL_TIMEOUT * turn) {
                 self.pause(&topology, IDLE_POLL_INTERVAL).await;
@@ -132,7 +133,7 @@ impl Moves {
             advance.abandon = planner.stranded();
             advance
                 .abandon
-                .extend(awaited.in_vain(planner.held_up(), self.env.now()));
+                .extend(awaited.overdue_partitions(planner.held_up(), self.env.now()));
             let is_due = topology.is_whole(&advance) && !planner.is_paced();
             let interval = if topology.has_handover() {
                 HANDOVER_STEP_INTERVAL
@@ -140,6 +141,7 @@ impl Moves {
                 STEP_INTERVAL_MIN
             };
             let is_recent = self.env.now().saturating_duration_since(proposed) < interval;
+            // A step that is not urgent waits, so that more partitions share its epoch.
             let gathers = is_recent && !is_due && advance.abandon.is_empty();
             if advance.is_empty() || gathers {
                 let pause = backoff.pause();

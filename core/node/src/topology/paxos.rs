@@ -417,6 +417,7 @@ impl Paxos {
         Ok(reply)
     }
 
+    /// Whether this node, while it founds a cluster under a name, has no list of founders or not that of the proposer.
     fn sees_other_addresses(&self, theirs: u64) -> bool {
         let ours = self.addresses.load(Ordering::Acquire);
         self.is_under_name && self.topology.current().is_none() && (ours == 0 || ours != theirs)

@@ -48,6 +48,7 @@ pub(super) fn replicas_name(settings: &Settings) -> Option<&str> {
 }
 
 /// Leaves out the founders that refuse connections, if at least `expect` and more than two thirds remain.
+/// The bar is high because those that refuse may be the members of an earlier cluster (decision 0061).
 pub(super) fn without_refusing(
     listed: Vec<String>,
     refuses: impl Fn(&str) -> bool,

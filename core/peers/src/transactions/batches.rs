@@ -105,7 +105,10 @@ impl Sending<'_> {
             .map(|index| transactions[*index].clone())
             .collect();
         let partition = own[0].partition;
-        let answers = self.ask(Target::of(node, self.origin()), own, false).await;
+        let may_share = false;
+        let answers = self
+            .ask(Target::of(node, self.origin()), own, may_share)
+            .await;
         drop(slot);
         if answers
             .as_ref()

@@ -61,6 +61,7 @@ pub(super) fn batches(
     for (index, transaction) in transactions.iter().enumerate() {
         let node = node_of(transaction.partition);
         let batch = open.entry(node).or_default();
+        // This closes at most one batch, because an empty one takes any transaction.
         while !batch.size.try_add(&transaction.calls) {
             batches.push(std::mem::take(batch));
         }

@@ -408,9 +408,11 @@ impl View for Sending<'_> {
             .local
             .and_then(|local| self.topology.data_centre_of(local.number()));
         let home = own.or(self.router.data_centre.as_deref());
+        // All attempts have the same id, so even a write is repeatable.
+        let repeatable = true;
         let owners = self
             .router
-            .in_order(&self.topology, owners.iter().copied(), home, true);
+            .in_order(&self.topology, owners.iter().copied(), home, repeatable);
         let reached = owners
             .iter()
             .find(|owner| self.router.peers.reaches(**owner));

@@ -348,6 +348,7 @@ impl<'a> Routing<'a> {
             *rounds_left -= 1;
         }
         let is_hopeless = failures.hopeless.take() == Some(true);
+        // A forwarded request gets no further round here, unless a newer topology may help: its sender retries.
         let client_repeats_it = self.request.is_forwarded && newer.is_none();
         if view.is_late() || *rounds_left == 0 || is_hopeless || client_repeats_it {
             let error = std::mem::take(failures).into_error();

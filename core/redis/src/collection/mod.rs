@@ -214,6 +214,7 @@ impl Collection {
         self.is_changed = true;
         let [left, tree, right] = &mut self.sequence;
         let entry = [Slot::entry(&[], value)];
+        // `within` is the rank in that end, and `border` the rank at which its entries would enter the tree.
         let (end, within, border) = match rank.saturating_sub(left.len) {
             0 => (left, rank, 0),
             rank if rank < tree.len => {
@@ -530,6 +531,7 @@ fn new_pages(view: &mut dyn View, key: &Bytes) -> Result<Pages> {
     Ok(pages)
 }
 
+/// Writes the anchor of all pages: the record that names their key, and the time of the next check.
 fn keep_pages(view: &mut dyn View, pages: &Pages, owner: &[u8]) -> Result<()> {
     let due_ms = view.now_ms() + CHECK_INTERVAL_MS;
     pages.put_anchor(view, 0, due_ms, owner)
@@ -543,6 +545,7 @@ pub(crate) fn collect(view: &mut dyn View, call: &Call) -> Done {
         return Ok(Reply::Ok);
     };
     let owner = anchor_owner(&anchor.value);
+    // The anchor 0 stands for all pages of a collection, any other for a subtree that was detached.
     if number > 0 {
         Pager::free_detached(view, &pages, number)?;
     } else if view

@@ -137,7 +137,7 @@ impl Budget {
         Ok(())
     }
 
-    /// Counts work of a library as instructions.
+    /// Counts work of a library as instructions. Callers pass an estimate of how many would take as long.
     pub(super) fn spend(&self, steps: usize) -> mlua::Result<()> {
         self.count(&self.steps, steps)?;
         if self.steps.get() > STEPS_MAX {

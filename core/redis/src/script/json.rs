@@ -88,6 +88,7 @@ fn write_table(table: &Table, budget: &Budget, depth: usize, out: &mut Vec<u8>) 
         budget.spend(20)
     })?;
     if let Some(length @ 1..) = highest {
+        // The default limits of cjson: beyond ten elements, at least half must be present.
         if length > 10.max(2 * count) {
             return Err(Error::runtime(
                 "Cannot serialise table: excessively sparse array",
@@ -251,6 +252,7 @@ impl Parser<'_> {
             u16::from_str_radix(std::str::from_utf8(rest.split_off(..4)?).ok()?, 16).ok()
         };
         let mut units = vec![unit(&mut self.rest)?];
+        // The first half of a surrogate pair. The second follows in an escape of its own.
         if matches!(units[..], [0xD800..0xDC00]) {
             self.rest = self.rest.strip_prefix(b"\\u")?;
             units.push(unit(&mut self.rest)?);

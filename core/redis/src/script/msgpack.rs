@@ -23,7 +23,7 @@ pub(super) fn pack(lua: &Lua, budget: &Budget, arguments: MultiValue) -> Result<
     lua.pack_multi(lua.create_string(out)?)
 }
 
-/// Writes the first of some tags whose width the number fits into, and the number.
+/// Writes the first tag whose width the number fits into, and the number. `tags` has each with its width in bytes.
 fn write_sized(number: u64, tags: &[(u8, usize)], out: &mut Vec<u8>) {
     if let Some((tag, bytes)) = tags
         .iter()
@@ -34,7 +34,7 @@ fn write_sized(number: u64, tags: &[(u8, usize)], out: &mut Vec<u8>) {
     }
 }
 
-/// Writes a length. One below `short` is added to the tag `fixed`.
+/// Writes a length. If it is less than `short`, it is added to the tag `fixed`. Otherwise it follows one of `tags`.
 fn write_length(length: usize, fixed: u8, short: u8, tags: &[(u8, usize)], out: &mut Vec<u8>) {
     match u8::try_from(length) {
         Ok(length) if length < short => out.push(fixed + length),
@@ -55,6 +55,7 @@ fn write(value: &Value, budget: &Budget, depth: usize, out: &mut Vec<u8>) -> Res
             );
         }
         Value::Integer(negative) => {
+            // It fits if its sign bit at that width, and all bits above it, are ones.
             let fits = |(_, bytes): &(u8, usize)| negative >> (8 * bytes - 1) == -1;
             let (tag, bytes) = [(0xD0, 1), (0xD1, 2), (0xD2, 4)]
                 .into_iter()
@@ -179,26 +180,34 @@ impl<'a> Parser<'a> {
                 return Err(Error::runtime("The input is nested too deeply."));
             }
             tag @ 0..0x80 => Value::Integer(tag.cast_signed()),
+            // fixmap, then fixarray. The low bits are the count.
             tag @ 0x80..0xA0 => self.table(tag & 15, tag < 0x90, depth)?,
+            // fixstr. The low bits are the length.
             tag @ 0xA0..0xC0 => self.string(tag & 31)?,
             0xC0 => Value::Nil,
             tag @ (0xC2 | 0xC3) => Value::Boolean(tag == 0xC3),
+            // bin 8, 16 and 32.
             tag @ 0xC4..=0xC6 => self
                 .unsigned(tag - 0xC4)
                 .and_then(|length| self.string(length))?,
             0xCA => number(f32::from_bits(u32::try_from(self.unsigned(2)?).unwrap_or(0)).into()),
             0xCB => number(f64::from_bits(self.unsigned(3)?)),
+            // uint 8 to 64.
             tag @ 0xCC..=0xCF => number(self.unsigned(tag - 0xCC)? as f64),
+            // int 8 to 64. The two shifts extend the sign.
             tag @ 0xD0..=0xD3 => {
                 let unused = 64 - (8 << (tag - 0xD0));
                 Value::Integer((self.unsigned(tag - 0xD0)? << unused).cast_signed() >> unused)
             }
+            // str 8, 16 and 32.
             tag @ 0xD9..=0xDB => self
                 .unsigned(tag - 0xD9)
                 .and_then(|length| self.string(length))?,
+            // array 16 and 32, then map 16 and 32.
             tag @ 0xDC..=0xDF => self
                 .unsigned(1 + tag % 2)
                 .and_then(|count| self.table(count, tag > 0xDD, depth))?,
+            // Negative fixint: the tag is the number, as an `i8`.
             tag @ 0xE0.. => Value::Integer(tag.cast_signed() - 0x100),
             _ => return Err(Error::runtime("Bad data format in input.")),
         })

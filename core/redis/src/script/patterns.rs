@@ -40,6 +40,7 @@ fn in_class(letter: u8, byte: u8) -> bool {
         b'd' => byte.is_ascii_digit(),
         b'l' => byte.is_ascii_lowercase(),
         b'p' => byte.is_ascii_punctuation(),
+        // 11 is the vertical tab, which `is_ascii_whitespace` lacks.
         b's' => byte.is_ascii_whitespace() || byte == 11,
         b'u' => byte.is_ascii_uppercase(),
         b'w' => byte.is_ascii_alphanumeric(),
@@ -84,6 +85,7 @@ fn split_item(pattern: &[u8]) -> Result<(&[u8], &[u8])> {
         [b'[', ..] => {
             let first = if pattern.get(1) == Some(&b'^') { 2 } else { 1 };
             let mut at = first;
+            // A `]` at the start of the set is a literal.
             while at == first || pattern.get(at) != Some(&b']') {
                 let byte = *pattern.get(at).ok_or_else(|| malformed("missing ']'"))?;
                 at += if byte == b'%' { 2 } else { 1 };
@@ -121,6 +123,7 @@ impl Matcher<'_> {
                 [b'(', rest @ ..] => return self.open(End::Open, rest, at, depth),
                 [b')', rest @ ..] => return self.close(rest, at, depth),
                 [b'%', b'b', open, close, rest @ ..] => (self.balanced(*open, *close, at)?, rest),
+                // A frontier: the previous byte is not in the set, and the next one is. Beyond the text, bytes are 0.
                 [b'%', b'f', rest @ ..] => {
                     let (set, rest) = split_item(rest)?;
                     let [before, next] = [at.wrapping_sub(1), at]
@@ -214,6 +217,7 @@ impl Matcher<'_> {
         depth: usize,
     ) -> Result<Option<usize>> {
         let mut end = at;
+        // `-` takes as few bytes as possible. The others take as many as possible, and then give some back.
         if kind == b'-' {
             loop {
                 let found = self.run(rest, end, depth + 1)?;

@@ -95,7 +95,7 @@ fn long_length(text: &[u8]) -> Option<usize> {
     Some(close.map_or(text.len(), |at| at + wanted + 2))
 }
 
-/// Copies the quoted string at the start of a text. Returns the rest.
+/// Copies a string whose opening quote was read, without the backslashes of unknown escapes. Returns the rest.
 fn copy_quoted<'a>(quote: u8, mut rest: &'a [u8], out: &mut Vec<u8>) -> &'a [u8] {
     out.push(quote);
     while let Some(&byte) = rest.split_off_first() {

@@ -11,6 +11,7 @@ const DEPTH_MAX: usize = 12;
 
 /// A number as Lua 5.1 would show it: without a fraction if it has none.
 pub(super) fn number(number: f64) -> Value {
+    // Doubles are exact up to 2^53, which is a little above 9e15.
     if number.fract() == 0.0 && number.abs() < 9e15 {
         Value::Integer(truncate(number))
     } else {

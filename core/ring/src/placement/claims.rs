@@ -223,6 +223,7 @@ fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
             let total = i64::try_from(n).unwrap() * i64::from(partitions);
             let least = least_moves(&counts(&old), &fair(&members, partitions, n), total);
             let moved = moves(&old, &new);
+            // 51 / 50 is the 2 %, in whole numbers.
             if moved * 50 > least * 51 + 50 * slack {
                 // The simple bound ignores zones, the flow does not.
                 let least = least::by_flow(&old, &members, n);

@@ -27,6 +27,7 @@ pub(super) fn merge(
     let mut order = vec![Vec::new(); rows.len()];
     for width in (rows.first().map_or(0, Vec::len) + 1..=OWNERS_MAX).chain([POSITIONS_MAX]) {
         let width = width.min(tree.nodes());
+        // The first node in the list of a data centre that the row lacks.
         let next = |partition: usize, row: &[u32], group: usize| {
             lists
                 .get(name(group)?)?
@@ -35,6 +36,7 @@ pub(super) fn merge(
                 .copied()
                 .find(|node| !row.contains(node))
         };
+        // The data centre that had the row's next place before, if the spread still allows it.
         let wished = |partition: usize, row: &[u32]| {
             let group = groups.get(wish.get(partition)?.get(row.len())?).copied()?;
             let longer = [row, &[next(partition, row, group)?]].concat();
@@ -68,6 +70,7 @@ pub(super) fn merge(
             while row.len() < width {
                 let picked = queue.pick(row, 1, DATA_CENTRE_LEVEL + 1);
                 let useful = picked.is_some_and(|group| queue.lacks(group) > 0);
+                // The previous data centre keeps the place, unless it has its share and another one does not.
                 let group = wished(partition, row)
                     .filter(|group| queue.lacks(*group) > 0 || !useful)
                     .or(picked);

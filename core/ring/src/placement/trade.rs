@@ -14,6 +14,12 @@ const SEARCH_TESTS_MAX: u64 = 20_000;
 
 /// Failed searches after which a step gives up, because earlier steps leave no valid solution.
 const SEARCHES_FRUITLESS_MAX: usize = 64;
+/// The signs of `Market::off`.
+const TOO_FEW: i64 = -1;
+const TOO_MANY: i64 = 1;
+/// The values of `free` in `Market::chain`.
+const FREE_TRADES: bool = true;
+const ANY_TRADES: bool = false;
 
 /// The places of each row that a step may trade.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -85,8 +91,8 @@ impl<'a> Market<'a> {
         let mut progress = true;
         while progress {
             // Start with nodes that have too few places. They take from nodes with too many, if any.
-            progress = self.round(-1, &mut fruitless);
-            progress |= self.round(1, &mut fruitless);
+            progress = self.round(TOO_FEW, &mut fruitless);
+            progress |= self.round(TOO_MANY, &mut fruitless);
         }
         self.recall();
     }
@@ -118,8 +124,9 @@ impl<'a> Market<'a> {
         if self.off(link.inward) == 0 && self.off(link.outward) == 0 {
             return;
         }
+        // Free trades may restore the shares. Otherwise the move is made again.
         let giver = |other| other == link.inward;
-        if let Some(chain) = self.chain(&[link.outward], &giver, true)
+        if let Some(chain) = self.chain(&[link.outward], &giver, FREE_TRADES)
             && chain.iter().all(|step| step.partition != link.partition)
         {
             for step in &chain {
@@ -134,7 +141,7 @@ impl<'a> Market<'a> {
         });
     }
 
-    /// Trades for nodes with too few (`side` -1) or too many (1) places. Returns whether any trade was made.
+    /// Trades for nodes with `TOO_FEW` or `TOO_MANY` places, as `side` says. Returns whether any trade was made.
     fn round(&mut self, side: i64, fruitless: &mut usize) -> bool {
         let mut progress = false;
         for node in self.nodes() {
@@ -180,15 +187,15 @@ impl<'a> Market<'a> {
     fn chain_into(&self, node: u32) -> Option<Vec<Link>> {
         let above = |other: u32| other != node && self.off(other) > 0;
         let spare = |other: u32| other != node && self.held(other) > self.fair(other).least;
-        if let Some(chain) = self.chain(&[node], &spare, true) {
+        if let Some(chain) = self.chain(&[node], &spare, FREE_TRADES) {
             return Some(chain);
         }
         if self.nodes().any(above)
-            && let Some(chain) = self.chain(&[node], &above, false)
+            && let Some(chain) = self.chain(&[node], &above, ANY_TRADES)
         {
             return Some(chain);
         }
-        self.chain(&[node], &spare, false)
+        self.chain(&[node], &spare, ANY_TRADES)
     }
 
     /// Finds trades that take one place from a node and give it to a node below its maximum.
@@ -198,8 +205,8 @@ impl<'a> Market<'a> {
             .filter(|other| self.held(*other) < self.fair(*other).most)
             .collect();
         let wanted = |other| other == node;
-        self.chain(&room, &wanted, true)
-            .or_else(|| self.chain(&room, &wanted, false))
+        self.chain(&room, &wanted, FREE_TRADES)
+            .or_else(|| self.chain(&room, &wanted, ANY_TRADES))
     }
 
     /// Finds the shortest chain of trades that gives a node in `starts` one more place and takes one from a

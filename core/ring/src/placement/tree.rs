@@ -358,6 +358,7 @@ struct Rounding {
 }
 
 impl Rounding {
+    /// The order for rounding up: children with a fraction, those that already hold more, then larger fractions.
     fn first_up(&self, other: &Self) -> std::cmp::Ordering {
         let key = |rounding: &Self| (rounding.fraction > TOLERANCE, rounding.surplus > 0);
         key(other)

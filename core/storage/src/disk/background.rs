@@ -197,6 +197,7 @@ impl Ticks {
 
 /// Compacts full levels, and otherwise frees space, until nothing is left to do. Calls `tick` between the steps.
 pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Result<()> {
+    // An error once a compaction has found the disk full. From then on, only the steps that free space run.
     let mut lacks_space = Ok(());
     while !shared.progress().stop {
         let _alone = shared.merging.lock();

@@ -1,5 +1,8 @@
 //! Leveled compaction, as in RocksDB: each level may have a tenth of the size of the one below. A step merges a few
 //! tables, so its time and its temporary space do not depend on the size of the data.
+//!
+//! A variable `level` is an index into `View::all`: 0 is the last and largest level, so data moves to `level - 1`.
+//! "Level 0" in names and comments means the flushed runs, which have the indexes from `LEVELS` on.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -16,7 +19,7 @@ pub(super) const RUNS: usize = 4;
 const MERGED_RUNS_MAX: usize = 16;
 /// The ratio between the sizes of two levels.
 const FANOUT: u64 = 10;
-/// A level with this score is full.
+/// Scores and shares are percentages. A level with this score is full.
 const FULL: u64 = 100;
 /// A table is rewritten once one part in this many is garbage. So each freed byte costs at most three written ones.
 const GARBAGE_PART: u64 = 4;
@@ -77,6 +80,7 @@ impl Compaction {
     pub(super) fn of_full_level(view: &View, runs: usize, table_bytes: u64) -> Option<Self> {
         let limits = limits(view, table_bytes);
         let base = base(view, table_bytes);
+        // A flushed run that overlaps nothing moves down at once, without a rewrite. Small ones wait for a merge.
         if let Some(oldest) = view.all.get(LEVELS)
             && bytes_of(oldest) >= table_bytes / 4
         {
@@ -101,6 +105,7 @@ impl Compaction {
         if score < FULL {
             return None;
         }
+        // The bytes below that a merge rewrites, in percent of the table that it moves down.
         let cost = |table: &&Arc<Sstable>| {
             let below = overlapping(view.run(level - 1), table.first(), table.last());
             bytes_of(below).saturating_mul(FULL) / table.bytes().max(1)

@@ -28,6 +28,7 @@ pub(super) struct Damage {
 
 #[derive(Debug, Default)]
 struct State {
+    /// Whether all tables have to be checked.
     suspected: bool,
     /// A table that the scrub suspects.
     suspect: Option<u64>,
@@ -201,7 +202,7 @@ impl Shared {
                 .iter()
                 .try_for_each(|bounds| self.mark_dropped(bounds))
         };
-        if let Err(error) = self.persist(remember) {
+        if let Err(error) = self.retry_while_exhausted(remember) {
             self.set_status(Status::Failed);
             self.damage.end(error.clone());
             return Err(error);
@@ -215,7 +216,7 @@ impl Shared {
 
     /// Repeats a step while the process lacks file descriptors or memory, or the disk lacks space. Returns other
     /// errors, and any error once the engine stops.
-    fn persist(&self, step: impl Fn() -> Result<()>) -> Result<()> {
+    fn retry_while_exhausted(&self, step: impl Fn() -> Result<()>) -> Result<()> {
         loop {
             let done = step();
             self.log.reserve.relieve(&done);

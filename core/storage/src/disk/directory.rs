@@ -39,7 +39,7 @@ pub(super) enum LastRun {
     Open(String),
     /// Not shut down, but every batch was synced before it was acknowledged. Contains the boot id.
     Synced(String),
-    /// Findings damage that may not have been handled. Contains the boot id.
+    /// The run has found damage that may not have been handled. Contains the boot id.
     Doubt(String),
 }
 

@@ -147,6 +147,7 @@ impl Shared {
         if from >= to {
             return Ok(());
         }
+        // Both bounds, a prefix and a length must fit into the key of the marker.
         if from.len() + to.len() + 8 > KEY_BYTES_MAX
             || *to > [ENGINE][..]
             || from < &own_bounds().to[..]
@@ -240,6 +241,7 @@ impl Shared {
         batch.delete(Dropped::key(&drop.bounds));
         let stack = self.stack.write();
         self.check_open()?;
+        // This advances nothing. It only checks that the range was not dropped again.
         if self.dropped.advance(drop, drop.next.clone()) {
             let (lsn, _) = self.log.append(&batch)?;
             stack

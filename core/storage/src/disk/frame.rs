@@ -9,7 +9,7 @@ use ringkeep_base::buffer;
 
 /// Size of a segment header: magic, segment number, first LSN, crc32, padding.
 pub(super) const HEADER_BYTES: usize = 32;
-/// Size of a frame header: crc32, payload length, LSN, number of unsynced batches.
+/// Size of a frame header: crc32 at offset 0, payload length at 4, LSN at 8, number of unsynced batches at 16.
 const FRAME_BYTES: usize = 20;
 /// Identifies the log format and its version.
 const MAGIC: &[u8; 8] = b"RKLOG\0\0\x01";
@@ -85,6 +85,7 @@ impl Framing {
     /// Appends a batch to `buffer` as a frame.
     pub(super) fn write(&self, buffer: &mut Vec<u8>, lsn: Lsn, synced: Lsn, batch: &Batch) {
         let start = buffer.len();
+        // Room for the checksum and the length, which are known at the end.
         buffer.extend_from_slice(&[0; 8]);
         buffer.extend_from_slice(&lsn.0.to_le_bytes());
         let unsynced = u32::try_from(lsn.0 - synced.0).unwrap_or(u32::MAX);
@@ -140,6 +141,7 @@ impl Framing {
         if let Some(found) = at(0).or_else(|| at(behind?)) {
             return Some(found);
         }
+        // The damaged frame is the last one, so anything that looks like a frame is a part of its values.
         if behind == Some(bytes.len()) || behind == Some(without_filler(bytes).len()) {
             return None;
         }

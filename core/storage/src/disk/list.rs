@@ -149,6 +149,7 @@ impl List {
         let mut raw = Vec::with_capacity(CURRENT_BYTES + content.len());
         raw.extend_from_slice(&self.number.to_le_bytes());
         raw.extend_from_slice(&xxh3_128(&content).to_le_bytes());
+        // The checksum type: xxh3.
         raw.push(0);
         raw.extend_from_slice(&content);
         write_raw(folder, &raw)

@@ -43,7 +43,7 @@ struct Writer {
     /// Files of finished segments that still need an fdatasync.
     unsynced: Vec<Arc<LogFile>>,
     /// Whether the directory needs an fsync, because a file was created.
-    unnamed: bool,
+    has_new_file: bool,
     metadata: MetadataFiles,
     /// The log directory. Kept open, because a sync must not fail for want of a file descriptor.
     directory: Option<Arc<File>>,
@@ -98,7 +98,7 @@ impl Log {
             next_number,
             buffer: Vec::new(),
             unsynced: Vec::new(),
-            unnamed: false,
+            has_new_file: false,
             metadata,
             directory: Some(Arc::new(opened)),
         };
@@ -163,11 +163,11 @@ impl Log {
         framing.write(&mut writer.buffer, lsn, self.synced(), batch);
         let bytes = segment.bytes + writer.buffer.len() as u64;
         // A disk that is known to be full or broken must refuse the batch now.
-        let waits = batch.may_be_buffered()
+        let stays_buffered = batch.may_be_buffered()
             && writer.buffer.len() <= BUFFERED_BYTES_MAX
             && !self.reserve.is_spent()
             && !self.is_failing();
-        if !waits {
+        if !stays_buffered {
             self.write_frames(writer)
                 .inspect_err(|_| writer.buffer.truncate(before))?;
         }
@@ -225,7 +225,7 @@ impl Log {
         writer.next_number += 1;
         let created = OpenSegment::create(&segment, &self.directory, &self.faults);
         writer.current = Some(created.map_err(|error| self.error(&segment, error))?);
-        writer.unnamed = true;
+        writer.has_new_file = true;
         Ok(())
     }
 
@@ -418,8 +418,8 @@ impl Log {
             }
             files.extend(writer.metadata.take_unsynced());
             let mut directory = None;
-            if writer.unnamed && writer.directory.is_some() {
-                writer.unnamed = false;
+            if writer.has_new_file && writer.directory.is_some() {
+                writer.has_new_file = false;
                 directory = writer.directory.clone();
             }
             (target, files, directory)

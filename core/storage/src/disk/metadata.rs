@@ -101,6 +101,7 @@ impl Recalled {
             let path = path(folder, number);
             let bytes = read_damaged(&path).map_err(|error| Error::io(path.display(), error))?;
             let read = Self::of_file(number, &bytes);
+            // Files are numbered from 1, so 1 and 2 are the first pair.
             let pair = number.saturating_sub(1) / FILES;
             // Skip a file without a valid snapshot. Its twin or an older pair has the data.
             if read.last.is_some() && best < Some((pair, read.last)) {
@@ -124,6 +125,7 @@ impl Recalled {
         }
         let mut rest = bytes.get(HEADER_BYTES..).unwrap_or_default();
         while let Some(frame) = framing.read(rest) {
+            // The first frame is the snapshot.
             if read.last.is_none() {
                 read.floor = frame.lsn;
             }

@@ -102,6 +102,7 @@ impl Shared {
         }
         if garbage >= enough {
             self.seal_now(&mut self.stack.write())?;
+            // Wakes the flush thread.
             self.notify(|_| {});
         }
         // Only now, so that a failure is repeated: a full disk may get no further delete.

@@ -100,6 +100,7 @@ pub(super) fn replay(
             break Some(position);
         }
         let Some(next) = find(&segments, position) else {
+            // No valid frame follows. The damaged batch is lost, and the log ends before it.
             let torn = position;
             position.expected = Lsn(position.expected.0 + 1);
             lost.push(damaged(

@@ -152,15 +152,20 @@ pub(super) fn draft(folder: &Path, id: u64) -> PathBuf {
 /// Whether a table file can be opened. The position in the tree does not matter for this.
 fn opens(path: &Path) -> Result<bool> {
     let cache = Arc::new(Cache::with_capacity_bytes(0));
+    let global_seqno = 0;
+    let tree_id = 0;
+    // Pinning reads the filter and the index, so that damage in them shows.
+    let pins_filter = true;
+    let pins_index = true;
     match Table::recover(
         path.to_owned(),
         Checksum::from_raw(0),
-        0,
-        0,
+        global_seqno,
+        tree_id,
         cache,
         None,
-        true,
-        true,
+        pins_filter,
+        pins_index,
     ) {
         Ok(_) => Ok(true),
         Err(lsm_tree::Error::Io(error)) if error.kind() == IoErrorKind::NotFound => Ok(false),
@@ -212,6 +217,7 @@ fn write(
     let mut writer = Writer::new(draft.clone(), id, 0).map_err(write_error)?;
     let mut ranges = Vec::new();
     let mut from = whole.from;
+    // Unreadable blocks since the last whole value, which ends before `from`.
     let mut passed = 0;
     // The chunks of one value. It is lost if any of them is.
     let mut value: Vec<InternalValue> = Vec::new();

@@ -35,7 +35,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Log files that may remain after a start. More are flushed, as each slows the next start.
 const SEGMENTS_MAX: usize = 8;
 /// Replayed keys that are sorted at a time.
-const ORDER: usize = 1_024;
+const SORTED_AT_ONCE: usize = 1_024;
 
 /// Lifecycle state of an engine.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -73,6 +73,7 @@ pub(super) struct Shared {
     pub(super) flush_pace: Arc<Pace>,
     pub(super) merge_pace: Arc<Pace>,
     pub(super) stack: RwLock<Stack>,
+    /// `Stack::sealed_weight`, to be read without the lock.
     pub(super) sealed: AtomicUsize,
     flushed: AtomicU64,
     progress: Mutex<Progress>,
@@ -141,7 +142,7 @@ impl Shared {
     /// Sorts the replayed keys in small steps, because readers wait during each step.
     pub(super) fn order_replayed(&self) {
         let active = self.stack.read().active.clone();
-        while active.order_some(ORDER) && !self.progress.lock().stop {}
+        while active.order_some(SORTED_AT_ONCE) && !self.progress.lock().stop {}
     }
 
     pub(super) fn check_open(&self) -> Result<()> {
@@ -254,6 +255,7 @@ impl Shared {
                 let _sealed = self.seal_now(&mut stack);
             }
             drop(stack);
+            // Wakes the flush thread.
             self.notify(|_| {});
         }
         Ok(lsn)
@@ -269,6 +271,7 @@ impl Shared {
 
     /// Seals the active memtable and its log segment. The caller's write lock on `stack` excludes writers.
     pub(super) fn seal_now(&self, stack: &mut Stack) -> Result<()> {
+        // The memtable has no batch yet.
         if stack.active.last() == Lsn(0) {
             return Ok(());
         }

@@ -331,6 +331,7 @@ impl MemoryTable {
                     .fetch_add(before - slot.size(), Ordering::Relaxed);
             }
             self.bytes
+                // For a smaller slot, the addition wraps around and subtracts.
                 .fetch_add(slot.size().wrapping_sub(before), Ordering::Relaxed);
             return false;
         }
@@ -469,6 +470,7 @@ impl Locked<'_> {
                 else {
                     unreachable!("lock took the shard of every operation");
                 };
+                // A slot hides the ingested version, so one that exists must get the new value, too.
                 if ingested.is_none()
                     || shard.find(*hash, |slot| slot.has_key(*hash, key)).is_some()
                 {

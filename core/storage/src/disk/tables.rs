@@ -97,6 +97,7 @@ impl Tables {
     }
 
     /// Changes the runs, durably. Tables that leave them are deleted. After an error, the view is unchanged.
+    /// `flushed` never falls, so all callers but a flush pass `Lsn(0)`.
     fn change(&self, flushed: Lsn, change: impl FnOnce(&[Run]) -> Vec<Run>) -> Result<()> {
         let mut number = self.listing.lock();
         *number += 1;
@@ -117,7 +118,7 @@ impl Tables {
             }
         }
         *self.view.write() = new;
-        // The last user of a view deletes obsolete files, which takes a while.
+        // Unlock before `old` is dropped: the last user of a view deletes obsolete files, which takes a while.
         drop(number);
         Ok(())
     }
@@ -130,7 +131,8 @@ impl Tables {
     /// Writes sorted entries as a new run above all others. Durable on return.
     pub(super) fn add(&self, lsn: Lsn, entries: &mut dyn Iterator<Item = Entry>) -> Result<()> {
         let write = || {
-            let mut writer = self.files.writer(0, 2 * self.table_bytes);
+            let depth = 0;
+            let mut writer = self.files.writer(depth, 2 * self.table_bytes);
             for entry in entries {
                 writer.write(entry)?;
             }
@@ -198,10 +200,12 @@ impl Tables {
 
     /// Replaces damaged tables by their salvaged versions. Can be repeated after an error.
     pub(super) fn replace(&self, salvaged: &[SalvagedTable]) -> Result<()> {
+        // From this depth on, a table keeps neither its filter nor its index in memory.
+        let unpinned_depth = 2;
         let mut replacements = Vec::new();
         for table in salvaged {
             let replacement = match table.enter(&self.folder)? {
-                Some(listed) => Some(self.files.open(&listed, 2)?),
+                Some(listed) => Some(self.files.open(&listed, unpinned_depth)?),
                 None => None,
             };
             replacements.push((table.id, replacement));

@@ -160,6 +160,7 @@ impl View {
                 .zip(last)
                 .take_while(|(one, other)| one == other)
                 .count();
+            // The eight bytes after the common prefix of the table, padded with zeros.
             let number = |key: &[u8]| {
                 let digits = key
                     .clamp(first, last)

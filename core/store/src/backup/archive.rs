@@ -124,11 +124,11 @@ async fn restore_archive(
     progress: Progress,
 ) -> Result<()> {
     let point = archive.point(wanted.at_ms).await?;
-    let mut first = ArchivedKeys::new(&archive, &point, &wanted)?;
+    let mut first_reading = ArchivedKeys::new(&archive, &point, &wanted)?;
     let limits = store.default_bucket();
     let mut keys = 0;
     loop {
-        let chunk = first.next(&store, point.time_ms).await?;
+        let chunk = first_reading.next(&store, point.time_ms).await?;
         for item in &chunk.items {
             check_sizes(&limits, &item.key, &item.values)?;
         }
@@ -139,12 +139,12 @@ async fn restore_archive(
         }
     }
     let checked = Checked {
-        checksum: first.checksum(point.time_ms),
-        buckets: first.buckets,
+        checksum: first_reading.checksum(point.time_ms),
+        buckets: first_reading.buckets,
         is_partial: wanted.bucket.is_some(),
         taken_ms: point.time_ms,
     };
-    drop(first.reader);
+    drop(first_reading.reader);
     let source = Source::Archive(Box::new(ArchivedKeys::new(&archive, &point, &wanted)?));
     let merge = wanted.merge.then(Merge::default);
     restore(&store, &checked, source, &progress, merge).await

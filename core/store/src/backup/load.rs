@@ -128,6 +128,7 @@ async fn free_old_pages(store: &Store, bucket: &Bucket, calls: &[Call]) -> Resul
         match run_all(store, bucket, &collects).await {
             Ok(replies) => {
                 let mut replies = replies.into_iter();
+                // The reply 1 means that the anchor may have more pages.
                 anchors.retain(|_| matches!(replies.next(), Some(Reply::Integer(1))));
             }
             // The pages are too large for one transaction.
@@ -176,6 +177,7 @@ async fn put(
         Resolver::Lww => Vec::new(),
         Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
     };
+    // A sibling that the backup lacks comes from the application. A merge leaves such a key alone.
     let is_newer = |held: &Value| values.iter().all(|value| value.bytes != held.bytes);
     if merges && held.iter().any(is_newer) {
         return Ok(());
@@ -218,6 +220,7 @@ async fn merge_last_write(
             .rfind(|sibling| sibling.bytes != written.bytes);
         written = match (entry.value()?, hidden) {
             (None, _) if is_first => written,
+            // The last write hides a concurrent one of the application, so write that again.
             (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => {
                 hidden.clone()
             }

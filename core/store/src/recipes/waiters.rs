@@ -89,7 +89,8 @@ impl State {
         polling
     }
 
-    /// Takes the reply to a poll.
+    /// Takes the reply to a poll: the incarnation, the count of its signals, and the numbers of the waiters to wake.
+    /// An empty reply stands for incarnation 0, so all waiters lose their places.
     fn receive(&mut self, shard: ShardId, reply: &[u8]) {
         let mut numbers = reply
             .as_chunks::<8>()

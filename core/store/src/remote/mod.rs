@@ -228,7 +228,7 @@ impl Client {
         self.source().relay()
     }
 
-    /// Keeps the topology of a client at a socket current. Never returns.
+    /// Keeps the topology current until the client is dropped. For a client at a socket, the caller runs this.
     pub fn follow(&self) -> impl Future<Output = ()> + Send + use<> {
         Generations::follow(Arc::downgrade(&self.generations), self.store.env().clone())
     }

@@ -249,16 +249,17 @@ impl FetchedTopology {
         }
     }
 
+    /// Asks each address at most once, until one answers. `deadline` gives the time limit of each attempt.
     async fn ask_each(
         &self,
         addresses: Vec<String>,
         kind: &Kind,
         deadline: impl Fn() -> Deadline + Send + Sync,
     ) -> Result<Kind> {
-        let changes = matches!(kind, Kind::StartTask(_));
+        let is_change = matches!(kind, Kind::StartTask(_));
         let mut reasons = String::new();
         let mut maybe_applied = false;
-        let mut members = 0;
+        let mut tried = 0;
         let mut is_unauthorized = false;
         let mut of_other_clusters = 0;
         let mut opening_node = None;
@@ -267,7 +268,7 @@ impl FetchedTopology {
         while self.successor().is_none()
             && let Some(address) = addresses.pop_front()
         {
-            if maybe_applied || !reasons.is_empty() && changes && deadline().passed() {
+            if maybe_applied || !reasons.is_empty() && is_change && deadline().passed() {
                 // Do not repeat a change: it might undo what another client has done since.
                 break;
             }
@@ -283,7 +284,7 @@ impl FetchedTopology {
                     continue;
                 }
             }
-            members += 1;
+            tried += 1;
             let limit = deadline();
             let reply = match self.reach(&address, limit).await {
                 Ok(Reached::Member(connection)) => send(&connection, kind.clone(), limit).await,
@@ -297,9 +298,9 @@ impl FetchedTopology {
                 Ok(Response::Control(bytes)) => {
                     match control::accept_reply(control::decode(&bytes)?) {
                         Err(error)
-                            if error.retryable() || !changes && self.is_elsewhere(&error) =>
+                            if error.retryable() || !is_change && self.is_elsewhere(&error) =>
                         {
-                            maybe_applied |= changes && error.maybe_applied();
+                            maybe_applied |= is_change && error.maybe_applied();
                             reasons.push_str(&format!("; {address}: {error}"));
                         }
                         reply => return reply,
@@ -309,7 +310,7 @@ impl FetchedTopology {
                     reasons.push_str(&format!("; {address}: answered with {:?}", other.kind()));
                 }
                 Err(error) => {
-                    maybe_applied |= changes && error.maybe_applied();
+                    maybe_applied |= is_change && error.maybe_applied();
                     is_unauthorized |= error.kind() == ErrorKind::Unauthorized;
                     if error.kind() == ErrorKind::InvalidArgument {
                         of_other_clusters += 1;
@@ -333,7 +334,7 @@ impl FetchedTopology {
         // Another attempt would fail, too, if the token or the cluster name is wrong.
         let kind = if is_unauthorized {
             ErrorKind::Unauthorized
-        } else if members > 0 && of_other_clusters == members {
+        } else if tried > 0 && of_other_clusters == tried {
             ErrorKind::InvalidArgument
         } else {
             ErrorKind::QuorumUnavailable
@@ -443,6 +444,7 @@ impl FetchedTopology {
         if answer.is_ok() {
             self.prefers_seeds.store(false, Ordering::Relaxed);
         } else if deadline.passed() {
+            // Toggle it, so that seeds and members take turns at being first.
             self.prefers_seeds.fetch_not(Ordering::Relaxed);
         }
         *self.refusal.lock() = match &answer {

@@ -322,6 +322,7 @@ impl Evictor {
         } = self.hands.remove(&bucket).unwrap_or_default();
         let first = PartitionId(first);
         let end = Bytes::from_static(inner::MARK);
+        // The shard of the hand comes twice: first from the hand to its end, and last from its start to the hand.
         let later = cache.shards.range(first..).map(|shard| (shard, true));
         let earlier = cache.shards.range(..=first).map(|shard| (shard, false));
         let mut sample = Sample::new(wanted, usual_age_ms);

@@ -91,6 +91,7 @@ pub(super) fn count(
     let own_key = usage_key()?;
     let before = Usage::load(id, generation, engine)?;
     let mut usage = before.clone();
+    // Count one more page of old records. All that count sort before the anchors.
     if let Some(from) = usage.uncounted.take() {
         let (records, more) = keys::scan(
             id,

@@ -85,6 +85,7 @@ impl State {
                     .complete(id, update, page, engine)
                     .map(|()| Updated::Done);
             }
+            // The page covers no keys, so there is nothing to store.
             (Some(reported), Some(to)) if to.is_empty() => (reported.sections, to.clone()),
             (Some(reported), Some(to)) => {
                 let position = Position {
@@ -106,6 +107,7 @@ impl State {
                 }
                 (sections, to.clone())
             }
+            // The page is outdated, or only asks for the progress.
             (None, _) if self.is_partial() => (self.sections.clone(), Bytes::new()),
             (None, _) => {
                 let is_readable = self.hard_state.replica_state != ReplicaState::Incomplete;
@@ -200,6 +202,7 @@ impl State {
         let mut deletes = Vec::new();
         for (key, record) in &update.records {
             let stored = engine.get(&keys::record(id, self.hard_state.generation, key))?;
+            // The key is gone, or has shrunk to less than half.
             if stored.is_some_and(|stored| stored.len() > 2 * record.as_ref().map_or(0, Bytes::len))
             {
                 deletes.push((key.clone(), None));
@@ -336,6 +339,7 @@ fn advance(mut sections: Vec<Section>, to: &Bytes, position: Position) -> Vec<Se
     if let Some(rest) = sections.get_mut(1) {
         rest.from = to.clone();
     }
+    // Merge the second and the third section. Their keys then have no position, and will be compared.
     if sections.len() > SECTIONS_MAX
         && let Some([_, merged, _]) = sections.first_chunk_mut()
     {

@@ -55,6 +55,7 @@ impl Leader {
                 .map_err(|error| error.maybe_applied_if(true));
         }
         let (mut outcome, changes) = self.execute(run, shard, state, calls, elected_ms)?;
+        // A retry stores its outcome even without changes. Otherwise an earlier attempt could still take effect later.
         let is_retried_write = writes && *again;
         planted!(ForgetsRefusals => let is_retried_write = false);
         if changes.0.is_empty() && !is_retried_write {
@@ -176,6 +177,7 @@ impl Leader {
         match state.outcomes.recognise(id, seen, again) {
             RequestState::New => Ok(None),
             RequestState::Answered(_, kept) => Ok(match state.outcomes.decode(id.token, kept)? {
+                // The request was executed. An outcome without a version says that it is too late to cancel it.
                 Outcome::Done { .. } | Outcome::Forgotten { .. } if cancels => {
                     Some(Outcome::Done {
                         version: None,

@@ -44,9 +44,10 @@ impl Leader {
             settled.await;
             Ok(())
         });
-        let (error, is_late) = match ended.await {
+        let (error, lacks_majority) = match ended.await {
             Ok(Ok(())) => return,
             Ok(Err(error)) => (error, false),
+            // The time has passed in the wait for the local disk.
             Err(late) if !unstored.batches.is_empty() => (late, false),
             Err(_) => (
                 Error::new(
@@ -64,13 +65,14 @@ impl Leader {
         } in waiting.drain(..)
         {
             if settled.try_recv().is_err() {
+                // A leader that is stuck steps down, because another owner may reach a majority.
                 let now = self.deps.env.now();
                 let longest = self.limits.peer_timeout;
                 shard
                     .state
                     .lock()
                     .leading
-                    .take_if(|leading| is_late && leading.is_stuck(now, longest));
+                    .take_if(|leading| lacks_majority && leading.is_stuck(now, longest));
                 fail(index, error.clone());
             }
         }

@@ -85,6 +85,7 @@ impl Connection {
             admitted,
             ends_with_client,
         };
+        // Both ways poll the request once right here. A long one gets a task only if it has to wait.
         if is_short {
             answers.push(answer);
             poll_fn(|context| {
@@ -147,7 +148,7 @@ impl Connection {
         account: Option<&Arc<Account>>,
     ) -> Result<()> {
         with_scratch(|head| {
-            // The operation has ended, so nothing else covers the values and their copy.
+            // The operation's room has ended, so a charge must cover both the values and their copy in `head`.
             let mut copying = None;
             if response.is_copied() {
                 if let Some(account) = account {
@@ -174,6 +175,7 @@ impl Connection {
                     &account.results().attach(bytes, tail.clone()),
                 );
             }
+            // The whole body becomes one buffer, whose charge replaces `copying` and lasts until it is sent.
             head.extend_from_slice(tail);
             drop(copying);
             let body = account

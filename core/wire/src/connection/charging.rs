@@ -53,11 +53,12 @@ impl Admitted {
     /// Adds the commands of a decoded request and their replies, which are much larger than in the frame.
     pub(super) fn add_calls(&mut self, request: &Request) {
         if let Request::Transact(batch) = request {
-            let calls = batch
+            let arguments = batch
                 .calls()
                 .map(|call| call.arguments.len().max(2))
                 .sum::<usize>();
-            let items = calls + 4 * (batch.transactions.len() - 1);
+            // An estimate: each further transaction of the batch counts as four arguments.
+            let items = arguments + 4 * (batch.transactions.len() - 1);
             self.charge.force(self.charge.bytes() + items * ITEM_BYTES);
             self.account().work(items * REQUEST_WORK / 2);
         }
@@ -78,6 +79,8 @@ impl Connection {
         let (Some(own), Some(handler)) = (&self.account, &self.handler) else {
             return Ok(None);
         };
+        // A client pays for itself, and for the requests that a member sends for it. A member pays only for the
+        // requests of its own application.
         let (account, room) = match (self.theirs.role, origin) {
             (Role::Client, _) => (Arc::clone(own), None),
             (_, Some(origin)) => match handler.accounts() {
@@ -185,6 +188,7 @@ impl Serving {
     async fn handle(&self) -> Response {
         let mut request = self.request.clone();
         let waited = self.connection.age().saturating_sub(self.arrived);
+        // `Duration::MAX`: a control request has no timeout, so no wait is too long for it.
         if waited.as_millis() > 0 && lateness::spend(&mut request, waited, Duration::MAX).is_err() {
             let text = "the request has waited too long behind others of this client: try again, with fewer at once";
             return Response::Failed(Error::new(ErrorKind::Overloaded, text));
@@ -198,6 +202,7 @@ impl Serving {
     }
 }
 
+/// The results for which a request needs room.
 fn expected(request: &Request) -> Expected {
     match request {
         Request::Transact(batch) if batch.calls().all(Call::is_long_poll) => Expected::Nothing,
@@ -208,6 +213,7 @@ fn expected(request: &Request) -> Expected {
     }
 }
 
+/// Whether the account could hold results of this size now. Nothing stays charged.
 fn has_room(account: &Arc<Account>, bytes: usize) -> bool {
     bytes < LARGE_BYTES || account.results().try_set(bytes)
 }

@@ -20,6 +20,7 @@ pub(super) const NODES: (usize, ()) = (2 * MEMBERS_MAX, ());
 /// The limit of a table with a row of positions for each partition.
 const ROWS: (usize, (usize, ())) = (PARTITIONS_MAX, (POSITIONS_MAX, ()));
 
+// The tuples are limits for decoding. The module `layout` explains their shape.
 extensible! {
     Topology {
         cluster,

@@ -32,6 +32,7 @@ struct Flow {
     /// Frames by arrival time, then by sending order. `None` marks the end of the stream.
     queue: BTreeMap<(Instant, u64), Option<Frame>>,
     sequence: u64,
+    /// The latest arrival time so far. Only a reordered frame may arrive before it.
     latest: Instant,
     bytes: u64,
     closed: bool,

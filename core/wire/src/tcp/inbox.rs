@@ -231,6 +231,7 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
         self.deadline = None;
         let is_large = std::mem::take(&mut self.buffers.has_own);
         if is_large {
+            // Move the rest out, so that the frame alone keeps its large buffer in memory.
             self.buffers.current = BytesMut::from(&self.buffers.current[..]);
         }
         if let Some(charge) = &mut self.charge {
@@ -238,6 +239,7 @@ impl<R: AsyncRead + Unpin> TcpReceiver<R> {
             charge.force(0);
             charge.account().work(REQUEST_WORK);
             if !is_large {
+                // A slice would keep the whole read buffer in memory, which is more than the charge covers.
                 frame.body = Bytes::copy_from_slice(&frame.body);
             }
         }

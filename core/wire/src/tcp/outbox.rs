@@ -157,6 +157,7 @@ impl Outbox {
             queue.batch.put_back(rest);
         }
         let more = queue.closed || !queue.batch.copied.is_empty();
+        // Reuse the buffer, unless the queue has allocated another one meanwhile.
         if queue.batch.copied.capacity() == 0 {
             queue.batch.copied = frames;
             queue.batch.clear();
@@ -218,6 +219,7 @@ impl FrameSender for OutboxSender {
         match task::try_id() {
             // A thread outside the runtime saves waking another thread.
             None if queued == 0 => self.0.write_directly(queue),
+            // This task writes the frame when it calls `uncork`.
             task @ Some(_) if task == queue.corked_by => {}
             _ => self.0.wake_writer(queue),
         }
@@ -372,6 +374,7 @@ fn take(outbox: &Outbox, batch: &mut Batch) -> Option<bool> {
     std::mem::swap(&mut queue.batch, batch);
     queue.writing = batch.byte_len();
     queue.woken = false;
+    // The two batches alternate, and each needs a charge of its own if the peer is a client.
     if queue.batch.charge.is_none() {
         queue.batch.charge = batch
             .charge

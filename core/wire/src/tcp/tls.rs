@@ -120,6 +120,7 @@ impl Files {
         let (own, above) = chain
             .split_first()
             .ok_or_else(|| fault("cert", cert, &"it is empty"))?;
+        // The verifier tells the expiry only in its error. So a check in the far future finds it out.
         let expiry = |at: UnixTime| expiry(verifier.verify_client_cert(own, above, at).err());
         if accepting
             .time_provider

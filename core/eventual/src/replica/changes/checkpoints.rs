@@ -160,7 +160,7 @@ impl Checkpoints {
         };
     }
 
-    /// The same for a shard whose leftover records are being removed.
+    /// Like `doubt`, for one shard whose leftover records are being removed.
     pub(in crate::replica) fn hand_over(&mut self, bucket: BucketId) {
         self.shards.insert(bucket, Tracked::HandedOver);
         self.listings.remove(&bucket);
@@ -205,6 +205,7 @@ impl Checkpoints {
         archived: &BTreeMap<ShardId, Vec<u128>>,
     ) -> Option<Vec<CopyChanges>> {
         self.is_tracking = forest.is_some() && !owned.is_empty();
+        // A poll of owned shards ends the doubt, because their checkpoints begin anew.
         self.is_doubted &= owned.is_empty();
         let mut earlier = std::mem::take(&mut self.shards);
         let mut changed = Vec::new();

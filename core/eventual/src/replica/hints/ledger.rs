@@ -66,7 +66,7 @@ pub(super) struct Ledger {
 }
 
 impl Hint {
-    /// The bytes that the hint counts for: its key, and the numbers stored with it.
+    /// The bytes that the hint counts for: its key, and a tag (1), owner (4), partition (2) and bucket (4).
     fn bytes(&self) -> u64 {
         11 + self.key.len() as u64
     }
@@ -136,7 +136,7 @@ impl Ledger {
         Outcome::Added
     }
 
-    /// Adds a whole partition. Returns whether it was not pending before.
+    /// Adds a whole partition, which is kept on disk if it is `lasting`. Returns whether it was not pending before.
     pub(super) fn note_whole(
         &mut self,
         owner: NodeNumber,
@@ -169,11 +169,11 @@ impl Ledger {
 
     /// Removes a key, unless it was noted again since. Returns whether it was removed.
     pub(super) fn settle(&mut self, hint: &Hint, noted: Noted) -> bool {
-        let paid = self.keys.get(hint).is_some_and(|last| *last <= noted);
-        if paid {
+        let is_settled = self.keys.get(hint).is_some_and(|last| *last <= noted);
+        if is_settled {
             self.strike(hint);
         }
-        paid
+        is_settled
     }
 
     /// Removes a whole partition, unless it was noted again since. Returns whether it was removed.
@@ -183,14 +183,14 @@ impl Ledger {
         partition: PartitionId,
         noted: Noted,
     ) -> bool {
-        let paid = self
+        let is_settled = self
             .wholes
             .get(&(owner, partition))
             .is_some_and(|whole| whole.noted <= noted);
-        if paid {
+        if is_settled {
             self.wholes.remove(&(owner, partition));
         }
-        paid
+        is_settled
     }
 
     /// Removes and returns a partition's keys in the covered buckets, unless they were noted again since.

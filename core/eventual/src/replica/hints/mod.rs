@@ -69,7 +69,7 @@ pub struct Hints {
 struct State {
     ledger: Ledger,
     /// Owners that have not caught up yet, and whether any of their keys collapsed since they fell behind.
-    series: BTreeMap<NodeNumber, bool>,
+    behind: BTreeMap<NodeNumber, bool>,
     /// Entries on disk that may differ from the ledger.
     dirty: BTreeSet<Bytes>,
 }
@@ -107,7 +107,7 @@ impl Hints {
         let ledger = Ledger::new(limits);
         let state = Mutex::new(State {
             ledger,
-            series: BTreeMap::new(),
+            behind: BTreeMap::new(),
             dirty: BTreeSet::new(),
         });
         let hints = Self {
@@ -166,7 +166,7 @@ impl Hints {
                 state.dirty.extend(dropped.iter().map(key_of));
                 state.dirty.insert(hint_key(owner, partition, None));
                 // Published once until the owner has caught up, as many partitions may collapse.
-                if state.series.insert(owner, true) == Some(false) {
+                if state.behind.insert(owner, true) == Some(false) {
                     let keys = state.ledger.keys();
                     let text = format!(
                         "it missed writes to {keys} keys, which is the limit: whole partitions are compared \
@@ -234,14 +234,14 @@ impl Hints {
     /// Removes a hint that is delivered or obsolete. Returns false if the key was noted again since.
     pub fn void(&self, hint: &Hint, noted: Noted) -> bool {
         let mut state = self.state.lock();
-        let paid = state.ledger.settle(hint, noted);
-        if paid {
+        let is_settled = state.ledger.settle(hint, noted);
+        if is_settled {
             state.dirty.insert(key_of(hint));
             self.end(&mut state, hint.owner);
         }
         drop(state);
         self.changed.notify_one();
-        paid
+        is_settled
     }
 
     /// The current sequence number. Take it before a comparison begins; later notes get greater ones.
@@ -384,15 +384,17 @@ impl Hints {
         }
     }
 
+    /// Notes that an owner is behind, and publishes an event if it was not before.
     fn begin(&self, state: &mut State, owner: NodeNumber) {
-        if let Entry::Vacant(vacant) = state.series.entry(owner) {
+        if let Entry::Vacant(vacant) = state.behind.entry(owner) {
             vacant.insert(false);
             self.publish(EventKind::HintsPending, owner, "it did not confirm a write");
         }
     }
 
+    /// Publishes an event if an owner that was behind has nothing pending any more.
     fn end(&self, state: &mut State, owner: NodeNumber) {
-        if state.ledger.pending_for(owner) == 0 && state.series.remove(&owner).is_some() {
+        if state.ledger.pending_for(owner) == 0 && state.behind.remove(&owner).is_some() {
             self.publish(
                 EventKind::HintsDelivered,
                 owner,

@@ -85,6 +85,7 @@ impl Publisher {
 #[derive(Debug, Default)]
 pub(super) struct Routes {
     latest: BTreeMap<u64, LatestRoute>,
+    /// Counts the messages that were noted. It serves as the clock for `LatestRoute::seen`.
     seen: u64,
 }
 
@@ -96,7 +97,7 @@ struct LatestRoute {
 }
 
 impl Routes {
-    /// Whether no later message of the same publisher has arrived by another way.
+    /// Whether no later message of the same publisher has arrived by another way. Also notes its route.
     pub(super) fn is_in_order(&mut self, message: &Published) -> bool {
         planted!(OvertakenMessagesArrive => return true);
         let latest = self
@@ -111,6 +112,7 @@ impl Routes {
             };
             self.latest.insert(message.publisher, route);
         }
+        // Forget the publishers that were seen least recently, at least half of all.
         if self.latest.len() > ROUTES_MAX {
             self.latest
                 .retain(|_, latest| latest.seen + ROUTES_MAX as u64 / 2 > self.seen);
@@ -300,17 +302,19 @@ impl Publish {
             }
             {
                 let mut publisher = feeds.publisher.lock();
+                // A concurrent call may already have changed the route.
                 publisher.has_failed |= publisher.route == route;
             }
             failures += 1;
             if error.maybe_applied() || deadline.passed() {
-                let is_clear = error.retryable();
-                return Err(if is_clear {
+                let is_retryable = error.retryable();
+                return Err(if is_retryable {
                     error
                 } else {
                     unavailable(&error).maybe_applied_if(error.maybe_applied())
                 });
             }
+            // Pause after as many failures as there are members.
             if failures % resolved.topology.members.len() == 0 {
                 let _fetched = deadline.limit(driver.refresh(deadline)).await;
                 deadline

@@ -144,6 +144,7 @@ impl Coverage {
         self.uncovered = uncovered;
         self.spare = spare;
         planted!(WatchersIgnoreGaps => return Reread::In(BTreeSet::new()));
+        // Trusting all members that answer would cover no further partition, so the trust stays as it is.
         if lacking == self.uncovered {
             return Reread::In(lacking.into_iter().chain(moved).collect());
         }
@@ -188,6 +189,7 @@ impl Coverage {
         let trusted = self.links.values().filter(|link| link.is_trusted);
         let mut heard: smallvec::SmallVec<[Instant; 8]> = trusted.map(|link| link.heard).collect();
         heard.sort_unstable();
+        // Even without the `spare` slowest members, each covered partition has a majority.
         if let Some(heard) = heard.get(self.spare) {
             self.complete = self.complete.max(*heard);
         }

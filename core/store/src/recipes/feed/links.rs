@@ -108,6 +108,7 @@ impl Feed {
             // The links report if no member answers.
             let _fetched = deadline.limit(self.driver.refresh(deadline)).await;
             self.review_if_moved(&mut self.state.lock());
+            // The shortest pause always applies. A signal ends the growing one that follows.
             self.env().sleep(REFRESH_BACKOFF.clone().pause()).await;
             if self
                 .env()
@@ -142,6 +143,7 @@ impl Feed {
             let began = self.env().now();
             let Err(error) = self.run_session(member, session).await;
             self.lose(member, session, error);
+            // A session that has lasted for some seconds has worked, so the pauses begin anew.
             if self.env().now().saturating_duration_since(began) > LINGER {
                 backoff = BACKOFF;
             }
@@ -196,7 +198,8 @@ impl Feed {
         }
     }
 
-    /// Sends the changes of the topics to a session. Returns the revision that it has then.
+    /// Sends the changes of the topics to a session. Returns the revision that it has then. With `opens`, the
+    /// first request creates the session.
     async fn send_topics(&self, member: Member, session: u64, mut opens: bool) -> Result<u64> {
         let (latest, mut unsent) = {
             let mut state = self.state.lock();
@@ -205,6 +208,7 @@ impl Feed {
         };
         loop {
             let topics = unsent.by_ref().take(TOPICS_MAX).collect();
+            // Only the last request completes the revision. With 0, the session keeps its earlier one.
             let revision = if unsent.len() == 0 { latest } else { 0 };
             self.ask(
                 member,
@@ -254,6 +258,7 @@ impl Feed {
         let now = self.env().now();
         for (key, version) in &page.keys {
             let entry = |id: &u64| state.listeners.get(id);
+            // `false` selects the listeners of keys, and `true` those of channels.
             state.followers.visit(false, key, |id| {
                 if let Some(entry) = entry(id) {
                     entry.listener.changed(key, *version, complete);
@@ -317,6 +322,7 @@ impl Feed {
         {
             link.is_down = true;
             link.is_trusted = false;
+            // With revision 0, the member has not confirmed any subscription yet.
             if link.revision > 0 {
                 state.miss_messages();
             }

@@ -4,6 +4,7 @@
 //! - `links` keeps the sessions open, and `coverage` decides whether they can have missed a change.
 //! - `watcher` reads the keys that the feed names, for `watch` and `mirror`.
 //! - `channels` publishes and subscribes, and `mailbox` holds results until the application takes them.
+//! - `inbox` has the subscriptions of a client of the Redis port.
 
 mod channels;
 mod coverage;

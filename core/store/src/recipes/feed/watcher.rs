@@ -65,6 +65,7 @@ pub(super) struct Shared {
 /// The work that is not finished.
 #[derive(Debug, Default)]
 struct Work {
+    /// The keys that the feed has named, each with the version of its latest change.
     names: BTreeMap<Bytes, Time>,
     name_bytes: usize,
     /// The beginning of `names`, of those that the task has taken, of the need for a scan, and of the running one.
@@ -72,7 +73,9 @@ struct Work {
     reading: Option<Mark>,
     missed: Option<Mark>,
     scanning: Option<Mark>,
+    /// The number of the last mark.
     marks: u64,
+    /// Whether the first page of the first scan has been read.
     has_page: bool,
     /// Why the task makes no progress, and since when.
     failure: Option<(Error, Instant)>,
@@ -164,6 +167,7 @@ impl Watcher {
             ..Shared::default()
         });
         let now = bucket.env().now();
+        // This asks for the first scan.
         shared.missed(now);
         let registration = bucket
             .listen(topic.clone(), Arc::clone(&shared) as _, deadline)
@@ -204,6 +208,7 @@ impl Watcher {
 
     /// Waits until the first scan has ended.
     pub(super) async fn finish_first_scan(&self, deadline: Deadline) -> Result<()> {
+        // The first scan has the mark 1.
         self.wait(deadline, |work| {
             work.unfinished().all(|mark| mark.number > 1)
         })
@@ -306,7 +311,7 @@ struct Task {
     reading: BTreeMap<Bytes, Time>,
     failed: Vec<Bytes>,
     cursor: Option<Cursor>,
-    /// No scan begins before this time, so that scans take at most half of the time.
+    /// No scan begins before this time, which follows the last scan by as long as that took, at most a second.
     rested: Instant,
 }
 
@@ -537,6 +542,7 @@ impl Task {
         planted!(ScansKeepDeletedKeys => let deleted = Vec::new());
         found.extend(deleted.into_iter().map(|key| (key, None)));
         self.compare(resolved.kind, found);
+        // A mirror that has become too large has given up the scan in `compare`.
         if self.cursor.is_none() {
             return Ok(());
         }
@@ -611,6 +617,7 @@ impl Task {
         } else {
             self.shared.changes.fill(|queue| {
                 for change in changes {
+                    // The size does not matter: the task reads on only once the queue is empty.
                     queue.push(change, 0);
                 }
             });
@@ -710,6 +717,7 @@ async fn page(
                 .last()
                 .map(|(key, _)| Bytes::copy_from_slice(key))
                 .unwrap_or_default();
+            // Version 0 marks a large value that the list has left out, and that was deleted before it was read.
             let value = |found: FoundValue| {
                 if found.version > Time(0) {
                     strong_value(found)

@@ -61,7 +61,9 @@ struct Seen {
     left: u64,
     /// The value, and how many callers had arrived before its read. It may be too old for later ones.
     value: Option<(Bytes, u64)>,
+    /// The last known holder of the lock.
     holder: Option<Bytes>,
+    /// How often the lock has passed to another holder without a value in between.
     failures: u64,
 }
 
@@ -91,6 +93,7 @@ impl<'a> Caller<'a> {
         }
     }
 
+    /// Whether this caller still waits for others. See `FAILURES_MAX`.
     fn is_patient(&self) -> bool {
         self.computation.seen.lock().failures - self.earlier_failures < FAILURES_MAX
     }

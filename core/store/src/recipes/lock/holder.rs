@@ -282,7 +282,7 @@ impl Guard {
     /// Like `end`, but waits for the leader.
     pub(crate) async fn finish(&self, ending: Ending, delay_ms: u64) -> Result<()> {
         let holder = &self.0;
-        let first = holder.end(Some((ending, delay_ms)));
+        let first_ending = holder.end(Some((ending, delay_ms)));
         let deadline = holder.env().deadline(holder.bucket.store.timeout());
         let mut sent = Ok(true);
         while matches!(sent, Ok(true)) && holder.life.lock().stored().is_some() {
@@ -297,12 +297,12 @@ impl Guard {
             )
         };
         if ending == Ending::Done
-            && first.is_none_or(|(first, _)| first == Ending::Stopped && was_running)
+            && first_ending.is_none_or(|(first, _)| first == Ending::Stopped && was_running)
         {
             // The store has given the job back when it closed.
             return Err(closed());
         }
-        if delay_ms > 0 && first == Some((Ending::Released, 0)) {
+        if delay_ms > 0 && first_ending == Some((Ending::Released, 0)) {
             return Err(Error::invalid(
                 "the job was given back already, without a delay: release it inside its block",
             ));
@@ -362,6 +362,7 @@ impl Holder {
         stored_in.is_some_and(|cluster| cluster != topology.cluster)
     }
 
+    /// Stops the holder without a release.
     fn abandon(&self) {
         self.life.lock().abandon(self.env().uptime());
         self.ended.notify_one();
@@ -412,6 +413,7 @@ impl Holder {
         let timeout = self.bucket.store.timeout();
         let waiting = env.deadline(wait.unwrap_or(self.ttl));
         let mut attempt = env.deadline(timeout);
+        // Whether to try again after a retryable error. Without a `wait`, that takes a refusal by the leader first.
         let mut is_patient = wait.is_some();
         let mut backoff = BACKOFF;
         loop {
@@ -566,6 +568,7 @@ impl Holder {
                 let lease = progress
                     .job
                     .map(|[due, serial]| pack([due, serial, self.id]))?;
+                // Without an ending, the job is given back. That is no attempt if the worker never got it.
                 let unasked = if progress.undelivered.is_some() {
                     Ending::Unseen
                 } else {

@@ -117,6 +117,7 @@ impl Life {
         }
     }
 
+    /// Returns the status. First marks a held lock as lost if its time is over, so others call it for that alone.
     pub(super) fn status(&mut self, now: Duration) -> Status {
         match self.phase {
             Phase::Acquiring => Status::Acquiring,
@@ -222,6 +223,7 @@ impl Life {
             (Request::Delete(_), Reply::Done(_)) => self.stored = None,
             (Request::Cancel(_), Reply::Done(canceled)) => {
                 self.unanswered.pop_front();
+                // The cancellation came too late, so the cluster may have the lock.
                 if self.stored.is_none() && canceled.is_none() {
                     self.stored = Some(UNKNOWN);
                 }
