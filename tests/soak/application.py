@@ -245,19 +245,16 @@ async def fill(replica):
     await replica.call("create_bucket", "reviews", kind="eventual")
     for bucket in ("default", "reviews"):
         await replica.call("load", bucket, {product: product_text(bucket, product) for product in PRODUCTS})
+    await replica.call("wait_archived")
 
 
 async def verify(replica, customers):
     """Reads all data, and checks that each order had its job, which was done at most once."""
-
-    async def is_queue_empty():
-        return await replica.call("jobs_left") == 0
-
     for customer in customers:
         await customer.verify(replica)
     for bucket, product in itertools.product(("default", "reviews"), PRODUCTS):
         assert await replica.call("get", bucket, product) == product_text(bucket, product), f"{bucket}/{product} is lost"
-    await until("the last job", is_queue_empty)
+    await until("the last jobs", lambda: replica.call("jobs_left"))
     journal = (DIRECTORY / "mails").read_text()
     sent = re.findall(r"^sent (.*)", journal, re.M)
     done = collections.Counter(re.findall(r"^done (.*)", journal, re.M))

@@ -114,11 +114,11 @@ class Data:
         """Waits until all owners of each cart agree, and then reads everything."""
         carts = [cart for cart in self.global_carts + self.regional_carts if cart.acknowledged]
 
-        async def have_converged():
+        async def unequal_carts():
             hashes = await asyncio.gather(*(member.call("hashes", cart.bucket, cart.key) for cart in carts))
-            return all(None not in owners and len(set(owners)) == 1 for owners in hashes)
+            return [f"{cart.bucket}/{cart.key}" for cart, owners in zip(carts, hashes) if len(set(owners)) > 1]
 
-        await until("equal replicas", have_converged)
+        await until("equal replicas", unequal_carts)
         await asyncio.gather(*(cart.read(member, consistency="one") for cart in carts))
         for bucket, counters in self.counters.items():
             await asyncio.gather(*(counter.read(member.call("get", bucket, counter.key)) for counter in counters))
@@ -133,6 +133,11 @@ def must_work(operation, centre, lost):
     if lost is None or operation.startswith("local_quorum"):
         return True
     return centre != lost and not operation.startswith("each_quorum")
+
+
+def check_errors(errors, lost):
+    for (operation, centre), found in errors.items():
+        assert not found or not must_work(operation, centre, lost), f"{operation} fails in {centre}: {found[0]}"
 
 
 async def call(data, members, event):
@@ -195,11 +200,9 @@ async def hold(data, members, lost):
             await asyncio.sleep(1)
 
     latencies, errors = await call(data, members, watch())
-    for operation, centre in latencies:
-        if must_work(operation, centre, lost):
-            assert not errors[operation, centre], f"{operation} fails in {centre}: {errors[operation, centre][0]}"
-        else:
-            assert not latencies[operation, centre], f"{operation} works in {centre} without its quorum"
+    check_errors(errors, lost)
+    for (operation, centre), answers in latencies.items():
+        assert not answers or must_work(operation, centre, lost), f"{operation} works in {centre} without its quorum"
 
 
 async def lose(data, members, network, lost, is_killed):
@@ -223,7 +226,8 @@ async def lose(data, members, network, lost, is_killed):
     network.lost = None
     data.carts_in_use = KEYS
     print(f"\n{lost} returns, until all members are healthy")
-    await call(data, members, recover())
+    _, errors = await call(data, members, recover())
+    check_errors(errors, lost)
     began = time.monotonic()
     await data.verify(next(member for member in members if centre_of(member) == lost))
     print(f"all replicas are equal and complete {time.monotonic() - began:.0f} s later")

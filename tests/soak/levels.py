@@ -34,14 +34,15 @@ class Limit:
 
 
 LIMITS = {
-    "memory, MiB": Limit(statistics.median, 1.1, 0),
+    # A node returns free pages only after it has grown by an eighth of `memory_bytes`.
+    "memory, MiB": Limit(statistics.median, 1, 10),
     # Flushes and compactions make a sawtooth.
     "disk, MiB": Limit(max, 1.25, 0),
     "descriptors": Limit(statistics.median, 1, 5),
     "median latency, ms": Limit(statistics.median, 1.5, 1),
     "p99 latency, ms": Limit(statistics.median, 2, 5),
-    # An archive deletes nothing in its first day, so only its growth can be level.
-    "growth of the archive, MiB a minute": Limit(statistics.mean, 1.5, 0),
+    # An archive deletes nothing in its first day, so only its growth can be level. A merge adds a copy of all data.
+    "growth of the archive, MiB a minute": Limit(statistics.mean, 2, 0),
 }
 
 
@@ -75,11 +76,11 @@ def draw(samples, kills, minutes):
     bottom = 0
     for quantity in dict.fromkeys(sample.quantity for sample in samples):
         series = [sample for sample in samples if sample.quantity == quantity]
-        highest = max(sample.value for sample in series) or 1
+        highest = int(max(sample.value for sample in series)) + 1
         bottom += PANEL
         top = bottom - HEIGHT
         shapes.append(text(LEFT, top - 6, quantity))
-        shapes += [text(LEFT - 6, top + 8, f"{highest:.4g}", "end"), text(LEFT - 6, bottom, 0, "end")]
+        shapes += [text(LEFT - 6, top + 8, highest, "end"), text(LEFT - 6, bottom, 0, "end")]
         shapes += [f'<path d="M{x(minute):.0f} {top}V{bottom}" stroke="#e4e4e4"/>' for minute in kills]
         shapes.append(f'<path d="M{LEFT} {top}V{bottom}H{RIGHT}" fill="none" stroke="#222"/>')
         for process in sorted({sample.process for sample in series}, reverse=True):

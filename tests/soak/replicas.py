@@ -42,11 +42,11 @@ class Replica:
                 *command, cwd=self.directory, env=self.variables, stdout=log, stderr=log
             )
 
-        async def answers():
+        async def probe():
             assert self.is_running(), f"a replica has ended: see {self.log}"
-            return await self.call("status")
+            await self.call("status")
 
-        await until(f"the start of {self.name}", answers)
+        await until(f"the start of {self.name}", probe)
 
     def is_running(self):
         return self.process is not None and self.process.returncode is None
@@ -99,23 +99,33 @@ async def running(directory):
     shutil.rmtree(directory)
 
 
-async def until(event, is_reached):
-    """Repeats a check until it passes."""
-    deadline = time.monotonic() + TIMEOUT
-    while time.monotonic() < deadline:
-        with contextlib.suppress(Failed):
-            if await is_reached():
-                return
+async def until(event, obstacle):
+    """Waits until a function finds no obstacle. A long wait prints the obstacle."""
+    began = time.monotonic()
+    reported = began
+    while time.monotonic() < began + TIMEOUT:
+        try:
+            found = await obstacle()
+        except Failed as error:
+            found = error
+        if not found:
+            return
+        if time.monotonic() > reported + 30:
+            reported = time.monotonic()
+            print(f"waiting for {event}: {found}", flush=True)
         await asyncio.sleep(0.5)
-    raise AssertionError(f"waited {TIMEOUT} s for {event}")
+    raise AssertionError(f"waited {TIMEOUT} s for {event}: {found}")
 
 
 async def until_healthy(replicas):
-    async def is_healthy():
-        statuses = [await replica.call("status") for replica in replicas]
-        return all(status["health"] == "healthy" and len(status["members"]) == len(replicas) for status in statuses)
+    async def complaint():
+        for replica in replicas:
+            status = await replica.call("status")
+            if status["health"] != "healthy" or len(status["members"]) != len(replicas):
+                return f"{replica.name} is {status['health']} with {len(status['members'])} members: {status['notes']}"
+        return None
 
-    await until("a healthy cluster", is_healthy)
+    await until("a healthy cluster", complaint)
 
 
 def percentile(values, percent):

@@ -6,6 +6,7 @@
 import asyncio
 import contextlib
 import dataclasses
+import logging
 import os
 
 from starlette.applications import Starlette
@@ -91,12 +92,17 @@ class Shop:
         owners = [replica for replica in explanation.replicas if replica.role != "fallback"]
         return [owner.record and owner.record.hash for owner in owners]
 
+    async def wait_archived(self):
+        await self.db.cluster.wait_archived(300)
+
     async def status(self):
         return dataclasses.asdict(await self.db.cluster.status())
 
 
 @contextlib.asynccontextmanager
 async def lifespan(app):
+    logging.basicConfig(level="INFO", format="%(asctime)s %(levelname)s %(name)s: %(message)s")
+    ringkeep.log_to(logging.getLogger("ringkeep"))
     async with ringkeep.aio.from_env("data") as db:
         await db.ready(300)
         app.state.shop = Shop(db)
