@@ -135,9 +135,10 @@ def must_work(operation, centre, lost):
     return centre != lost and not operation.startswith("each_quorum")
 
 
-def check_errors(errors, lost):
+def check_errors(errors, centres, lost):
     for (operation, centre), found in errors.items():
-        assert not found or not must_work(operation, centre, lost), f"{operation} fails in {centre}: {found[0]}"
+        if centre in centres and must_work(operation, centre, lost):
+            assert not found, f"{operation} fails in {centre}: {found[0]}"
 
 
 async def call(data, members, event):
@@ -200,7 +201,7 @@ async def hold(data, members, lost):
             await asyncio.sleep(1)
 
     latencies, errors = await call(data, members, watch())
-    check_errors(errors, lost)
+    check_errors(errors, HOSTS, lost)
     for (operation, centre), answers in latencies.items():
         assert not answers or must_work(operation, centre, lost), f"{operation} works in {centre} without its quorum"
 
@@ -227,7 +228,7 @@ async def lose(data, members, network, lost, is_killed):
     data.carts_in_use = KEYS
     print(f"\n{lost} returns, until all members are healthy")
     _, errors = await call(data, members, recover())
-    check_errors(errors, lost)
+    check_errors(errors, HOSTS.keys() - {lost}, lost)
     began = time.monotonic()
     await data.verify(next(member for member in members if centre_of(member) == lost))
     print(f"all replicas are equal and complete {time.monotonic() - began:.0f} s later")
