@@ -236,14 +236,15 @@ async def lose(data, members, network, lost, is_killed):
 
 async def main():
     network = Network()
-    seeds = [f"{host}:{port}" for host in HOSTS.values() for port in PORTS]
+    seeds = [f"{HOSTS['eu']}:{port}" for port in PORTS]
     async with running(DIRECTORY) as members:
+        # The cluster grows by one data centre at a time, so its first voters are all in one of them.
         for centre, host in HOSTS.items():
             for zone, port in enumerate(PORTS):
                 variables = {"RINGKEEP_LOCATION": f"cloud/{centre}/{zone}"}
                 directory = DIRECTORY / f"{centre}-{zone}"
                 members.append(Replica(directory, f"{host}:{port}", seeds, variables, network.launchers[centre]))
-        await asyncio.gather(*(member.start() for member in members))
+            await asyncio.gather(*(member.start() for member in members[-len(PORTS) :]))
         await until_healthy(members)
         await members[0].call("create_bucket", "leased", local_reads=True)
         await members[0].call("create_bucket", "global", kind="eventual")
