@@ -253,7 +253,8 @@ async def verify(replica, customers):
     for customer in customers:
         await customer.verify(replica)
     for bucket, product in itertools.product(("default", "reviews"), PRODUCTS):
-        assert await replica.call("get", bucket, product) == product_text(bucket, product), f"{bucket}/{product} is lost"
+        text = await replica.call("get", bucket, product)
+        assert text == product_text(bucket, product), f"{bucket}/{product} is lost"
     await until("the last jobs", lambda: replica.call("jobs_left"))
     journal = (DIRECTORY / "mails").read_text()
     sent = re.findall(r"^sent (.*)", journal, re.M)
