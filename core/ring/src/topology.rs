@@ -570,6 +570,17 @@ mod tests {
     }
 
     #[test]
+    fn no_data_centre_of_three_keeps_a_majority_of_the_voters() {
+        let mut topology = founded(vec![member(1, "eu/a", true)], false);
+        let locations = ["eu/b", "eu/c", "us/a", "us/b", "us/c", "asia/a"];
+        for (index, location) in (2..).zip(locations) {
+            let joined = topology.next().with_member(member(index, location, true));
+            topology = joined.unwrap().0;
+        }
+        assert_eq!(topology.voters, [1, 2, 4, 5, 7].map(NodeNumber));
+    }
+
+    #[test]
     fn voters_are_durable_odd_and_spread_over_zones() {
         let mut topology = founded(vec![member(1, "dc/a", false)], false);
         assert_eq!(topology.voters, [NodeNumber(1)]);

@@ -1,5 +1,5 @@
-//! Selects the voters that agree on topology changes: an odd number of members, up to five, spread over
-//! zones. Memory nodes lose their Paxos promises in a restart, so they vote only if there is no durable node.
+//! Selects the voters that agree on topology changes: an odd number of members, up to five, spread over data centres
+//! and zones. Memory nodes lose their Paxos promises in a restart, so they vote only if there is no durable node.
 //! Members on probation vote only if a recovery has found no others.
 
 use std::collections::BTreeMap;
@@ -12,7 +12,7 @@ use super::topology::Member;
 pub const VOTERS_MAX: usize = 5;
 
 /// Selects the voters of the next topology. At most a minority changes at once: empty seats are filled, and
-/// one voter may move to a zone without voters. The number is odd, because an even one tolerates no more
+/// one seat may move to a place with fewer voters. The number is odd, because an even one tolerates no more
 /// failures. If seats are removed, voters that are up keep theirs.
 #[must_use]
 pub fn choose(
@@ -49,7 +49,7 @@ pub fn choose(
     numbers
 }
 
-/// Returns the best candidate: up, from the zone and data centre with the fewest voters, and oldest.
+/// Returns the best candidate: up, from the data centre and zone with the fewest voters, and oldest.
 fn best_seat<'a>(
     eligible: &[&'a Member],
     voters: &[&Member],
@@ -62,11 +62,11 @@ fn best_seat<'a>(
         .copied()
 }
 
-/// Compared field by field, so the zone counts first.
+/// Compared field by field, so the data centre counts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct NearbyVoters {
-    same_zone: usize,
     same_data_centre: usize,
+    same_zone: usize,
 }
 
 /// Returns how many other voters are in a member's zone, and in its data centre.
@@ -81,36 +81,35 @@ fn crowd(member: &Member, voters: &[&Member]) -> NearbyVoters {
         .filter(|voter| voter.location.data_centre() == data_centre)
         .count();
     NearbyVoters {
-        same_zone,
         same_data_centre,
+        same_zone,
     }
 }
 
-/// Moves one seat from a zone with several voters to a zone without any.
+/// Moves one seat to a data centre with fewer voters, or from a zone with several voters to a zone without any.
 fn spread_one<'a>(eligible: &[&'a Member], voters: &mut Vec<&'a Member>) {
     // With fewer than three voters, a change of one is not a minority.
     if voters.len() < 3 {
         return;
     }
-    let Some(crowded) = voters
-        .iter()
-        .copied()
-        .max_by_key(|voter| (crowd(voter, voters), voter.number))
-    else {
-        return;
-    };
-    if crowd(crowded, voters).same_zone == 0 {
-        return;
-    }
-    let mut rest = voters.clone();
-    rest.retain(|voter| voter.number != crowded.number);
-    let free = |member: &&&Member| voters.iter().all(|voter| voter.number != member.number);
-    if let Some(better) = eligible
-        .iter()
-        .filter(free)
-        .find(|member| crowd(member, &rest).same_zone == 0)
-    {
-        rest.push(better);
-        *voters = rest;
+    let mut candidates = eligible.to_vec();
+    candidates.retain(|member| voters.iter().all(|voter| voter.number != member.number));
+    let mut by_crowd = voters.clone();
+    by_crowd.sort_by_key(|voter| (crowd(voter, voters), voter.number));
+    for crowded in by_crowd.into_iter().rev() {
+        let mut rest = voters.clone();
+        rest.retain(|voter| voter.number != crowded.number);
+        let Some(best) = candidates.iter().min_by_key(|member| crowd(member, &rest)) else {
+            return;
+        };
+        let before = crowd(crowded, &rest);
+        let after = crowd(best, &rest);
+        let is_worthwhile =
+            after.same_data_centre < before.same_data_centre || after.same_zone == 0;
+        if after < before && is_worthwhile {
+            rest.push(best);
+            *voters = rest;
+            return;
+        }
     }
 }
