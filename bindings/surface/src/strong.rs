@@ -52,6 +52,7 @@ impl TransactionHandle {
         Op::new(&self.0.inner.scope, Kind::Read, async move {
             shared.object()?.read(key).await
         })
+        .repeating(self.0.object().ok().and_then(Transaction::earlier_request))
     }
 
     /// Whether a read has failed because another writer changed the snapshot. The errors of this run then mean

@@ -34,7 +34,9 @@ impl Decimal {
         if whole.len() + part.len() == 0 || !plain(whole) || !plain(part) {
             return None;
         }
-        let part = part.get(..PLACES_READ).unwrap_or(part);
+        // A positive exponent moves further digits into the places that count.
+        let places = PLACES_READ + usize::try_from(exponent).unwrap_or(0);
+        let part = part.get(..places).unwrap_or(part);
         let mut units = 0_i128;
         for digit in whole.bytes().chain(part.bytes()) {
             units = units
@@ -100,6 +102,7 @@ mod tests {
             ("5.", "-6", "-1"),
             ("0", "1e-17", "0.00000000000000001"),
             ("0", "1e-400", "0"),
+            ("0", "0.0000000000000000001e5", "0.00000000000001"),
             ("3.141592653589793238", "0", "3.14159265358979324"),
             ("0e999999999", "9007199254740993", "9007199254740993"),
         ] {

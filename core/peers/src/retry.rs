@@ -8,7 +8,9 @@
 //! A name is valid only in its cluster. One that was restored from the archive may have the effect of a request, but
 //! never has its outcome.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
+
+use siphasher::sip::SipHasher13;
 
 use super::transactions::TransactRequest;
 use ringkeep_base::error::{Error, Result};
@@ -134,7 +136,8 @@ fn checksum(
 }
 
 fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    // The hasher of the standard library may change with the compiler.
+    let mut hasher = SipHasher13::new();
     value.hash(&mut hasher);
     hasher.finish()
 }

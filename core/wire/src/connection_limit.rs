@@ -192,7 +192,7 @@ impl ConnectionLimit {
 impl ConnectionPermit {
     /// Marks the handshake as finished. The connection cannot be evicted any more. Returns false if it was
     /// evicted before: it must close.
-    pub fn known(&self) -> bool {
+    pub fn finish_handshake(&self) -> bool {
         if self.taken.lock().end_handshake(self.number) {
             self.known.store(true, Ordering::Relaxed);
         }
@@ -231,7 +231,7 @@ mod tests {
         let other = Some(IpAddr::from([10, 0, 0, 2]));
         let known = |address| {
             let permit = connections.take(address).unwrap();
-            assert!(permit.known() && permit.known());
+            assert!(permit.finish_handshake() && permit.finish_handshake());
             permit
         };
         let mut taken: Vec<_> = (0..4).map(|_| known(one)).collect();
@@ -261,7 +261,7 @@ mod tests {
         let connections = ConnectionLimit::new(limits);
         let address = Some(IpAddr::from([10, 0, 0, 1]));
         let known = connections.take(address).unwrap();
-        assert!(known.known());
+        assert!(known.finish_handshake());
         let silent: Vec<_> = (0..3).map(|_| connections.take(address).unwrap()).collect();
         let next = connections.take(address).unwrap();
         let evicted = |permit: &ConnectionPermit| permit.evicted.is_cancelled();
@@ -270,7 +270,10 @@ mod tests {
             [true, false, false]
         );
         assert!(!evicted(&known) && !evicted(&next));
-        assert!(!silent[0].known(), "it finishes its handshake too late");
+        assert!(
+            !silent[0].finish_handshake(),
+            "it finishes its handshake too late"
+        );
         drop((silent, next));
         assert_eq!((connections.open(), connections.known()), (1, 1));
     }
@@ -289,7 +292,7 @@ mod tests {
             connections.take(one).unwrap(),
             connections.take(one).unwrap(),
         ];
-        assert!(known.iter().all(ConnectionPermit::known));
+        assert!(known.iter().all(ConnectionPermit::finish_handshake));
         let silent = connections.take(other).unwrap();
         assert!(connections.take(one).is_err());
         assert!(!silent.evicted.is_cancelled());

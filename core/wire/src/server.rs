@@ -127,14 +127,13 @@ pub fn serve(
                     () = permit.evicted() => return,
                     greeted = greeted => greeted,
                 };
-                // `known` marks the handshake as finished. It returns false if the connection was just evicted.
                 if let Ok(Ok(Greeted {
                     duplex,
                     theirs,
                     version,
                     charge,
                 })) = greeted
-                    && permit.known()
+                    && permit.finish_handshake()
                 {
                     let account = charge.as_ref().map(|charge| Arc::clone(charge.account()));
                     let connection = Connection::start(

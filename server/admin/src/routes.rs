@@ -269,7 +269,7 @@ async fn carry_out(
     let token = grant.and_then(|grant| grant.token);
     if token.is_some() {
         // From now on, new connections cannot evict this one.
-        peer.permit.known();
+        peer.permit.finish_handshake();
     }
     if route.right == Right::Administer {
         let body = read_body(&shared.node, body).await?;

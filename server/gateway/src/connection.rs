@@ -155,7 +155,7 @@ impl Connection {
 
     /// Runs batches until the client gets another account: it has authenticated, or ended its authentication.
     async fn serve(&mut self) -> Result<(), End> {
-        if self.session.is_known() && !self.permit.known() {
+        if self.session.is_known() && !self.permit.finish_handshake() {
             // Another connection got the slot a moment ago.
             return Err(End::Now);
         }

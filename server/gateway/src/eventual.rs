@@ -134,12 +134,15 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
             before,
             after: None,
         };
-        let Ok(Outcome::Done { mut replies, .. }) =
-            execute(std::slice::from_ref(call), &mut view, |_| Ok(()))
-        else {
-            check(bucket, call)?;
-            entry = Some(bucket.read(key.clone()).await?);
-            continue;
+        let mut replies = match execute(std::slice::from_ref(call), &mut view, |_| Ok(())) {
+            Ok(Outcome::Done { replies, .. }) => replies,
+            Err(error) if error.kind() == ErrorKind::Canceled => {
+                check(bucket, call)?;
+                entry = Some(bucket.read(key.clone()).await?);
+                continue;
+            }
+            Err(error) => return Err(error),
+            Ok(_) => return Err(bucket.needs_strong("a conditional write")),
         };
         let keeps_value = |new: &FoundValue| matches!(&view.before, Some(Some(before)) if before.value == new.value);
         // In this order: the command has changed nothing, deleted the key, changed only the expiry, or set a value.

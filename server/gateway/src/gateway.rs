@@ -508,10 +508,13 @@ async fn serve(shared: Arc<Shared>, env: Env, client: Client, keyspace: Keyspace
         ),
         None => (Either::Left(stream), None),
         Some(secure) => {
-            let secured = env
-                .deadline(shared.handshake)
-                .limit(secure.accept(stream, &peer))
-                .await;
+            let deadline = env.deadline(shared.handshake);
+            let secured = tokio::select! {
+                biased;
+                // Another connection needs the slot.
+                () = permit.evicted() => return,
+                secured = deadline.limit(secure.accept(stream, &peer)) => secured,
+            };
             // Disconnect without a reply if the handshake fails or takes too long, as on the members' port.
             let Ok(Ok((stream, grant))) = secured else {
                 return;

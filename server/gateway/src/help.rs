@@ -65,7 +65,7 @@ pub(super) const PUBSUB: &[&str] = &[
     "NUMPAT",
     "    Count the patterns that have subscribers on this node.",
     "NUMSUB [<channel> ...]",
-    "    Count the subscribers of channels on this node.",
+    "    Count the subscribers of channels on all nodes.",
 ];
 
 pub(super) const SCRIPT: &[&str] = &[

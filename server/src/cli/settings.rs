@@ -67,7 +67,8 @@ impl Gathered {
             ),
         ] {
             if let Some(text) = text {
-                let option = name.trim_end_matches(".listen").replace('_', "-");
+                let stem = name.trim_end_matches(".listen").trim_end_matches("_ms");
+                let option = stem.replace('_', "-");
                 self.node.set_text(&format!("--{option}"), name, &text);
             }
         }

@@ -56,6 +56,8 @@ struct Slot {
 
 #[derive(Debug, Default)]
 struct State {
+    /// How often the trees were discarded.
+    doubts: u64,
     /// The copy that the trees describe. A copy with another generation was started later, and began empty.
     generation: CopyNumber,
     /// `None` if the trees are unknown.
@@ -401,6 +403,7 @@ impl State {
     fn doubt(&mut self) {
         self.ready = None;
         self.build = None;
+        self.doubts += 1;
         self.checkpoints.doubt();
     }
 
@@ -468,11 +471,11 @@ impl Replica {
             return Ok(None);
         };
         let _alone = slot.gate.write();
-        let mut build = {
-            let mut state = slot.state.lock();
-            state.meet(copy.generation);
-            state.build.take().unwrap_or_default()
-        };
+        let mut state = slot.state.lock();
+        state.meet(copy.generation);
+        let doubts_before = state.doubts;
+        let mut build = state.build.take().unwrap_or_default();
+        drop(state);
         // Writers wait at the gate, so the build can be taken out of its slot.
         let page = self.page(&PageQuery::of(
             partition,
@@ -481,6 +484,10 @@ impl Replica {
             STEP_BYTES,
         ))?;
         let mut state = slot.state.lock();
+        if state.doubts != doubts_before {
+            // The build may have counted records that the disk has lost meanwhile.
+            return Ok(Some(0));
+        }
         let mut bytes = 0;
         for item in page.items {
             bytes += (item.key.len() + item.record.len()) as u64;

@@ -176,15 +176,16 @@ impl ShutdownGate {
         self.close();
         if first {
             self.peers.pool().close();
-            // Wake the operations that wait for membership, so that they fail.
-            self.serves.change(|_| {});
         }
         first
     }
 
     /// Refuses new operations. Returns false if the gate was closed before.
     pub(crate) fn close(&self) -> bool {
-        !self.closed.swap(true, Ordering::AcqRel)
+        let was_open = !self.closed.swap(true, Ordering::AcqRel);
+        // Wake the operations that wait for membership, so that they fail.
+        self.serves.change(|_| {});
+        was_open
     }
 
     pub(crate) fn under_way(&self) -> usize {

@@ -222,6 +222,9 @@ impl Paxos {
                     reasons.push_str(&format!("; n{from}: {}", error.message()));
                 }
                 Ok(None) | Err(_) if enough => break,
+                Ok(None) | Err(_) if is_unanimous => {
+                    return Err(not_all(promises.len(), voters.len()));
+                }
                 Ok(None) | Err(_) => return Err(too_few(promises.len(), voters.len(), &reasons)),
             }
         }
@@ -442,6 +445,13 @@ fn disagreement(voters: &[Voter], from: NodeNumber, error: &Error) -> Error {
         error.kind(),
         format!("{who} does not agree: {}", error.message()),
     )
+}
+
+fn not_all(answered: usize, founders: usize) -> Error {
+    let text = format!(
+        "only {answered} of {founders} addresses have answered in time, and a new cluster needs all of them"
+    );
+    Error::new(ErrorKind::QuorumUnavailable, text)
 }
 
 fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {

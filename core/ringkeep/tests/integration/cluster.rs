@@ -137,6 +137,21 @@ fn founders() -> Vec<String> {
         .collect()
 }
 
+#[tokio::test]
+async fn closing_a_node_that_has_not_joined_ends_the_wait_for_it() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let settings = Settings {
+        listen: Some("127.0.0.1:0".to_owned()),
+        seeds: vec![silent.local_addr().unwrap().to_string()],
+        ..Settings::default()
+    };
+    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+    let node = Node::open(settings, env).await.unwrap();
+    let (ready, closed) = tokio::join!(biased; node.driver().ready(), node.close(None));
+    closed.unwrap();
+    assert_eq!(ready.unwrap_err().kind(), ErrorKind::Closed);
+}
+
 /// Opens a founder, and creates a bucket as soon as it is ready.
 async fn founder(number: usize, network: &MemoryNetwork, env: Env) -> Node {
     let seeds = founders();

@@ -4,6 +4,7 @@ use ringkeep::Node;
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_wire::{Token, hash};
+use tokio::io::AsyncWriteExt;
 
 use super::gateway::{Talk, alone, served, sharded};
 use super::limits::crowded;
@@ -119,6 +120,13 @@ async fn an_eventual_bucket_refuses_updates_that_could_get_lost() {
             format!("-ERR {name} needs a strong bucket; the bucket \"carts\" is eventual\r\n");
         talk.ask(&format!("{command}\r\n"), &refused).await;
     }
+    let marked = b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$15\r\n\xFFringkeep\x00\x9C\x4E\xD1\x27\xB8\r\n";
+    talk.0.write_all(marked).await.unwrap();
+    talk.ask(
+        "",
+        "-ERR the value begins with the mark of Ringkeep's collections: encode it\r\n",
+    )
+    .await;
     // These read and then write.
     talk.ask(
         "SET k v GET\r\nGETSET k w\r\nEXPIRE k 100\r\n",
