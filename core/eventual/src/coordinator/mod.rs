@@ -151,13 +151,18 @@ impl Coordinator {
     }
 
     /// Whether no copy here may have lost writes since this write was minted.
-    fn is_kept(&self, minted: &Minted) -> bool {
+    fn is_undamaged_since(&self, minted: &Minted) -> bool {
         minted.losses == self.context.replica.copies().losses()
     }
 
     /// Stores a write again that may have been lost to disk damage since it was minted. This node's copy was
     /// counted for it, and may have recovered from owners that did not have the write yet.
-    async fn keep(&self, copy: CopyId, minted: &Minted, request: &WriteRequest) -> Result<()> {
+    async fn store_again(
+        &self,
+        copy: CopyId,
+        minted: &Minted,
+        request: &WriteRequest,
+    ) -> Result<()> {
         let unsure = |error: Error| error.maybe_applied_if(true);
         loop {
             let losses = self.context.replica.copies().losses();

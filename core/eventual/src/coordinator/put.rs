@@ -92,7 +92,9 @@ impl Coordinator {
                 replicas, minted, ..
             } = begun;
             match ended {
-                Ok(stored) if !self.owners_changed(&replicas) && self.is_kept(&minted) => {
+                Ok(stored)
+                    if !self.owners_changed(&replicas) && self.is_undamaged_since(&minted) =>
+                {
                     return Ok(self.written(minted, &replicas, &stored));
                 }
                 ended => Box::pin(self.retry_replication(replicas, ended, minted, request)),
@@ -130,6 +132,7 @@ impl Coordinator {
     fn admit(&self, request: &WriteRequest) -> Result<Option<Admitted>> {
         let (replicas, requirement) = self.replicas_of(request)?;
         self.check_floor(request.floor)?;
+        // The write may replace versions that only other owners have.
         if self.needs_read_first(&replicas, request) {
             return Ok(None);
         }
@@ -232,8 +235,8 @@ impl Coordinator {
         loop {
             let reported = match ended {
                 Ok(stored) if !self.owners_changed(&replicas) => {
-                    if !self.is_kept(&minted) {
-                        self.keep(replicas.copy, &minted, request).await?;
+                    if !self.is_undamaged_since(&minted) {
+                        self.store_again(replicas.copy, &minted, request).await?;
                     }
                     return Ok(self.written(minted, &replicas, &stored));
                 }

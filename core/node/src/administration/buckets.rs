@@ -65,7 +65,7 @@ impl Administration {
     ///
     /// # Errors
     /// `InvalidArgument` if the bucket was not dropped, as far as this node knows.
-    pub(super) fn sweep_body(self: &Arc<Self>, bucket: BucketId) -> Result<Body> {
+    pub(super) fn await_swept_body(self: &Arc<Self>, bucket: BucketId) -> Result<Body> {
         let topology = self.topology.current().ok_or_else(no_cluster)?;
         if !topology.has_dropped(bucket) {
             return Err(Error::invalid(format!(

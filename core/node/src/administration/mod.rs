@@ -168,7 +168,7 @@ impl Administration {
                 self.compare_body(bucket.as_deref(), deadline).await?
             }
             AdminOperation::DropBucket { name } => self.drop_bucket_body(&name, deadline).await?,
-            AdminOperation::Sweep { bucket } => self.sweep_body(BucketId(bucket))?,
+            AdminOperation::Sweep { bucket } => self.await_swept_body(BucketId(bucket))?,
             AdminOperation::Leave { node_id } => self.leave_body(node_id, deadline).await?,
             AdminOperation::Remove { node_id, force } => {
                 self.remove_body(node_id, force, deadline).await?
@@ -287,8 +287,8 @@ impl Administration {
                 self.topology.catch_up(known).await;
                 let operation = AdminOperation::try_from(&start)?;
                 let watch = self.start(by, operation, deadline).await?;
+                // A client's next request may depend on the change. One without a topology needs none.
                 if start.epoch.is_some() {
-                    // A client's next request may depend on the change.
                     topology = self
                         .topology
                         .current()

@@ -1,5 +1,5 @@
-//! Merges the lists of several data centres. The first owners are given. Each further place goes to the data
-//! centre furthest below its share that the spread allows, preferably the one that had it before.
+//! Merges the lists of several data centres. The first `OWNERS_FIRST` owners of each row are given. Each further
+//! place goes to the data centre furthest below its share that the spread allows, preferably the one that had it before.
 
 use std::collections::BTreeMap;
 

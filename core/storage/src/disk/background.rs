@@ -167,7 +167,7 @@ fn refuse_writes_if_stuck(shared: &Shared, cause: Option<Error>) {
 struct Ticks {
     last: Instant,
     scrub: Scrub,
-    deletes: u64,
+    deletes_weighed: u64,
 }
 
 #[expect(
@@ -179,7 +179,7 @@ impl Ticks {
         Self {
             last: Instant::now(),
             scrub: Scrub::resume(&shared.tables),
-            deletes: 0,
+            deletes_weighed: 0,
         }
     }
 
@@ -191,7 +191,7 @@ impl Ticks {
         if let Some(id) = self.scrub.step(&shared.tables) {
             shared.suspect_table(id);
         }
-        shared.flush_deletes(&mut self.deletes)
+        shared.flush_deletes(&mut self.deletes_weighed)
     }
 }
 
@@ -232,6 +232,7 @@ pub(super) fn merge(shared: &Shared, tick: &mut dyn FnMut() -> Result<()>) -> Re
 fn compact_level(shared: &Shared) -> Result<bool> {
     let view = shared.tables.view();
     let table_bytes = shared.tables.table_bytes;
+    // `Engine::reclaim` may have asked to free overwritten values.
     let step = if shared.take_reclaim(&view) {
         Compaction::of_level_0(&view, table_bytes)
     } else {
