@@ -22,7 +22,9 @@ pub use feed::Followers;
 pub use own_cluster::OwnCluster;
 pub use peers::{HealthObservation, Observer, Peers};
 pub use pool::{Check, Introduce, Pool};
-pub use request::{Caller, ReadRequest, ScanRequest, Scanned, ScannedPage, WriteRequest, Written};
+pub use request::{
+    Caller, KeyRequest, ReadRequest, ScanRequest, Scanned, ScannedPage, WriteRequest, Written,
+};
 pub use retry::Naming;
 pub use ringkeep_ring::AdminOperation;
 pub use ringkeep_wire::control::{

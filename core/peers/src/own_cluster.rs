@@ -66,7 +66,8 @@ impl ClusterCheck {
     }
 }
 
-/// Returns the connection, unless its node may belong to another cluster.
+/// Returns the connection, unless its node may belong to another cluster. The source of the error then tells the
+/// circuit breaker that a stranger is at the address.
 pub(super) fn in_cluster(
     connection: Arc<Connection>,
     check: Option<ClusterCheck>,

@@ -373,7 +373,7 @@ async fn store(
             Payload::Value(value) => Call::put(key.clone(), value, expiry(options.ttl)),
             Payload::Tombstone => Call::delete(key.clone()),
         };
-        // `clear` deletes collections by their version.
+        // With a Redis port, `change` refuses collections. But `clear` deletes them by their version.
         let call = if call.command == ringkeep_commands::Command::Del
             && matches!(options.condition, Some(Condition::Version(_)))
         {

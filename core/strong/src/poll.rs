@@ -71,8 +71,8 @@ impl Poll {
         sound >= *needed || granted().count() == owners.len()
     }
 
-    /// The current leader. Without one that reaches a majority, the owner that should be elected: the one
-    /// with the latest position, and among equals the first in the list.
+    /// The current leader, unless that is `me`, which may want to step down. Without one that reaches a majority, the
+    /// owner that should be elected: the one with the latest position, and among equals the first in the list.
     ///
     /// # Errors
     /// `QuorumUnavailable` with the reason for each owner that did not count.

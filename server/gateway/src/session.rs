@@ -167,7 +167,7 @@ impl Session {
             return Err(Reply::error(text));
         }
         if (matches!(command.run, Run::Now(_)) || command.name == "pubsub")
-            && !matches!(command.name, "echo" | "ping" | "script")
+            && !matches!(command.name, "echo" | "ping")
             && request.iter().map(Bytes::len).sum::<usize>() > ARGUMENT_BYTES_MAX
         {
             let text = format!(

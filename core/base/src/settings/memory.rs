@@ -16,7 +16,7 @@ const SHARD_BYTES: u64 = 3_000;
 /// More shards than all buckets together can have.
 const SHARDS_UNLIMITED: u32 = 1 << 30;
 
-/// The shares of `memory_bytes`, in bytes.
+/// The shares of `memory_bytes`, in bytes. Together they exceed it, because no load uses all at once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MemoryShares {
     /// The cache for blocks of tables.

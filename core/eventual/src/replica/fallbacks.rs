@@ -309,7 +309,7 @@ impl Fallbacks {
                 actor,
                 ..held.state
             };
-            store(engine, NAME_PREFIX, partition, &state, false)?;
+            store(engine, NAME_PREFIX, partition, &state, held.ending)?;
             held.state = state;
         }
         Ok(())

@@ -110,7 +110,8 @@ impl Replica {
                 .get_mut(&stripe_of(bucket, key))
                 .expect("every key's stripe is locked");
             // `merge` decides about a record that was just collected.
-            if stored.contains(key) || recently_collected.has(target, record, false, &self.env)? {
+            let is_stored = stored.contains(key);
+            if is_stored || recently_collected.has(target, record, is_stored, &self.env)? {
                 others.push(index);
                 continue;
             }

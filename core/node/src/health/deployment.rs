@@ -53,7 +53,7 @@ pub(super) fn handover_note(needed: Duration, settings: &Settings) -> Option<Str
     })
 }
 
-/// Warns if the loss of one machine would cost a partition its majority.
+/// Warns if one machine has a majority of the owners of a partition.
 pub(super) fn machine_note(topology: &Topology) -> Option<String> {
     if !topology.has_ephemeral_members() {
         return None;

@@ -151,7 +151,7 @@ impl Lookup {
     }
 }
 
-/// Identifies a list of founders. Never 0.
+/// Identifies a list of founders in the requests of Paxos. Never 0.
 pub(super) fn hash(founders: &[String]) -> u64 {
     xxh3_64(founders.join(",").as_bytes()).max(1)
 }

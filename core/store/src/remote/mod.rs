@@ -24,9 +24,9 @@ use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::{
-    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, Peers, Pool,
-    ReadRequest, Router, ScanRequest, Scanned, TaskId, TaskWatch, TopologySource, TransactRequest,
-    TransactResults, WriteRequest, Written, cancel_task, find_task, follow,
+    AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, KeyRequest,
+    Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TaskId, TaskWatch, TopologySource,
+    TransactRequest, TransactResults, WriteRequest, Written, cancel_task, find_task, follow,
 };
 use ringkeep_ring::bucket::BUCKET_DEFAULT;
 use ringkeep_ring::{Kind, Location, Topology};
@@ -372,8 +372,16 @@ impl ClientCore {
 /// Poll interval of `ready`.
 const READY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why the router always has an answer for a client.
-const NO_MEMBER: &str = "a client never coordinates a request";
+impl ClientCore {
+    /// Lets a member coordinate a request to an eventual bucket.
+    async fn coordinate<R: KeyRequest>(&self, request: &R) -> Result<R::Answer> {
+        let me = None;
+        let except = None;
+        let answer = self.router.coordinate(request, me, except).await;
+        let answer = answer.map_err(|error| self.source.with_cause(error))?;
+        Ok(answer.expect("a client never coordinates a request itself"))
+    }
+}
 
 impl Backend for ClientCore {
     fn topology(&self) -> Option<Arc<Topology>> {
@@ -405,18 +413,14 @@ impl Backend for ClientCore {
     ) -> BoxFuture<'static, Result<(Option<Bytes>, Time)>> {
         Box::pin(async move {
             self.open()?;
-            let answer = self.router.coordinate(&request, None, None).await;
-            let answer = answer.map_err(|error| self.source.with_cause(error))?;
-            Ok(answer.expect(NO_MEMBER))
+            self.coordinate(&request).await
         })
     }
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
             self.open()?;
-            let answer = self.router.coordinate(&request, None, None).await;
-            let answer = answer.map_err(|error| self.source.with_cause(error))?;
-            Ok(answer.expect(NO_MEMBER))
+            self.coordinate(&request).await
         })
     }
 
