@@ -77,6 +77,7 @@ impl Cursor {
         if self.last.as_ref() >= Some(&entry.place) {
             return Err(self.damaged("its keys are out of order"));
         }
+        // Such an entry ends its frame, and its value follows.
         if let Stored::Apart(stored_bytes) = entry.value {
             if self.offset + stored_bytes > self.current().bytes {
                 return Err(self.damaged("a value exceeds it"));

@@ -316,7 +316,7 @@ impl Resolved {
     }
 
     /// Prepares a `put` or a `delete`. They refuse collections. Without a Redis port there are none, and a put reads nothing.
-    pub(crate) fn change(&self, call: Call) -> Call {
+    pub(crate) fn sparing_collections(&self, call: Call) -> Call {
         if self.topology.uses_redis {
             call.sparing_collections()
         } else {

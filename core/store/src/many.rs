@@ -109,7 +109,9 @@ pub(super) async fn put(
     };
     let calls: Vec<_> = items
         .into_iter()
-        .map(|(key, value)| resolved.change(Call::put(key, value, expiry(options.ttl))))
+        .map(|(key, value)| {
+            resolved.sparing_collections(Call::put(key, value, expiry(options.ttl)))
+        })
         .collect();
     let results = bucket
         .run_each(

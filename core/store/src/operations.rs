@@ -373,13 +373,13 @@ async fn store(
             Payload::Value(value) => Call::put(key.clone(), value, expiry(options.ttl)),
             Payload::Tombstone => Call::delete(key.clone()),
         };
-        // With a Redis port, `change` refuses collections. But `clear` deletes them by their version.
+        // `clear` deletes collections by their version.
         let call = if call.command == ringkeep_commands::Command::Del
             && matches!(options.condition, Some(Condition::Version(_)))
         {
             call
         } else {
-            resolved.change(call)
+            resolved.sparing_collections(call)
         };
         let request = strong::conditional(bucket, &resolved, call, options, deadline);
         let version = strong::transact(bucket, &resolved, request).await?.version;

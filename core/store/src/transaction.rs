@@ -557,7 +557,7 @@ impl Transaction {
             });
         let resolved = self.bucket.resolve().ok();
         let changes = changes.map(|call| match &resolved {
-            Some(resolved) => resolved.change(call),
+            Some(resolved) => resolved.sparing_collections(call),
             None => call,
         });
         let pushes = std::mem::take(&mut steps.pushes);

@@ -49,7 +49,8 @@ impl Socket {
         self.account = Arc::clone(account);
     }
 
-    /// Returns when at most `unsent_max` bytes of the output remain, or when input has arrived.
+    /// Returns when at most `unsent_max` bytes of the output remain, or when input has arrived. Without any
+    /// output, it waits only for input: forever, unless it `reads`.
     pub(super) async fn transfer(&mut self, unsent_max: usize, reads: bool) {
         let input = &mut self.input;
         let output = &mut self.output;

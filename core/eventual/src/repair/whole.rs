@@ -220,6 +220,7 @@ impl Exchange {
     }
 
     /// Merges one record into this node's own copy. Extends the lease of the clock if the merge needs that.
+    /// Fails if `since`, the time at which the record was read, is too long ago.
     async fn take_over(
         &self,
         partition: PartitionId,

@@ -289,6 +289,7 @@ impl Archiver {
         }
         let head = self.writer.read_or_create().await?;
         self.writer.check_own(&head)?;
+        // Tombstones may have been collected meanwhile, so earlier Merkle roots must no longer count.
         if self.writer.has_gap(&head) {
             self.writer.resume().await?;
         }

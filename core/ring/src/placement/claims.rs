@@ -234,7 +234,8 @@ fn holds(spots: &[Spot], steps: &[Step], partitions: u32, slack: i64) {
             }
         }
         let again = place(&after, &refs, partitions);
-        let exact = if after.lists.len() == 1 {
+        let data_centres = after.lists.len();
+        let exact = if data_centres == 1 {
             OWNERS_MAX
         } else {
             OWNERS_FIRST

@@ -271,7 +271,7 @@ impl<'a> Iterator for Operations<'a> {
     }
 }
 
-/// Encodes a key range as part of an engine key.
+/// Encodes a dropped key range as part of an engine key.
 pub(super) fn encode_range(from: &[u8], to: &[u8]) -> Vec<u8> {
     let length = u32::try_from(from.len())
         .expect("keys are bounded")
