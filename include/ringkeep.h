@@ -674,7 +674,8 @@ void rk_free(void *p);
 /* Opens a completion queue for operations of this store. */
 rk_status rk_queue_open(rk_store *s, rk_queue **out, rk_error *err);
 
-/* The file descriptor to poll: readable while completions wait. Do not read from it. -1 if q is NULL. */
+/* The file descriptor to poll: readable while completions wait. Do not read from it. -1 if q is NULL.
+   On Windows, it is a SOCKET. */
 int rk_queue_fd(const rk_queue *q);
 
 /* Runs at most max callbacks on this thread and returns how many it ran. Never blocks. */

@@ -20,6 +20,7 @@ jobs:
           - { target: aarch64-unknown-linux-musl, machine: ubuntu-24.04-arm, libc: musllinux_1_2 }
           - { target: aarch64-apple-darwin, machine: macos-15 }
           - { target: x86_64-apple-darwin, machine: macos-15-intel }
+          - { target: x86_64-pc-windows-gnu, machine: ubuntu-24.04 }
     runs-on: ${{ matrix.machine }}
     steps:
       - uses: actions/checkout@v5
@@ -32,11 +33,14 @@ jobs:
         with:
           node-version: 20
       - run: rustup target add ${{ matrix.target }}
+      - if: contains(matrix.target, 'windows')
+        run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
       # Also installs the packages and runs small programs with them.
       - run: make dist TARGET=${{ matrix.target }}
       # Python without a GIL needs a wheel of its own. maturin adds the licences if they are there.
       - run: cp LICENSE-* python/
       - uses: PyO3/maturin-action@v1
+        if: ${{ !contains(matrix.target, 'windows') }}
         with:
           working-directory: python
           target: ${{ matrix.target }}
@@ -51,8 +55,40 @@ jobs:
             node/*.node
           if-no-files-found: error
 
+  # Tests the packages for Windows, which were built on Linux.
+  windows:
+    needs: build
+    runs-on: windows-2025
+    defaults:
+      run:
+        shell: bash
+    env:
+      PYTHONUTF8: "1"
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+      - uses: actions/download-artifact@v5
+        with:
+          name: x86_64-pc-windows-gnu
+      - run: python -m pip install --constraint scripts/requirements.txt dist/*.whl pytest
+      - run: pytest python/tests/test_portable.py python/tests/test_behaviour.py
+      - run: node --test node/test/behaviour.test.js
+      - name: Link the C library with the compiler of Microsoft
+        run: |
+          mkdir prefix
+          tar -xzf dist/*-windows-gnu.tar.gz --strip-components 1 -C prefix
+          cmake -S tests/packages -B smoke "-DCMAKE_PREFIX_PATH=$PWD/prefix"
+          cmake --build smoke --config Release --target shared
+          PATH=$PWD/prefix/bin:$PATH smoke/Release/shared.exe
+          prefix/bin/ringkeep.exe --version
+
   publish:
-    needs: [test, build]
+    needs: [test, build, windows]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -72,9 +108,9 @@ jobs:
         run: |
           ls dist
           test -f "dist/ringkeep-${GITHUB_REF_NAME#v}.tgz"
-          test "$(find dist -name '*.tgz' | wc -l)" -eq 7
-          test "$(find dist -name '*.whl' | wc -l)" -eq 12
-          test "$(find dist -name '*.tar.gz' | wc -l)" -eq 6
+          test "$(find dist -name '*.tgz' | wc -l)" -eq 8
+          test "$(find dist -name '*.whl' | wc -l)" -eq 13
+          test "$(find dist -name '*.tar.gz' | wc -l)" -eq 7
           mkdir wheels
           mv dist/*.whl wheels
       - uses: pypa/gh-action-pypi-publish@release/v1

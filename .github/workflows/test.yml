@@ -35,3 +35,29 @@ jobs:
       - uses: mamba-org/setup-micromamba@v2
       - run: make build
       - run: scripts/runtimes
+
+  # Builds from the sources with the compiler of the system, as a user would.
+  native:
+    strategy:
+      fail-fast: false
+      matrix:
+        machine: [windows-2025, macos-15]
+    runs-on: ${{ matrix.machine }}
+    defaults:
+      run:
+        shell: bash
+    env:
+      PYTHONUTF8: "1"
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - uses: actions/setup-node@v5
+        with:
+          node-version: 20
+      - run: cargo test -p ringkeep-platform -p ringkeep-crash -p ringkeep-behaviour
+      - run: python -m pip install --constraint scripts/requirements.txt ./python pytest
+      - run: pytest python/tests/test_portable.py python/tests/test_behaviour.py
+      - run: node node/build.js
+      - run: node --test node/test/behaviour.test.js

@@ -95,6 +95,7 @@ pub unsafe extern "C" fn rk_queue_open(
 }
 
 /// The file descriptor to poll: readable while completions wait. Do not read from it. -1 if q is NULL.
+/// On Windows, it is a SOCKET.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_queue_fd(q: *const rk_queue) -> c_int {
     // SAFETY: guaranteed by this function's caller.

@@ -1,9 +1,9 @@
 //! The program `ringkeep` as a function. `program.c` is a launcher for it, which `scripts/install-c`
 //! installs.
 
-use std::ffi::{CStr, OsStr, c_char, c_int};
-use std::os::unix::ffi::OsStrExt;
+use std::ffi::{CStr, c_char, c_int};
 
+use ringkeep_platform::console;
 use ringkeep_server::program;
 
 /// Runs the program `ringkeep` with the arguments of main() and returns its exit code. It handles SIGINT and
@@ -23,7 +23,7 @@ pub unsafe extern "C" fn rk_run_program(argc: c_int, argv: *mut *mut c_char) -> 
                 .as_ref()
                 .map(|first| CStr::from_ptr(first))
         }?;
-        Some(OsStr::from_bytes(text.to_bytes()).to_owned())
+        Some(console::argument(text.to_bytes()))
     });
     program::run(arguments.collect::<Vec<_>>()).into()
 }

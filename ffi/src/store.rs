@@ -1,7 +1,6 @@
 //! Opens, closes and frees stores.
 
 use std::ffi::c_char;
-use std::os::fd::{FromRawFd, OwnedFd};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -91,19 +90,15 @@ impl rk_store {
 /// system for the process id. Installs an exit hook, too, which closes ephemeral nodes.
 pub(crate) fn install_hooks() {
     static WATCH: std::sync::Once = std::sync::Once::new();
-    extern "C" fn in_child() {
-        // SAFETY: the child has its own copy of each number. Nothing else in the child uses these files.
-        fork::in_child(|number| unsafe { OwnedFd::from_raw_fd(number) });
-    }
     extern "C" fn at_exit() {
         guard_or((), ringkeep_surface::exit::close_ephemeral);
     }
     WATCH.call_once(|| {
-        // SAFETY: the handler does not unwind. If it cannot be installed, the cluster removes the node later.
-        unsafe { libc::atexit(at_exit) };
-        // SAFETY: the handler does only what is allowed in a forked child.
-        if unsafe { libc::pthread_atfork(None, None, Some(in_child)) } == 0 {
-            fork::watched();
+        fork::watch();
+        // Windows runs the exit hooks of a DLL after it has ended all other threads, and a close needs them.
+        if cfg!(unix) {
+            // SAFETY: the handler does not unwind. If it cannot be installed, the cluster removes the node later.
+            unsafe { libc::atexit(at_exit) };
         }
     });
 }

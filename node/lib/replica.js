@@ -52,7 +52,12 @@ function stopWorkers(signal) {
   const cluster = require('node:cluster')
   // Such listeners usually start a new worker.
   cluster.removeAllListeners('exit').removeAllListeners('disconnect')
-  const stop = (worker) => new Promise((ended) => worker.removeAllListeners('exit').once('exit', ended).process.kill(signal))
+  const stop = (worker) =>
+    new Promise((ended) => {
+      worker.removeAllListeners('exit').once('exit', ended)
+      // On Windows, the console has told all its processes, and `kill` would end them without a handover.
+      if (process.platform !== 'win32') worker.process.kill(signal)
+    })
   return Promise.all(Object.values(cluster.workers ?? {}).filter((worker) => !worker.isDead()).map(stop))
 }
 

@@ -141,4 +141,5 @@ def _reset_in_child() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-os.register_at_fork(after_in_child=_reset_in_child)
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_reset_in_child)

@@ -58,9 +58,14 @@ impl Drop for Waiting {
     }
 }
 
-/// Resets the count in a forked child, which has none of the parent's threads. Only stores to an atomic.
-pub(crate) fn in_child() {
-    WAITING.store(0, Ordering::Release);
+/// Installs the fork hooks. A child has none of the parent's threads, so it resets their count.
+pub(crate) fn watch_forks() {
+    extern "C" fn in_child() {
+        WAITING.store(0, Ordering::Release);
+    }
+    ringkeep_surface::fork::watch();
+    // Without this hook, a child only takes longer to exit.
+    let _installed = ringkeep_platform::fork::on_fork(in_child);
 }
 
 /// Fails if the interpreter is exiting.

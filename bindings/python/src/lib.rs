@@ -18,7 +18,6 @@ mod entry;
 mod errors;
 mod exit;
 mod feed;
-mod fork;
 mod gevent;
 mod log;
 mod loops;
@@ -87,7 +86,7 @@ mod _ringkeep {
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {
-        crate::fork::watch();
+        crate::exit::watch_forks();
         module.add("__version__", env!("CARGO_PKG_VERSION"))?;
         Ok(())
     }

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use pyo3::exceptions::{PyRuntimeError, PyStopIteration};
+use pyo3::exceptions::{PyNotImplementedError, PyRuntimeError, PyStopIteration};
 use pyo3::intern;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
@@ -61,12 +61,21 @@ impl Drain {
                 self.queue.finish();
             }
         });
-        if let Some(fd) = self.queue.fd() {
+        let removed =
             self.event_loop
-                .call_method1(py, intern!(py, "remove_reader"), (fd,))?;
+                .call_method1(py, intern!(py, "remove_reader"), (self.queue.fd(),));
+        if let Err(error) = removed
+            && !error.is_instance_of::<PyNotImplementedError>(py)
+        {
+            return Err(error);
         }
         self.queue.close();
         Ok(())
+    }
+
+    /// Whether no completion will come any more.
+    fn is_closed(&self) -> bool {
+        self.queue.is_closed()
     }
 }
 
@@ -121,7 +130,12 @@ impl Loops {
                 queue: Arc::clone(&queue),
             },
         )?;
-        event_loop.call_method1("add_reader", (queue.fd(), &drain))?;
+        match event_loop.call_method1("add_reader", (queue.fd(), &drain)) {
+            Err(error) if error.is_instance_of::<PyNotImplementedError>(py) => py
+                .import("ringkeep._proactor")?
+                .call_method1("add_reader", (event_loop, queue.fd(), &drain))?,
+            added => added?,
+        };
         self.served.lock().push(LoopQueue {
             event_loop: event_loop.clone().unbind(),
             drain,

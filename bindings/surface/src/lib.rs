@@ -31,7 +31,6 @@ mod reply;
 mod runtime;
 mod scan;
 mod scope;
-mod signal;
 mod store;
 mod strong;
 #[cfg(test)]

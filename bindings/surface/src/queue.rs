@@ -2,24 +2,24 @@
 //! is woken once when the queue becomes non-empty, not once per completion.
 
 use std::collections::VecDeque;
+use std::ffi::c_int;
 use std::fmt;
-use std::os::fd::RawFd;
 use std::sync::Arc;
 use std::thread::ThreadId;
 
-use ringkeep_base::error::Result;
+use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::{Condvar, Mutex};
+use ringkeep_platform::signal::SignalFd;
 
 use crate::fork;
 use crate::in_flight::InFlight;
-use crate::signal::SignalFd;
 
 /// A completion: the user's callback with its result.
 pub(crate) type Completion = Box<dyn FnOnce() + Send>;
 
 /// How the queue notifies its owner of new completions.
 pub enum Wake {
-    /// A file descriptor that is readable while completions wait.
+    /// A file descriptor that is readable while completions wait. On Windows, it is a socket.
     EventFd,
     /// A callback that runs on any thread when the queue becomes non-empty, and after a `drain` that leaves
     /// completions.
@@ -71,7 +71,11 @@ impl Queue {
     /// `Io` if the operating system provides no file descriptor.
     pub fn new(wake: Wake) -> Result<Arc<Self>> {
         let notifier = match wake {
-            Wake::EventFd => Notifier::Fd(SignalFd::new()?),
+            Wake::EventFd => {
+                let refused =
+                    |error| Error::io("the completion queue has no file descriptor", error);
+                Notifier::Fd(SignalFd::new().map_err(refused)?)
+            }
             Wake::Callback(callback) => Notifier::Callback(callback),
         };
         Ok(Arc::new(Self {
@@ -85,7 +89,7 @@ impl Queue {
 
     /// The descriptor to poll for reading; `None` with a callback. Do not read from it: `drain` does that.
     #[must_use]
-    pub fn fd(&self) -> Option<RawFd> {
+    pub fn fd(&self) -> Option<c_int> {
         match &self.notifier {
             Notifier::Fd(signal) => Some(signal.raw()),
             Notifier::Callback(_) => None,

@@ -19,6 +19,7 @@ use crate::{Condition, Object, ObjectVersion, Objects, Put};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hex;
+use ringkeep_platform::files::{open_directory, path_of_url, rename, unlock};
 
 const LOCK: &str = "lock";
 /// A write polls for the lock, so that a paused process cannot block its thread for good.
@@ -42,15 +43,20 @@ impl Directory {
     /// Takes the part of a URL after `file://`.
     pub(crate) fn open(location: &str, env: &Env) -> Result<Self> {
         let path = location.strip_prefix("localhost").unwrap_or(location);
-        let is_plain = path.starts_with('/') && !path.contains(['?', '#']);
+        let is_plain = !path.contains(['?', '#']);
         let decoded = percent_decode_str(path).decode_utf8().ok();
-        let Some(root) = decoded.filter(|_| is_plain) else {
+        let Some(root) = decoded
+            .as_deref()
+            .and_then(path_of_url)
+            .filter(|_| is_plain)
+        else {
             return Err(Error::invalid(
-                "the URL of the archive is no absolute path: write it as file:///var/lib/archive",
+                "the URL of the archive is no absolute path: write it as file:///var/lib/archive, or on Windows as \
+                file:///C:/archive",
             ));
         };
         let files = Files {
-            root: PathBuf::from(root.as_ref()),
+            root: root.to_owned(),
             was_present: AtomicBool::new(false),
         };
         Ok(Self {
@@ -173,8 +179,8 @@ impl Files {
             }
         };
         if holds {
-            fs::rename(temporary, path)?;
-            File::open(parent(path))?.sync_all()?;
+            rename(temporary, path)?;
+            open_directory(parent(path))?.sync_all()?;
         }
         Ok(holds)
     }
@@ -184,7 +190,11 @@ struct Lock(File);
 
 impl Lock {
     fn take(path: &Path) -> io::Result<Self> {
-        let file = File::options().append(true).create(true).open(path)?;
+        let file = File::options()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(path)?;
         for _ in 0..LOCK_POLLS_MAX {
             match file.try_lock() {
                 Ok(()) => return Ok(Self(file)),
@@ -199,7 +209,7 @@ impl Lock {
 impl Drop for Lock {
     fn drop(&mut self) {
         // Closing the file is not enough if a forked child has inherited it.
-        let _released_on_close = self.0.unlock();
+        let _released_on_close = unlock(&self.0);
     }
 }
 
@@ -219,7 +229,7 @@ fn create_directories(path: &Path) -> io::Result<()> {
     }
     create_directories(parent(path))?;
     fs::create_dir_all(path)?;
-    File::open(parent(path))?.sync_all()
+    open_directory(parent(path))?.sync_all()
 }
 
 fn version_of(content: &[u8]) -> ObjectVersion {

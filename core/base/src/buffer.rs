@@ -53,7 +53,7 @@ pub fn copy(bytes: &[u8]) -> Bytes {
 /// With the variable, the user has told glibc which blocks to map.
 #[inline]
 fn needs_mapping(bytes: usize) -> bool {
-    cfg!(target_env = "gnu")
+    cfg!(all(target_os = "linux", target_env = "gnu"))
         && bytes >= MAPPED_BYTES_MIN
         && std::env::var_os("MALLOC_MMAP_THRESHOLD_").is_none()
 }

@@ -4,7 +4,6 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
@@ -13,6 +12,7 @@ use std::time::Duration;
 use crate::sync::Mutex;
 use rand::rngs::SmallRng;
 use rand::{RngCore, SeedableRng};
+use ringkeep_platform::machine;
 use tokio_util::task::TaskTracker;
 
 use super::error::{Error, ErrorKind, Result};
@@ -57,12 +57,7 @@ impl WallClock for SystemClock {
     }
 
     fn uptime(&self) -> Option<Duration> {
-        // The monotonic clock of Linux stops during a suspend. That of macOS does not.
-        #[cfg(target_os = "linux")]
-        let clock = rustix::time::ClockId::Boottime;
-        #[cfg(not(target_os = "linux"))]
-        let clock = rustix::time::ClockId::Monotonic;
-        Duration::try_from(rustix::time::clock_gettime(clock)).ok()
+        machine::uptime()
     }
 }
 
@@ -439,18 +434,9 @@ impl Env {
     }
 }
 
-/// The kernel's id of this boot of the operating system. Empty if unknown.
+/// The id of this boot of the operating system. Empty if unknown.
 #[must_use]
 pub fn boot_id() -> &'static str {
-    static ID: LazyLock<String> = LazyLock::new(|| {
-        let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").or_else(|_| {
-            // macOS has no such file.
-            let printed = Command::new("/usr/sbin/sysctl")
-                .args(["-n", "kern.bootsessionuuid"])
-                .output()?;
-            String::from_utf8(printed.stdout).map_err(std::io::Error::other)
-        });
-        id.unwrap_or_default().trim().to_owned()
-    });
+    static ID: LazyLock<String> = LazyLock::new(|| machine::boot_id().unwrap_or_default());
     &ID
 }

@@ -353,11 +353,8 @@ impl Error {
     /// Whether the process or the machine was out of file descriptors or memory. The disk is fine.
     #[must_use]
     pub fn is_exhaustion(&self) -> bool {
-        const ENOMEM: i32 = 12;
-        const ENFILE: i32 = 23;
-        const EMFILE: i32 = 24;
-        let code = self.io_source().and_then(std::io::Error::raw_os_error);
-        code.is_some_and(|code| [ENOMEM, ENFILE, EMFILE].contains(&code))
+        self.io_source()
+            .is_some_and(ringkeep_platform::machine::is_exhaustion)
     }
 
     fn io_kind(&self) -> Option<std::io::ErrorKind> {

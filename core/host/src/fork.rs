@@ -1,9 +1,9 @@
 //! Detects forked child processes, in which inherited handles must fail. A `getpid` call can cost hundreds of
-//! nanoseconds on a virtual machine. Bindings that install a fork hook announce that here, and the process id
-//! is cached.
+//! nanoseconds on a virtual machine. So the bindings install a fork hook, and the process id is cached.
 
-use std::os::fd::{OwnedFd, RawFd};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+
+use ringkeep_platform::fork::{close_sockets_on_fork, on_fork};
 
 /// The process id is not cached.
 const UNKNOWN: u32 = 0;
@@ -11,17 +11,20 @@ const UNKNOWN: u32 = 0;
 static WATCHED: AtomicBool = AtomicBool::new(false);
 static PID: AtomicU32 = AtomicU32::new(UNKNOWN);
 
-/// Announces that [`in_child`] will run in every forked child before any other call of this library. This
-/// enables the cache.
+/// Announces that no forked child will use the cached process id. This enables the cache.
 pub fn watched() {
     WATCHED.store(true, Ordering::Release);
 }
 
-/// Clears the cached process id and closes inherited sockets. Call it in every forked child. `own` returns
-/// the file with a number. All steps are async-signal-safe.
-pub fn in_child(own: fn(RawFd) -> OwnedFd) {
-    PID.store(UNKNOWN, Ordering::Release);
-    ringkeep_wire::close_inherited(own);
+/// Installs fork hooks that close inherited sockets and clear the cache, and enables the cache. Call it once.
+pub fn watch() {
+    extern "C" fn in_child() {
+        PID.store(UNKNOWN, Ordering::Release);
+    }
+    close_sockets_on_fork();
+    if on_fork(in_child) {
+        watched();
+    }
 }
 
 /// Returns the id of the current process.

@@ -3,18 +3,13 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use rustix::io::Errno;
+pub(super) use ringkeep_platform::files::is_unreadable;
+use ringkeep_platform::files::read_exact_at;
 
 /// Bytes that count as lost together: a page of the operating system's cache.
 const BLOCK: usize = 4_096;
-
-/// Whether the disk cannot read this part of a file.
-pub(super) fn is_unreadable(error: &io::Error) -> bool {
-    error.raw_os_error() == Some(Errno::IO.raw_os_error())
-}
 
 /// Reads a whole file. Zeros replace the parts that cannot be read; no checksum accepts them.
 pub(super) fn read_damaged(path: &Path) -> io::Result<Vec<u8>> {
@@ -25,7 +20,7 @@ pub(super) fn read_damaged(path: &Path) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let mut bytes = vec![0; usize::try_from(file.metadata()?.len()).map_err(io::Error::other)?];
     for (block, offset) in bytes.chunks_mut(BLOCK).zip((0..).step_by(BLOCK)) {
-        match file.read_exact_at(block, offset) {
+        match read_exact_at(&file, block, offset) {
             Err(error) if is_unreadable(&error) => block.fill(0),
             read => read?,
         }

@@ -63,10 +63,7 @@ pub use response::Response;
 pub use secret::certificates;
 pub use server::{Serving, serve};
 pub use shipment::{SHIPMENT_OWNERS_MAX, Shipment, ShippedBatch};
-pub use tcp::{
-    LocalTransport, SecurePort, SecureStream, TcpTransport, close_in_children, close_inherited,
-    configure, leaves_descriptors,
-};
+pub use tcp::{LocalTransport, SecurePort, SecureStream, TcpTransport, configure};
 pub use tokens::{Tokens, hash};
 pub use transport::{Arriving, Duplex, FrameReceiver, FrameSender, Listener, Transport};
 

@@ -5,19 +5,17 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr, UdpSocket};
-use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::net::sockopt;
-use rustix::process::{Resource, getrlimit};
+use ringkeep_platform::fork::close_in_children;
+use ringkeep_platform::net;
 use tokio::io::AsyncRead;
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 
 use super::grant::Grant;
 use super::limits::Limits;
 use super::transport::{Arriving, Duplex, Listener, Transport};
-pub use inherited::{close_in_children, close_inherited};
 pub use local::LocalTransport;
 use outbox::Socket;
 use plain::Plain;
@@ -28,7 +26,6 @@ pub use tls::{SecurePort, Secured as SecureStream};
 use tls::{Secured, Tls};
 
 mod inbox;
-mod inherited;
 mod local;
 mod outbox;
 mod plain;
@@ -37,17 +34,6 @@ mod tls;
 /// Time limit for a client to send or to read some bytes, plus 1 ms for each `BYTES_PER_MS_MIN` of them.
 const CLIENT_TIME: Duration = Duration::from_secs(5);
 const BYTES_PER_MS_MIN: u64 = 1 << 10;
-/// File descriptors that are reserved for the storage engine and cannot be used by connections.
-const DESCRIPTORS_RESERVED: u64 = 128;
-/// Idle time before the first keepalive probe.
-const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
-/// Time between keepalive probes.
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Unanswered probes before the connection is closed: a peer whose machine died is detected after 30 s.
-const KEEPALIVE_PROBES: u32 = 3;
-#[cfg(target_os = "linux")]
-/// The connection is also closed if the peer does not acknowledge sent data for this long.
-const UNCONFIRMED_MS_MAX: u32 = 30_000;
 
 /// A transport over TCP, optionally with TLS.
 #[derive(Clone)]
@@ -149,7 +135,7 @@ impl TcpTransport {
 
 impl Transport for TcpTransport {
     fn lacks_descriptors(&self) -> bool {
-        rustix::pipe::pipe().map_or(true, |(probe, _)| !leaves_descriptors(&probe))
+        net::lacks_descriptors()
     }
 
     fn certificate_expires_ms(&self) -> Option<u64> {
@@ -183,7 +169,7 @@ impl Transport for TcpTransport {
     fn dial<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Duplex>> {
         Box::pin(async move {
             let (host, port) = parse_address(address)?;
-            let stream = TcpStream::connect((host.as_str(), port))
+            let stream = net::connect(&host, port)
                 .await
                 .map_err(|error| Error::io(format!("dialing {address}"), error))?;
             configure(&stream)
@@ -228,35 +214,15 @@ fn client_time(bytes: usize) -> Duration {
 pub fn configure(stream: &TcpStream) -> io::Result<()> {
     close_in_children(stream);
     stream.set_nodelay(true)?;
-    sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
-    #[cfg(target_os = "linux")]
-    sockopt::set_tcp_user_timeout(stream, UNCONFIRMED_MS_MAX)?;
-    Ok(())
+    net::keep_alive(stream)
 }
 
-/// Whether enough file descriptors remain for the storage engine if this connection is kept. A new descriptor
-/// gets the lowest free number, so a high number means that many are in use.
-#[must_use]
-pub fn leaves_descriptors(socket: &impl AsRawFd) -> bool {
-    let Some(limit) = getrlimit(Resource::Nofile).current else {
-        return true;
-    };
-    let reserved = (limit / 4).min(DESCRIPTORS_RESERVED);
-    u64::try_from(socket.as_raw_fd()).is_ok_and(|number| number < limit - reserved)
-}
-
-/// Refuses a connection that would take one of the last file descriptors.
-fn check_descriptors(socket: &impl AsRawFd) -> Result<()> {
-    if leaves_descriptors(socket) {
-        return Ok(());
-    }
-    Err(Error::new(
+/// The error for a connection that would take one of the last file descriptors.
+fn few_descriptors() -> Error {
+    Error::new(
         ErrorKind::Overloaded,
         "the process has few file descriptors left: raise its limit (ulimit -n)",
-    ))
+    )
 }
 
 struct Accepting {
@@ -275,7 +241,9 @@ impl Listener for Accepting {
             let accepted = self.listener.accept().await;
             let (stream, remote) = accepted
                 .map_err(|error| Error::io(format!("accepting on {}", self.bound), error))?;
-            check_descriptors(&stream)?;
+            if !net::leaves_descriptors(&stream) {
+                return Err(few_descriptors());
+            }
             let proving = Box::pin(self.transport.clone().arrive(stream, remote.to_string()));
             Ok(Arriving {
                 address: Some(remote.ip().to_canonical()),

@@ -31,9 +31,9 @@ use ringkeep_base::Refusals;
 use ringkeep_base::account::Charge;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::{is_loopback, parse_address};
-use ringkeep_wire::{
-    ConnectionLimit, ConnectionPermit, Limits, Tokens, close_in_children, leaves_descriptors,
-};
+use ringkeep_platform::fork::close_in_children;
+use ringkeep_platform::net::leaves_descriptors;
+use ringkeep_wire::{ConnectionLimit, ConnectionPermit, Limits, Tokens};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio_util::sync::{CancellationToken, DropGuard};

@@ -17,10 +17,11 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::settings::{TlsSettings, is_loopback, parse_address};
 use ringkeep_base::sync::Mutex;
 use ringkeep_node as node;
+use ringkeep_platform::fork::close_in_children;
+use ringkeep_platform::net::leaves_descriptors;
 use ringkeep_ring::majority;
 use ringkeep_wire::{
-    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, close_in_children, configure,
-    leaves_descriptors, principal_at,
+    ConnectionLimit, ConnectionPermit, Limits, SecurePort, Tokens, configure, principal_at,
 };
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};

@@ -27,7 +27,6 @@ mod tasks;
 mod terminal;
 mod top;
 mod wait;
-mod watchdog;
 
 use std::ffi::OsString;
 

@@ -1,15 +1,15 @@
 //! Credentials for TLS: a secret, a test certificate authority with certificates, and tokens for clients
 //! without a certificate.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use ring::rand::{SecureRandom, SystemRandom};
 use ringkeep::{Error, ErrorKind};
 use ringkeep_base::AccessLevel;
+use ringkeep_platform::files;
 use serde_json::json;
 
 use super::arguments::{Certs, Common, Token};
@@ -56,8 +56,14 @@ pub(super) fn certs(certs: &Certs) -> Outcome {
     let key = made(KeyPair::generate())?;
     let authority = made(params.self_signed(&key))?;
     // Written first: if the file exists, the command fails and changes nothing.
-    create(&directory.join("ca.key.pem"), &key.serialize_pem(), 0o600)?;
-    create(&directory.join("ca.pem"), &authority.pem(), 0o644)?;
+    create(
+        &directory.join("ca.key.pem"),
+        &key.serialize_pem(),
+        files::create_private,
+    )?;
+    create(&directory.join("ca.pem"), &authority.pem(), |path| {
+        File::create_new(path)
+    })?;
     let issuer = Issuer::new(params, key);
     for role in AccessLevel::ALL {
         sign(
@@ -118,12 +124,12 @@ fn sign(directory: &Path, file: &str, names: Vec<String>, issuer: &Issuer<'_, Ke
     create(
         &directory.join(format!("{file}.key.pem")),
         &key.serialize_pem(),
-        0o600,
+        files::create_private,
     )?;
     create(
         &directory.join(format!("{file}.pem")),
         &certificate.pem(),
-        0o644,
+        |path| File::create_new(path),
     )
 }
 
@@ -141,12 +147,9 @@ fn made<T>(result: Result<T, rcgen::Error>) -> Result<T, Failure> {
     })
 }
 
-fn create(path: &Path, text: &str, mode: u32) -> Outcome {
-    let file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(path);
+/// Writes a new file, which `open` creates.
+fn create(path: &Path, text: &str, open: fn(&Path) -> io::Result<File>) -> Outcome {
+    let file = open(path);
     Ok(file
         .and_then(|mut file| file.write_all(text.as_bytes()))
         .map_err(|error| io_error(path, error))?)
@@ -189,10 +192,9 @@ pub(super) fn token(token: &Token) -> Outcome {
         entry.insert("buckets".to_owned(), token.bucket.clone().into());
     }
     let entry = toml::Table::from_iter([(token.name.clone(), toml::Value::Table(entry))]);
-    let mut file: File = OpenOptions::new()
+    let mut file: File = files::options()
         .append(true)
         .create(true)
-        .mode(0o600)
         .open(&token.file)
         .map_err(|error| io_error(&token.file, error))?;
     let apart = if known.is_empty() { "" } else { "\n" };

@@ -10,11 +10,11 @@ use ringkeep_admin::Page;
 use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_gateway::{Gateway, Ports};
 use ringkeep_host::log::{self, LogLevel, LogRecord};
+use ringkeep_platform::console::StopRequests;
+use ringkeep_platform::machine::raise_descriptor_limit;
 use ringkeep_store::ClusterEvent;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
 use tokio::runtime::Builder;
-use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::arguments::Serve;
 use super::notify;
@@ -24,8 +24,6 @@ use super::settings::gather;
 
 /// Interval between progress messages during shutdown.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Limits of file descriptors to try. Every macOS accepts the last.
-const DESCRIPTORS: [u64; 2] = [65_536, 10_240];
 /// Minimum time for closing the node, even if the gateway has used up the whole time limit.
 const CLOSE_TIME_MIN: Duration = Duration::from_millis(100);
 /// Interval between messages while the node is not ready.
@@ -84,26 +82,6 @@ pub(super) fn run(serve: &Serve) -> Outcome {
         waiting_before = waiting_now;
     }
     outcome.map_err(|failure| tell(failure, serve.json))
-}
-
-/// Allows this process to open more files and connections. The default is 1,024 on Linux and 256 on macOS.
-fn raise_descriptor_limit() {
-    let limit = getrlimit(Resource::Nofile);
-    let maximum = limit.maximum.unwrap_or(u64::MAX);
-    for wanted in DESCRIPTORS.map(|wanted| wanted.min(maximum)) {
-        if limit.current.is_none_or(|current| current >= wanted)
-            || setrlimit(
-                Resource::Nofile,
-                Rlimit {
-                    current: Some(wanted),
-                    ..limit
-                },
-            )
-            .is_ok()
-        {
-            return;
-        }
-    }
 }
 
 /// Prints why the node ended. A reader that does not read cannot block the exit.
@@ -222,31 +200,8 @@ impl Log {
     }
 }
 
-/// The signals that stop a service.
-struct Ends {
-    terminate: Signal,
-    interrupt: Signal,
-}
-
-impl Ends {
-    fn new() -> std::io::Result<Self> {
-        Ok(Self {
-            terminate: signal(SignalKind::terminate())?,
-            interrupt: signal(SignalKind::interrupt())?,
-        })
-    }
-
-    async fn asked(&mut self) {
-        tokio::select! {
-            biased;
-            _ = self.terminate.recv() => {}
-            _ = self.interrupt.recv() => {}
-        }
-    }
-}
-
 async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
-    let mut ends = Ends::new()?;
+    let mut ends = StopRequests::new()?;
     let patience = Duration::from_millis(settings.timeouts.close_ms);
     let (node, Ports { page, gateway }) = ringkeep_gateway::open(settings, env).await?;
     let outcome = tokio::select! {
@@ -268,7 +223,7 @@ async fn stop(
     node: &Node,
     gateway: Option<&Gateway>,
     patience: Duration,
-    ends: &mut Ends,
+    ends: &mut StopRequests,
     log: &Log,
 ) -> Outcome {
     notify::tell("STOPPING=1");

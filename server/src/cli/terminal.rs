@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ringkeep::Env;
 use ringkeep_base::Deadline;
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
+use ringkeep_platform::console::{self, RawMode};
 use serde::Serialize;
 
 use super::output::Output;
@@ -21,7 +21,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(30);
 /// The terminal during a live view. Dropping it restores the previous state.
 pub(super) struct Screen {
     out: Output,
-    before: Option<Termios>,
+    mode: Option<RawMode>,
 }
 
 impl Screen {
@@ -30,26 +30,23 @@ impl Screen {
         if out.json || !stdin.is_terminal() || !io::stdout().is_terminal() {
             return Ok(Self {
                 out: Output::new(true),
-                before: None,
+                mode: None,
             });
         }
-        let before = tcgetattr(&stdin)?;
-        let mut keys = before.clone();
-        keys.local_modes -= LocalModes::ICANON | LocalModes::ECHO | LocalModes::ISIG;
-        tcsetattr(&stdin, OptionalActions::Now, &keys)?;
+        let mode = RawMode::enter()?;
         write!(io::stdout(), "{ENTER}")?;
         Ok(Self {
             out,
-            before: Some(before),
+            mode: Some(mode),
         })
     }
 
     /// Draws a frame: as many lines as fit on the screen, or `value` as a line of JSON.
     pub(super) fn draw(&self, lines: &[String], value: &impl Serialize) -> io::Result<()> {
-        if self.before.is_none() {
+        if self.mode.is_none() {
             return self.out.value(value);
         }
-        let rows = tcgetwinsize(io::stdout()).map_or(usize::MAX, |size| size.ws_row.into());
+        let rows = console::rows().unwrap_or(usize::MAX);
         let lines: Vec<_> = lines
             .iter()
             .take(rows)
@@ -90,9 +87,8 @@ pub(super) fn course(numbers: impl Iterator<Item = u64> + Clone) -> String {
 
 impl Drop for Screen {
     fn drop(&mut self) {
-        if let Some(before) = &self.before {
+        if self.mode.is_some() {
             // Fails only if the terminal has been closed.
-            let _gone = tcsetattr(io::stdin(), OptionalActions::Now, before);
             let mut out = io::stdout();
             let _gone = write!(out, "{LEAVE}").and_then(|()| out.flush());
         }
@@ -115,14 +111,10 @@ pub(super) async fn told_to_end(env: &Env) {
 
 /// Waits for a key. Cancelling the wait loses no keystroke.
 async fn key(env: &Env) -> char {
-    let stdin = io::stdin();
     loop {
-        let mut key = [0];
         // Poll instead of blocking in `read`, because a blocked thread cannot be stopped.
-        if rustix::io::ioctl_fionread(&stdin).is_ok_and(|waiting| waiting > 0)
-            && rustix::io::read(&stdin, &mut key) == Ok(1)
-        {
-            return char::from(key[0]);
+        if let Some(key) = console::waiting_key() {
+            return char::from(key);
         }
         env.sleep(POLL_INTERVAL).await;
     }

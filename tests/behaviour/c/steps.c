@@ -285,7 +285,11 @@ static int write_file(world *w, json_t *step) {
   strcpy(parent, path);
   for (char *slash = strchr(parent + 1, '/'); slash != NULL; slash = strchr(slash + 1, '/')) {
     *slash = 0;
+#ifdef _WIN32
+    mkdir(parent);
+#else
     mkdir(parent, 0777);
+#endif
     *slash = '/';
   }
   FILE *file = fopen(path, "wb");

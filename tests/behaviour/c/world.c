@@ -37,9 +37,14 @@ rk_bytes copy(world *w, rk_bytes bytes) {
 
 void world_begin(world *w) {
   memset(w, 0, sizeof *w);
+#ifdef _WIN32
+  snprintf(w->dir, sizeof w->dir, "%s/ringkeep-c-XXXXXX", getenv("TEMP"));
+  if (_mktemp(w->dir) == NULL || mkdir(w->dir) != 0) { perror(w->dir); exit(1); }
+#else
   const char *base = getenv("TMPDIR");
   snprintf(w->dir, sizeof w->dir, "%s/ringkeep-c-XXXXXX", base ? base : "/tmp");
   if (mkdtemp(w->dir) == NULL) { perror(w->dir); exit(1); }
+#endif
   char pid[32];
   snprintf(pid, sizeof pid, "%ld", (long)getpid());
   w->streams = json_object();
@@ -48,9 +53,8 @@ void world_begin(world *w) {
 
 static int remove_one(const char *path, const struct stat *about, int kind, struct FTW *walk) {
   (void)about;
-  (void)kind;
   (void)walk;
-  return remove(path);
+  return kind == FTW_DP ? rmdir(path) : remove(path);
 }
 
 void world_end(world *w) {

@@ -3,6 +3,7 @@
 use std::path::{Component, Path, PathBuf};
 
 use percent_encoding::percent_decode_str;
+use ringkeep_platform::files::path_of_url;
 
 use super::Settings;
 use crate::error::{Error, Result};
@@ -18,7 +19,7 @@ pub fn check_archive_url(url: &str) -> Result<()> {
     let in_cloud = CLOUDS.iter().find_map(|scheme| url.strip_prefix(scheme));
     let fault = match (url.strip_prefix(DIRECTORY), in_cloud) {
         (None, None) => "must begin with s3://, gs://, az:// or file://",
-        (Some(path), _) if !path.starts_with('/') => {
+        (Some(path), _) if !path.starts_with('/') && path_of_url(path).is_none() => {
             "needs an absolute path: write file:///directory, with three slashes"
         }
         (_, Some(rest)) if rest.contains('@') => {
@@ -51,8 +52,9 @@ pub(super) fn check(settings: &Settings, faults: &mut Vec<String>) {
         faults.push(error.message().to_owned());
     } else if let Some(directory) = url.strip_prefix(DIRECTORY) {
         let directory = percent_decode_str(directory).decode_utf8_lossy();
-        let data = settings.path.as_deref();
-        if data.is_some_and(|data| is_inside(Path::new(&*directory), data)) {
+        if let Some(data) = &settings.path
+            && path_of_url(&directory).is_some_and(|archive| is_inside(archive, data))
+        {
             faults.push(
                 "the archive is inside path, so it would be lost with it: choose another directory"
                     .to_owned(),

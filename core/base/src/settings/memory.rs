@@ -122,7 +122,8 @@ impl Settings {
     /// Replaces a `memory_bytes` of 0 by the default for this machine or container.
     #[must_use]
     pub fn sized_for_machine(self) -> Self {
-        self.sized_for(machine_bytes(Path::new("/")))
+        let bytes = cfg!(target_os = "linux").then(|| machine_bytes(Path::new("/")));
+        self.sized_for(bytes.flatten())
     }
 
     fn sized_for(mut self, machine_bytes: Option<u64>) -> Self {

@@ -1,11 +1,11 @@
 //! Tells whether a process is the last one that has a directory open. Each holds a shared lock on one file, which
 //! also ends if the process is killed.
 
-use std::fs::{File, OpenOptions, TryLockError};
-use std::os::unix::fs::OpenOptionsExt;
+use std::fs::{File, TryLockError};
 use std::path::Path;
 
 use ringkeep_base::error::{Error, Result};
+use ringkeep_platform::files;
 
 const FILE: &str = "attach.lock";
 /// Locked by a process whose end will kill the others.
@@ -33,12 +33,10 @@ impl Presence {
     pub(super) fn enter(directory: &Path) -> Result<Option<Self>> {
         let path = directory.join(FILE);
         let fault = |error| Error::io(path.display(), error);
-        let mut options = OpenOptions::new();
-        let file = options
+        let file = files::options()
             .write(true)
             .create(true)
             .truncate(false)
-            .mode(0o600)
             .open(&path)
             .map_err(fault)?;
         match file.try_lock_shared() {
@@ -51,8 +49,8 @@ impl Presence {
     /// Ends this presence, and returns whether no other process has one. If several processes ask at once, it is
     /// true for at least one.
     pub(super) fn is_last(&self) -> bool {
-        let is_last = self.0.unlock().is_ok() && self.0.try_lock().is_ok();
-        self.0.unlock().is_ok() && is_last
+        let is_last = files::unlock(&self.0).is_ok() && self.0.try_lock().is_ok();
+        files::unlock(&self.0).is_ok() && is_last
     }
 
     /// Begins this presence again after `is_last`, unless another process is just asking.
@@ -64,6 +62,6 @@ impl Presence {
 impl Drop for Presence {
     fn drop(&mut self) {
         // A forked child may share the open file, so closing it may not release the lock.
-        let _released = self.0.unlock();
+        let _released = files::unlock(&self.0);
     }
 }

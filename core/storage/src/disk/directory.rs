@@ -2,16 +2,16 @@
 //! engine can use it at a time, across all processes. The marker says "clean" only after a clean shutdown,
 //! and is replaced before the next run writes anything.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{ErrorKind as IoErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use super::lock::{LOCK, Lock, OWNER};
 use crate::engine::{Lsn, Opening};
 use crate::unreadable::is_unreadable;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::settings::Durability;
+use ringkeep_platform::lock::{LOCK, Lock, OWNER};
+use ringkeep_platform::{LockError, files};
 
 /// Identifies the directory as ours, with its format version.
 const FORMAT: &str = "FORMAT";
@@ -69,12 +69,10 @@ impl Directory {
             Ok(_) => {
                 check_contents(path)?;
                 // This fails if another user owns the directory and has set its permissions for us.
-                let _kept = fs::set_permissions(path, fs::Permissions::from_mode(0o700));
+                let _kept = files::restrict_directory(path);
             }
             Err(error) if error.kind() == IoErrorKind::NotFound => {
-                let mut builder = fs::DirBuilder::new();
-                builder.recursive(true).mode(0o700);
-                builder.create(path).map_err(|error| {
+                files::create_private_directory(path).map_err(|error| {
                     Error::io(
                         format_args!("data directory {} cannot be created", context()),
                         error,
@@ -91,7 +89,7 @@ impl Directory {
         // An absolute path stays valid if the program changes its working directory.
         let path = fs::canonicalize(path)
             .map_err(|error| Error::io(format_args!("data directory {}", context()), error))?;
-        let lock = Lock::take(&path)?;
+        let lock = Lock::take(&path).map_err(|error| lock_error(&path, error))?;
         let directory = Self {
             path,
             _lock: lock,
@@ -126,15 +124,8 @@ impl Directory {
     fn create_folders(&self) -> Result<()> {
         for folder in [LOG, TABLES, OWN] {
             let folder = self.path.join(folder);
-            match fs::DirBuilder::new().mode(0o700).create(&folder) {
-                Err(error) if error.kind() != IoErrorKind::AlreadyExists => {
-                    return Err(Error::io(
-                        format_args!("folder {}", folder.display()),
-                        error,
-                    ));
-                }
-                _ => {}
-            }
+            files::create_private_directory(&folder)
+                .map_err(|error| Error::io(format_args!("folder {}", folder.display()), error))?;
         }
         sync_directory(&self.path)
     }
@@ -281,9 +272,26 @@ impl LastRun {
     }
 }
 
+fn lock_error(path: &Path, error: LockError) -> Error {
+    let path = path.display();
+    match error {
+        LockError::Held { pid } => {
+            let message = format!(
+                "data directory {path} is open in process {pid}: stop that process, use another path, or let all \
+                processes open it with attach"
+            );
+            Error::new(ErrorKind::Locked, message).with_detail(Detail::Locked { pid })
+        }
+        LockError::Io(error) => Error::io(
+            format_args!("data directory {path} cannot be written"),
+            error,
+        ),
+    }
+}
+
 /// Makes created, renamed and removed files in a directory durable.
 pub(super) fn sync_directory(path: &Path) -> Result<()> {
-    File::open(path)
+    files::open_directory(path)
         .and_then(|directory| directory.sync_all())
         .map_err(|error| Error::io(format_args!("sync of {}", path.display()), error))
 }
@@ -292,15 +300,14 @@ pub(super) fn sync_directory(path: &Path) -> Result<()> {
 pub(super) fn write_whole(directory: &Path, name: &str, content: &[u8]) -> Result<()> {
     let draft = directory.join(format!("{name}.new"));
     let written = (|| {
-        let mut file = OpenOptions::new()
+        let mut file = files::options()
             .write(true)
             .create(true)
             .truncate(true)
-            .mode(0o600)
             .open(&draft)?;
         file.write_all(content)?;
         file.sync_all()?;
-        fs::rename(&draft, directory.join(name))
+        files::rename(&draft, &directory.join(name))
     })();
     written.map_err(|error| {
         let _gone = fs::remove_file(&draft);

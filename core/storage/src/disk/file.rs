@@ -3,7 +3,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
+
+use ringkeep_platform::files;
 
 /// An open log file.
 #[derive(Debug)]
@@ -19,13 +20,14 @@ impl LogFile {
 
     pub(super) fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()> {
         if let Some((kept, error)) = self.faults.of_write() {
-            self.file.write_all_at(
+            files::write_all_at(
+                &self.file,
                 bytes.get(..kept.min(bytes.len())).unwrap_or_default(),
                 offset,
             )?;
             return Err(error);
         }
-        self.file.write_all_at(bytes, offset)
+        files::write_all_at(&self.file, bytes, offset)
     }
 
     pub(super) fn sync_data(&self) -> io::Result<()> {
@@ -113,6 +115,9 @@ impl Faults {
             .planted
             .exhausted
             .fetch_update(set, fetch, |left| left.checked_sub(1));
-        left.map_or(Ok(()), |_| Err(rustix::io::Errno::MFILE.into()))
+        let too_many_files = if cfg!(windows) { 4 } else { 24 };
+        left.map_or(Ok(()), |_| {
+            Err(io::Error::from_raw_os_error(too_many_files))
+        })
     }
 }

@@ -88,8 +88,8 @@ impl Log {
         reserve: Reserve,
         faults: Faults,
     ) -> Result<Self> {
-        let opened =
-            File::open(&directory).map_err(|error| Error::io(directory.display(), error))?;
+        let opened = ringkeep_platform::files::open_directory(&directory)
+            .map_err(|error| Error::io(directory.display(), error))?;
         let next_number = segments.last().map_or(1, |segment| segment.number + 1);
         let writer = Writer {
             sealed: segments,

@@ -3,10 +3,9 @@
 //! identical files, which start with a snapshot. Later changes are appended to them and to the main log.
 
 use std::collections::BTreeMap;
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io;
 use std::ops::Bound;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -23,6 +22,7 @@ use crate::unreadable::read_damaged;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::RwLock;
+use ringkeep_platform::files;
 
 /// Number of identical files.
 const FILES: u64 = 2;
@@ -306,11 +306,10 @@ impl MetadataFiles {
         };
         for number in first..first + FILES {
             let path = path(folder, number);
-            let file = OpenOptions::new()
+            let file = files::options()
                 .read(true)
                 .write(true)
                 .create_new(true)
-                .mode(0o600)
                 .open(path)?;
             let file = LogFile::new(file, self.faults.clone());
             let framing = Framing::new(number);

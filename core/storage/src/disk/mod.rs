@@ -18,7 +18,6 @@ mod fuzz;
 mod gaps;
 mod ingested;
 mod list;
-mod lock;
 mod log;
 #[cfg(test)]
 mod log_tests;

@@ -2,16 +2,13 @@
 //! space and writes of node metadata are accepted, until there is room for the file again. So a full disk
 //! never prevents deletes, compactions, or a restart.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
-use rustix::io::Errno;
-
 use ringkeep_base::error::{ErrorKind, Result};
+use ringkeep_platform::files;
 
 /// Name of the file.
 pub(super) const RESERVE: &str = "RESERVE";
@@ -22,8 +19,7 @@ const PART: u64 = 16;
 
 /// The size of the disk of a directory. Unlimited if it is unknown.
 pub(super) fn disk_bytes(path: &Path) -> u64 {
-    let bytes = statvfs(path).map_or(0, |disk| disk.f_frsize.saturating_mul(disk.f_blocks));
-    if bytes == 0 { u64::MAX } else { bytes }
+    files::disk_space(path).map_or(u64::MAX, |disk| disk.total)
 }
 
 /// The reserve of one engine.
@@ -86,29 +82,17 @@ impl Reserve {
     }
 
     fn free_bytes(&self) -> u64 {
-        let disk = self
-            .path
-            .parent()
-            .and_then(|folder| statvfs(folder).ok())
-            .filter(|disk| disk.f_blocks > 0);
-        disk.map_or(u64::MAX, |disk| disk.f_frsize.saturating_mul(disk.f_bavail))
+        let disk = self.path.parent().and_then(files::disk_space);
+        disk.map_or(u64::MAX, |disk| disk.free)
     }
 
     fn fill(&self) -> io::Result<()> {
-        let file = OpenOptions::new()
+        let file = files::options()
             .write(true)
             .create(true)
             .truncate(false)
-            .mode(0o600)
             .open(&self.path)?;
-        let filled = match fallocate(&file, FallocateFlags::empty(), 0, self.bytes) {
-            // The same number on Linux, but not on macOS.
-            Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {
-                io::copy(&mut io::Read::take(io::repeat(0), self.bytes), &mut &file).map(drop)
-            }
-            result => result.map_err(io::Error::from),
-        };
-        filled.inspect_err(|_| {
+        files::allocate(&file, self.bytes).inspect_err(|_| {
             let _gone = fs::remove_file(&self.path);
         })
     }

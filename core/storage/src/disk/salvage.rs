@@ -44,7 +44,7 @@ impl SalvagedTable {
     pub(super) fn enter(&self, folder: &Path) -> Result<Option<Listed>> {
         if let Some((listed, draft)) = &self.by {
             let to = folder.join(FILES).join(listed.id.to_string());
-            match fs::rename(draft, &to) {
+            match ringkeep_platform::files::rename(draft, &to) {
                 // An earlier attempt has moved it.
                 Err(error) if error.kind() == IoErrorKind::NotFound && to.exists() => {}
                 moved => moved.map_err(|error| Error::io(to.display(), error))?,

@@ -1,15 +1,15 @@
 //! One file of the write-ahead log. A sync of a file that has grown must also store its new size, which makes
 //! it 1.7 times as slow on ext4. So a file that is synced often is extended ahead of its frames, with filler.
 
-use std::fs::{self, OpenOptions};
+use std::fs;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::file::{Faults, LogFile};
 use super::frame::{FILLER, Framing, HEADER_BYTES};
 use crate::engine::Lsn;
+use ringkeep_platform::files;
 
 /// The number of syncs after which a segment gets filler.
 const SYNCS_MIN: u64 = 64;
@@ -59,11 +59,10 @@ impl OpenSegment {
     pub(super) fn create(segment: &Segment, directory: &Path, faults: &Faults) -> io::Result<Self> {
         let path = segment.path(directory);
         let framing = Framing::new(segment.number);
-        let file = OpenOptions::new()
+        let file = files::options()
             .read(true)
             .write(true)
             .create_new(true)
-            .mode(0o600)
             .open(&path)?;
         let file = Arc::new(LogFile::new(file, faults.clone()));
         file.write_all_at(&framing.header(segment.first), 0)

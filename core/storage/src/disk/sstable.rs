@@ -11,9 +11,10 @@ use bytes::Bytes;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, Table};
-use rustix::process::{Resource, getrlimit};
+use ringkeep_platform::machine::descriptor_limit;
 
 use super::chunks;
+use super::directory::sync_directory;
 use super::list::Listed;
 use super::runs::Item;
 use super::table::Entry;
@@ -157,7 +158,7 @@ pub(super) struct TableFiles {
 
 impl TableFiles {
     pub(super) fn new(folder: PathBuf, cache_bytes: u64) -> Self {
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let limit = descriptor_limit().unwrap_or(u64::MAX);
         let descriptors = usize::try_from(DESCRIPTORS.min(limit / 4)).unwrap_or_default();
         Self {
             folder,
@@ -352,6 +353,10 @@ impl RunWriter<'_> {
     /// Returns the tables, which are durable.
     pub(super) fn finish(mut self) -> Result<Vec<Arc<Sstable>>> {
         self.end_table()?;
+        // On Unix, `lsm-tree` has done this.
+        if cfg!(windows) {
+            sync_directory(&self.files.folder)?;
+        }
         Ok(std::mem::take(&mut self.tables))
     }
 }

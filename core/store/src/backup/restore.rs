@@ -1,10 +1,8 @@
 //! Restores a backup file or a point in time of an archive. It reads its source twice: first to check all of it, then
 //! to write its values. Input from a pipe is copied to a temporary file for this.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, Write};
-use std::os::fd::AsFd;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use super::archive::ArchivedKeys;
@@ -17,6 +15,7 @@ use crate::task::{Progress, closed};
 use crate::{AdminOperation, Bucket, ScanOptions, Store};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_commands::is_inner_key;
+use ringkeep_platform::files;
 use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Topology};
 
 /// Bytes of the source that are loaded at a time.
@@ -194,20 +193,19 @@ fn changed() -> Error {
 fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<FileKeys> {
     let fault = |error| Error::io(path.display(), error);
     let opened = if path == Path::new(STANDARD_STREAM) {
-        io::stdin().as_fd().try_clone_to_owned().map(File::from)
-    } else {
-        File::open(path)
-    };
-    let mut file = opened.map_err(fault)?;
-    let metadata = file.metadata().map_err(fault)?;
-    if metadata.is_dir() {
+        files::duplicate(&io::stdin())
+    } else if path.is_dir() {
         let text = format!(
             "{} is a directory: give the file of a backup",
             path.display()
         );
         return Err(Error::invalid(text));
-    }
-    let is_seekable = metadata.is_file() && file.stream_position().map_err(fault)? == 0;
+    } else {
+        File::open(path)
+    };
+    let mut file = opened.map_err(fault)?;
+    let length = files::regular_length(&file).map_err(fault)?;
+    let is_seekable = length.is_some() && file.stream_position().map_err(fault)? == 0;
     let copy = if is_seekable {
         None
     } else {
@@ -228,10 +226,9 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<FileK
         check_sizes(limits, &key, &values).map_err(at)?;
         if reader.bytes - reported >= CHUNK_BYTES {
             reported = reader.bytes;
-            let done = if is_seekable {
-                share(reported, metadata.len())
-            } else {
-                0.0
+            let done = match length {
+                Some(length) if is_seekable => share(reported, length),
+                _ => 0.0,
             };
             progress.set(CHECK_SHARE * done, format!("{reported} bytes are checked"));
             if progress.has_ended() {
@@ -254,12 +251,7 @@ fn check_file(path: &Path, limits: &Bucket, progress: &Progress) -> Result<FileK
 /// Creates a file without a name, which disappears even if this process is killed.
 fn temporary_file(unique: u64) -> Result<File> {
     let path = std::env::temp_dir().join(format!("ringkeep-{unique:016x}"));
-    let file = OpenOptions::new()
-        .read(true)
-        .write(true)
-        .create_new(true)
-        .mode(0o600)
-        .open(&path);
+    let file = files::create_private(&path);
     file.and_then(|file| fs::remove_file(&path).map(|()| file))
         .map_err(|error| Error::io(path.display(), error))
 }

@@ -3,7 +3,6 @@
 
 use std::fs::File;
 use std::io::{self, Write};
-use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -107,7 +106,7 @@ pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Res
 
 fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
     if path == Path::new(STANDARD_STREAM) {
-        return Ok((io::stdout().as_fd().try_clone_to_owned()?.into(), None));
+        return Ok((ringkeep_platform::files::duplicate(&io::stdout())?, None));
     }
     if !Replacement::suits(path) {
         return Ok((File::create(path)?, None));

@@ -1,7 +1,9 @@
-//! Closes this process's sockets in forked children. Otherwise a child would keep connections and ports open
-//! after its parent has died, and nobody would notice the death.
+//! Hooks for forked children. They close this process's sockets. Otherwise a child would keep connections and ports
+//! open after its parent has died, and nobody would notice the death.
 
-use std::os::fd::{AsFd, AsRawFd, IntoRawFd, OwnedFd, RawFd};
+#![expect(unsafe_code, reason = "the C library offers no other way to be told")]
+
+use std::os::fd::{AsFd, AsRawFd, FromRawFd, IntoRawFd, OwnedFd};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use rustix::fs::{FileType, Mode, OFlags, fstat, open};
@@ -13,7 +15,15 @@ const NUMBERS: usize = 1 << 16;
 /// The inode of the last socket with each number. 0: none.
 static SOCKETS: [AtomicU64; NUMBERS] = [const { AtomicU64::new(0) }; NUMBERS];
 
-/// Registers a socket for [`close_inherited`]. The registration ends with the socket: a later file with the
+/// Lets a handler run in every forked child, before any other code. It must be async-signal-safe, and its library must
+/// never be unloaded. Returns whether it was installed.
+#[must_use]
+pub fn on_fork(handler: extern "C" fn()) -> bool {
+    // SAFETY: the call only stores the pointer to a safe function.
+    unsafe { libc::pthread_atfork(None, None, Some(handler)) == 0 }
+}
+
+/// Registers a socket for [`close_sockets_on_fork`]. The registration ends with the socket: a later file with the
 /// same number has another inode. On macOS, TCP sockets have no inode and stay open in children.
 pub fn close_in_children(socket: &impl AsFd) {
     let socket = socket.as_fd();
@@ -25,9 +35,14 @@ pub fn close_in_children(socket: &impl AsFd) {
     }
 }
 
-/// Closes all registered sockets. Call it only in a forked child, which cannot use them. `own` returns the
-/// file with a number. All steps are async-signal-safe: they read atomics and make system calls.
-pub fn close_inherited(own: fn(RawFd) -> OwnedFd) {
+/// Lets every forked child close the registered sockets, which it cannot use. Call it once.
+pub fn close_sockets_on_fork() {
+    // Fails only without memory.
+    let _installed = on_fork(close_inherited);
+}
+
+/// All steps are async-signal-safe: they read atomics and make system calls.
+extern "C" fn close_inherited() {
     let Ok(nothing) = open(c"/dev/null", OFlags::RDWR | OFlags::CLOEXEC, Mode::empty()) else {
         return;
     };
@@ -36,7 +51,8 @@ pub fn close_inherited(own: fn(RawFd) -> OwnedFd) {
         if inode == 0 {
             continue;
         }
-        let mut file = own(number);
+        // SAFETY: the child has its own copy of each number. Nothing else in the child uses these files.
+        let mut file = unsafe { OwnedFd::from_raw_fd(number) };
         if fstat(&file).is_ok_and(|stat| {
             FileType::from_raw_mode(stat.st_mode).is_socket() && stat.st_ino == inode
         }) {

@@ -1,0 +1,111 @@
+//! Files and directories: permissions, positional reads and writes, durable names, and disk space.
+
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
+use std::io;
+use std::os::fd::AsFd;
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::io::Errno;
+
+use crate::DiskSpace;
+
+/// Options for a file in a private directory. A new file is private, too.
+#[must_use]
+pub fn options() -> OpenOptions {
+    let mut options = OpenOptions::new();
+    options.mode(0o600);
+    options
+}
+
+/// Creates a file that only its owner can open, in any directory. Fails if it exists.
+pub fn create_private(path: &Path) -> io::Result<File> {
+    options().read(true).write(true).create_new(true).open(path)
+}
+
+/// Creates a private directory with its parents, unless it exists.
+pub fn create_private_directory(path: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Closes an existing directory to other users.
+pub fn restrict_directory(path: &Path) -> io::Result<()> {
+    fs::set_permissions(path, Permissions::from_mode(0o700))
+}
+
+/// Opens a directory for `sync_all`, which makes its created, renamed and removed files durable.
+pub fn open_directory(path: &Path) -> io::Result<File> {
+    File::open(path)
+}
+
+/// Renames a file, and atomically replaces the target.
+pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
+    fs::rename(from, to)
+}
+
+/// Writes all bytes at an offset.
+#[inline]
+pub fn write_all_at(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    file.write_all_at(bytes, offset)
+}
+
+/// Fills the buffer from an offset.
+pub fn read_exact_at(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+    file.read_exact_at(buffer, offset)
+}
+
+/// Releases the lock of `File::try_lock` or `File::try_lock_shared`, if there is one.
+pub fn unlock(file: &File) -> io::Result<()> {
+    file.unlock()
+}
+
+/// Lets a new file take this much space of its disk.
+pub fn allocate(mut file: &File, bytes: u64) -> io::Result<()> {
+    match fallocate(file, FallocateFlags::empty(), 0, bytes) {
+        // The same number on Linux, but not on macOS.
+        Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP].contains(&error) => {
+            io::copy(&mut io::Read::take(io::repeat(0), bytes), &mut file).map(drop)
+        }
+        result => result.map_err(io::Error::from),
+    }
+}
+
+/// The space of the disk of a directory, if it is known.
+#[must_use]
+pub fn disk_space(directory: &Path) -> Option<DiskSpace> {
+    let disk = statvfs(directory).ok()?;
+    let total = disk.f_frsize.saturating_mul(disk.f_blocks);
+    let free = disk.f_frsize.saturating_mul(disk.f_bavail);
+    (total > 0).then_some(DiskSpace { total, free })
+}
+
+/// Whether the disk cannot read this part of a file.
+#[must_use]
+pub fn is_unreadable(error: &io::Error) -> bool {
+    error.raw_os_error() == Some(Errno::IO.raw_os_error())
+}
+
+/// Returns a file for a standard stream.
+pub fn duplicate(stream: &impl AsFd) -> io::Result<File> {
+    stream.as_fd().try_clone_to_owned().map(File::from)
+}
+
+/// The length of a regular file. `None` for a pipe or a device.
+pub fn regular_length(file: &File) -> io::Result<Option<u64>> {
+    let metadata = file.metadata()?;
+    Ok(metadata.is_file().then_some(metadata.len()))
+}
+
+/// Whether a path refers to a stream that is open, whatever its metadata says.
+#[must_use]
+pub fn names_stream(path: &Path) -> bool {
+    const STREAMS: [&str; 4] = ["/dev/fd", "/dev/stdout", "/dev/stderr", "/proc"];
+    STREAMS.iter().any(|stream| path.starts_with(stream))
+}
+
+/// The absolute path that the decoded part of a URL after `file://` names.
+#[must_use]
+pub fn path_of_url(location: &str) -> Option<&Path> {
+    location.starts_with('/').then(|| Path::new(location))
+}

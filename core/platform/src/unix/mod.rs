@@ -1,0 +1,12 @@
+//! Linux and macOS.
+
+pub mod child;
+pub mod console;
+pub mod files;
+pub mod fork;
+pub mod local;
+pub mod lock;
+pub mod machine;
+pub mod net;
+pub mod signal;
+mod watchdog;

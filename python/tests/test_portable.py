@@ -1,0 +1,164 @@
+"""Tests the features whose code differs between Unix and Windows. These tests run on both, so they never fork."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import ringkeep
+from conftest import TIMEOUT, free_port
+from ringkeep import aio, errors
+
+PROGRAM = [sys.executable, "-m", "ringkeep"]
+PATIENT_MS = 60_000
+
+Start = Callable[..., subprocess.Popen[str]]
+
+
+@pytest.fixture
+def start() -> Iterator[Start]:
+    """Starts processes with pipes, and kills them after the test."""
+    processes: list[subprocess.Popen[str]] = []
+
+    def start(*command: str, **options: Any) -> subprocess.Popen[str]:
+        processes.append(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options))
+        return processes[-1]
+
+    yield start
+    for process in processes:
+        process.kill()
+        process.communicate(timeout=TIMEOUT)
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[ringkeep.Node]:
+    with ringkeep.open(tmp_path / "node", listen="127.0.0.1:0", create=True, timeout_ms=PATIENT_MS) as node:
+        node.ready(TIMEOUT)
+        yield node
+
+
+def line(process: subprocess.Popen[str]) -> str:
+    assert process.stdout is not None
+    return str(process.stdout.readline().strip())
+
+
+def command(node: ringkeep.Node, name: str, *arguments: str) -> list[str]:
+    return [*PROGRAM, name, "--connect", f"ringkeep://{node.address}", "--timeout", "60s", *arguments]
+
+
+def test_an_attached_process_takes_over_from_a_killed_one(start: Start, tmp_path: Path) -> None:
+    code = "import ringkeep, sys; db = ringkeep.open(sys.argv[1], attach=True); db['a'] = '1'; print('open', flush=True); input()"
+    first = start(sys.executable, "-c", code, str(tmp_path))
+    assert line(first) == "open"
+    with pytest.raises(errors.Locked):
+        ringkeep.open(tmp_path)
+    with ringkeep.open(tmp_path, attach=True, timeout_ms=PATIENT_MS) as db:
+        assert db["a"] == b"1"
+        db["large"] = bytes(500_000)
+        first.kill()
+        first.wait(TIMEOUT)
+        assert db["large"] == bytes(500_000)
+        assert db.incr("count") == 1
+
+
+def test_an_ephemeral_node_leaves_when_its_process_ends(node: ringkeep.Node, start: Start, tmp_path: Path) -> None:
+    settings = {"seeds": node.address, "listen": "127.0.0.1:0", "ephemeral": "true", "timeouts_close_ms": PATIENT_MS}
+    variables = {f"RINGKEEP_{name.upper()}": str(value) for name, value in settings.items()}
+    code = "import ringkeep, sys; db = ringkeep.from_env(sys.argv[1]); print('ready', flush=True); input()"
+    replica = start(sys.executable, "-c", code, str(tmp_path / "replica"), env=os.environ | variables)
+    assert line(replica) == "ready"
+    assert len(node.cluster.status().members) == 2
+    replica.communicate("\n", TIMEOUT)
+    assert replica.returncode == 0
+    assert len(node.cluster.status().members) == 1
+
+
+class LoopWithoutReaders(asyncio.SelectorEventLoop):
+    """Lacks the same methods as the default event loop of Windows."""
+
+    def add_reader(self, *_arguments: Any) -> None:  # type: ignore[override]
+        raise NotImplementedError
+
+    def remove_reader(self, _fd: Any) -> bool:
+        raise NotImplementedError
+
+
+@pytest.mark.parametrize("factory", [asyncio.new_event_loop, asyncio.SelectorEventLoop, LoopWithoutReaders])
+def test_every_event_loop_gets_its_completions(node: ringkeep.Node, factory: Callable[[], asyncio.AbstractEventLoop]) -> None:
+    async def count() -> list[int]:
+        async with await aio.connect(f"ringkeep://{node.address}", timeout=TIMEOUT) as db:
+            together = await asyncio.gather(*(db.incr("count") for _ in range(100)))
+            return sorted(together) + [await db.incr("count") for _ in range(100)]
+
+    with asyncio.Runner(loop_factory=factory) as runner:
+        assert runner.run(count()) == list(range(1, 201))
+    for thread in threading.enumerate():
+        if thread.name == "ringkeep-completions":
+            thread.join(TIMEOUT)
+            assert not thread.is_alive()
+
+
+def test_a_script_catches_its_own_error() -> None:
+    port = free_port()
+    script = b"local ok = pcall(error, 'no') return ok and 1 or redis.call('incrby', 'count', 7)"
+    with ringkeep.open(config={"redis": {"listen": f"127.0.0.1:{port}"}}, timeout_ms=PATIENT_MS):
+        with socket.create_connection(("127.0.0.1", port), TIMEOUT) as connection, connection.makefile("rb") as replies:
+            for source in (script, b"return redis.call('incr')"):
+                connection.sendall(b"*3\r\n$4\r\nEVAL\r\n$%d\r\n%s\r\n$1\r\n0\r\n" % (len(source), source))
+            assert replies.readline() == b":7\r\n"
+            assert replies.readline().startswith(b"-ERR")
+
+
+def test_a_backup_passes_through_pipes_and_replaces_a_file(node: ringkeep.Node, tmp_path: Path) -> None:
+    node["key"] = b"\r\n\x1a"
+    piped = subprocess.run(command(node, "backup", "-"), capture_output=True, check=True, timeout=TIMEOUT).stdout
+    del node["key"]
+    subprocess.run(command(node, "restore", "-"), input=piped, capture_output=True, check=True, timeout=TIMEOUT)
+    assert node["key"] == b"\r\n\x1a"
+    file = tmp_path / "backup"
+    file.write_text("old")
+    subprocess.run(command(node, "backup", str(file)), capture_output=True, check=True, timeout=TIMEOUT)
+    assert file.read_bytes()[:8] == piped[:8]
+
+
+def test_the_program_runs_a_command_under_a_lock(node: ringkeep.Node) -> None:
+    code = "import os, sys; print(os.environ['RINGKEEP_FENCE']); sys.exit(7)"
+    locked = command(node, "lock", "job", "--ttl", "60s", "--", sys.executable, "-c", code)
+    done = subprocess.run(locked, capture_output=True, timeout=TIMEOUT)
+    assert done.returncode == 7 and int(done.stdout) > 0
+
+
+def test_the_command_ends_if_the_holder_of_its_lock_is_killed(node: ringkeep.Node, start: Start) -> None:
+    code = "import time; print('running', flush=True); time.sleep(600)"
+    holder = start(*command(node, "lock", "job", "--ttl", "60s", "--", sys.executable, "-c", code))
+    assert line(holder) == "running"
+    holder.kill()
+    # This waits until the command has closed the pipe, too.
+    holder.communicate(timeout=TIMEOUT)
+
+
+def test_a_live_view_reads_its_keys_from_a_pipe(node: ringkeep.Node, start: Start) -> None:
+    view = start(*command(node, "top"))
+    assert json.loads(line(view))
+    view.communicate("q", TIMEOUT)
+    assert view.returncode == 0
+
+
+def test_the_program_stops_in_order_on_request(start: Start, tmp_path: Path) -> None:
+    serve = [*PROGRAM, "serve", "--create", "--listen", "127.0.0.1:0", "--path", str(tmp_path), "--json"]
+    server = start(*serve, creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0))
+    while json.loads(line(server))["kind"] != "ready":
+        pass
+    server.send_signal(getattr(signal, "CTRL_BREAK_EVENT", signal.SIGTERM))
+    assert server.wait(TIMEOUT) == 0
+    assert (tmp_path / "STATE").read_text().startswith("clean")
