@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -21,6 +20,18 @@ from ringkeep import aio, errors
 
 PROGRAM = [sys.executable, "-m", "ringkeep"]
 PATIENT_MS = 60_000
+#: The program, which asks itself to stop after a line of input.
+STOPS_ITSELF = """
+import os, signal, sys, threading
+from ringkeep.__main__ import main
+
+def stop():
+    os.read(0, 1)
+    os.kill(*((0, signal.CTRL_BREAK_EVENT) if sys.platform == "win32" else (os.getpid(), signal.SIGTERM)))
+
+threading.Thread(target=stop).start()
+sys.exit(main())
+"""
 
 Start = Callable[..., subprocess.Popen[str]]
 
@@ -155,10 +166,11 @@ def test_a_live_view_reads_its_keys_from_a_pipe(node: ringkeep.Node, start: Star
 
 
 def test_the_program_stops_in_order_on_request(start: Start, tmp_path: Path) -> None:
-    serve = [*PROGRAM, "serve", "--create", "--listen", "127.0.0.1:0", "--path", str(tmp_path), "--json"]
-    server = start(*serve, creationflags=getattr(subprocess, "CREATE_NEW_PROCESS_GROUP", 0))
+    serve = ["serve", "--create", "--listen", "127.0.0.1:0", "--path", str(tmp_path), "--json"]
+    # Only the processes of a console can send it Ctrl-Break, so this one gets its own.
+    server = start(sys.executable, "-c", STOPS_ITSELF, *serve, creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0))
     while json.loads(line(server))["kind"] != "ready":
         pass
-    server.send_signal(getattr(signal, "CTRL_BREAK_EVENT", signal.SIGTERM))
-    assert server.wait(TIMEOUT) == 0
+    server.communicate("\n", TIMEOUT)
+    assert server.returncode == 0
     assert (tmp_path / "STATE").read_text().startswith("clean")

@@ -50,10 +50,12 @@ impl World {
     /// Creates the environment. Every error fails the case.
     pub(crate) async fn new(setup: &Setup) -> Result<Self, String> {
         let directory = tempfile::tempdir().map_err(|e| e.to_string())?;
+        // Variables are inserted into JSON, in which the separator of Windows would begin an escape.
+        let dir = directory.path().display().to_string().replace('\\', "/");
         let mut world = Self {
             stores: BTreeMap::new(),
             variables: BTreeMap::from([
-                ("dir".to_owned(), directory.path().display().to_string()),
+                ("dir".to_owned(), dir),
                 ("pid".to_owned(), std::process::id().to_string()),
             ]),
             contexts: BTreeMap::new(),
