@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
 import json
 import os
 import socket
@@ -20,6 +21,7 @@ from ringkeep import aio, errors
 
 PROGRAM = [sys.executable, "-m", "ringkeep"]
 PATIENT_MS = 60_000
+IS_WINE = sys.platform == "win32" and hasattr(ctypes.windll.ntdll, "wine_get_version")
 #: The program, which asks itself to stop after a line of input.
 STOPS_ITSELF = """
 import os, signal, sys, threading
@@ -165,6 +167,7 @@ def test_a_live_view_reads_its_keys_from_a_pipe(node: ringkeep.Node, start: Star
     assert view.returncode == 0
 
 
+@pytest.mark.skipif(IS_WINE, reason="Wine cannot send Ctrl-Break without a terminal; tests/windows/ring.py sends Ctrl-C")
 def test_the_program_stops_in_order_on_request(start: Start, tmp_path: Path) -> None:
     serve = ["serve", "--create", "--listen", "127.0.0.1:0", "--path", str(tmp_path), "--json"]
     # Only the processes of a console can send it Ctrl-Break, so this one gets its own.

@@ -61,9 +61,7 @@ pub(super) fn certs(certs: &Certs) -> Outcome {
         &key.serialize_pem(),
         files::create_private,
     )?;
-    create(&directory.join("ca.pem"), &authority.pem(), |path| {
-        File::create_new(path)
-    })?;
+    create(&directory.join("ca.pem"), &authority.pem(), create_public)?;
     let issuer = Issuer::new(params, key);
     for role in AccessLevel::ALL {
         sign(
@@ -129,7 +127,7 @@ fn sign(directory: &Path, file: &str, names: Vec<String>, issuer: &Issuer<'_, Ke
     create(
         &directory.join(format!("{file}.pem")),
         &certificate.pem(),
-        |path| File::create_new(path),
+        create_public,
     )
 }
 
@@ -153,6 +151,10 @@ fn create(path: &Path, text: &str, open: fn(&Path) -> io::Result<File>) -> Outco
     Ok(file
         .and_then(|mut file| file.write_all(text.as_bytes()))
         .map_err(|error| io_error(path, error))?)
+}
+
+fn create_public(path: &Path) -> io::Result<File> {
+    File::create_new(path)
 }
 
 fn io_error(path: &Path, error: io::Error) -> Error {
