@@ -37,8 +37,7 @@ jobs:
         run: sudo apt-get update && sudo apt-get install --yes gcc-mingw-w64-x86-64-win32
       # Also installs the packages and runs small programs with them.
       - run: make dist TARGET=${{ matrix.target }}
-      # Python without a GIL needs a wheel of its own. maturin adds the licences if they are there.
-      - run: cp LICENSE-* python/
+      # Python without a GIL needs a wheel of its own. It gets the licences that `make dist` has put in python/.
       - uses: PyO3/maturin-action@v1
         if: ${{ !contains(matrix.target, 'windows') }}
         with:
@@ -87,8 +86,20 @@ jobs:
           PATH=$PWD/prefix/bin:$PATH smoke/Release/shared.exe
           prefix/bin/ringkeep.exe --version
 
+  sources:
+    runs-on: ubuntu-24.04
+    steps:
+      - uses: actions/checkout@v5
+      - run: make dist-sources
+      - uses: actions/upload-artifact@v4
+        with:
+          name: sources
+          # The pattern keeps the directory, so this file stays apart from the archives of the C library.
+          path: dist/source*/*.tar.gz
+          if-no-files-found: error
+
   publish:
-    needs: [test, build, windows]
+    needs: [test, build, sources, windows]
     runs-on: ubuntu-24.04
     environment: release
     permissions:
@@ -104,6 +115,7 @@ jobs:
         with:
           merge-multiple: true
       - run: node node/pack.js dist
+      - run: scripts/registries dist
       - name: Check that the tag is the version, and that no platform is missing
         run: |
           ls dist
@@ -112,7 +124,7 @@ jobs:
           test "$(find dist -name '*.whl' | wc -l)" -eq 13
           test "$(find dist -name '*.tar.gz' | wc -l)" -eq 7
           mkdir wheels
-          mv dist/*.whl wheels
+          mv dist/*.whl sources/*.tar.gz wheels
       - uses: pypa/gh-action-pypi-publish@release/v1
         with:
           packages-dir: wheels

@@ -52,7 +52,12 @@ test('the_packages_contain_what_they_need_and_no_more', (t) => {
     return { files: files.map((each) => each.replace('package/', '')), manifest }
   }
   const addon = read(`ringkeep-${platformName()}`)
-  assert.deepEqual(addon.files.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'package.json', fileName()])
+  assert.deepEqual(addon.files.sort(), ['LICENSE-APACHE', 'LICENSE-MIT', 'LICENSE-THIRD-PARTY', 'package.json', fileName()])
+  run('tar', ['--extract', '--file', `${addon.manifest.name}-${version}.tgz`, 'package/LICENSE-THIRD-PARTY'], dir)
+  const licences = fs.readFileSync(path.join(dir, 'package', 'LICENSE-THIRD-PARTY'), 'utf8')
+  for (const holder of ['Lua.org, PUC-Rio', 'Brian Smith', 'Apache Arrow', 'Yinan Long', 'The Rust Standard Library']) {
+    assert.ok(licences.includes(holder), holder)
+  }
   assert.deepEqual([addon.manifest.os, addon.manifest.cpu], [[process.platform], [process.arch]])
 
   const { files, manifest } = read('ringkeep')
@@ -72,6 +77,24 @@ test('the_error_names_a_platform_without_a_package', (t) => {
   t.after(() => Object.defineProperty(process, 'platform', platform))
   Object.defineProperty(process, 'platform', { ...platform, value: 'sunos' })
   assert.throws(load, new RegExp(`there is no package for sunos-${process.arch}, only for linux-x64-gnu, `))
+})
+
+test('musl_is_recognised_if_the_name_of_its_loader_is_at_the_end_of_the_executable', { skip: process.platform !== 'linux' }, (t) => {
+  // patchelf moves the name there. This executable has one program header, of the type PT_INTERP.
+  const loader = Buffer.from('/lib/ld-musl-x86_64.so.1\0')
+  const head = Buffer.alloc(65536)
+  head.write('\x7fELF\x02\x01', 'latin1')
+  head.writeBigUInt64LE(64n, 32)
+  head.writeUInt16LE(56, 54)
+  head.writeUInt16LE(1, 56)
+  head.writeUInt32LE(3, 64)
+  head.writeBigUInt64LE(BigInt(head.length), 64 + 8)
+  head.writeBigUInt64LE(BigInt(loader.length), 64 + 32)
+  const { execPath } = process
+  t.after(() => (process.execPath = execPath))
+  process.execPath = path.join(temporary(t), 'node')
+  fs.writeFileSync(process.execPath, Buffer.concat([head, loader]))
+  assert.equal(platformName(), `linux-${process.arch}-musl`)
 })
 
 test('the_types_pass_the_strict_check_with_every_kind_of_call', () => {

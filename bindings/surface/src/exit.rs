@@ -39,8 +39,8 @@ impl Remembered {
         Duration::from_millis(self.store.driver().settings().timeouts.close_ms)
     }
 
-    /// Whether another process keeps the node in the cluster.
-    fn is_shared(&self) -> bool {
+    /// Notes that this process is about to end. Returns whether another one keeps the node in the cluster.
+    fn withdraw_and_check_shared(&self) -> bool {
         self.attached
             .as_ref()
             .is_some_and(|attached| !attached.withdraw())
@@ -64,7 +64,8 @@ impl Remembered {
             return self.close().await;
         }
         while !self.scope.is_closed() {
-            let has_left = (is_process_1() || !self.is_shared()) && self.leave().await.is_ok();
+            let has_left =
+                (is_process_1() || !self.withdraw_and_check_shared()) && self.leave().await.is_ok();
             self.store
                 .env()
                 .sleep(if has_left {
@@ -79,7 +80,7 @@ impl Remembered {
     async fn close(self) {
         // No caller is left to receive an error.
         if is_process_1()
-            && self.is_shared()
+            && self.withdraw_and_check_shared()
             && let Some(attached) = &self.attached
         {
             attached.forbid_takeover();
@@ -133,7 +134,7 @@ pub(crate) async fn wait_until_ready(scope: &Arc<Scope>, opened: &Opened) -> Res
     impl Drop for Waiting<'_> {
         fn drop(&mut self) {
             if let Some(store) = self.store
-                && !IS_TERMINATING.load(Ordering::Acquire)
+                && !is_terminating()
             {
                 forget(self.scope);
                 store.driver().abandon();
@@ -165,6 +166,11 @@ pub fn begin_termination() {
     }
 }
 
+/// Whether [`begin_termination`] was called.
+pub fn is_terminating() -> bool {
+    IS_TERMINATING.load(Ordering::Acquire)
+}
+
 /// Forgets a store that has closed.
 pub(crate) fn forget(scope: &Arc<Scope>) {
     if let Some(nodes) = NODES.get() {
@@ -181,7 +187,7 @@ pub fn close_ephemeral() {
     // They stay in the list, so that a second caller waits for them, too.
     let nodes = nodes.lock().clone();
     for node in nodes {
-        if node.is_starting && !IS_TERMINATING.load(Ordering::Acquire) {
+        if node.is_starting && !is_terminating() {
             continue;
         }
         longest = longest.max(node.close_timeout());

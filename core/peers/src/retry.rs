@@ -8,7 +8,9 @@
 //! A name is valid only in its cluster. One that was restored from the archive may have the effect of a request, but
 //! never has its outcome.
 
-use std::hash::{DefaultHasher, Hash, Hasher};
+use std::hash::{Hash, Hasher};
+
+use siphasher::sip::SipHasher13;
 
 use super::transactions::TransactRequest;
 use ringkeep_base::error::{Error, Result};
@@ -98,6 +100,7 @@ pub(super) fn restore(
         } else {
             0
         };
+        // Setting the unknown bits on both sides leaves them out of the comparison.
         if checksum(cluster, request, transaction) | unknown == *sum | unknown {
             transaction.again = request.canceled.is_none();
             transaction.seen = request.canceled.unwrap_or(Time(*seen));
@@ -110,6 +113,7 @@ pub(super) fn restore(
     ))
 }
 
+/// The last number of a name. For a replaceable request, the bits `PARTITION` and `KEY` replace parts of the hash.
 fn checksum(
     cluster: ClusterId,
     request: &TransactRequest,
@@ -132,7 +136,8 @@ fn checksum(
 }
 
 fn hash(value: impl Hash) -> u64 {
-    let mut hasher = DefaultHasher::new();
+    // The hasher of the standard library may change with the compiler.
+    let mut hasher = SipHasher13::new();
     value.hash(&mut hasher);
     hasher.finish()
 }

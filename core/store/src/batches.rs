@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 
 use futures_util::{StreamExt, stream};
 
+use super::backend::Backend;
 use super::bucket::{Bucket, Resolved};
+use super::driver::Effect;
 use super::options::TimeLimit;
 use super::slow::timed;
 use super::strong::{self, Executed};
@@ -67,6 +69,7 @@ impl Bucket {
         many: Many,
     ) -> Vec<Option<Result<Replied>>> {
         let mut results = vec![None; calls.len()];
+        // The shards with a command that must run by itself. Their later commands must not overtake it.
         let mut stopped = BTreeSet::new();
         for round in rounds(&resolved.topology, resolved.id, calls) {
             let mut transactions = Transactions::new();
@@ -137,7 +140,13 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
-            let transacting = self.store.driver.transact_in(resolved.cluster(), request);
+            let transacting = self.store.driver.run(
+                Effect::Writes,
+                Some(resolved.cluster()),
+                deadline,
+                request,
+                Backend::transact,
+            );
             timed(self, "transact", trace, deadline, transacting).await
         };
         match sending.await {

@@ -11,7 +11,9 @@ use ringkeep_platform::files;
 #[derive(Debug)]
 pub struct Replacement {
     file: File,
+    /// The path of the temporary file.
     path: PathBuf,
+    /// The path of the target.
     place: PathBuf,
 }
 

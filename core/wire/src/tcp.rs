@@ -71,7 +71,7 @@ impl TcpTransport {
         })
     }
 
-    fn clear(&self, stream: TcpStream, remote: String) -> Duplex {
+    fn unencrypted(&self, stream: TcpStream, remote: String) -> Duplex {
         let (reader, writer) = stream.into_split();
         self.plain(reader, Plain::Tcp(writer), remote)
     }
@@ -127,7 +127,7 @@ impl TcpTransport {
         configure(&stream)
             .map_err(|error| Error::io(format!("socket options to {remote}"), error))?;
         let Some(tls) = &self.tls else {
-            return Ok(self.clear(stream, remote));
+            return Ok(self.unencrypted(stream, remote));
         };
         Ok(self.secured(tls.accept(stream, &remote).await?, remote))
     }
@@ -176,7 +176,7 @@ impl Transport for TcpTransport {
                 .map_err(|error| Error::io(format!("socket options to {address}"), error))?;
             let remote = address.to_owned();
             match &self.tls {
-                None => Ok(self.clear(stream, remote)),
+                None => Ok(self.unencrypted(stream, remote)),
                 Some(tls) => Ok(self.secured(tls.dial(stream, address).await?, remote)),
             }
         })

@@ -28,12 +28,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 
-use super::answers::server_lines;
 use super::channels::Subscribers;
 use super::connection::Connection;
 use super::keyspace::Keyspace;
 use super::reply::{self, Version};
 use super::scripts::Scripts;
+use super::server_info::server_lines;
 use super::session::Session;
 
 /// Pause after a failed `accept`. The process is short of file descriptors, which other connections will
@@ -509,10 +509,13 @@ async fn serve(shared: Arc<Shared>, env: Env, client: Client, keyspace: Keyspace
         ),
         None => (Either::Left(stream), None),
         Some(secure) => {
-            let secured = env
-                .deadline(shared.handshake)
-                .limit(secure.accept(stream, &peer))
-                .await;
+            let deadline = env.deadline(shared.handshake);
+            let secured = tokio::select! {
+                biased;
+                // Another connection needs the slot.
+                () = permit.evicted() => return,
+                secured = deadline.limit(secure.accept(stream, &peer)) => secured,
+            };
             // Disconnect without a reply if the handshake fails or takes too long, as on the members' port.
             let Ok(Ok((stream, grant))) = secured else {
                 return;

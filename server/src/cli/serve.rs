@@ -10,7 +10,7 @@ use ringkeep_admin::Page;
 use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_gateway::{Gateway, Ports};
 use ringkeep_host::log::{self, LogLevel, LogRecord};
-use ringkeep_platform::console::StopRequests;
+use ringkeep_platform::console::StopSignals;
 use ringkeep_platform::machine::raise_descriptor_limit;
 use ringkeep_store::ClusterEvent;
 use serde_json::json;
@@ -87,6 +87,7 @@ pub(super) fn run(serve: &Serve) -> Outcome {
 /// Prints why the node ended. A reader that does not read cannot block the exit.
 fn tell(failure: Failure, json: bool) -> Failure {
     let reported = Failure::Reported(failure.exit_code());
+    // Nothing is sent: the receiver wakes up when the thread ends and drops the sender.
     let (writes, written) = channel::<()>();
     let writer = std::thread::Builder::new()
         .name("ringkeep-lines".to_owned())
@@ -201,19 +202,19 @@ impl Log {
 }
 
 async fn host(settings: ringkeep::Settings, env: Env, log: &Log) -> Outcome {
-    let mut ends = StopRequests::new()?;
+    let mut signals = StopSignals::new()?;
     let patience = Duration::from_millis(settings.timeouts.close_ms);
     let (node, Ports { page, gateway }) = ringkeep_gateway::open(settings, env).await?;
     let outcome = tokio::select! {
         biased;
-        () = ends.asked() => Ok(()),
+        () = signals.received() => Ok(()),
         ended = serve(&node, gateway.as_ref(), page.as_ref(), log) => {
             log.say("ended", ended.message(), json!({}));
             // A node that has left the cluster ends normally. Every other end is a failure.
             if ended.kind() == ErrorKind::Closed { Ok(()) } else { Err(Failure::Store(ended)) }
         }
     };
-    stop(&node, gateway.as_ref(), patience, &mut ends, log).await?;
+    stop(&node, gateway.as_ref(), patience, &mut signals, log).await?;
     outcome
 }
 
@@ -223,7 +224,7 @@ async fn stop(
     node: &Node,
     gateway: Option<&Gateway>,
     patience: Duration,
-    ends: &mut StopRequests,
+    signals: &mut StopSignals,
     log: &Log,
 ) -> Outcome {
     notify::tell("STOPPING=1");
@@ -245,7 +246,7 @@ async fn stop(
     loop {
         tokio::select! {
             biased;
-            () = ends.asked() => {
+            () = signals.received() => {
                 log.say("stopped", "stopped at once after a second signal", json!({}));
                 return Ok(());
             }

@@ -56,6 +56,8 @@ struct Slot {
 
 #[derive(Debug, Default)]
 struct State {
+    /// How often the trees were discarded.
+    doubts: u64,
     /// The copy that the trees describe. A copy with another generation was started later, and began empty.
     generation: CopyNumber,
     /// `None` if the trees are unknown.
@@ -388,7 +390,7 @@ impl Trees {
 }
 
 impl State {
-    /// Checks which copy the trees describe. A copy started after the node did began empty.
+    /// Switches to the copy with this generation. A new one was started during this run, so its trees begin empty.
     fn meet(&mut self, generation: CopyNumber) {
         if self.generation != generation {
             self.generation = generation;
@@ -401,6 +403,7 @@ impl State {
     fn doubt(&mut self) {
         self.ready = None;
         self.build = None;
+        self.doubts += 1;
         self.checkpoints.doubt();
     }
 
@@ -425,6 +428,7 @@ impl State {
     }
 }
 
+/// Applies a record's change to its bucket's tree. Returns false if the tree must be wrong.
 fn count(
     forest: &mut Forest,
     bucket: BucketId,
@@ -467,11 +471,11 @@ impl Replica {
             return Ok(None);
         };
         let _alone = slot.gate.write();
-        let mut build = {
-            let mut state = slot.state.lock();
-            state.meet(copy.generation);
-            state.build.take().unwrap_or_default()
-        };
+        let mut state = slot.state.lock();
+        state.meet(copy.generation);
+        let doubts_before = state.doubts;
+        let mut build = state.build.take().unwrap_or_default();
+        drop(state);
         // Writers wait at the gate, so the build can be taken out of its slot.
         let page = self.page(&PageQuery::of(
             partition,
@@ -480,6 +484,10 @@ impl Replica {
             STEP_BYTES,
         ))?;
         let mut state = slot.state.lock();
+        if state.doubts != doubts_before {
+            // The build may have counted records that the disk has lost meanwhile.
+            return Ok(Some(0));
+        }
         let mut bytes = 0;
         for item in page.items {
             bytes += (item.key.len() + item.record.len()) as u64;
@@ -498,7 +506,8 @@ impl Replica {
         Ok(None)
     }
 
-    /// Compares the trees of every copy with a new count of its records. Returns the differences.
+    /// Compares the trees of every copy with a new count of its records. Returns the differences. The new
+    /// count replaces the trees, and the archive's checkpoints are lost.
     ///
     /// # Errors
     /// Errors of the engine.

@@ -63,7 +63,7 @@ pub(super) async fn add_committed(writer: &HeadWriter, upload: &mut Upload<'_>) 
         let owners = poll.owners(shard);
         let mut answers = owners.answers.iter();
         if owners.answers.len() < owners.needed {
-            upload.leave_out(too_few_owners(shard));
+            upload.leave_out(shard, too_few_owners(shard));
         } else if answers.any(|(_, answer)| answer.ahead.contains_key(&shard)) {
             changed.push(shard);
         }
@@ -123,6 +123,8 @@ pub(super) async fn present_marks(
         let owners = poll.owners(shard);
         let mut positions = Vec::new();
         for (_, answer) in &owners.answers {
+            // An owner that does not list the shard is at the first position. One that lists it without a position does
+            // not count.
             let position = answer.ahead.get(&shard).copied();
             positions.extend(position.unwrap_or(Some(Position::default())));
         }
@@ -145,7 +147,7 @@ impl Snapshot<'_> {
         let call = snapshot_call(*cursor, self.since);
         let deadline = core.env.deadline(core.settings.timeout());
         let request = TransactRequest::new(self.shard, [call], deadline, core.env.trace());
-        let outcome = core.transact_anywhere(&request).await?.only()?.outcome;
+        let outcome = core.route(&request).await?.only()?.outcome;
         let Some(found) = outcome.into_found() else {
             let text = format!(
                 "partition {} got another leader while it was read",
@@ -175,13 +177,13 @@ impl Snapshot<'_> {
             }
             // No leader of the same history has an earlier term and a later version.
             Ok(page) if page.position.version > self.since.version => {
-                upload.leave_out(Error::invalid(
+                upload.leave_out(self.shard, Error::invalid(
                     "it is newer than the directories of this cluster: give the cluster another prefix, or start \
                     all nodes on empty directories to continue with the archived data",
                 ));
             }
             Ok(_) => {}
-            Err(error) => upload.leave_out(error),
+            Err(error) => upload.leave_out(self.shard, error),
         }
         Ok(())
     }

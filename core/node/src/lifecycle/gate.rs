@@ -176,14 +176,16 @@ impl ShutdownGate {
         self.close();
         if first {
             self.peers.pool().close();
-            // Wake the operations that wait for membership, so that they fail.
-            self.serves.change(|_| {});
         }
         first
     }
 
+    /// Refuses new operations. Returns false if the gate was closed before.
     pub(crate) fn close(&self) -> bool {
-        !self.closed.swap(true, Ordering::AcqRel)
+        let was_open = !self.closed.swap(true, Ordering::AcqRel);
+        // Wake the operations that wait for membership, so that they fail.
+        self.serves.change(|_| {});
+        was_open
     }
 
     pub(crate) fn under_way(&self) -> usize {
@@ -195,6 +197,7 @@ impl ShutdownGate {
         self.under_way().max(1).next_power_of_two().ilog2()
     }
 
+    /// Waits until no operation is in progress. Close the gate first, or nothing wakes this.
     pub(crate) async fn empty(&self) {
         loop {
             let left = self.left.notified();

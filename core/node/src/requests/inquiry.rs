@@ -173,6 +173,7 @@ impl NodeCore {
             .strong
             .replicas
             .inspect(ShardId { partition, bucket }, key)?;
+        // A strong value is shown as a record with one sibling, without its bytes and without an actor.
         let sibling = |found: FoundValue| Sibling {
             dot: Dot {
                 time: found.version,
@@ -216,7 +217,7 @@ impl NodeCore {
                 deadline,
                 TraceId::default(),
             );
-            self.transact_anywhere(&get).await?.only()
+            self.route(&get).await?.only()
         };
         match read.await {
             Ok(read) => {

@@ -222,6 +222,9 @@ impl Paxos {
                     reasons.push_str(&format!("; n{from}: {}", error.message()));
                 }
                 Ok(None) | Err(_) if enough => break,
+                Ok(None) | Err(_) if is_unanimous => {
+                    return Err(not_all(promises.len(), voters.len()));
+                }
                 Ok(None) | Err(_) => return Err(too_few(promises.len(), voters.len(), &reasons)),
             }
         }
@@ -417,6 +420,7 @@ impl Paxos {
         Ok(reply)
     }
 
+    /// Whether this node, while it founds a cluster under a name, has no list of founders or not that of the proposer.
     fn sees_other_addresses(&self, theirs: u64) -> bool {
         let ours = self.addresses.load(Ordering::Acquire);
         self.is_under_name && self.topology.current().is_none() && (ours == 0 || ours != theirs)
@@ -441,6 +445,13 @@ fn disagreement(voters: &[Voter], from: NodeNumber, error: &Error) -> Error {
         error.kind(),
         format!("{who} does not agree: {}", error.message()),
     )
+}
+
+fn not_all(answered: usize, founders: usize) -> Error {
+    let text = format!(
+        "only {answered} of {founders} addresses have answered in time, and a new cluster needs all of them"
+    );
+    Error::new(ErrorKind::QuorumUnavailable, text)
 }
 
 fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {

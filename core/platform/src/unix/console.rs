@@ -9,12 +9,12 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The signals that stop a service: SIGTERM and SIGINT.
 #[derive(Debug)]
-pub struct StopRequests {
+pub struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
 }
 
-impl StopRequests {
+impl StopSignals {
     /// Begins to handle the signals.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
@@ -24,7 +24,7 @@ impl StopRequests {
     }
 
     /// Waits for the next one.
-    pub async fn asked(&mut self) {
+    pub async fn received(&mut self) {
         tokio::select! {
             biased;
             _ = self.terminate.recv() => {}

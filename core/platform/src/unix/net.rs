@@ -68,5 +68,6 @@ pub fn leaves_descriptors(socket: &impl AsFd) -> bool {
 /// Whether a new connection would take one of the last file descriptors.
 #[must_use]
 pub fn lacks_descriptors() -> bool {
+    // The pipe only shows which descriptor a new connection would get.
     rustix::pipe::pipe().map_or(true, |(probe, _)| !leaves_descriptors(&probe))
 }

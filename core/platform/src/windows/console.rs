@@ -19,14 +19,14 @@ use super::{check, files};
 
 /// The events that stop a service: Ctrl-C, Ctrl-Break, and the end of the console or of the system.
 #[derive(Debug)]
-pub struct StopRequests {
+pub struct StopSignals {
     interrupt: CtrlC,
     pause: CtrlBreak,
     close: CtrlClose,
     shutdown: CtrlShutdown,
 }
 
-impl StopRequests {
+impl StopSignals {
     /// Begins to handle the events.
     pub fn new() -> io::Result<Self> {
         Ok(Self {
@@ -38,7 +38,7 @@ impl StopRequests {
     }
 
     /// Waits for the next one.
-    pub async fn asked(&mut self) {
+    pub async fn received(&mut self) {
         tokio::select! {
             biased;
             _ = self.interrupt.recv() => {}

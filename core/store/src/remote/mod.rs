@@ -228,7 +228,7 @@ impl Client {
         self.source().relay()
     }
 
-    /// Keeps the topology of a client at a socket current. Never returns.
+    /// Keeps the topology current until the client is dropped. For a client at a socket, the caller runs this.
     pub fn follow(&self) -> impl Future<Output = ()> + Send + use<> {
         Generations::follow(Arc::downgrade(&self.generations), self.store.env().clone())
     }
@@ -380,10 +380,6 @@ impl Backend for ClientCore {
         self.source.current()
     }
 
-    fn cluster(&self) -> Option<ClusterId> {
-        self.peers.cluster().id()
-    }
-
     fn transact(
         self: Arc<Self>,
         request: TransactRequest,
@@ -450,6 +446,10 @@ impl Backend for ClientCore {
 }
 
 impl Control for ClientCore {
+    fn cluster(&self) -> Option<ClusterId> {
+        self.peers.cluster().id()
+    }
+
     fn unready(&self) -> String {
         let unknown =
             || "no member can read and write every key yet: run `ringkeep status`".to_owned();
