@@ -505,6 +505,7 @@ impl Shared {
         let synced = self.sync_log();
         let directory = self.directory.lock().take();
         self.log.release_files();
+        self.tables.release_files();
         *self.stack.write() = Stack::new();
         synced?;
         directory.map_or(Ok(()), |directory| directory.mark_clean(self.log.applied()))
@@ -514,6 +515,7 @@ impl Shared {
     pub(super) fn erase(&self) -> Result<Directory> {
         self.abandon();
         self.log.release_files();
+        self.tables.release_files();
         *self.stack.write() = Stack::new();
         let mut directory = self.directory.lock();
         if let Some(directory) = directory.as_ref() {

@@ -35,6 +35,8 @@ const INDEX_BYTES: u64 = 64 << 10;
 const LARGE_CACHE_BYTES: u64 = 32 << 20;
 /// Tables keep their filters and indexes outside the cache while they have at most this many times its size.
 const PINNED_FACTOR: u64 = 8;
+/// `lsm-tree` names a table by its tree and its number. Each engine has its own caches, so one tree is enough.
+const TREE_ID: u64 = 0;
 
 /// An open table file.
 pub(super) struct Sstable {
@@ -174,6 +176,12 @@ impl TableFiles {
         self.next.fetch_add(1, Ordering::AcqRel)
     }
 
+    /// Closes the file of a table. The next read opens it again.
+    pub(super) fn release(&self, table: &Sstable) {
+        self.descriptors
+            .remove_for_table(&(TREE_ID, table.id()).into());
+    }
+
     fn path(&self, id: u64) -> PathBuf {
         self.folder.join(id.to_string())
     }
@@ -189,12 +197,11 @@ impl TableFiles {
             && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
         let pins_filter = pins_index && depth == 0;
         let global_seqno = 0;
-        let tree_id = 0;
         let table = match Table::recover(
             path,
             checksum,
             global_seqno,
-            tree_id,
+            TREE_ID,
             cache,
             descriptors,
             pins_filter,

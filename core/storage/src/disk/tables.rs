@@ -96,6 +96,13 @@ impl Tables {
         self.view.read().clone()
     }
 
+    /// Closes the files of all tables. On Windows, they would keep their directory from being moved or deleted.
+    pub(super) fn release_files(&self) {
+        for table in self.view().iter() {
+            self.files.release(table);
+        }
+    }
+
     /// Changes the runs, durably. Tables that leave them are deleted. After an error, the view is unchanged.
     /// `flushed` never falls, so all callers but a flush pass `Lsn(0)`.
     fn change(&self, flushed: Lsn, change: impl FnOnce(&[Run]) -> Vec<Run>) -> Result<()> {
