@@ -11,9 +11,10 @@ use bytes::Bytes;
 use lsm_tree::table::Writer;
 use lsm_tree::table::filter::standard_bloom;
 use lsm_tree::{Cache, Checksum, DescriptorTable, InternalValue, Table};
-use rustix::process::{Resource, getrlimit};
+use ringkeep_platform::machine::descriptor_limit;
 
 use super::chunks;
+use super::directory::sync_directory;
 use super::list::Listed;
 use super::runs::Item;
 use super::table::Entry;
@@ -34,6 +35,8 @@ const INDEX_BYTES: u64 = 64 << 10;
 const LARGE_CACHE_BYTES: u64 = 32 << 20;
 /// Tables keep their filters and indexes outside the cache while they have at most this many times its size.
 const PINNED_FACTOR: u64 = 8;
+/// `lsm-tree` names a table by its tree and its number. Each engine has its own caches, so one tree is enough.
+const TREE_ID: u64 = 0;
 
 /// An open table file.
 pub(super) struct Sstable {
@@ -157,7 +160,7 @@ pub(super) struct TableFiles {
 
 impl TableFiles {
     pub(super) fn new(folder: PathBuf, cache_bytes: u64) -> Self {
-        let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
+        let limit = descriptor_limit().unwrap_or(u64::MAX);
         let descriptors = usize::try_from(DESCRIPTORS.min(limit / 4)).unwrap_or_default();
         Self {
             folder,
@@ -171,6 +174,12 @@ impl TableFiles {
 
     pub(super) fn new_id(&self) -> u64 {
         self.next.fetch_add(1, Ordering::AcqRel)
+    }
+
+    /// Closes the file of a table. The next read opens it again.
+    pub(super) fn release(&self, table: &Sstable) {
+        self.descriptors
+            .remove_for_table(&(TREE_ID, table.id()).into());
     }
 
     fn path(&self, id: u64) -> PathBuf {
@@ -188,12 +197,11 @@ impl TableFiles {
             && self.pinned.load(Ordering::Relaxed) < PINNED_FACTOR * self.cache.capacity();
         let pins_filter = pins_index && depth == 0;
         let global_seqno = 0;
-        let tree_id = 0;
         let table = match Table::recover(
             path,
             checksum,
             global_seqno,
-            tree_id,
+            TREE_ID,
             cache,
             descriptors,
             pins_filter,
@@ -352,6 +360,10 @@ impl RunWriter<'_> {
     /// Returns the tables, which are durable.
     pub(super) fn finish(mut self) -> Result<Vec<Arc<Sstable>>> {
         self.end_table()?;
+        // On Unix, `lsm-tree` has done this.
+        if cfg!(windows) {
+            sync_directory(&self.files.folder)?;
+        }
         Ok(std::mem::take(&mut self.tables))
     }
 }
