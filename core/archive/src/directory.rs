@@ -43,18 +43,20 @@ impl Directory {
     /// Takes the part of a URL after `file://`.
     pub(crate) fn open(location: &str, env: &Env) -> Result<Self> {
         let path = location.strip_prefix("localhost").unwrap_or(location);
-        let is_plain = !path.contains(['?', '#']);
-        let decoded = percent_decode_str(path).decode_utf8().ok();
-        let Some(root) = decoded
-            .as_deref()
-            .and_then(path_of_url)
-            .filter(|_| is_plain)
-        else {
-            return Err(Error::invalid(
+        let refusal = || {
+            Error::invalid(
                 "the URL of the archive is no absolute path: write it as file:///var/lib/archive, or on Windows as \
                 file:///C:/archive",
-            ));
+            )
         };
+        if path.contains(['?', '#']) {
+            return Err(refusal());
+        }
+        let decoded = percent_decode_str(path).decode_utf8().ok();
+        let root = decoded
+            .as_deref()
+            .and_then(path_of_url)
+            .ok_or_else(refusal)?;
         let files = Files {
             root: root.to_owned(),
             was_present: AtomicBool::new(false),

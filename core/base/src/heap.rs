@@ -31,8 +31,7 @@ impl Trimmer {
         };
         self.lowest_bytes = self.lowest_bytes.min(bytes);
         if bytes - self.lowest_bytes >= self.step_bytes {
-            #[cfg(all(target_os = "linux", target_env = "gnu"))]
-            glibc::malloc_trim(0);
+            ringkeep_platform::machine::trim_heaps();
             self.lowest_bytes = anonymous_bytes().unwrap_or(bytes);
         }
     }
@@ -45,18 +44,6 @@ fn anonymous_bytes() -> Option<u64> {
         .find_map(|line| line.strip_prefix("RssAnon:"))?;
     let kibibytes: u64 = line.trim().strip_suffix(" kB")?.parse().ok()?;
     Some(kibibytes << 10)
-}
-
-#[cfg(all(target_os = "linux", target_env = "gnu"))]
-#[expect(
-    unsafe_code,
-    reason = "neither the standard library nor rustix has this function"
-)]
-mod glibc {
-    // SAFETY: this is the signature in malloc_trim(3). Any thread may call it with any argument.
-    unsafe extern "C" {
-        pub(super) safe fn malloc_trim(pad: usize) -> std::ffi::c_int;
-    }
 }
 
 #[cfg(test)]

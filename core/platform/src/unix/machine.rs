@@ -64,3 +64,16 @@ pub fn raise_descriptor_limit() {
         }
     }
 }
+
+/// Returns the free pages of glibc's heaps to the system. Other allocators do that by themselves.
+pub fn trim_heaps() {
+    #[cfg(all(target_os = "linux", target_env = "gnu"))]
+    #[expect(
+        unsafe_code,
+        reason = "neither the standard library nor rustix has this function"
+    )]
+    // SAFETY: any thread may call it with any argument.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}

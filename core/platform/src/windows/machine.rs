@@ -72,3 +72,6 @@ pub fn descriptor_limit() -> Option<u64> {
 
 /// Does nothing.
 pub fn raise_descriptor_limit() {}
+
+/// Does nothing: the allocator returns its free pages by itself.
+pub fn trim_heaps() {}
