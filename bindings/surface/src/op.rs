@@ -44,6 +44,8 @@ struct Open<T> {
     kind: Kind,
     /// The request of the earlier call that this operation repeats.
     retry: Option<String>,
+    /// Whether it was polled. It may then have had an effect, so a close waits for it instead of refusing it.
+    has_begun: bool,
 }
 
 impl<T> fmt::Debug for Op<T> {
@@ -108,6 +110,7 @@ impl<T: Send + 'static> Op<T> {
                 scope: Arc::clone(scope),
                 kind,
                 retry: None,
+                has_begun: false,
             })),
             Err(error) => {
                 leak_if_forked(scope, future);
@@ -296,7 +299,7 @@ pub(crate) fn repeated(retry: Option<&str>, error: Error) -> Error {
 
 impl<T> Open<T> {
     fn check(&self) -> Result<()> {
-        let checked = if self.kind == Kind::Lifecycle {
+        let checked = if self.kind == Kind::Lifecycle || self.has_begun {
             self.scope.check_process()
         } else {
             self.scope.check()
@@ -341,6 +344,7 @@ impl<T> Open<T> {
     /// Polls without a waker. The caller must poll again at once if the future is pending, so no wake-up is
     /// lost.
     fn poll_unwatched(&mut self) -> Poll<Result<T>> {
+        self.has_begun = true;
         let _inside = self.scope.handle().enter();
         Self::poll(&mut self.future, &mut Context::from_waker(Waker::noop()))
     }
@@ -358,13 +362,10 @@ impl<T: Send + 'static> Open<T> {
         let _in_scope =
             (self.kind != Kind::Lifecycle).then(|| OperationSlot::take(&scope.in_flight));
         if queue.is_closed() {
-            return Err((
-                Error::new(
-                    ErrorKind::Closed,
-                    "the completion queue was closed: open a new one",
-                ),
-                done,
-            ));
+            let text = "the completion queue was closed: open a new one";
+            let may_have_written = self.has_begun && self.kind == Kind::Write;
+            let error = Error::new(ErrorKind::Closed, text).maybe_applied_if(may_have_written);
+            return Err((repeated(self.retry.as_deref(), error), done));
         }
         if let Err(error) = self.check_not_ended() {
             return Err((error, done));
@@ -511,5 +512,21 @@ impl<T: Send + 'static, F: FnOnce(Result<T>) + Send + 'static> Drop for Completi
             let error = self.reason().maybe_applied_if(self.kind == Kind::Write);
             self.complete(Err(repeated(self.retry.as_deref(), error)));
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_close_does_not_refuse_a_write_that_has_begun() {
+        let scope = Scope::new(0).unwrap();
+        let (acknowledge, acknowledged) = tokio::sync::oneshot::channel();
+        let write = Op::new(&scope, Kind::Write, async { Ok(acknowledged.await) });
+        let pending = write.now().unwrap_err();
+        scope.begin_close();
+        acknowledge.send(7).unwrap();
+        assert_eq!(pending.wait(|| Ok(())).unwrap(), Ok(7));
     }
 }

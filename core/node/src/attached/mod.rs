@@ -355,8 +355,8 @@ impl AttachedCore {
                 }
                 Err(error) if deadline.passed() => {
                     let text = format!(
-                        "{}; that process does not share the directory: every process must open it with \
-                        attach",
+                        "{}; that process is paused, or does not share the directory: every process must open it \
+                        with attach",
                         error.message()
                     );
                     return Err(

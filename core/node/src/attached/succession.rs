@@ -97,7 +97,7 @@ impl Succession for AttachedCore {
             let _turn = self.turn.lock().await;
             let closed = self.close_node(timeout).await;
             // A client has no data to lose.
-            let _closed = self.client.close(None).await;
+            let _closed = self.client.close(Some(timeout)).await;
             self.env.stop();
             closed
         })

@@ -138,6 +138,19 @@ fn founders() -> Vec<String> {
 }
 
 #[tokio::test]
+async fn a_client_that_closes_waits_for_its_writes() {
+    let cluster = Cluster::start(crate::eventual_cluster()).await.unwrap();
+    let client = cluster.client().await.unwrap();
+    let kv = client.default_bucket();
+    kv.put("key", "first").await.unwrap();
+    let patience = Some(Duration::from_secs(600));
+    let put = kv.put("key", "second").into_future();
+    let (written, closed) = tokio::join!(biased; put, client.close(patience));
+    written.unwrap();
+    closed.unwrap();
+}
+
+#[tokio::test]
 async fn closing_a_node_that_has_not_joined_ends_the_wait_for_it() {
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let settings = Settings {

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::sync::RwLock;
 
 use crate::{Backend, Control, Defaults, Driver, MemberStatus, Readiness, Status, Store, Target};
 use generations::Generations;
@@ -23,6 +24,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, Time};
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
+use ringkeep_commands::Call;
 use ringkeep_peers::{
     AdminOperation, EventsPage, EventsRequest, ExplainRequest, Explanation, Introduce, KeyRequest,
     Peers, Pool, ReadRequest, Router, ScanRequest, Scanned, TaskId, TaskWatch, TopologySource,
@@ -204,6 +206,7 @@ impl Client {
             seeds: options.addresses,
             data_centre,
             closed: AtomicBool::new(false),
+            writing: RwLock::new(()),
         });
         let generations = Generations::new(ClientCore::new(shared, 0));
         let target = Target::Changing(Arc::clone(&generations) as _);
@@ -267,6 +270,8 @@ struct Shared {
     seeds: Vec<String>,
     data_centre: Option<String>,
     closed: AtomicBool,
+    /// Each write in progress shares this lock, so that `close` can wait for all of them.
+    writing: RwLock<()>,
 }
 
 /// The backend of a client, for one cluster.
@@ -393,6 +398,9 @@ impl Backend for ClientCore {
         request: TransactRequest,
     ) -> BoxFuture<'static, Result<TransactResults>> {
         Box::pin(async move {
+            let writes = request.calls().any(Call::writes) && !request.is_long_poll();
+            // This fails only during the close, which `open` then reports.
+            let _writing = writes.then(|| self.shared.writing.try_read());
             self.open()?;
             let with_cause = |error| self.source.with_cause(error);
             let topology = self.source.current();
@@ -419,6 +427,7 @@ impl Backend for ClientCore {
 
     fn write(self: Arc<Self>, request: WriteRequest) -> BoxFuture<'static, Result<Written>> {
         Box::pin(async move {
+            let _writing = self.shared.writing.try_read();
             self.open()?;
             self.coordinate(&request).await
         })
@@ -581,9 +590,11 @@ impl Control for ClientCore {
         vec![("topology_epoch".to_owned(), epoch)]
     }
 
-    fn close(self: Arc<Self>, _timeout: Duration) -> BoxFuture<'static, Result<()>> {
+    fn close(self: Arc<Self>, timeout: Duration) -> BoxFuture<'static, Result<()>> {
         Box::pin(async move {
             if !self.shared.closed.swap(true, Ordering::AcqRel) {
+                let deadline = self.shared.env.deadline(timeout);
+                let _written = deadline.limit(self.shared.writing.write()).await;
                 self.peers.pool().close();
                 self.shared.env.stop();
             }
