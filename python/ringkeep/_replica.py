@@ -27,6 +27,8 @@ _UNWIND_TIME = 3.0
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
+#: The signal mask of a thread before its fork.
+_forking = threading.local()
 
 
 def prepare() -> None:
@@ -138,10 +140,20 @@ def _end_now() -> None:
         os._exit(_TERMINATED)
 
 
+def _block_before_fork() -> None:
+    """A child would ignore a SIGTERM that comes before it has reset the handler."""
+    _forking.mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
+
+
+def _unblock_after_fork() -> None:
+    signal.pthread_sigmask(signal.SIG_SETMASK, _forking.mask)
+
+
 def _reset_in_child() -> None:
     if signal.getsignal(signal.SIGTERM) is _terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    _unblock_after_fork()
 
 
 if sys.platform != "win32":
-    os.register_at_fork(after_in_child=_reset_in_child)
+    os.register_at_fork(before=_block_before_fork, after_in_parent=_unblock_after_fork, after_in_child=_reset_in_child)

@@ -93,13 +93,26 @@ def platform(tmp_path: Path) -> Iterator[Platform]:
         "import threading\nthreading.Timer(1, serve).start()",
         "import asyncio\nasync def main():\n  print('serving', flush=True)\n  await asyncio.sleep(600)\nasyncio.run(main())",
         "import ctypes\nctypes.PyDLL(None).system(b'echo serving; while kill -0 $PPID 2>&-; do sleep 1; done')",
+        "import atexit, ctypes\natexit.register(ctypes.PyDLL(None).sleep, 600)\nserve()",
     ],
-    ids=["sleeps", "catches_everything", "has_a_thread", "asyncio", "holds_the_gil_in_native_code"],
+    ids=["sleeps", "catches_everything", "has_a_thread", "asyncio", "holds_the_gil_in_native_code", "holds_it_at_exit"],
 )
 def test_sigterm_hands_over(platform: Platform, main: str) -> None:
     process = platform.start("-c", OPEN + SERVE + main)
     platform.until_logged("serving")
     platform.assert_hands_over(process, 143)
+
+
+def test_sigterm_ends_a_child_right_after_its_fork(platform: Platform) -> None:
+    main = """
+import os, signal
+for _ in range(20):
+  child = os.fork()
+  if not child: time.sleep(600)
+  os.kill(child, signal.SIGTERM)
+  assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == -signal.SIGTERM
+"""
+    assert platform.start("-c", OPEN + main).wait(TIMEOUT) == 0, platform.log()
 
 
 def test_a_handler_of_the_application_stays(platform: Platform) -> None:

@@ -1,4 +1,4 @@
-//! Hands over at SIGTERM even if Python never runs its handler. Python does that only in the main thread, between two
+//! Hands over at SIGTERM even if Python is stuck. It runs its handler only in the main thread, between two
 //! instructions. That thread may be in a long native call, or have begun to wait just after the signal came.
 
 #![expect(unsafe_code, reason = "no crate chains a handler again after a fork")]
@@ -12,8 +12,8 @@ use ringkeep_surface::exit;
 
 /// The time between two looks at `HAS_COME`.
 const WATCH_INTERVAL: Duration = Duration::from_millis(500);
-/// Python gets this many intervals to run its handler.
-const PATIENCE_INTERVALS: u32 = 5;
+/// Python gets this many intervals to begin the close. Its own timer fires after three seconds.
+const PATIENCE_INTERVALS: u32 = 7;
 /// The exit code with which a shell reports SIGTERM.
 const TERMINATED: c_int = 128 + libc::SIGTERM;
 
@@ -61,7 +61,7 @@ fn end_unless_python_does() {
         std::thread::park_timeout(WATCH_INTERVAL);
     }
     let is_exiting = crate::exit::check().is_err();
-    if is_exiting || exit::is_terminating() {
+    if is_exiting {
         return;
     }
     exit::begin_termination();

@@ -167,7 +167,7 @@ pub fn begin_termination() {
 }
 
 /// Whether [`begin_termination`] was called.
-pub fn is_terminating() -> bool {
+fn is_terminating() -> bool {
     IS_TERMINATING.load(Ordering::Acquire)
 }
 
