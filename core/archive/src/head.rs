@@ -85,6 +85,8 @@ impl Run {
 pub struct Head {
     /// The version that its cluster uses, from 1. It is the format of the head, and the newest one of its segments.
     pub version: u8,
+    /// When the archive was created, in Unix milliseconds. It tells the archives of a cluster apart.
+    pub created_ms: u64,
     /// The cluster that may write the archive.
     pub cluster: ClusterId,
     /// The cluster of generation 1.

@@ -25,6 +25,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     }
     out.number(head.generation);
     put_state(&mut out, &head.state);
+    out.number(head.created_ms);
     out.number(head.counter);
     out.number(head.written_ms);
     out.number(head.beat);
@@ -68,6 +69,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         name: input.flag()?.then(|| input.text()).transpose()?,
         generation: input.number()?,
         state: state(input)?,
+        created_ms: input.number()?,
         counter: input.number()?,
         written_ms: input.number()?,
         beat: input.number()?,

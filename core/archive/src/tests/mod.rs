@@ -243,6 +243,7 @@ pub(crate) fn full_head() -> Head {
             nonce: u64::MAX,
         },
         time: Time(13),
+        created_ms: 19,
         origin: ClusterId([15; 16]),
         epoch,
         members: vec![crate::Member {

@@ -288,6 +288,14 @@ impl Archiver {
             Box::pin(opening::open(&self.writer, &show)).await?;
         }
         let head = self.writer.read_or_create().await?;
+        let is_own = head.cluster == self.writer.topology()?.cluster;
+        if is_own && self.writer.check_directory(&head).is_err() {
+            // One old directory does no harm in a cluster that has gone on.
+            self.writer.check_voters(&head).await?;
+            self.writer.raise_own_watermark(&head).await;
+        }
+        // They may belong to an archive that was deleted since.
+        self.core.archive_status.watermarks.lock().clear();
         self.writer.check_own(&head)?;
         // Tombstones may have been collected meanwhile, so earlier Merkle roots must no longer count.
         if self.writer.has_gap(&head) {
@@ -377,7 +385,8 @@ impl Archiver {
 
     async fn repeat_raises(&self) -> Result<()> {
         loop {
-            self.writer.raise_watermarks().await?;
+            let head = self.writer.archive.known_head().ok_or_else(vanished)?;
+            self.writer.raise_watermarks(&head).await?;
             self.core.env.sleep(WATERMARK_INTERVAL).await;
         }
     }

@@ -87,7 +87,7 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
         return Ok(());
     }
     writer.core.archive_status.check_directories()?;
-    writer.raise_own_watermark().await;
+    writer.raise_own_watermark(&head).await;
     let identity = &writer.core.identity;
     let close = |head: &mut Head| {
         for member in &mut head.members {

@@ -90,6 +90,7 @@ impl HeadWriter {
             ));
         }
         let mut head = Head {
+            created_ms: self.core.env.unix_ms(),
             cluster: topology.cluster,
             origin: topology.origin,
             generation: topology.generation,

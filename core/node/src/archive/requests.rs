@@ -74,9 +74,9 @@ impl NodeCore {
             }
             Kind::AskWatermark(ask) => {
                 let unix_ms = if ask.raises {
-                    self.raise_watermark().await?
+                    self.raise_watermark(ask.created_ms).await?
                 } else {
-                    self.watermark()?
+                    self.watermark(ask.created_ms)?
                 };
                 Ok(Kind::Watermark(Watermark { unix_ms }))
             }

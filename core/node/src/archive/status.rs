@@ -165,7 +165,7 @@ impl ArchiveStatus {
     }
 
     /// Checks that the archiver has not found the cluster's directories to be older than the archive.
-    pub(super) fn check_directories(&self) -> Result<()> {
+    pub(crate) fn check_directories(&self) -> Result<()> {
         match self.heard.get().news.failure {
             Some(error) if matches!(error.detail(), Detail::OldDirectory) => Err(error),
             _ => Ok(()),

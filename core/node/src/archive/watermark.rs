@@ -17,16 +17,12 @@ use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
 use ringkeep_wire::control::{AskWatermark, Kind};
 
-/// The entry with this node's watermark, in Unix milliseconds.
-const WATERMARK: &str = "archive/watermark";
-/// A node that closes waits this long for its disk. Its last upload matters most when the disk fails.
+/// The longest wait for the own watermark. The last upload matters most when the disk fails.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
-fn old_directories(cause: &str) -> Error {
-    let text = format!(
-        "{cause}: give the cluster another prefix. To continue with the archived data, use empty directories"
-    );
-    Error::invalid(text).with_detail(Detail::OldDirectory)
+/// The entry with this node's watermark for the archive that was created at this time.
+fn key(created_ms: u64) -> Bytes {
+    meta_key(&format!("archive/watermark/{created_ms}"))
 }
 
 /// Whether a head has recorded a later watermark for a member.
@@ -36,20 +32,20 @@ fn is_old(head: &Head, id: &str, watermark_ms: u64) -> bool {
 }
 
 impl NodeCore {
-    pub(super) fn watermark(&self) -> Result<u64> {
-        let stored = self.engine.get(&meta_key(WATERMARK))?;
+    pub(super) fn watermark(&self, created_ms: u64) -> Result<u64> {
+        let stored = self.engine.get(&key(created_ms))?;
         Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
     }
 
     /// Returns the new watermark once a power failure cannot take it back.
-    pub(super) async fn raise_watermark(&self) -> Result<u64> {
+    pub(super) async fn raise_watermark(&self, created_ms: u64) -> Result<u64> {
         // Of two concurrent raises, the earlier one must not be stored last.
         let (raised_ms, lsn) = {
             let _exclusive = self.archive_status.watermarks.lock();
-            let raised_ms = self.env.unix_ms().max(self.watermark()?);
+            let raised_ms = self.env.unix_ms().max(self.watermark(created_ms)?);
             let value = Bytes::copy_from_slice(&raised_ms.to_be_bytes());
             let mut batch = Batch::new();
-            batch.put(meta_key(WATERMARK), value);
+            batch.put(key(created_ms), value);
             (raised_ms, self.engine.apply(batch)?)
         };
         self.engine.synced(lsn).await?;
@@ -65,10 +61,10 @@ impl HeadWriter {
         let is_other_process = writer.id == identity.id && writer.nonce != identity.nonce;
         let has_rival = is_other_process && writer.start >= identity.start;
         // A disk that fails must not stop the uploads.
-        let watermark_ms = self.core.watermark().unwrap_or(u64::MAX);
+        let watermark_ms = self.core.watermark(head.created_ms).unwrap_or(u64::MAX);
         if has_rival || is_old(head, &identity.id, watermark_ms) {
-            return Err(old_directories(&format!(
-                "it has data from a newer copy of the directory of {}",
+            return Err(Error::invalid(format!(
+                "it has data from a newer copy of the directory of {}: start that node on an empty directory",
                 identity.id
             )));
         }
@@ -78,7 +74,11 @@ impl HeadWriter {
     /// Checks that a majority of the voters has directories that are as new as a head.
     pub(super) async fn check_voters(&self, head: &Head) -> Result<()> {
         let topology = self.topology()?;
-        let watermarks = self.ask_watermarks(&topology.voters, false).await;
+        let ask = AskWatermark {
+            created_ms: head.created_ms,
+            raises: false,
+        };
+        let watermarks = self.ask_watermarks(&topology.voters, ask).await;
         let mut old_ids = Vec::new();
         for (voter, watermark_ms) in &watermarks {
             if let Some(member) = topology.members.get(voter)
@@ -94,25 +94,31 @@ impl HeadWriter {
             let text = "no majority of the voters has answered: check the members with \"ringkeep status\"";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
-        Err(old_directories(&format!(
-            "it has data from newer copies of the directories of {}",
+        let text = format!(
+            "it has data from newer copies of the directories of {}: give the cluster another prefix. To continue \
+            with the archived data, stop all nodes, and start them on empty directories",
             old_ids.join(" and ")
-        )))
+        );
+        Err(Error::invalid(text).with_detail(Detail::OldDirectory))
     }
 
     /// Raises the watermarks of all members. The next write of the head records them.
-    pub(super) async fn raise_watermarks(&self) -> Result<()> {
+    pub(super) async fn raise_watermarks(&self, head: &Head) -> Result<()> {
         let members = Vec::from_iter(self.topology()?.members.keys().copied());
-        let raised = self.ask_watermarks(&members, true).await;
+        let ask = AskWatermark {
+            created_ms: head.created_ms,
+            raises: true,
+        };
+        let raised = self.ask_watermarks(&members, ask).await;
         *self.core.archive_status.watermarks.lock() = raised;
         Ok(())
     }
 
-    /// Raises the watermark of this member before its last upload, if its disk allows that.
-    pub(super) async fn raise_own_watermark(&self) {
+    /// Raises the watermark of this member, if its disk allows that.
+    pub(super) async fn raise_own_watermark(&self, head: &Head) {
         let core = &self.core;
         let limit = core.env.deadline(SYNC_TIMEOUT);
-        if let Ok(Ok(raised_ms)) = limit.limit(core.raise_watermark()).await
+        if let Ok(Ok(raised_ms)) = limit.limit(core.raise_watermark(head.created_ms)).await
             && let Some(me) = core.topology.number()
         {
             core.archive_status.watermarks.lock().insert(me, raised_ms);
@@ -123,7 +129,7 @@ impl HeadWriter {
     async fn ask_watermarks(
         &self,
         members: &[NodeNumber],
-        raises: bool,
+        request: AskWatermark,
     ) -> BTreeMap<NodeNumber, u64> {
         let core = &self.core;
         let timeout = Duration::from_millis(core.settings.timeouts.peer_ms);
@@ -131,7 +137,7 @@ impl HeadWriter {
         let mut asked = members.to_vec();
         asked.retain(|node| !core.peers.is_down(*node));
         let ask = |node: &NodeNumber| {
-            let request = Kind::AskWatermark(AskWatermark { raises });
+            let request = Kind::AskWatermark(request.clone());
             deadline.limit(core.ask_member(*node, request, deadline))
         };
         let replies = join_all(asked.iter().map(ask)).await;

@@ -157,6 +157,14 @@ impl NodeCore {
                 "this member is closing",
             ));
         }
+        if let Err(error) = self.archive_status.check_directories() {
+            // New members would copy the old data, and then replace the archive with it.
+            let text = format!(
+                "the cluster takes no new members, because its archive fails: {}",
+                error.message()
+            );
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         let deadline = self.env.deadline(self.settings.timeout());
         if member.ephemeral
             && self

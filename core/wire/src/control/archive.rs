@@ -98,6 +98,8 @@ messages! {
 
     /// Asks a member for its `Watermark`.
     pub struct AskWatermark {
+        /// The time at which the archive was created. A member has a watermark for each archive.
+        created_ms: u64,
         /// Whether the member first raises it, durably.
         raises: bool,
     }

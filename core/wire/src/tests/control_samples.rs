@@ -587,7 +587,10 @@ fn archive() -> Samples {
         ("archive_ticket", Kind::ArchiveTicket(ticket)),
         (
             "ask_watermark",
-            Kind::AskWatermark(control::AskWatermark { raises: true }),
+            Kind::AskWatermark(control::AskWatermark {
+                created_ms: 6,
+                raises: true,
+            }),
         ),
         (
             "watermark",

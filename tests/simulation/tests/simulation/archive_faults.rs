@@ -417,7 +417,7 @@ fn an_old_image_of_a_disk_does_not_replace_the_archive() {
         for _ in 0..2 {
             app.start(image).await;
             app.env.sleep(SECOND * 30).await;
-            require_note(app, image, "newer copy").await;
+            require_note(app, image, "newer cop").await;
             app.kill(image);
             app.env.sleep(SECOND).await;
         }
@@ -458,6 +458,38 @@ fn old_images_of_all_disks_do_not_replace_the_archive() {
             app.require(is_kept, "the archive has the same data").await;
         });
     }
+}
+
+#[test]
+fn a_cluster_on_old_images_takes_no_new_members() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let images = [app.copy(0), app.copy(1), app.copy(2)];
+        app.env.sleep(SECOND * 30).await;
+        app.lose(&[0, 1, 2]);
+        app.env.sleep(SECOND).await;
+        for image in images {
+            app.start(image).await;
+        }
+        app.env.sleep(SECOND * 30).await;
+        let newcomer = app.add().await;
+        expect_unready(app, newcomer, "no new members").await;
+    });
+}
+
+#[test]
+fn one_old_image_does_not_stop_the_archive() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let image = app.copy(0);
+        app.env.sleep(SECOND * 30).await;
+        app.lose(&[0]);
+        app.env.sleep(SECOND).await;
+        app.start(image).await;
+        app.env.sleep(SECOND * 60).await;
+        let status = app.node(1).status().await.unwrap();
+        let is_current = status.archive_lag_ms.is_some_and(|lag_ms| lag_ms <= 10_000);
+        app.require(is_current, &format!("a usual lag: {status:?}"))
+            .await;
+    });
 }
 
 async fn require_note(app: &Deployment, replica: u32, part: &str) {
