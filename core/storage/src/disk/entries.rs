@@ -14,7 +14,7 @@ const CHUNK: usize = 256;
 /// Iterator over the entries to flush.
 pub(super) struct Entries<'a> {
     table: &'a MemoryTable,
-    /// Newer memtables. Keys that they contain are skipped: the newer versions are still in the log.
+    /// Newer memtables, only on a full disk. Keys that they contain are skipped: the newer versions are still in the log.
     newer: Vec<Arc<MemoryTable>>,
     dropped: &'a Dropped,
     chunk: std::vec::IntoIter<Entry>,

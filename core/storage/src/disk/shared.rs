@@ -370,10 +370,12 @@ impl Shared {
         self.log.cover(last);
         self.adjust_pace();
         let mut rest = self.flush_pace.start();
-        self.tables.add(
-            last,
-            &mut Entries::of(&table, newer, &self.dropped).inspect(|_| rest()),
-        )?;
+        // A power failure must not take the newer version of a key whose older one was skipped.
+        let may_skip = !newer.is_empty();
+        let sync_newer = || if may_skip { self.sync_log() } else { Ok(()) };
+        let mut entries = Entries::of(&table, newer, &self.dropped).inspect(|_| rest());
+        self.tables.add(last, &mut entries, &sync_newer)?;
+        drop(entries);
         let flushed = {
             let mut stack = self.stack.write();
             let flushed = stack.sealed.pop_front();

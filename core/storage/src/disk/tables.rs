@@ -135,8 +135,14 @@ impl Tables {
         self.change(Lsn(0), <[Run]>::to_vec)
     }
 
-    /// Writes sorted entries as a new run above all others. Durable on return.
-    pub(super) fn add(&self, lsn: Lsn, entries: &mut dyn Iterator<Item = Entry>) -> Result<()> {
+    /// Writes sorted entries as a new run above all others. Durable on return. `before_commit` runs after the last
+    /// entry was read.
+    pub(super) fn add(
+        &self,
+        lsn: Lsn,
+        entries: &mut dyn Iterator<Item = Entry>,
+        before_commit: &dyn Fn() -> Result<()>,
+    ) -> Result<()> {
         let write = || {
             let depth = 0;
             let mut writer = self.files.writer(depth, 2 * self.table_bytes);
@@ -144,7 +150,8 @@ impl Tables {
                 writer.write(entry)?;
             }
             let run = Run::from(writer.finish()?);
-            self.change(lsn, |runs| [runs, &[Arc::clone(&run)]].concat())
+            before_commit()
+                .and_then(|()| self.change(lsn, |runs| [runs, &[Arc::clone(&run)]].concat()))
                 .inspect_err(|error| discard(error, run.iter()))
         };
         write().map_err(|error| in_folder(error, &self.folder))
