@@ -294,8 +294,6 @@ impl Archiver {
             self.writer.check_voters(&head).await?;
             self.writer.raise_own_watermark(&head).await;
         }
-        // They may belong to an archive that was deleted since.
-        self.core.archive_status.watermarks.lock().clear();
         self.writer.check_own(&head)?;
         // Tombstones may have been collected meanwhile, so earlier Merkle roots must no longer count.
         if self.writer.has_gap(&head) {

@@ -209,7 +209,7 @@ impl HeadWriter {
             let address = peer.map(|peer| &peer.address);
             let address = address.or(before.map(|before| &before.address));
             let recorded_ms = before.map(|before| before.watermark_ms);
-            let raised_ms = watermarks.get(number).copied();
+            let raised_ms = watermarks.of(head, *number);
             members.push(Member {
                 id: member.id.clone(),
                 address: address.cloned().unwrap_or_default(),

@@ -1,12 +1,12 @@
 //! A member's view of the archive: the last news of the archiver. The status, the metrics and the readiness
 //! of a new cluster come from it.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::watermark::Watermarks;
 use ringkeep_archive::{Archive, Head};
 use ringkeep_base::error::Detail;
 use ringkeep_base::sync::Mutex;
@@ -29,6 +29,13 @@ pub(super) struct Heard {
     pub(super) from: Option<NodeNumber>,
     /// When it came, or when this node started.
     pub(super) at: Instant,
+}
+
+/// The news that the cluster's directories are older than the archive.
+#[derive(Debug)]
+struct Refusal {
+    error: Error,
+    heard_ms: u64,
 }
 
 /// How far the archive is behind the cluster. `None` while it is incomplete, or if there is none.
@@ -55,7 +62,9 @@ pub(crate) struct ArchiveStatus {
     /// Counts the callers that have asked this node's archiver to hurry.
     pub(super) demands: Watched<u64>,
     /// The watermarks that this node has last raised, for the head.
-    pub(super) watermarks: Mutex<BTreeMap<NodeNumber, u64>>,
+    pub(super) watermarks: Mutex<Watermarks>,
+    /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
+    refusal: Mutex<Option<Refusal>>,
 }
 
 /// Whether only an operator can end a failure of the archive.
@@ -86,6 +95,7 @@ impl ArchiveStatus {
             rival_seen: Mutex::default(),
             demands: Watched::new(0),
             watermarks: Mutex::default(),
+            refusal: Mutex::default(),
         })
     }
 
@@ -104,11 +114,25 @@ impl ArchiveStatus {
         if from < me {
             self.lower_heard.replace(Some(at));
         }
+        self.note_refusal(&news);
         self.heard.replace(Heard {
             news,
             from: Some(from),
             at,
         });
+    }
+
+    fn note_refusal(&self, news: &ArchiveNews) {
+        let mut refusal = self.refusal.lock();
+        refusal.take_if(|refusal| news.strong_ms > Some(refusal.heard_ms));
+        if let Some(error) = &news.failure
+            && matches!(error.detail(), Detail::OldDirectory)
+        {
+            *refusal = Some(Refusal {
+                error: error.clone(),
+                heard_ms: self.env.unix_ms(),
+            });
+        }
     }
 
     /// The last news. `None` if the cluster has no archive.
@@ -166,9 +190,9 @@ impl ArchiveStatus {
 
     /// Checks that the archiver has not found the cluster's directories to be older than the archive.
     pub(crate) fn check_directories(&self) -> Result<()> {
-        match self.heard.get().news.failure {
-            Some(error) if matches!(error.detail(), Detail::OldDirectory) => Err(error),
-            _ => Ok(()),
+        match &*self.refusal.lock() {
+            Some(refusal) => Err(refusal.error.clone()),
+            None => Ok(()),
         }
     }
 

@@ -20,6 +20,23 @@ use ringkeep_wire::control::{AskWatermark, Kind};
 /// The longest wait for the own watermark. The last upload matters most when the disk fails.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The watermarks of members for one archive.
+#[derive(Default, Debug)]
+pub(super) struct Watermarks {
+    created_ms: u64,
+    by_member: BTreeMap<NodeNumber, u64>,
+}
+
+impl Watermarks {
+    /// `None` also if the archive was deleted and created again.
+    pub(super) fn of(&self, head: &Head, member: NodeNumber) -> Option<u64> {
+        if self.created_ms != head.created_ms {
+            return None;
+        }
+        self.by_member.get(&member).copied()
+    }
+}
+
 /// The entry with this node's watermark for the archive that was created at this time.
 fn key(created_ms: u64) -> Bytes {
     meta_key(&format!("archive/watermark/{created_ms}"))
@@ -80,14 +97,27 @@ impl HeadWriter {
         };
         let watermarks = self.ask_watermarks(&topology.voters, ask).await;
         let mut old_ids = Vec::new();
+        let mut current = 0;
+        let mut newcomers = 0;
         for (voter, watermark_ms) in &watermarks {
-            if let Some(member) = topology.members.get(voter)
-                && is_old(head, &member.id, *watermark_ms)
-            {
+            let Some(member) = topology.members.get(voter) else {
+                continue;
+            };
+            let is_listed = head.members.iter().any(|listed| listed.id == member.id);
+            let was_removed = !is_listed && head.epoch > topology.epoch;
+            if was_removed || is_old(head, &member.id, *watermark_ms) {
                 old_ids.push(member.id.as_str());
+            } else if is_listed {
+                current += 1;
+            } else {
+                newcomers += 1;
             }
         }
-        if watermarks.len() - old_ids.len() >= majority(topology.voters.len()) {
+        // Newcomers may have copied the data of an old directory.
+        if old_ids.is_empty() {
+            current += newcomers;
+        }
+        if current >= majority(topology.voters.len()) {
             return Ok(());
         }
         if old_ids.is_empty() {
@@ -110,7 +140,10 @@ impl HeadWriter {
             raises: true,
         };
         let raised = self.ask_watermarks(&members, ask).await;
-        *self.core.archive_status.watermarks.lock() = raised;
+        *self.core.archive_status.watermarks.lock() = Watermarks {
+            created_ms: head.created_ms,
+            by_member: raised,
+        };
         Ok(())
     }
 
@@ -121,7 +154,10 @@ impl HeadWriter {
         if let Ok(Ok(raised_ms)) = limit.limit(core.raise_watermark(head.created_ms)).await
             && let Some(me) = core.topology.number()
         {
-            core.archive_status.watermarks.lock().insert(me, raised_ms);
+            *core.archive_status.watermarks.lock() = Watermarks {
+                created_ms: head.created_ms,
+                by_member: BTreeMap::from([(me, raised_ms)]),
+            };
         }
     }
 

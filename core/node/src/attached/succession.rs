@@ -95,9 +95,10 @@ impl Succession for AttachedCore {
             self.closed.store(true, Ordering::Release);
             // A takeover in progress sees the flag and gives the directory back first.
             let _turn = self.turn.lock().await;
+            let deadline = self.env.deadline(timeout);
             let closed = self.close_node(timeout).await;
             // A client has no data to lose.
-            let _closed = self.client.close(Some(timeout)).await;
+            let _closed = self.client.close(Some(deadline.remaining())).await;
             self.env.stop();
             closed
         })
