@@ -204,7 +204,11 @@ pub(super) fn executed(
                 .unwrap_or_default();
             Err(condition_failed(key, found))
         }
-        Outcome::Forgotten { .. } | Outcome::Unknown => {
+        Outcome::Unknown => {
+            let text = "the key's leader does not know whether the write was carried out: read the key to find out";
+            Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))
+        }
+        Outcome::Forgotten { .. } => {
             let text = "the write was carried out, but its result is not known any more: read the key, and do not \
                 repeat the write";
             Err(Error::new(ErrorKind::Timeout, text).maybe_applied_if(true))

@@ -28,6 +28,7 @@ impl Leader {
             return Ok(());
         };
         for _ in 0..HOPS {
+            // That of the last change of the owners, or the current one while a lost member is removed.
             let epoch = topology.required_epoch(
                 self.replicas
                     .owners_changed(shard, &*current(self.deps.source.as_ref())?),

@@ -5,8 +5,8 @@
 //! entry, and drops the entry or moves it to a later time. So a record that expires always has an entry at or after its
 //! `first_check_ms`. Only the leader deletes records. After replicas were deleted, a *purge* removes their entries.
 //!
-//! The anchors of collections use the same index. They do not expire, but the leader collects their pages when they
-//! are due.
+//! The anchors of collections use the same index. They do not expire, but when one is due, the leader frees its
+//! pages, unless the key still has them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -160,6 +160,7 @@ pub(super) async fn run(bucket: &Keyspace, call: &Call, ttl_ms: Option<u64>) -> 
             }
             (Some(Some(new)), Some(seen)) if keeps_value(&new) => {
                 // It reads the value again after its write, and must not run again for lack of room then.
+                // So this budget limits only work.
                 let budget = Budget::of(Arc::clone(&bucket.account));
                 let change = change_expiry(bucket, key.clone(), seen, new.expires, TRIES);
                 if !budget.run(change).await? {

@@ -30,6 +30,7 @@ impl Replica {
         if !self.engine.is_slow() || self.read_cached(copy, bucket, key).is_some() {
             return;
         }
+        // A client that holds much of its account gets no other thread.
         let Some(aside) = Aside::permit() else {
             return;
         };
