@@ -23,6 +23,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use hyper::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -193,6 +194,9 @@ const CONNECTIONS_MAX: u32 = 256;
 /// Maximum number of connections from one address. Large, because a tunnel or proxy makes all clients share
 /// one.
 const CONNECTIONS_PER_ADDRESS_MAX: u32 = 192;
+/// A slower request ends its connection. hyper does not notice that a client has gone while it has further requests
+/// of it, so the next one would run for nobody.
+const KEPT_ALIVE_MAX: Duration = Duration::from_secs(1);
 
 async fn accept(shared: &Arc<Shared>, listener: &TcpListener, open: &CancellationToken) {
     let env = shared.node.env();
@@ -239,8 +243,15 @@ async fn converse(
     peer: &Peer,
     stream: impl AsyncRead + AsyncWrite + Unpin,
 ) -> hyper::Result<()> {
-    let answer =
-        |request| async move { Ok::<_, Infallible>(routes::answer(shared, peer, request).await) };
+    let answer = |request| async move {
+        let slow = shared.node.env().deadline(KEPT_ALIVE_MAX);
+        let mut response = routes::answer(shared, peer, request).await;
+        if slow.passed() {
+            let close = HeaderValue::from_static("close");
+            response.headers_mut().insert(CONNECTION, close);
+        }
+        Ok::<_, Infallible>(response)
+    };
     let service = service_fn(answer);
     // Without vectored writes: they would raise SIGPIPE in a host process that does not ignore it.
     http1::Builder::new()
