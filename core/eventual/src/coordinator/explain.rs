@@ -20,7 +20,7 @@ impl Coordinator {
     /// # Errors
     /// `NoSuchBucket`, and errors of the engine.
     pub fn inspect(&self, bucket: BucketId, key: &Bytes) -> Result<KeyState> {
-        // As in a sloppy read, a node that is no owner then looks at its fallback copy.
+        // A node that is no owner looks at its fallback copy, as in a sloppy read.
         let sloppy = true;
         let replicas = self.key_replicas(bucket, key, sloppy, TraceId::default())?;
         let record = self.context.replica.read(replicas.copy, bucket, key)?;

@@ -28,7 +28,7 @@ pub async fn connect(host: &str, port: u16) -> io::Result<TcpStream> {
 }
 
 pub(super) async fn connect_to(mut address: SocketAddr) -> io::Result<TcpStream> {
-    // As on Unix, the address of all interfaces leads to this machine.
+    // The address of all interfaces leads to this machine, as on Unix.
     if address.ip().is_unspecified() {
         address.set_ip(match address {
             SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),

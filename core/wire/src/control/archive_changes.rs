@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::topology::PARTITIONS;
+use super::topology::{PARTITIONS, PARTITIONS_MAX};
 use crate::layout::extensible::messages;
 use crate::message::KEY_BYTES_MAX;
 use ringkeep_base::ids::PartitionId;
@@ -12,7 +12,7 @@ use ringkeep_ring::shard::ShardId;
 /// The most records in a `ChangesPage`.
 pub const CHANGES_PAGE_ITEMS_MAX: usize = 2_048;
 /// Every bucket in every partition.
-const SHARDS_MAX: usize = PARTITIONS.0 * BUCKETS_MAX;
+const SHARDS_MAX: usize = PARTITIONS_MAX * BUCKETS_MAX;
 
 messages! {
     /// A copy of an eventual shard that may have records which the archive lacks.
