@@ -12,13 +12,12 @@ import os
 import random
 import re
 import shutil
-import socket
 import sys
 import time
 from pathlib import Path
 
 import levels
-from replicas import Cart, Counter, Failed, Replica, percentile, running, until, until_healthy
+from replicas import Cart, Counter, Failed, Replica, free_address, percentile, running, until, until_healthy
 
 MINUTES = float(sys.argv[1])
 RATE = int(sys.argv[2])
@@ -41,16 +40,6 @@ TTL = 600
 PRODUCTS = [f"product:{number}" for number in range(50 * RATE)]
 TEXT_BYTES = 2000
 MIB = 1 << 20
-# These ports are below the range of outgoing connections.
-PORTS = iter(range(random.randrange(20_000, 30_000), 32_768))
-
-
-def free_address():
-    for port in PORTS:
-        with socket.socket() as probe:
-            if probe.connect_ex(("127.0.0.1", port)) != 0:
-                return f"127.0.0.1:{port}"
-    raise SystemExit("no port is free")
 
 
 def product_text(bucket, product):

@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import json
 import os
+import random
 import shutil
+import socket
 import sys
 import time
 from pathlib import Path
@@ -12,6 +14,16 @@ from pathlib import Path
 SECRET = os.urandom(32).hex()
 #: The seconds after which a wait counts as a hang.
 TIMEOUT = 300
+# These ports are below the range of outgoing connections.
+PORTS = iter(range(random.randrange(20_000, 30_000), 32_768))
+
+
+def free_address():
+    for port in PORTS:
+        with socket.socket() as probe:
+            if probe.connect_ex(("127.0.0.1", port)) != 0:
+                return f"127.0.0.1:{port}"
+    raise SystemExit("no port is free")
 
 
 class Failed(Exception):
