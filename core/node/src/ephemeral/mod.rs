@@ -1,4 +1,4 @@
-//! Ephemeral members manage themselves (see decisions 0049 and 0061):
+//! Ephemeral members manage themselves (see decision 0061):
 //!
 //! - `Arrival` finds out when this node is ready, and ends its probation.
 //! - `Departures` lets this node leave when it closes, and removes members that stay away.
