@@ -9,7 +9,8 @@ use std::time::Duration;
 use ringkeep::Env;
 use ringkeep_base::account::Account;
 use ringkeep_base::env::poll_once;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
+use tokio::net::TcpStream;
 
 use super::buffers::{Input, Output, Stream, exchange};
 
@@ -49,9 +50,14 @@ impl Socket {
         self.account = Arc::clone(account);
     }
 
-    /// Returns when at most `unsent_max` bytes of the output remain, or when input has arrived. Without any
-    /// output, it waits only for input: forever, unless it `reads`.
+    /// Returns when at most `unsent_max` bytes of the output remain, when input has arrived if it `reads`, or when the
+    /// connection fails. Without any output, it waits only for the other two.
     pub(super) async fn transfer(&mut self, unsent_max: usize, reads: bool) {
+        if !reads && self.output.is_empty() && !self.is_gone {
+            // No read or write would notice a reset.
+            let _failed = self.tcp().ready(Interest::ERROR).await;
+            return self.fail();
+        }
         let input = &mut self.input;
         let output = &mut self.output;
         match exchange(&mut self.stream, input, output, unsent_max, reads).await {
@@ -97,6 +103,13 @@ impl Socket {
         let deadline = self.env.deadline(LINGER_TIMEOUT);
         if deadline.limit(self.transfer(0, false)).await.is_err() {
             self.fail();
+        }
+    }
+
+    fn tcp(&self) -> &TcpStream {
+        match &self.stream {
+            Stream::Left(plain) => plain,
+            Stream::Right(secured) => secured.get_ref().0.as_ref(),
         }
     }
 

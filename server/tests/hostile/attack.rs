@@ -17,6 +17,9 @@ use tokio::net::TcpStream;
 use crate::node::NodeProcess;
 use crate::requests::Port;
 
+/// The kernel of a node takes at least this much input that the node does not read.
+const SOCKET_BUFFER_BYTES: usize = 64 << 10;
+
 /// A request: the body of a frame with its kind, or the bytes for another port.
 pub(crate) type Message = (Option<Kind>, Bytes);
 
@@ -70,7 +73,12 @@ impl Attack {
         if self.port != Port::Wire {
             let mut streams = Vec::new();
             for _ in 0..self.connections {
-                streams.push(connect(address, self.port).await);
+                let stream = connect(address, self.port).await;
+                if self.exceeds_buffers() {
+                    // A FIN would wait behind the unsent requests, so the node could not know that the client has gone.
+                    stream.set_zero_linger().unwrap();
+                }
+                streams.push(stream);
             }
             let sends = join_all(streams.iter_mut().map(|stream| self.send_bytes(stream)));
             let _ended = env.deadline(self.duration).limit(sends).await;
@@ -88,6 +96,11 @@ impl Attack {
         let sends = join_all(duplexes.iter_mut().map(|duplex| self.send_frames(duplex)));
         let _ended = env.deadline(self.duration).limit(sends).await;
         Box::new((duplexes, own))
+    }
+
+    fn exceeds_buffers(&self) -> bool {
+        let bytes: usize = self.messages.iter().map(|(_, bytes)| bytes.len()).sum();
+        bytes > SOCKET_BUFFER_BYTES
     }
 
     async fn send_bytes(&self, stream: &mut TcpStream) {

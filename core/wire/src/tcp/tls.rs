@@ -346,6 +346,12 @@ fn fault(setting: &str, path: &Path, reason: &dyn fmt::Display) -> Error {
 #[derive(Debug)]
 pub struct Quiet(TcpStream);
 
+impl AsRef<TcpStream> for Quiet {
+    fn as_ref(&self) -> &TcpStream {
+        &self.0
+    }
+}
+
 impl AsyncRead for Quiet {
     fn poll_read(
         mut self: Pin<&mut Self>,

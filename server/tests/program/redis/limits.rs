@@ -209,6 +209,15 @@ async fn a_reader_gets_more_large_values_than_fit_into_its_account() {
 
 #[tokio::test]
 async fn a_long_read_ends_when_its_client_has_gone() {
+    leave_during_a_long_read("").await;
+}
+
+#[tokio::test]
+async fn a_long_read_ends_when_its_client_has_gone_and_further_input_waits() {
+    leave_during_a_long_read(&"PING\r\n".repeat(100_000)).await;
+}
+
+async fn leave_during_a_long_read(further_input: &str) {
     const KEYS: usize = 40_000;
     let node = alone().await;
     let gateway = with_tokens(&node).await;
@@ -220,7 +229,7 @@ async fn a_long_read_ends_when_its_client_has_gone() {
         KEYS + 1,
         "$1\r\nk\r\n".repeat(KEYS)
     );
-    talk.send(&format!("PING\r\n{exists}")).await;
+    talk.send(&format!("PING\r\n{exists}{further_input}")).await;
     // All tasks share one thread, so the command has only begun after this.
     while operations(&node) == before {
         tokio::task::yield_now().await;
