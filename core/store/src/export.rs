@@ -159,9 +159,9 @@ impl Bucket {
     }
 }
 
-/// The values of an entry that belong into an export. Siblings hidden by `lww` do not: they could become visible
-/// after the import, once the value that hides them has expired.
-pub(crate) fn exported(entry: &Entry) -> &[Value] {
+/// The values of an entry that belong into an export. Siblings that `lww` hides do not, because the bucket of the
+/// import may have another resolver.
+fn exported(entry: &Entry) -> &[Value] {
     match entry.value() {
         Ok(value) => value.map(std::slice::from_ref).unwrap_or_default(),
         Err(_conflict) => entry.siblings(),

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep::{Client, Env, ErrorKind, Node, Result, ScanOptions, Settings};
+use ringkeep::{AdminOperation, Client, Env, ErrorKind, Node, Result, ScanOptions, Settings};
 use ringkeep_base::env::{SystemClock, WallClock};
 use ringkeep_ring::{BucketChanges, BucketSettings, Replicas, Resolver};
 use ringkeep_testing::{Cluster, ClusterOptions};
@@ -89,6 +89,15 @@ async fn back_up(cluster: &Cluster, directory: &Path) -> PathBuf {
 async fn restore(node: &Node, file: &Path) -> Result<()> {
     let task = node.restore_file(file).await?;
     task.wait(Some(crate::TIMEOUT)).await
+}
+
+async fn merge(node: &Node, file: &Path) {
+    let operation = AdminOperation::RestoreFile {
+        path: file.to_owned(),
+        merge: true,
+    };
+    let task = node.start_task(operation).await.unwrap();
+    task.wait(Some(crate::TIMEOUT)).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,6 +200,44 @@ async fn a_backup_while_clients_write_has_all_that_was_acknowledged_before_it() 
             .enumerate()
             .all(|(number, key)| *key == format!("key:{number:06}"))
     );
+    new.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn siblings_that_lww_hides_come_back_behind_the_same_value() {
+    let directory = tempfile::tempdir().unwrap();
+    let old = cluster(1, &directory.path().join("old")).await;
+    let kv = old.node(0).unwrap().default_bucket();
+    let nothing = kv.read("k").await.unwrap().context().clone();
+    for value in ["hidden", "also hidden"] {
+        kv.put("k", value).context(&nothing).await.unwrap();
+    }
+    let last = kv.put("k", "shown").context(&nothing);
+    last.ttl(Duration::from_secs(3_600)).await.unwrap();
+    let backup = back_up(&old, directory.path()).await;
+    old.close().await.unwrap();
+
+    let new = cluster(3, &directory.path().join("new")).await;
+    let node = new.node(0).unwrap();
+    let kv = node.default_bucket();
+    let siblings = ["hidden", "also hidden", "shown"].map(|value| (Bytes::from(value), true));
+    let expected = [(Bytes::from("k"), siblings.to_vec())];
+    restore(&node, &backup).await.unwrap();
+    assert_eq!(contents(&node, "default").await, expected);
+    assert_eq!(kv.get("k").await.unwrap().unwrap(), "shown");
+
+    kv.delete("k").await.unwrap();
+    merge(&node, &backup).await;
+    assert_eq!(contents(&node, "default").await, expected);
+
+    // An interrupted merge leaves this.
+    kv.put("k", "hidden").await.unwrap();
+    merge(&node, &backup).await;
+    assert_eq!(contents(&node, "default").await, expected);
+
+    kv.put("k", "newer").await.unwrap();
+    merge(&node, &backup).await;
+    assert_eq!(kv.get("k").await.unwrap().unwrap(), "newer");
     new.close().await.unwrap();
 }
 

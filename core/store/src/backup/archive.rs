@@ -10,7 +10,7 @@ use super::merge::Merge;
 use super::restore::{
     CHECK_SHARE, CHUNK_BYTES, Checked, Chunk, Source, check_sizes, for_merge, restore,
 };
-use super::{RETRY_PAUSE, Retries};
+use super::{RETRY_PAUSE, Retries, hidden_behind_last};
 use crate::entry::Value;
 use crate::task::{Progress, Task, closed};
 use crate::{AdminOperation, RestoreArchive, Store, check_timeout};
@@ -252,7 +252,7 @@ fn decode(
             (Kind::Strong, Content::Value { bytes, expires }) => vec![Value { bytes, expires }],
             (Kind::Eventual, Content::Record(encoded)) => {
                 let record = ringkeep_causality::decode(&encoded)?;
-                visible_values(&record, settings.resolver, now_ms)
+                live_values(&record, settings.resolver, now_ms)
             }
             _ => {
                 return Err(Error::corrupt(format!(
@@ -275,17 +275,19 @@ fn decode(
     Ok(items)
 }
 
-/// The values that a read would show.
-fn visible_values(record: &Record, resolver: Resolver, now_ms: u64) -> Vec<Value> {
+/// The siblings of a key, oldest first. None if a `get` would find no value.
+fn live_values(record: &Record, resolver: Resolver, now_ms: u64) -> Vec<Value> {
     let value = |sibling: &Sibling| {
         Some(Value {
             bytes: sibling.value(now_ms)?.clone(),
             expires: sibling.expires,
         })
     };
+    let values = record.siblings.iter().filter_map(value).collect();
     match resolver {
-        Resolver::Lww => record.winner().and_then(value).into_iter().collect(),
-        Resolver::Siblings => record.siblings.iter().filter_map(value).collect(),
+        Resolver::Lww if record.shown(now_ms).is_none() => Vec::new(),
+        Resolver::Lww => hidden_behind_last(values),
+        Resolver::Siblings => values,
     }
 }
 
@@ -356,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn strong_records_are_kept_exactly_and_eventual_ones_as_a_read_shows_them() {
+    fn strong_records_are_kept_exactly_and_eventual_ones_with_their_siblings() {
         let buckets = [
             bucket(0, Kind::Strong, Resolver::Lww),
             bucket(4, Kind::Eventual, Resolver::Lww),
@@ -383,7 +385,13 @@ mod tests {
         }
         assert_eq!(
             shown,
-            ["0 strong old", "1 winner b", "2 siblings a", "2 siblings b"]
+            [
+                "0 strong old",
+                "1 winner a",
+                "1 winner b",
+                "2 siblings a",
+                "2 siblings b"
+            ]
         );
     }
 

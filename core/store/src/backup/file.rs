@@ -40,8 +40,10 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    /// `format` is the version that the cluster uses, so that the file survives a rollback.
-    pub(super) fn new(format: u8, taken_ms: u64) -> Result<Self> {
+    /// Writes the version that the cluster uses, so that the file survives a rollback. A client of the previous release
+    /// writes its own.
+    pub(super) fn new(version_in_use: u8, taken_ms: u64) -> Result<Self> {
+        let format = version_in_use.min(FORMAT_MAX);
         let mut writer = Self {
             pending: Vec::new(),
             hash: Box::default(),

@@ -6,7 +6,8 @@ use futures_util::future::try_join_all;
 use super::merge::Merge;
 use super::{deadline, majority, retry};
 use crate::batches::Many;
-use crate::entry::Value;
+use crate::context::Context;
+use crate::entry::{Entry, Value};
 use crate::many::CONCURRENCY;
 use crate::options::expiry;
 use crate::{Bucket, Store, TimeLimit, Ttl, WriteOptions};
@@ -159,84 +160,91 @@ pub(super) async fn run_all(store: &Store, bucket: &Bucket, calls: &[Call]) -> R
     retry(store, run).await
 }
 
-/// Writes the values of a key to an eventual bucket. It skips siblings that an earlier attempt has written.
-async fn put(
-    bucket: &Bucket,
-    resolver: Resolver,
-    Item { key, values, .. }: &Item,
-    merges: bool,
-) -> Result<()> {
-    let read = majority(Kind::Eventual);
-    let write = WriteOptions {
-        consistency: read.consistency,
-        sloppy: read.sloppy,
-        ..WriteOptions::default()
-    };
-    let held = match resolver {
-        Resolver::Lww if merges => return merge_last_write(bucket, key, values, write).await,
-        Resolver::Lww => Vec::new(),
-        Resolver::Siblings => bucket.read(key.clone()).options(read).await?.siblings,
-    };
-    // A sibling that the backup lacks comes from the application. A merge leaves such a key alone.
-    let is_newer = |held: &Value| values.iter().all(|value| value.bytes != held.bytes);
-    if merges && held.iter().any(is_newer) {
-        return Ok(());
-    }
-    for value in values {
-        if !held.iter().any(|held| held.bytes == value.bytes) {
-            let options = WriteOptions {
-                ttl: Some(ttl_of(value)),
-                ..write.clone()
-            };
-            bucket
-                .put(key.clone(), value.bytes.clone())
-                .options(options)
-                .await?;
+/// Writes the values of a key to an eventual bucket.
+async fn put(bucket: &Bucket, resolver: Resolver, item: &Item, merges: bool) -> Result<()> {
+    let Item { key, values, .. } = item;
+    match resolver {
+        Resolver::Siblings => add_siblings(bucket, key, values, merges).await,
+        Resolver::Lww if merges => merge_last_write(bucket, key, values).await,
+        Resolver::Lww if values.len() == 1 => put_each(bucket, key, values, None).await,
+        Resolver::Lww => {
+            let earlier_attempt = read(bucket, key).await?;
+            put_each(bucket, key, values, Some(earlier_attempt.context())).await
         }
+    }
+}
+
+async fn read(bucket: &Bucket, key: &Bytes) -> Result<Entry> {
+    let options = majority(Kind::Eventual);
+    bucket.read(key.clone()).options(options).await
+}
+
+/// Writes values in their order. With a context, they become siblings, and replace those of the context.
+async fn put_each(
+    bucket: &Bucket,
+    key: &Bytes,
+    values: &[Value],
+    context: Option<&Context>,
+) -> Result<()> {
+    let level = majority(Kind::Eventual);
+    for value in values {
+        let options = WriteOptions {
+            ttl: Some(ttl_of(value)),
+            context: context.cloned(),
+            consistency: level.consistency,
+            sloppy: level.sloppy,
+            ..WriteOptions::default()
+        };
+        let put = bucket.put(key.clone(), value.bytes.clone());
+        put.options(options).await?;
     }
     Ok(())
 }
 
-/// Writes a value to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
-/// application in between stays as a sibling, and is then written again so that it wins.
-async fn merge_last_write(
-    bucket: &Bucket,
-    key: &Bytes,
-    values: &[Value],
-    write: WriteOptions,
-) -> Result<()> {
-    let Some(mut written) = values.last().cloned() else {
+fn is_among(value: &Value, values: &[Value]) -> bool {
+    values.iter().any(|other| other.bytes == value.bytes)
+}
+
+/// Writes values to a bucket with `siblings`. It skips those that an earlier attempt has written.
+async fn add_siblings(bucket: &Bucket, key: &Bytes, values: &[Value], merges: bool) -> Result<()> {
+    let held = read(bucket, key).await?.siblings;
+    // A sibling that the backup lacks comes from the application. A merge leaves such a key alone.
+    if merges && held.iter().any(|held| !is_among(held, values)) {
         return Ok(());
-    };
-    let mut is_first = true;
+    }
+    let mut missing = values.to_vec();
+    missing.retain(|value| !is_among(value, &held));
+    put_each(bucket, key, &missing, None).await
+}
+
+/// Writes values to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
+/// application in between stays as a sibling, and is then written again so that it wins.
+async fn merge_last_write(bucket: &Bucket, key: &Bytes, values: &[Value]) -> Result<()> {
+    let mut entry = read(bucket, key).await?;
+    let is_half_written = entry.siblings.len() < values.len()
+        && entry
+            .siblings
+            .iter()
+            .zip(values)
+            .all(|(held, value)| held.bytes == value.bytes);
+    if entry.value()?.is_some() && !is_half_written {
+        return Ok(());
+    }
+    let mut written = values.to_vec();
     loop {
-        let entry = bucket
-            .read(key.clone())
-            .options(majority(Kind::Eventual))
-            .await?;
+        put_each(bucket, key, &written, Some(entry.context())).await?;
+        entry = read(bucket, key).await?;
+        let is_shown = entry
+            .value()?
+            .is_some_and(|shown| is_among(shown, &written));
         let hidden = entry
             .siblings
             .iter()
-            .rfind(|sibling| sibling.bytes != written.bytes);
-        written = match (entry.value()?, hidden) {
-            (None, _) if is_first => written,
-            // The last write hides a concurrent one of the application, so write that again.
-            (Some(shown), Some(hidden)) if shown.bytes == written.bytes && !is_first => {
-                hidden.clone()
-            }
+            .rfind(|sibling| !is_among(sibling, &written));
+        match hidden {
+            Some(hidden) if is_shown => written = vec![hidden.clone()],
             _ => return Ok(()),
-        };
-        let context = Some(entry.context().clone());
-        let options = WriteOptions {
-            ttl: Some(ttl_of(&written)),
-            context,
-            ..write.clone()
-        };
-        bucket
-            .put(key.clone(), written.bytes.clone())
-            .options(options)
-            .await?;
-        is_first = false;
+        }
     }
 }
 

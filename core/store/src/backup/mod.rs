@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::entry::Value;
 use super::handle::Store;
 use super::options::ReadOptions;
 use super::task::{Progress, Task, closed};
@@ -31,6 +32,17 @@ const STANDARD_STREAM: &str = "-";
 const TIMEOUTS_MAX: u32 = 12;
 /// The pause before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// Lets the siblings of a key with `lww` expire at the latest with the last one, which hides them. Otherwise a later
+/// restore would skip that one, and show another.
+fn hidden_behind_last(mut siblings: Vec<Value>) -> Vec<Value> {
+    if let Some(end) = siblings.last().and_then(|last| last.expires) {
+        for sibling in &mut siblings {
+            sibling.expires = Some(sibling.expires.map_or(end, |expires| expires.min(end)));
+        }
+    }
+    siblings
+}
 
 impl Store {
     /// Backs up all buckets of the cluster to one file, or to standard output for `-`. Writes go on meanwhile.

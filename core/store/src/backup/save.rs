@@ -9,9 +9,11 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 
 use super::file::Writer;
-use super::{Retries, STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
+use super::{
+    Retries, STANDARD_STREAM, aside, deadline, hidden_behind_last, majority, retry, share,
+    topology_and_time,
+};
 use crate::entry::Value;
-use crate::export::exported;
 use crate::many::CONCURRENCY;
 use crate::task::Progress;
 use crate::{Replacement, ScanOptions, Store};
@@ -20,7 +22,7 @@ use ringkeep_base::ids::Time;
 use ringkeep_commands::{Call, Outcome};
 use ringkeep_peers::TransactRequest;
 use ringkeep_ring::shard::{Position, ShardId};
-use ringkeep_ring::{BucketSettings, Kind};
+use ringkeep_ring::{BucketSettings, Kind, Resolver};
 use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
 
 /// Bytes that are written at a time.
@@ -193,7 +195,12 @@ impl Backup {
                     Err(error) => retries.after(error).await?,
                 }
             };
-            self.key(&item.key, exported(&item.entry)).await?;
+            // A scan omits the keys for which a `get` would find no value.
+            let values = match item.entry.resolver {
+                Resolver::Lww => hidden_behind_last(item.entry.siblings),
+                Resolver::Siblings => item.entry.siblings,
+            };
+            self.key(&item.key, &values).await?;
         }
     }
 
