@@ -6,6 +6,7 @@ import json
 import os
 import random
 import shutil
+import signal
 import socket
 import sys
 import time
@@ -66,7 +67,8 @@ class Replica:
     async def stop(self):
         self.process.terminate()
         code = await asyncio.wait_for(self.process.wait(), TIMEOUT)
-        assert code == 0, f"a replica has ended with {code}: see {self.log}"
+        # After its shutdown, uvicorn passes the signal to the handler before its own. Only an ephemeral node has one.
+        assert code in (0, -signal.SIGTERM), f"a replica has ended with {code}: see {self.log}"
         self.check_log()
 
     async def kill(self):

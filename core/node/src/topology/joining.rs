@@ -413,7 +413,8 @@ impl Joining {
         if was_alone && self.settings.ephemeral && !self.settings.seeds.is_empty() {
             return Err(Error::invalid(
                 "this directory contains a cluster of one node that was not ephemeral: delete it, also from the \
-                image. To keep its data, use `ringkeep backup` and `restore`",
+                image. To keep its data, run `ringkeep serve --path` on it, then `ringkeep backup`, and `restore` \
+                in the new cluster",
             ));
         }
         Ok(())
