@@ -17,6 +17,8 @@ pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// Name of the eventual bucket that members read and `bin/client.rs` writes. The default bucket is strong.
 pub const EVENTUAL: &str = "eventual";
+/// The keys that the client verifies for one request. All keys of a long run would take longer than an answer may.
+pub const VERIFIED_KEYS: usize = 5_000;
 
 /// The value that clients store under a key. Readers can derive it from the key and check it.
 #[must_use]

@@ -3,8 +3,8 @@
 
 use std::process::Command;
 
-use crate::Failure;
 use crate::talk::Talk;
+use crate::{Failure, VERIFIED_KEYS};
 
 /// A running client.
 #[derive(Debug)]
@@ -73,8 +73,15 @@ impl Load {
     /// # Errors
     /// A key is lost.
     pub fn verify(&mut self) -> Result<u64, Failure> {
-        self.expect("verify", "verified")?;
-        self.acked()
+        let mut first = 0;
+        loop {
+            self.expect(&format!("verify {first}"), "verified")?;
+            first += VERIFIED_KEYS as u64;
+            let acked = self.acked()?;
+            if first >= acked {
+                return Ok(acked);
+            }
+        }
     }
 
     fn expect(&mut self, request: &str, answer: &str) -> Result<(), Failure> {

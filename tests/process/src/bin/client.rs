@@ -1,7 +1,7 @@
 //! Client process: `client URI`. Creates the bucket `EVENTUAL` and writes new keys from several tasks until
 //! `verify`.
 //!
-//! Answers each line of input: `acked`, `some N`, `progress N`, `read N`, `verify`, `remove ID`.
+//! Answers each line of input: `acked`, `some N`, `progress N`, `read N`, `verify FIRST`, `remove ID`.
 
 use std::io::BufRead;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use ringkeep::{Bucket, Client, Env};
-use ringkeep_process::{EVENTUAL, Failure, value_of};
+use ringkeep_process::{EVENTUAL, Failure, VERIFIED_KEYS, value_of};
 use ringkeep_ring::{BucketSettings, Replicas};
 
 /// Concurrent writer tasks.
@@ -101,10 +101,17 @@ impl Work {
         Ok(())
     }
 
-    /// Stops writing and reads all acknowledged keys, with many tasks at once.
-    async fn verify(self: &Arc<Self>) -> Result<(), String> {
+    /// Stops writing and reads a page of the acknowledged keys, with many tasks at once.
+    async fn verify(self: &Arc<Self>, first: usize) -> Result<(), String> {
         self.stop.store(true, Ordering::Relaxed);
-        let keys = self.acked.lock().clone();
+        let keys = Vec::from_iter(
+            self.acked
+                .lock()
+                .iter()
+                .skip(first)
+                .take(VERIFIED_KEYS)
+                .cloned(),
+        );
         let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
         for part in keys
             .chunks(keys.len() / READERS + 1)
@@ -141,7 +148,7 @@ async fn answer(work: &Arc<Work>, line: &str) -> Result<String, Failure> {
         "some" => work.some(count).join(" "),
         "progress" => work.progress(usize::try_from(count)?).await,
         "read" => outcome(work.read(work.some(count)).await, "read"),
-        "verify" => outcome(work.verify().await, "verified"),
+        "verify" => outcome(work.verify(usize::try_from(count)?).await, "verified"),
         other => return Err(format!("the request {other:?} is not known").into()),
     })
 }
