@@ -312,6 +312,7 @@ impl Coordinator {
             expires,
             basis,
             floor: request.floor,
+            is_restoring: replicas.topology.opening || replicas.topology.restoring.is_some(),
         }
     }
 

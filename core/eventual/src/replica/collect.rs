@@ -386,6 +386,7 @@ mod tests {
             expires: None,
             basis,
             floor: Time(0),
+            is_restoring: false,
         };
         replica.mint(&mint).unwrap().record
     }

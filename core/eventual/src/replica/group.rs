@@ -283,6 +283,7 @@ mod tests {
             expires: None,
             basis: Basis::Nothing,
             floor: Time(0),
+            is_restoring: false,
         }
     }
 

@@ -42,6 +42,8 @@ pub struct Mint {
     pub basis: Basis,
     /// The latest clock that the client's handle has seen.
     pub floor: Time,
+    /// Whether a restore runs. Concurrent writes may have left more siblings in its keys than a put may.
+    pub is_restoring: bool,
 }
 
 impl Mint {
@@ -161,9 +163,13 @@ pub(super) fn next_record(
             .put(&context.clock, sibling.clone()),
         Basis::Nothing => stored.put(&Clock::new(), sibling.clone()),
     };
+    let mut record_limits = limits.record;
+    if mint.is_restoring {
+        record_limits.siblings_max = u32::MAX;
+    }
     let admitted = |record| {
         let record = truncate_forced(record, limits.version_vector_entries_max);
-        limits.record.admit(&record, &sibling, now_ms)?;
+        record_limits.admit(&record, &sibling, now_ms)?;
         Ok((record, dot))
     };
     planted!(UnseenSiblingsStay => return admitted(record));

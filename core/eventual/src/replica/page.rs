@@ -506,6 +506,7 @@ mod tests {
                 expires: None,
                 basis: Basis::Stored,
                 floor: Time(0),
+                is_restoring: false,
             };
             replica.mint(&mint).unwrap();
         }

@@ -91,6 +91,27 @@ async fn restore(node: &Node, file: &Path) -> Result<()> {
     task.wait(Some(crate::TIMEOUT)).await
 }
 
+/// Backs up a cluster whose key `k` has these siblings.
+async fn back_up_siblings(directory: &Path, values: &[&str]) -> PathBuf {
+    let old = cluster(1, &directory.join("old")).await;
+    let kv = old.node(0).unwrap().default_bucket();
+    let nothing = kv.read("k").await.unwrap().context().clone();
+    for value in values {
+        kv.put("k", (*value).to_owned())
+            .context(&nothing)
+            .await
+            .unwrap();
+    }
+    let backup = back_up(&old, directory).await;
+    old.close().await.unwrap();
+    backup
+}
+
+async fn siblings(node: &Node) -> Vec<Bytes> {
+    let entry = node.default_bucket().read("k").await.unwrap();
+    Vec::from_iter(entry.siblings().iter().map(|value| value.bytes.clone()))
+}
+
 async fn merge(node: &Node, file: &Path) {
     let operation = AdminOperation::RestoreFile {
         path: file.to_owned(),
@@ -206,38 +227,50 @@ async fn a_backup_while_clients_write_has_all_that_was_acknowledged_before_it() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn siblings_that_lww_hides_come_back_behind_the_same_value() {
     let directory = tempfile::tempdir().unwrap();
-    let old = cluster(1, &directory.path().join("old")).await;
-    let kv = old.node(0).unwrap().default_bucket();
-    let nothing = kv.read("k").await.unwrap().context().clone();
-    for value in ["hidden", "also hidden"] {
-        kv.put("k", value).context(&nothing).await.unwrap();
-    }
-    let last = kv.put("k", "shown").context(&nothing);
-    last.ttl(Duration::from_secs(3_600)).await.unwrap();
-    let backup = back_up(&old, directory.path()).await;
-    old.close().await.unwrap();
-
+    let backup = back_up_siblings(directory.path(), &["hidden", "also hidden", "shown"]).await;
     let new = cluster(3, &directory.path().join("new")).await;
     let node = new.node(0).unwrap();
     let kv = node.default_bucket();
-    let siblings = ["hidden", "also hidden", "shown"].map(|value| (Bytes::from(value), true));
-    let expected = [(Bytes::from("k"), siblings.to_vec())];
     restore(&node, &backup).await.unwrap();
-    assert_eq!(contents(&node, "default").await, expected);
+    assert_eq!(siblings(&node).await, ["hidden", "also hidden", "shown"]);
     assert_eq!(kv.get("k").await.unwrap().unwrap(), "shown");
 
-    kv.delete("k").await.unwrap();
-    merge(&node, &backup).await;
-    assert_eq!(contents(&node, "default").await, expected);
-
-    // An interrupted merge leaves this.
     kv.put("k", "hidden").await.unwrap();
     merge(&node, &backup).await;
-    assert_eq!(contents(&node, "default").await, expected);
+    assert_eq!(siblings(&node).await, ["hidden"]);
 
-    kv.put("k", "newer").await.unwrap();
-    merge(&node, &backup).await;
-    assert_eq!(kv.get("k").await.unwrap().unwrap(), "newer");
+    for resolver in [Resolver::Lww, Resolver::Siblings] {
+        let changes = BucketChanges {
+            resolver: Some(resolver),
+            ..BucketChanges::default()
+        };
+        node.alter_bucket("default", changes).await.unwrap();
+        kv.delete("k").await.unwrap();
+        merge(&node, &backup).await;
+        assert_eq!(siblings(&node).await, ["hidden", "also hidden", "shown"]);
+    }
+    new.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_key_beyond_the_limits_of_a_put_does_not_stop_a_restore() {
+    let directory = tempfile::tempdir().unwrap();
+    let large = "large".repeat(200);
+    let backup = back_up_siblings(directory.path(), &[&large, "a", "b", "c"]).await;
+    let mut settings = settings();
+    settings.limits.siblings = 2;
+    settings.limits.record_bytes = 1_024;
+    settings.limits.value_bytes = 1_000;
+    let options = ClusterOptions {
+        size: 1,
+        n: 1,
+        path: None,
+        settings,
+    };
+    let new = Cluster::start(options).await.unwrap();
+    let node = new.node(0).unwrap();
+    restore(&node, &backup).await.unwrap();
+    assert_eq!(siblings(&node).await, ["a", "b", "c"]);
     new.close().await.unwrap();
 }
 

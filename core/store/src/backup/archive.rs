@@ -6,11 +6,10 @@ use std::time::Duration;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::load::{Item, load, no_bucket};
-use super::merge::Merge;
 use super::restore::{
     CHECK_SHARE, CHUNK_BYTES, Checked, Chunk, Source, check_sizes, for_merge, restore,
 };
-use super::{RETRY_PAUSE, Retries, hidden_behind_last};
+use super::{RETRY_PAUSE, Retries};
 use crate::entry::Value;
 use crate::task::{Progress, Task, closed};
 use crate::{AdminOperation, RestoreArchive, Store, check_timeout};
@@ -146,8 +145,7 @@ async fn restore_archive(
     };
     drop(first_reading.reader);
     let source = Source::Archive(Box::new(ArchivedKeys::new(&archive, &point, &wanted)?));
-    let merge = wanted.merge.then(Merge::default);
-    restore(&store, &checked, source, &progress, merge).await
+    restore(&store, &checked, source, &progress, wanted.merge).await
 }
 
 /// One reading of a point in time.
@@ -283,12 +281,10 @@ fn live_values(record: &Record, resolver: Resolver, now_ms: u64) -> Vec<Value> {
             expires: sibling.expires,
         })
     };
-    let values = record.siblings.iter().filter_map(value).collect();
-    match resolver {
-        Resolver::Lww if record.shown(now_ms).is_none() => Vec::new(),
-        Resolver::Lww => hidden_behind_last(values),
-        Resolver::Siblings => values,
+    if resolver == Resolver::Lww && record.shown(now_ms).is_none() {
+        return Vec::new();
     }
+    record.siblings.iter().filter_map(value).collect()
 }
 
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Writes the keys of a backup file or an archive to their buckets. Loading a key twice does no harm.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
@@ -21,6 +23,8 @@ use ringkeep_ring::{BucketSettings, Kind, Resolver};
 const TRANSACTIONS_MAX: usize = 8;
 /// The pages of a deleted collection that one command frees. A power of four.
 const FREED_PAGES_MAX: u64 = 64;
+/// The most bytes that a record needs for a sibling, apart from its value.
+const SIBLING_BYTES: usize = 64;
 
 /// A key with its values, and the index of its bucket among those of the backup.
 pub(super) struct Item {
@@ -46,7 +50,7 @@ pub(super) async fn load(
         match settings.kind {
             Kind::Strong => load_strong(store, bucket, items, merge.as_deref_mut()).await?,
             Kind::Eventual => {
-                load_eventual(store, bucket, settings.resolver, items, merge.is_some()).await?;
+                load_eventual(store, bucket, settings.resolver, items, merge.as_deref()).await?;
             }
         }
     }
@@ -62,13 +66,19 @@ async fn load_eventual(
     bucket: &Bucket,
     resolver: Resolver,
     items: &[Item],
-    merges: bool,
+    merge: Option<&Merge>,
 ) -> Result<()> {
     let mut lanes = Vec::new();
     for lane in items.chunks(items.len().div_ceil(CONCURRENCY).max(1)) {
         lanes.push(async move {
             for item in lane {
-                retry(store, || put(bucket, resolver, item, merges)).await?;
+                let Some(merge) = merge else {
+                    retry(store, || replace(bucket, resolver, item)).await?;
+                    continue;
+                };
+                let is_repeated = AtomicBool::new(merge.is_repeated);
+                let attempt = || add(bucket, item, is_repeated.swap(true, Ordering::Relaxed));
+                retry(store, attempt).await?;
             }
             Ok(())
         });
@@ -160,18 +170,67 @@ pub(super) async fn run_all(store: &Store, bucket: &Bucket, calls: &[Call]) -> R
     retry(store, run).await
 }
 
-/// Writes the values of a key to an eventual bucket.
-async fn put(bucket: &Bucket, resolver: Resolver, item: &Item, merges: bool) -> Result<()> {
+/// Writes the values of a key to an eventual bucket, in place of those that it has.
+async fn replace(bucket: &Bucket, resolver: Resolver, item: &Item) -> Result<()> {
     let Item { key, values, .. } = item;
-    match resolver {
-        Resolver::Siblings => add_siblings(bucket, key, values, merges).await,
-        Resolver::Lww if merges => merge_last_write(bucket, key, values).await,
-        Resolver::Lww if values.len() == 1 => put_each(bucket, key, values, None).await,
-        Resolver::Lww => {
-            let earlier_attempt = read(bucket, key).await?;
-            put_each(bucket, key, values, Some(earlier_attempt.context())).await
+    if resolver == Resolver::Lww && values.len() == 1 {
+        return put_each(bucket, key, values, None).await;
+    }
+    let entry = read(bucket, key).await?;
+    let values = fitting(bucket, entry.resolver, values);
+    put_each(bucket, key, values, Some(entry.context())).await
+}
+
+/// Writes the values of a key to an eventual bucket, unless it has one. Such a bucket has no conditions. But a write of
+/// the application in between stays as a sibling. If `lww` hides it, it is written again.
+async fn add(bucket: &Bucket, item: &Item, is_repeated: bool) -> Result<()> {
+    let key = &item.key;
+    let mut entry = read(bucket, key).await?;
+    let mut written = fitting(bucket, entry.resolver, &item.values).to_vec();
+    let is_half_written = is_repeated
+        && entry.siblings.len() < written.len()
+        && entry.siblings.iter().all(|held| is_among(held, &written));
+    if !entry.siblings.is_empty() && !is_half_written {
+        return Ok(());
+    }
+    loop {
+        put_each(bucket, key, &written, Some(entry.context())).await?;
+        if entry.resolver == Resolver::Siblings {
+            return Ok(());
+        }
+        entry = read(bucket, key).await?;
+        let is_shown = entry
+            .value()?
+            .is_some_and(|shown| is_among(shown, &written));
+        let hidden = entry
+            .siblings
+            .iter()
+            .rfind(|sibling| !is_among(sibling, &written));
+        match hidden {
+            Some(hidden) if is_shown => written = vec![hidden.clone()],
+            _ => return Ok(()),
         }
     }
+}
+
+/// Concurrent writes can exceed the size of a record, but puts cannot. With `lww`, this leaves out the oldest ones.
+fn fitting<'a>(bucket: &Bucket, resolver: Resolver, mut values: &'a [Value]) -> &'a [Value] {
+    let bytes_max = bucket.store.driver.settings().limits.record_bytes as usize;
+    let bytes_of = |value: &Value| value.bytes.len() + SIBLING_BYTES;
+    let mut bytes: usize = values.iter().map(bytes_of).sum();
+    while resolver == Resolver::Lww
+        && bytes > bytes_max
+        && let [oldest, newer @ ..] = values
+        && !newer.is_empty()
+    {
+        tracing::warn!(
+            bucket = bucket.name(),
+            "a restore drops a hidden sibling, because its key would exceed limits.record_bytes"
+        );
+        bytes -= bytes_of(oldest);
+        values = newer;
+    }
+    values
 }
 
 async fn read(bucket: &Bucket, key: &Bytes) -> Result<Entry> {
@@ -203,49 +262,6 @@ async fn put_each(
 
 fn is_among(value: &Value, values: &[Value]) -> bool {
     values.iter().any(|other| other.bytes == value.bytes)
-}
-
-/// Writes values to a bucket with `siblings`. It skips those that an earlier attempt has written.
-async fn add_siblings(bucket: &Bucket, key: &Bytes, values: &[Value], merges: bool) -> Result<()> {
-    let held = read(bucket, key).await?.siblings;
-    // A sibling that the backup lacks comes from the application. A merge leaves such a key alone.
-    if merges && held.iter().any(|held| !is_among(held, values)) {
-        return Ok(());
-    }
-    let mut missing = values.to_vec();
-    missing.retain(|value| !is_among(value, &held));
-    put_each(bucket, key, &missing, None).await
-}
-
-/// Writes values to a bucket with `lww`, unless the key has one. An eventual bucket has no conditions. But a write of the
-/// application in between stays as a sibling, and is then written again so that it wins.
-async fn merge_last_write(bucket: &Bucket, key: &Bytes, values: &[Value]) -> Result<()> {
-    let mut entry = read(bucket, key).await?;
-    let is_half_written = entry.siblings.len() < values.len()
-        && entry
-            .siblings
-            .iter()
-            .zip(values)
-            .all(|(held, value)| held.bytes == value.bytes);
-    if entry.value()?.is_some() && !is_half_written {
-        return Ok(());
-    }
-    let mut written = values.to_vec();
-    loop {
-        put_each(bucket, key, &written, Some(entry.context())).await?;
-        entry = read(bucket, key).await?;
-        let is_shown = entry
-            .value()?
-            .is_some_and(|shown| is_among(shown, &written));
-        let hidden = entry
-            .siblings
-            .iter()
-            .rfind(|sibling| !is_among(sibling, &written));
-        match hidden {
-            Some(hidden) if is_shown => written = vec![hidden.clone()],
-            _ => return Ok(()),
-        }
-    }
 }
 
 fn ttl_of(value: &Value) -> Ttl {

@@ -12,13 +12,21 @@ use ringkeep_commands::collections::Pages;
 use ringkeep_commands::{Call, Inner, Reply, is_inner_key};
 
 /// A merge in progress.
-#[derive(Default)]
 pub(super) struct Merge {
+    /// Whether an earlier attempt was interrupted.
+    pub(super) is_repeated: bool,
     /// The large collections whose heads were taken, each by its bucket and its first anchor.
     collections: BTreeSet<(String, Bytes)>,
 }
 
 impl Merge {
+    pub(super) fn new(is_repeated: bool) -> Self {
+        Self {
+            is_repeated,
+            collections: BTreeSet::new(),
+        }
+    }
+
     /// Merges the next records of the file, in which inner records follow the other keys of their shard.
     pub(super) async fn load(
         &mut self,

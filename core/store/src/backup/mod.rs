@@ -15,7 +15,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::entry::Value;
 use super::handle::Store;
 use super::options::ReadOptions;
 use super::task::{Progress, Task, closed};
@@ -32,17 +31,6 @@ const STANDARD_STREAM: &str = "-";
 const TIMEOUTS_MAX: u32 = 12;
 /// The pause before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-
-/// Lets the siblings of a key with `lww` expire at the latest with the last one, which hides them. Otherwise a later
-/// restore would skip that one, and show another.
-fn hidden_behind_last(mut siblings: Vec<Value>) -> Vec<Value> {
-    if let Some(end) = siblings.last().and_then(|last| last.expires) {
-        for sibling in &mut siblings {
-            sibling.expires = Some(sibling.expires.map_or(end, |expires| expires.min(end)));
-        }
-    }
-    siblings
-}
 
 impl Store {
     /// Backs up all buckets of the cluster to one file, or to standard output for `-`. Writes go on meanwhile.
@@ -62,14 +50,14 @@ impl Store {
     #[must_use]
     pub fn restore_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Task>> {
         self.start_here("restore_file", path.as_ref(), |store, path, progress| {
-            restore::restore_file(store, path, progress, None)
+            restore::restore_file(store, path, progress, false)
         })
     }
 
     /// Like `restore_file`, for a cluster that is in use.
     pub(crate) fn merge_file(&self, path: &Path) -> BoxFuture<'static, Result<Task>> {
         self.start_here("restore_file", path, |store, path, progress| {
-            restore::restore_file(store, path, progress, Some(merge::Merge::default()))
+            restore::restore_file(store, path, progress, true)
         })
     }
 

@@ -16,7 +16,7 @@ use crate::{AdminOperation, Bucket, ScanOptions, Store};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_commands::is_inner_key;
 use ringkeep_platform::files;
-use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Topology};
+use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
 
 /// Bytes of the source that are loaded at a time.
 pub(super) const CHUNK_BYTES: u64 = 2 << 20;
@@ -52,9 +52,9 @@ pub(super) struct Chunk {
 }
 
 impl Source {
-    /// Reads the next keys, without values that have expired.
+    /// Reads the next keys.
     async fn next(self, store: &Store, now_ms: u64) -> Result<(Self, Chunk)> {
-        let (rest, mut chunk) = match self {
+        Ok(match self {
             Self::File(mut keys) => {
                 let read = move || keys.next().map(|chunk| (Self::File(keys), chunk));
                 aside(store, read).await?
@@ -63,13 +63,7 @@ impl Source {
                 let chunk = keys.next(store, now_ms).await?;
                 (Self::Archive(keys), chunk)
             }
-        };
-        for item in &mut chunk.items {
-            item.values
-                .retain(|value| value.expires.is_none_or(|expires| expires > now_ms));
-        }
-        chunk.items.retain(|item| !item.values.is_empty());
-        Ok((rest, chunk))
+        })
     }
 
     /// Says how to finish the restore that the topology names.
@@ -83,6 +77,17 @@ impl Source {
     }
 }
 
+/// Drops the values that have expired. With `lww`, the last one takes those along that it hides.
+fn drop_expired(items: &mut Vec<Item>, buckets: &[BucketSettings], now_ms: u64) {
+    let is_live = |value: &Value| value.expires.is_none_or(|expires| expires > now_ms);
+    items.retain_mut(|item| {
+        let resolver = buckets.get(item.bucket).map(|bucket| bucket.resolver);
+        let is_hidden = resolver == Some(Resolver::Lww) && !item.values.last().is_some_and(is_live);
+        item.values.retain(is_live);
+        !is_hidden && !item.values.is_empty()
+    });
+}
+
 /// Turns the checksum of a restore into that of a merge, and back. Only a merge may repeat a merge, because the
 /// cluster has newer keys.
 pub(super) fn for_merge(checksum: u64) -> u64 {
@@ -94,7 +99,7 @@ pub(super) async fn restore_file(
     store: Store,
     path: PathBuf,
     progress: Progress,
-    merge: Option<Merge>,
+    merges: bool,
 ) -> Result<()> {
     let limits = store.default_bucket();
     let reported = progress.clone();
@@ -106,7 +111,7 @@ pub(super) async fn restore_file(
         checksum: keys.contents.checksum.ok_or_else(changed)?,
     };
     let source = Source::File(Box::new(keys));
-    restore(&store, &checked, source, &progress, merge).await
+    restore(&store, &checked, source, &progress, merges).await
 }
 
 /// Creates the buckets of a source, and loads its keys.
@@ -115,26 +120,30 @@ pub(super) async fn restore(
     checked: &Checked,
     source: Source,
     progress: &Progress,
-    merge: Option<Merge>,
+    merges: bool,
 ) -> Result<()> {
     let (topology, now_ms) = topology_and_time(store).await?;
     check_buckets(&checked.buckets, &topology)?;
     // An interrupted restore may be repeated: loading a key twice does no harm.
-    if merge.is_none() && topology.restoring != Some(checked.checksum) {
+    if !merges && topology.restoring != Some(checked.checksum) {
         let remedy = topology.restoring.map(|other| source.remedy(other));
         check_empty(store, &topology, checked, remedy.as_deref()).await?;
     }
-    let checksum = match merge {
-        Some(_) => for_merge(checked.checksum),
-        None => checked.checksum,
+    let checksum = if merges {
+        for_merge(checked.checksum)
+    } else {
+        checked.checksum
     };
     announce(store, Some(checksum), checked.taken_ms).await?;
     let restored = async {
         for bucket in &checked.buckets {
-            if merge.is_none() || topology.bucket_named(&bucket.name).is_none() {
+            if !merges || topology.bucket_named(&bucket.name).is_none() {
                 retry(store, || store.run(bucket_operation(bucket, &topology))).await?;
             }
         }
+        // Beside a partial restore, the application may run. A lock that it takes or a key that it writes must stay.
+        let keeps_keys = merges || checked.is_partial;
+        let merge = keeps_keys.then(|| Merge::new(topology.restoring == Some(checksum)));
         load_all(store, checked, source, progress, merge, now_ms).await
     };
     restored.await.map_err(|error| error.maybe_applied_if(true))
@@ -149,14 +158,11 @@ async fn load_all(
     mut merge: Option<Merge>,
     now_ms: u64,
 ) -> Result<()> {
-    if checked.is_partial {
-        // The application may run. A lock that it takes or a key that it writes meanwhile must stay.
-        merge.get_or_insert_default();
-    }
     let mut keys = 0;
     loop {
-        let (rest, chunk) = source.next(store, now_ms).await?;
+        let (rest, mut chunk) = source.next(store, now_ms).await?;
         source = rest;
+        drop_expired(&mut chunk.items, &checked.buckets, now_ms);
         load(store, &checked.buckets, &chunk.items, merge.as_mut()).await?;
         keys += chunk.items.len();
         let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * chunk.done;
@@ -379,7 +385,7 @@ async fn check_empty(
     Ok(())
 }
 
-/// Creates a bucket of the backup. An existing one gets the settings that decide which values are visible.
+/// Creates a bucket of the backup. An existing one keeps its replicas and levels.
 fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperation {
     if topology.bucket_named(&bucket.name).is_none() {
         return AdminOperation::CreateBucket(bucket.clone());
@@ -389,6 +395,7 @@ fn bucket_operation(bucket: &BucketSettings, topology: &Topology) -> AdminOperat
     let changes = BucketChanges {
         resolver,
         ttl_ms,
+        local_reads: Some(bucket.local_reads),
         scripts: Some(bucket.scripts),
         ..BucketChanges::default()
     };

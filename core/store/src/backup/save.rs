@@ -9,10 +9,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 
 use super::file::Writer;
-use super::{
-    Retries, STANDARD_STREAM, aside, deadline, hidden_behind_last, majority, retry, share,
-    topology_and_time,
-};
+use super::{Retries, STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
 use crate::entry::Value;
 use crate::many::CONCURRENCY;
 use crate::task::Progress;
@@ -22,7 +19,7 @@ use ringkeep_base::ids::Time;
 use ringkeep_commands::{Call, Outcome};
 use ringkeep_peers::TransactRequest;
 use ringkeep_ring::shard::{Position, ShardId};
-use ringkeep_ring::{BucketSettings, Kind, Resolver};
+use ringkeep_ring::{BucketSettings, Kind};
 use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
 
 /// Bytes that are written at a time.
@@ -196,11 +193,7 @@ impl Backup {
                 }
             };
             // A scan omits the keys for which a `get` would find no value.
-            let values = match item.entry.resolver {
-                Resolver::Lww => hidden_behind_last(item.entry.siblings),
-                Resolver::Siblings => item.entry.siblings,
-            };
-            self.key(&item.key, &values).await?;
+            self.key(&item.key, item.entry.siblings()).await?;
         }
     }
 

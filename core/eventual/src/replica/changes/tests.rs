@@ -86,6 +86,7 @@ impl World {
             expires: None,
             basis: Basis::Stored,
             floor: Time(0),
+            is_restoring: false,
         };
         self.replica.mint(&mint).unwrap();
     }

@@ -49,6 +49,7 @@ fn put(replica: &Replica, bucket: u32, key: &str, value: &str) -> Bytes {
         expires: None,
         basis: Basis::Stored,
         floor: Time(0),
+        is_restoring: false,
     };
     replica.mint(&mint).unwrap().record
 }
@@ -113,6 +114,7 @@ fn a_clean_end_keeps_the_trees_and_another_end_does_not() {
         expires: None,
         basis: Basis::Stored,
         floor: Time(0),
+        is_restoring: false,
     };
     assert!(
         first.mint(&late).is_err(),
