@@ -595,6 +595,32 @@ async fn a_canceled_request_is_executed_only_with_new_commands() {
     assert_eq!(sum().as_deref(), Some(&b"1"[..]));
 }
 
+/// Seed 1123 of `application::locks`. After `ClockSkew`, a retried update left out the version of its cancellation, so
+/// the leader refused it like a canceled attempt.
+#[tokio::test]
+async fn only_a_leader_refuses_a_time_that_is_far_ahead() {
+    let (strong, _) = alone();
+    let topology = strong.replicas.deps.source.current().unwrap();
+    let bucket = &topology.buckets[&BucketId(0)];
+    let ahead = Transaction {
+        seen: Time::from_unix_ms(10_000_000),
+        ..Transaction::new(
+            topology.partition_of(bucket.id, b"n"),
+            [Call::put("n", "", Expiry::Never)],
+        )
+    };
+    let transactions = smallvec::smallvec![ahead.clone()];
+    let request = Transact::new(bucket.id, topology.epoch, 0, transactions);
+    let deadline = strong.replicas.deps.env.deadline(Duration::from_secs(20));
+    let before_election = strong
+        .leader
+        .transact(&request, (&topology, bucket), Shards::Unshared, deadline)
+        .await;
+    assert!(matches!(before_election[..], [Answer::NotLeader(_)]));
+    let refused = batch(&strong, [ahead]).await.remove(0).unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::ClockSkew);
+}
+
 #[tokio::test]
 async fn a_retry_gets_the_original_reply_whatever_its_size() {
     let (strong, _) = alone();

@@ -417,7 +417,7 @@ impl Leader {
         })?;
         let mut guard = shard.state.lock();
         let state = &mut *guard;
-        self.check_clock(transaction, state)?;
+        let latest = state.backlog.position().version;
         // After a change of the owners, the present leader serves requests until the next one is elected.
         // Only an empty transaction, with which `Maintenance` starts the election, needs the next one.
         let epoch = run.topology.changed_for(shard.id.partition, run.bucket);
@@ -430,6 +430,7 @@ impl Leader {
         let Some(leading) = state.leading.as_mut().filter(leads) else {
             return Ok(Started::Follows);
         };
+        self.check_clock(transaction, latest)?;
         if leading.awaits_catch_up(run.arrived, self.limits.peer_timeout) {
             let text = "most owners of the key are down or catching up: it works again once one has caught up";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
@@ -589,9 +590,9 @@ impl Leader {
     }
 
     /// Refuses a client whose clock is far ahead. It may have seen a version that an earlier leader issued with a
-    /// wrong clock, which is allowed.
-    fn check_clock(&self, transaction: &Transaction, state: &State) -> Result<()> {
-        if transaction.seen <= state.backlog.position().version {
+    /// wrong clock, which is allowed. Only the leader can tell: a follower may lack the `latest` version of the shard.
+    fn check_clock(&self, transaction: &Transaction, latest: Time) -> Result<()> {
+        if transaction.seen <= latest {
             return Ok(());
         }
         let now = self.deps.hlc.read(self.deps.env.reading());
