@@ -112,13 +112,21 @@ async fn siblings(node: &Node) -> Vec<Bytes> {
     Vec::from_iter(entry.siblings().iter().map(|value| value.bytes.clone()))
 }
 
-async fn merge(node: &Node, file: &Path) {
+async fn set_resolver(node: &Node, resolver: Resolver) {
+    let changes = BucketChanges {
+        resolver: Some(resolver),
+        ..BucketChanges::default()
+    };
+    node.alter_bucket("default", changes).await.unwrap();
+}
+
+async fn merge(node: &Node, file: &Path) -> Result<()> {
     let operation = AdminOperation::RestoreFile {
         path: file.to_owned(),
         merge: true,
     };
-    let task = node.start_task(operation).await.unwrap();
-    task.wait(Some(crate::TIMEOUT)).await.unwrap();
+    let task = node.start_task(operation).await?;
+    task.wait(Some(crate::TIMEOUT)).await
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -236,20 +244,52 @@ async fn siblings_that_lww_hides_come_back_behind_the_same_value() {
     assert_eq!(kv.get("k").await.unwrap().unwrap(), "shown");
 
     kv.put("k", "hidden").await.unwrap();
-    merge(&node, &backup).await;
+    merge(&node, &backup).await.unwrap();
     assert_eq!(siblings(&node).await, ["hidden"]);
 
     for resolver in [Resolver::Lww, Resolver::Siblings] {
-        let changes = BucketChanges {
-            resolver: Some(resolver),
-            ..BucketChanges::default()
-        };
-        node.alter_bucket("default", changes).await.unwrap();
+        set_resolver(&node, resolver).await;
         kv.delete("k").await.unwrap();
-        merge(&node, &backup).await;
+        merge(&node, &backup).await.unwrap();
         assert_eq!(siblings(&node).await, ["hidden", "also hidden", "shown"]);
     }
     new.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_repeated_merge_completes_a_key_unless_the_application_has_written_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let large = "large".repeat(200);
+    let backup = back_up_siblings(directory.path(), &["old", &large, "shown"]).await;
+    let env = || Env::system(tokio::runtime::Handle::current()).unwrap();
+    for is_written in [false, true] {
+        let usual = Settings {
+            path: Some(directory.path().join(is_written.to_string())),
+            ..settings()
+        };
+        // With `siblings`, these limits interrupt the merge at the large value.
+        let mut limited = usual.clone();
+        limited.limits.record_bytes = 1_024;
+        limited.limits.value_bytes = 1_000;
+        let node = Node::open(limited, env()).await.unwrap();
+        set_resolver(&node, Resolver::Siblings).await;
+        merge(&node, &backup).await.unwrap_err();
+        assert_eq!(siblings(&node).await, ["shown", "old"]);
+        set_resolver(&node, Resolver::Lww).await;
+        if is_written {
+            node.default_bucket().put("k", "old").await.unwrap();
+        }
+        node.close(None).await.unwrap();
+
+        let node = Node::open(usual, env()).await.unwrap();
+        merge(&node, &backup).await.unwrap();
+        if is_written {
+            assert_eq!(siblings(&node).await, ["old"]);
+        } else {
+            assert_eq!(siblings(&node).await, ["old", &large, "shown"]);
+        }
+        node.close(None).await.unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

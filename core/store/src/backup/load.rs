@@ -9,7 +9,7 @@ use super::merge::Merge;
 use super::{deadline, majority, retry};
 use crate::batches::Many;
 use crate::context::Context;
-use crate::entry::{Entry, Value};
+use crate::entry::{Entry, Receipt, Value};
 use crate::many::CONCURRENCY;
 use crate::options::expiry;
 use crate::{Bucket, Store, TimeLimit, Ttl, WriteOptions};
@@ -188,13 +188,13 @@ async fn add(bucket: &Bucket, item: &Item, is_repeated: bool) -> Result<()> {
     let mut entry = read(bucket, key).await?;
     let mut written = fitting(bucket, entry.resolver, &item.values).to_vec();
     let is_half_written = is_repeated
-        && entry.siblings.len() < written.len()
+        && entry.siblings.first() == written.last()
         && entry.siblings.iter().all(|held| is_among(held, &written));
     if !entry.siblings.is_empty() && !is_half_written {
         return Ok(());
     }
     loop {
-        put_each(bucket, key, &written, Some(entry.context())).await?;
+        put_marked(bucket, key, &written, entry.context()).await?;
         if entry.resolver == Resolver::Siblings {
             return Ok(());
         }
@@ -245,19 +245,47 @@ async fn put_each(
     values: &[Value],
     context: Option<&Context>,
 ) -> Result<()> {
-    let level = majority(Kind::Eventual);
     for value in values {
-        let options = WriteOptions {
-            ttl: Some(ttl_of(value)),
-            context: context.cloned(),
-            consistency: level.consistency,
-            sloppy: level.sloppy,
-            ..WriteOptions::default()
-        };
-        let put = bucket.put(key.clone(), value.bytes.clone());
-        put.options(options).await?;
+        put(bucket, key, value, context).await?;
     }
     Ok(())
+}
+
+/// Like `put_each`, but the newest value also marks the beginning, until its last put replaces that mark. So a
+/// repetition can tell a half-written key from one to which the application has written an older value again.
+async fn put_marked(
+    bucket: &Bucket,
+    key: &Bytes,
+    values: &[Value],
+    context: &Context,
+) -> Result<()> {
+    let Some((newest, older)) = values.split_last() else {
+        return Ok(());
+    };
+    let mark = put(bucket, key, newest, Some(context)).await?;
+    if !older.is_empty() {
+        put_each(bucket, key, older, Some(context)).await?;
+        put(bucket, key, newest, Some(mark.context())).await?;
+    }
+    Ok(())
+}
+
+async fn put(
+    bucket: &Bucket,
+    key: &Bytes,
+    value: &Value,
+    context: Option<&Context>,
+) -> Result<Receipt> {
+    let level = majority(Kind::Eventual);
+    let options = WriteOptions {
+        ttl: Some(ttl_of(value)),
+        context: context.cloned(),
+        consistency: level.consistency,
+        sloppy: level.sloppy,
+        ..WriteOptions::default()
+    };
+    let put = bucket.put(key.clone(), value.bytes.clone());
+    put.options(options).await
 }
 
 fn is_among(value: &Value, values: &[Value]) -> bool {
