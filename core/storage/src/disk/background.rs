@@ -242,9 +242,7 @@ fn compact_level(shared: &Shared) -> Result<bool> {
         step.or_else(|| Compaction::of_full_level(&view, view.seeks.runs_max(), table_bytes));
     let Some(step) = step else { return Ok(false) };
     let never_gives_way = || false;
-    shared
-        .tables
-        .compact(&view, &step, &mut paced(shared, &never_gives_way))?;
+    shared.compact(&view, &step, &mut paced(shared, &never_gives_way))?;
     Ok(true)
 }
 
@@ -253,7 +251,7 @@ fn rewrite(shared: &Shared, go_on: &mut dyn FnMut() -> bool) -> Result<bool> {
     let Some(step) = Compaction::of_garbage(&view) else {
         return Ok(false);
     };
-    shared.tables.compact(&view, &step, go_on)?;
+    shared.compact(&view, &step, go_on)?;
     Ok(true)
 }
 

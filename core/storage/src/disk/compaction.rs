@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use super::ranges::Ranges;
 use super::runs::{Item, Runs};
 use super::sstable::{Hashed, Sstable, TableFiles};
 use super::view::{LEVELS, Run, View, bytes_of, overlapping, range, table_for, without};
@@ -186,6 +187,7 @@ impl Compaction {
         view: &View,
         files: &TableFiles,
         table_bytes: u64,
+        dropped: &Ranges,
         go_on: &mut dyn FnMut() -> bool,
     ) -> Result<Option<Vec<Arc<Sstable>>>> {
         if self.kind == Kind::Move {
@@ -214,7 +216,9 @@ impl Compaction {
                 return Ok(None);
             }
             let key = &entry.key.user_key;
-            if newer.contains(key)? {
+            // Tombstones stay: they hide older values once the range is forgotten.
+            let is_dropped = !entry.is_tombstone() && dropped.end_of(key).is_some();
+            if is_dropped || newer.contains(key)? {
                 continue;
             }
             if entry.is_tombstone() && !self.needs_tombstone(view, key)? {

@@ -7,10 +7,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 
+use super::compaction::Compaction;
 use super::frame::{decode_range, encode_range};
 use super::ranges::Ranges;
 use super::shared::Shared;
-use super::view::overlapping;
+use super::view::{View, overlapping};
 use crate::engine::{Batch, KEY_BYTES_MAX, Lsn};
 use crate::key::{Bounds, ENGINE, after, own_bounds, prefix_bounds};
 use ringkeep_base::error::{Error, Result};
@@ -184,6 +185,22 @@ impl Shared {
         }
         self.request_merge();
         Ok(())
+    }
+
+    /// Runs a step of compaction, which leaves out the values of dropped ranges. Under a steady load of writes,
+    /// `clear_dropped` may never get its turn.
+    pub(super) fn compact(
+        &self,
+        view: &View,
+        step: &Compaction,
+        go_on: &mut dyn FnMut() -> bool,
+    ) -> Result<()> {
+        let dropped = self.dropped.within(&[], &[ENGINE]);
+        if !dropped.is_empty() {
+            // As in `clear_dropped`, the drops must be on disk first.
+            self.sync_log()?;
+        }
+        self.tables.compact(view, step, &dropped, go_on)
     }
 
     /// Deletes a part of a dropped range. Returns false if there is nothing to do for now.

@@ -1,5 +1,6 @@
 //! The entries of a sealed memtable in key order, as a flush writes them. Values in dropped ranges are left out.
 
+use std::cell::Cell;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -17,6 +18,8 @@ pub(super) struct Entries<'a> {
     /// Newer memtables, only on a full disk. Keys that they contain are skipped: the newer versions are still in the log.
     newer: Vec<Arc<MemoryTable>>,
     dropped: &'a Dropped,
+    /// Set once an entry was left out.
+    has_skipped: &'a Cell<bool>,
     chunk: std::vec::IntoIter<Entry>,
     after: Option<Bytes>,
     done: bool,
@@ -27,12 +30,14 @@ impl<'a> Entries<'a> {
         table: &'a MemoryTable,
         mut newer: Vec<Arc<MemoryTable>>,
         dropped: &'a Dropped,
+        has_skipped: &'a Cell<bool>,
     ) -> Self {
         newer.retain(|other| !std::ptr::eq(&raw const **other, table));
         Self {
             table,
             newer,
             dropped,
+            has_skipped,
             chunk: Vec::new().into_iter(),
             after: None,
             done: false,
@@ -54,6 +59,7 @@ impl Iterator for Entries<'_> {
                 };
                 let is_dropped = value.is_some() && self.dropped.covers(&key);
                 if is_dropped || (!self.newer.is_empty() && is_replaced()) {
+                    self.has_skipped.set(true);
                     continue;
                 }
                 return Some((key, value));

@@ -40,7 +40,7 @@ struct Writer {
     next_number: u64,
     /// Frames of the current segment that are not written yet.
     buffer: Vec<u8>,
-    /// Files of finished segments that still need an fdatasync.
+    /// The files of the last finished segments, which still need an fdatasync.
     unsynced: Vec<Arc<LogFile>>,
     /// Whether the directory needs an fsync, because a file was created.
     has_new_file: bool,
@@ -280,6 +280,9 @@ impl Log {
             // After a log file was lost, there may be fewer segments than boundaries.
             let spent = spent.min(writer.sealed.len());
             released.extend(writer.sealed.drain(..spent));
+            // The next sync may be far away, and an open file keeps its space.
+            let deleted = writer.unsynced.len().saturating_sub(writer.sealed.len());
+            writer.unsynced.drain(..deleted);
         }
         for segment in released {
             // If the removal fails, the next start deletes the file.

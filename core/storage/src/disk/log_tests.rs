@@ -159,3 +159,35 @@ fn a_damaged_length_that_points_into_filler_hides_no_later_frames() {
         assert_eq!(engine.get(&key(100)).unwrap(), Some(last), "bit {bit}");
     }
 }
+
+#[test]
+fn a_flush_that_leaves_out_dropped_values_syncs_their_drop() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path()).unwrap();
+    let shared = &engine.shared;
+    let _merging = shared.merging.lock();
+    let _flushing = shared.flushing.lock();
+    put(&engine, 0).unwrap();
+    shared.seal_now(&mut shared.stack.write()).unwrap();
+    engine.drop_range(&key(0), &key(1)).unwrap();
+    shared.flush_oldest().unwrap();
+    assert_eq!(engine.stats().synced, engine.stats().applied);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn flushed_segments_are_closed_although_nobody_waits_for_a_sync() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path()).unwrap();
+    for number in 0..20 {
+        put(&engine, number).unwrap();
+        engine.flush().unwrap();
+    }
+    let log = directory.path().join("log");
+    let segments = fs::read_dir("/proc/self/fd")
+        .unwrap()
+        .filter_map(|entry| fs::read_link(entry.ok()?.path()).ok())
+        .filter(|path| path.parent() == Some(&log));
+    // The flush of the last one may still be ending.
+    assert!(segments.count() <= 1);
+}

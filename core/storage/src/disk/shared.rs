@@ -1,6 +1,7 @@
 //! State shared by callers and background threads, with the read, write and flush paths. Locks are taken in
 //! this order: `progress`, `stack`, memtable shards, log.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -370,10 +371,16 @@ impl Shared {
         self.log.cover(last);
         self.adjust_pace();
         let mut rest = self.flush_pace.start();
-        // A power failure must not take the newer version of a key whose older one was skipped.
-        let may_skip = !newer.is_empty();
-        let sync_newer = || if may_skip { self.sync_log() } else { Ok(()) };
-        let mut entries = Entries::of(&table, newer, &self.dropped).inspect(|_| rest());
+        // A power failure must not take the newer version or the drop for which an entry was skipped.
+        let has_skipped = Cell::new(false);
+        let sync_newer = || {
+            if has_skipped.get() {
+                self.sync_log()?;
+            }
+            Ok(())
+        };
+        let entries = Entries::of(&table, newer, &self.dropped, &has_skipped);
+        let mut entries = entries.inspect(|_| rest());
         self.tables.add(last, &mut entries, &sync_newer)?;
         drop(entries);
         let flushed = {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use tempfile::TempDir;
 
+use super::compaction::Compaction;
 use super::scrub::Scrub;
 use super::tests::{compact_all, key, put, settings, settle, wait};
 use super::{DiskEngine, DiskSettings};
@@ -144,6 +145,26 @@ fn a_large_dropped_range_frees_its_space_and_leaves_the_other_tables() {
         engine.stats()
     );
     assert_eq!(count(&engine, 0..6_000), 3_000);
+}
+
+#[test]
+fn compaction_frees_a_dropped_range_before_it_is_cleared() {
+    let (_directory, engine) = filled(6_000);
+    let before = engine.stats().table_bytes;
+    let merging = engine.shared.merging.lock();
+    engine.drop_range(&key(1), &key(5_999)).unwrap();
+    let tables = &engine.shared.tables;
+    for table in tables.view().iter() {
+        table.garbage.store(table.bytes(), Ordering::Release);
+    }
+    while let Some(step) = Compaction::of_garbage(&tables.view()) {
+        let compacted = engine.shared.compact(&tables.view(), &step, &mut || true);
+        compacted.unwrap();
+    }
+    assert!(engine.stats().table_bytes < before / 10);
+    drop(merging);
+    settle(&engine).unwrap();
+    assert_eq!(count(&engine, 0..6_000), 2);
 }
 
 #[test]

@@ -11,6 +11,7 @@ use super::compaction::{Compaction, depth};
 use super::directory::sync_directory;
 use super::list::List;
 use super::manifest::{self, FILES};
+use super::ranges::Ranges;
 use super::salvage::{self, SalvagedTable};
 use super::sstable::{Sstable, TableFiles, in_folder};
 use super::table::Entry;
@@ -162,9 +163,10 @@ impl Tables {
         &self,
         view: &View,
         step: &Compaction,
+        dropped: &Ranges,
         go_on: &mut dyn FnMut() -> bool,
     ) -> Result<()> {
-        let written = step.run(view, &self.files, self.table_bytes, go_on);
+        let written = step.run(view, &self.files, self.table_bytes, dropped, go_on);
         let Some(tables) = written.map_err(|error| in_folder(error, &self.folder))? else {
             return Ok(());
         };

@@ -73,7 +73,6 @@ pub(super) fn compact_all(engine: &DiskEngine) -> Result<()> {
                 .for_each(|table| table.garbage.store(0, Ordering::Release));
         };
         shared
-            .tables
             .compact(&view, &step, &mut || true)
             .inspect_err(forget)?;
     }
