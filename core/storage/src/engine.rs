@@ -476,6 +476,7 @@ pub trait Engine: Send + Sync + fmt::Debug {
 
     /// Deletes all keys with `from <= key < to` by one small write. The engine removes them in the background, at
     /// a cost in proportion to the range. `apply` refuses puts there until then, so do not use a dropped range again.
+    /// A read of the range that overlaps this call may return earlier values.
     ///
     /// # Errors
     /// The same as for `apply`.

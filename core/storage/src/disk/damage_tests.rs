@@ -90,7 +90,7 @@ fn know(engine: &DiskEngine, name: &str, what: &'static str) {
     wait(engine.synced(lsn)).unwrap();
 }
 
-fn copy_all(from: &Path, to: &Path) {
+pub(super) fn copy_all(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
         let target = to.join(entry.file_name());

@@ -235,9 +235,9 @@ impl Shared {
         for read in 0..STEP_ENTRIES {
             last = entries.next_start(read, STEP_ENTRIES - read)?;
             match &last {
-                // A slice would keep its block in memory.
-                Some((key, Some(_))) => batch.delete(Bytes::copy_from_slice(key)),
-                Some(_) => {}
+                // A slice would keep its block in memory. Deleted keys get a new tombstone, too: a replay of the
+                // drop removes those that are only in the log.
+                Some((key, _)) => batch.delete(Bytes::copy_from_slice(key)),
                 None => break,
             }
         }

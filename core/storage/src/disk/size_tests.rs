@@ -11,6 +11,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use tempfile::TempDir;
 
 use super::compaction::Compaction;
+use super::damage_tests::copy_all;
 use super::scrub::Scrub;
 use super::tests::{compact_all, key, put, settings, settle, wait};
 use super::{DiskEngine, DiskSettings};
@@ -165,6 +166,25 @@ fn compaction_frees_a_dropped_range_before_it_is_cleared() {
     drop(merging);
     settle(&engine).unwrap();
     assert_eq!(count(&engine, 0..6_000), 2);
+}
+
+#[test]
+fn a_key_that_a_sealed_memtable_deletes_stays_gone_if_its_drop_is_replayed() {
+    let directory = tempfile::tempdir().unwrap();
+    let engine = open(directory.path());
+    write(&engine, 0..2, Some(1));
+    engine.flush().unwrap();
+    let shared = &engine.shared;
+    let merging = shared.merging.lock();
+    let flushing = shared.flushing.lock();
+    write(&engine, 0..1, None);
+    shared.seal_now(&mut shared.stack.write()).unwrap();
+    engine.drop_range(&key(0), &key(1)).unwrap();
+    while shared.clear_dropped().unwrap() {}
+    let killed = tempfile::tempdir().unwrap();
+    copy_all(directory.path(), killed.path());
+    drop((merging, flushing));
+    assert_eq!(open(killed.path()).get(&key(0)).unwrap(), None);
 }
 
 #[test]

@@ -187,10 +187,8 @@ async fn add(bucket: &Bucket, item: &Item, is_repeated: bool) -> Result<()> {
     let key = &item.key;
     let mut entry = read(bucket, key).await?;
     let mut written = fitting(bucket, entry.resolver, &item.values).to_vec();
-    let is_half_written = is_repeated
-        && entry.siblings.first() == written.last()
-        && entry.siblings.iter().all(|held| is_among(held, &written));
-    if !entry.siblings.is_empty() && !is_half_written {
+    let is_unfinished = is_repeated && is_half_written(&entry.siblings, entry.resolver, &written);
+    if !entry.siblings.is_empty() && !is_unfinished {
         return Ok(());
     }
     loop {
@@ -211,6 +209,14 @@ async fn add(bucket: &Bucket, item: &Item, is_repeated: bool) -> Result<()> {
             _ => return Ok(()),
         }
     }
+}
+
+/// Whether an interrupted `put_marked` of these values may have left the `held` ones.
+fn is_half_written(held: &[Value], resolver: Resolver, values: &[Value]) -> bool {
+    let has_mark = values.len() > 1 && held.first() == values.last();
+    // The mark may have expired. With this resolver, further siblings hide nothing.
+    let lacks_siblings = resolver == Resolver::Siblings && held.len() < values.len();
+    (has_mark || lacks_siblings) && held.iter().all(|value| is_among(value, values))
 }
 
 /// Concurrent writes can exceed the size of a record, but puts cannot. With `lww`, this leaves out the oldest ones.
@@ -294,4 +300,34 @@ fn is_among(value: &Value, values: &[Value]) -> bool {
 
 fn ttl_of(value: &Value) -> Ttl {
     value.expires.map_or(Ttl::Never, Ttl::At)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_key_that_a_merge_may_have_begun_is_half_written() {
+        let values = |letters: &str| {
+            let value = |letter| Value {
+                bytes: Bytes::from(vec![letter]),
+                expires: None,
+            };
+            Vec::from_iter(letters.bytes().map(value))
+        };
+        let cases = [
+            // held, in the backup, with `lww`, with `siblings`
+            ("a", "a", false, false),
+            ("c", "abc", true, true),
+            ("cab", "abc", true, true),
+            ("abc", "abc", false, false),
+            ("a", "abc", false, true),
+            ("cx", "abc", false, false),
+        ];
+        for (held, saved, with_lww, with_siblings) in cases {
+            let found = [Resolver::Lww, Resolver::Siblings]
+                .map(|resolver| is_half_written(&values(held), resolver, &values(saved)));
+            assert_eq!(found, [with_lww, with_siblings], "{held} of {saved}");
+        }
+    }
 }
