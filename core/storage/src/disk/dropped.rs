@@ -197,7 +197,7 @@ impl Shared {
     ) -> Result<()> {
         let dropped = self.dropped.within(&[], &[ENGINE]);
         if !dropped.is_empty() {
-            // As in `clear_dropped`, the drops must be on disk first.
+            // A power failure must not undo a drop whose values this step leaves out.
             self.sync_log()?;
         }
         self.tables.compact(view, step, &dropped, go_on)
