@@ -3,7 +3,8 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use std::io::{BufRead, BufWriter, Read, Write};
+use std::borrow::Cow;
+use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use base64::Engine;
 use base64::display::Base64Display;
@@ -15,13 +16,16 @@ use super::bucket::Bucket;
 use super::entry::{Entry, Value};
 use super::options::ScanOptions;
 use super::options::{Ttl, WriteOptions};
+use ringkeep_base::buffer;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_commands::collections::is_collection;
 use ringkeep_peers::EventsRequest;
 use ringkeep_ring::Resolver;
 
 /// Maximum line length in bytes: a record of maximum size with every byte escaped.
-pub(crate) const LINE_BYTES_MAX: u64 = 128 << 20;
+const LINE_BYTES_MAX: usize = 128 << 20;
+/// A longer line is read into a large [`buffer`].
+const SHORT_LINE_BYTES: usize = 256 << 10;
 /// A text with more control characters is written as base64.
 const ESCAPED_MAX: usize = 4_096;
 
@@ -38,19 +42,25 @@ pub struct Imported {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line {
-    key: Option<String>,
-    key64: Option<String>,
-    values: Vec<LineValue>,
+struct Line<'a> {
+    #[serde(borrow)]
+    key: Option<Text<'a>>,
+    key64: Option<Text<'a>>,
+    values: Vec<LineValue<'a>>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct LineValue {
-    value: Option<String>,
-    value64: Option<String>,
+struct LineValue<'a> {
+    #[serde(borrow)]
+    value: Option<Text<'a>>,
+    value64: Option<Text<'a>>,
     expires: Option<u64>,
 }
+
+/// A string of a line. Serde copies a `Cow` that is directly in an `Option`.
+#[derive(Deserialize)]
+struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
 
 impl Bucket {
     /// Writes all keys with their values as JSON lines in key order, and returns the number of keys. Buckets
@@ -173,7 +183,7 @@ pub(crate) fn write_line(
     out: &mut (dyn Write + Send),
     key: &[u8],
     values: &[Value],
-) -> std::io::Result<()> {
+) -> io::Result<()> {
     // Written in pieces, so that a large value is not copied.
     let mut out = BufWriter::with_capacity(1 << 10, out);
     out.write_all(b"{")?;
@@ -193,7 +203,7 @@ pub(crate) fn write_line(
 }
 
 /// Writes bytes as text if they are UTF-8, and otherwise as base64.
-fn write_field(out: &mut impl Write, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+fn write_field(out: &mut impl Write, name: &str, bytes: &[u8]) -> io::Result<()> {
     // JSON needs six bytes for each of these.
     let escaped = bytes
         .iter()
@@ -211,27 +221,37 @@ fn write_field(out: &mut impl Write, name: &str, bytes: &[u8]) -> std::io::Resul
     }
 }
 
-fn next_line(input: &mut (dyn BufRead + Send), number: u64) -> Result<Option<Vec<u8>>> {
+/// Reads a line with its line feed, but at most `LINE_BYTES_MAX`. It is empty at the end of the input.
+pub(crate) fn read_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
-    let mut bounded = input.take(LINE_BYTES_MAX);
-    let read = bounded
-        .read_until(b'\n', &mut line)
-        .map_err(|error| Error::io("import", error))?;
-    if read as u64 == LINE_BYTES_MAX {
+    let mut bounded = input.take(SHORT_LINE_BYTES as u64);
+    bounded.read_until(b'\n', &mut line)?;
+    if line.len() == SHORT_LINE_BYTES && !line.ends_with(b"\n") {
+        let start = std::mem::replace(&mut line, buffer::with_capacity(4 * SHORT_LINE_BYTES));
+        line.extend(start);
+        bounded.set_limit((LINE_BYTES_MAX - SHORT_LINE_BYTES) as u64);
+        bounded.read_until(b'\n', &mut line)?;
+    }
+    Ok(line)
+}
+
+fn next_line(input: &mut dyn BufRead, number: u64) -> Result<Option<Vec<u8>>> {
+    let line = read_line(input).map_err(|error| Error::io("import", error))?;
+    if line.len() == LINE_BYTES_MAX {
         return Err(Error::invalid(format!(
             "line {number} is longer than {LINE_BYTES_MAX} bytes: write one JSON object per line, as export \
             does"
         )));
     }
-    Ok((read > 0).then_some(line))
+    Ok((!line.is_empty()).then_some(line))
 }
 
 /// Parses a line into its key and its values with their expiry times.
 pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
-    let line: Line =
+    let line: Line<'_> =
         serde_json::from_slice(line).map_err(|error| Error::invalid(error.to_string()))?;
     let key = bytes_of("key", line.key, line.key64)?;
-    let value = |one: LineValue| {
+    let value = |one: LineValue<'_>| {
         Ok(Value {
             bytes: bytes_of("value", one.value, one.value64)?,
             expires: one.expires,
@@ -243,15 +263,18 @@ pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
     ))
 }
 
-fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<Bytes> {
+fn bytes_of(what: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Bytes> {
     match (text, base64) {
-        (Some(text), None) => Ok(Bytes::from(text)),
-        (None, Some(base64)) => match STANDARD.decode(base64).ok() {
-            Some(bytes) => Ok(Bytes::from(bytes)),
-            None => Err(Error::invalid(format!(
-                "{what}64 is not valid base64: correct this line"
-            ))),
-        },
+        (Some(Text(text)), None) => Ok(buffer::copy(text.as_bytes())),
+        (None, Some(Text(base64))) => {
+            let mut bytes = buffer::with_capacity(base64::decoded_len_estimate(base64.len()));
+            match STANDARD.decode_vec(base64.as_bytes(), &mut bytes) {
+                Ok(()) => Ok(Bytes::from(bytes)),
+                Err(_) => Err(Error::invalid(format!(
+                    "{what}64 is not valid base64: correct this line"
+                ))),
+            }
+        }
         _ => Err(Error::invalid(format!("give either {what} or {what}64"))),
     }
 }
@@ -259,6 +282,24 @@ fn bytes_of(what: &str, text: Option<String>, base64: Option<String>) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn lines_around_the_length_of_a_short_one_are_read_whole() {
+        for length in [SHORT_LINE_BYTES - 1, SHORT_LINE_BYTES, SHORT_LINE_BYTES + 1] {
+            let line = "x".repeat(length - 1) + "\n";
+            let text = format!("{line}last");
+            let mut input = text.as_bytes();
+            for expected in [line.as_str(), "last", ""] {
+                assert_eq!(read_line(&mut input).unwrap(), expected.as_bytes());
+            }
+        }
+    }
+
+    #[test]
+    fn base64_may_have_escapes() {
+        let (key, _) = parse(br#"{"key64":"\/w==","values":[]}"#).unwrap();
+        assert_eq!(key, &b"\xff"[..]);
+    }
 
     #[test]
     fn a_line_of_another_form_is_refused_with_what_is_wrong() {

@@ -2,14 +2,14 @@
 //! end the file. The last line has a checksum of all others. `docs/FORMATS.md` has the details.
 
 use std::collections::BTreeMap;
-use std::io::{BufRead, Read};
+use std::io::BufRead;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::entry::Value;
-use crate::export::{LINE_BYTES_MAX, parse, write_line};
+use crate::export::{parse, read_line, write_line};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::versions::VersionRange;
 use ringkeep_ring::{BucketSettings, Kind};
@@ -172,11 +172,8 @@ impl<R: BufRead> Reader<R> {
     }
 
     fn read_line(&mut self) -> Result<Vec<u8>> {
-        let mut line = Vec::new();
-        let read = (&mut self.input)
-            .take(LINE_BYTES_MAX)
-            .read_until(b'\n', &mut line);
-        self.bytes += read.map_err(|error| Error::io("the backup", error))? as u64;
+        let line = read_line(&mut self.input).map_err(|error| Error::io("the backup", error))?;
+        self.bytes += line.len() as u64;
         self.line += 1;
         Ok(line)
     }
