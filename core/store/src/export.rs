@@ -124,8 +124,15 @@ impl Bucket {
             if line.iter().all(u8::is_ascii_whitespace) {
                 continue;
             }
-            let at = |error: Error| Error::invalid(format!("line {number}: {}", error.message()));
+            let at = |error: Error| {
+                let why = error.message();
+                Error::invalid(format!("line {number}: {why}. Earlier lines are imported"))
+            };
             let (key, values) = parse(&line).map_err(at)?;
+            self.check_key(&key).map_err(at)?;
+            for value in &values {
+                self.check_value(&value.bytes).map_err(at)?;
+            }
             let mut held = Vec::new();
             if resolver != Some(Resolver::Lww) {
                 let entry = self.read(key.clone()).await?;

@@ -336,9 +336,9 @@ pub(super) struct Remove {
 
 #[derive(Args, Debug)]
 pub(super) struct Export {
-    /// Output file. Without it, standard output is used.
-    #[arg(value_parser = path())]
-    pub(super) file: Option<PathBuf>,
+    /// Output file, or - for standard output.
+    #[arg(default_value = "-", value_parser = path())]
+    pub(super) file: PathBuf,
     /// Bucket name.
     #[arg(short, long, default_value = "default")]
     pub(super) bucket: String,
@@ -348,9 +348,9 @@ pub(super) struct Export {
 
 #[derive(Args, Debug)]
 pub(super) struct Import {
-    /// Input file. Without it, standard input is used.
-    #[arg(value_parser = path())]
-    pub(super) file: Option<PathBuf>,
+    /// Input file, or - for standard input.
+    #[arg(default_value = "-", value_parser = path())]
+    pub(super) file: PathBuf,
     /// Bucket name.
     #[arg(short, long, default_value = "default")]
     pub(super) bucket: String,

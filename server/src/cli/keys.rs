@@ -3,6 +3,7 @@
 use std::error::Error as _;
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -538,7 +539,7 @@ impl Read for Reading {
     }
 }
 
-fn file_fault(path: &std::path::Path) -> impl Fn(io::Error) -> Error {
+fn file_fault(path: &Path) -> impl Fn(io::Error) -> Error {
     move |error| Error::io(path.display(), error)
 }
 
@@ -555,9 +556,14 @@ fn export_fault(error: Error) -> Failure {
     }
 }
 
+/// The path of a file, or `None` for standard input or output.
+fn named_file(argument: &Path) -> Option<&Path> {
+    (argument.as_os_str() != "-").then_some(argument)
+}
+
 pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outcome {
     let mut replacement = None;
-    let mut target: Box<dyn Write + Send> = match &export.file {
+    let mut target: Box<dyn Write + Send> = match named_file(&export.file) {
         Some(path) => {
             let file = if Replacement::suits(path) {
                 let begun =
@@ -581,13 +587,15 @@ pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outc
         () = count => 0,
     };
     drop(written);
-    if let (Some(replacement), Some(path)) = (replacement, &export.file) {
-        replacement.finish().map_err(file_fault(path))?;
-    }
-    match &export.file {
-        Some(_) if out.json => out.value(&json!({ "keys": keys }))?,
-        Some(path) => out.line(format!("{keys} keys written to {}", path.display()))?,
-        None => {}
+    // A stream may be standard output, so it gets no summary.
+    let Some(replacement) = replacement else {
+        return Ok(());
+    };
+    replacement.finish().map_err(file_fault(&export.file))?;
+    if out.json {
+        out.value(&json!({ "keys": keys }))?;
+    } else {
+        out.line(format!("{keys} keys written to {}", export.file.display()))?;
     }
     Ok(())
 }
@@ -595,7 +603,7 @@ pub(super) async fn export(client: Client, out: Output, export: &Export) -> Outc
 pub(super) async fn import(client: Client, out: Output, import: &Import) -> Outcome {
     let read = Arc::<AtomicU64>::default();
     let mut whole = 0;
-    let mut source: Box<dyn BufRead + Send> = match &import.file {
+    let mut source: Box<dyn BufRead + Send> = match named_file(&import.file) {
         Some(path) => {
             let file = File::open(path).map_err(file_fault(path))?;
             whole = file.metadata()?.len();

@@ -212,6 +212,9 @@ fn a_bucket_is_exported_and_imported() {
     node.run(&["put", "b", "2"]).ok();
     let lines = node.run(&["export"]).ok();
     assert_eq!(lines.lines().count(), 2);
+    for stream in ["-", "/dev/stdout"] {
+        assert_eq!(node.run(&["export", stream]).ok(), lines);
+    }
     contains(&node.run(&["export", &path("lines")]).ok(), &["2 keys"]);
     let mode = std::fs::metadata(path("lines"))
         .unwrap()
@@ -225,13 +228,15 @@ fn a_bucket_is_exported_and_imported() {
     let other = Serving::start(&["--create"]);
     other.run(&["buckets", "create", "copy"]).ok();
     let done = other
-        .run_with(&["import", "-b", "copy", "--json"], lines.as_bytes())
+        .run_with(&["import", "-", "-b", "copy", "--json"], lines.as_bytes())
         .json();
     assert_eq!((&done["keys"], &done["values"]), (&2.into(), &2.into()));
     assert_eq!(other.run(&["scan", "-b", "copy"]).ok(), "a\t1\nb\t2\n");
-    let wrong = other.run_with(&["import"], b"{}\n");
-    assert_eq!(wrong.code, 2);
-    contains(&wrong.err, &["line 1"]);
+    for line in ["{}", r#"{"key":"","values":[{"value":"1"}]}"#] {
+        let wrong = other.run_with(&["import"], format!("{lines}{line}").as_bytes());
+        assert_eq!(wrong.code, 2);
+        contains(&wrong.err, &["line 3", "Earlier lines are imported"]);
+    }
 }
 
 #[test]

@@ -87,10 +87,6 @@ fn an_export_that_fails_or_is_interrupted_leaves_the_one_before() {
     let node = Serving::start(&["--create", "--set", "timeouts.peer_ms=20000"]);
     assert_eq!(node.run(&["export", name, "--bucket", "nowhere"]).code, 2);
     assert!(is_there());
-    contains(
-        &node.run(&["export", "/dev/stdout"]).ok(),
-        &["0 keys written to /dev/stdout"],
-    );
     let other = Serving::start(&["--seeds", &node.address]);
     node.until_healthy(2);
     signal(other.process(), "-STOP");

@@ -371,7 +371,8 @@ async fn check_empty(
             .find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0)
         {
             return Err(Error::invalid(format!(
-                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty {scope}. {remedy}",
+                "bucket {:?} already has jobs (queue {name:?}, which only delete_queue removes): restore needs an \
+                empty {scope}. {remedy}",
                 bucket.name
             )));
         }
