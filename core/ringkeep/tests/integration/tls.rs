@@ -279,7 +279,7 @@ async fn a_client_without_a_valid_certificate_gets_the_reason() {
         (foreign, "alert"),
         (nameless, "reader.ringkeep"),
         (suspicious, "invalid peer certificate"),
-        (TlsSettings::default(), "the stream ends"),
+        (TlsSettings::default(), "it requires TLS"),
     ] {
         // On a busy machine, the handshake may exceed this timeout. Without certificates, the attempt lasts
         // as long.

@@ -22,6 +22,8 @@ use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::latch::Latch;
 
+/// The first byte of the record with which a server for TLS refuses anything else (RFC 8446, section 5.1).
+const TLS_ALERT: u8 = 21;
 /// Initial read size in bytes. It doubles whenever a read fills the buffer.
 const READ_BYTES_MIN: usize = 8 << 10;
 /// Maximum read size in bytes. Larger reads gain nothing, and glibc trims its heap on frees of 64 KiB.
@@ -103,10 +105,12 @@ impl Buffers {
         let read = reader.read_buf(buffer).await;
         let read = read.map_err(|error| broken(format!("reading from {remote}"), error))?;
         if read == 0 && !buffer.is_empty() {
-            let bytes = buffer.len();
-            return Err(Error::corrupt(format!(
-                "the stream ends {bytes} bytes into a frame"
-            )));
+            return Err(Error::corrupt(match **buffer {
+                [TLS_ALERT, 3, _, 0, 2, _, _] => {
+                    "it requires TLS: set its secret (RINGKEEP_SECRET), or certificates".to_owned()
+                }
+                _ => format!("the stream ends {} bytes into a frame", buffer.len()),
+            }));
         }
         self.filled(read, room);
         Ok(read > 0)
