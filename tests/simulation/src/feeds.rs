@@ -8,8 +8,8 @@ use bytes::Bytes;
 use futures_util::future::{join_all, join4};
 use parking_lot::Mutex;
 use ringkeep::{
-    Bucket, BucketSettings, Change, Kind, Mirror, MirrorOptions, Replicas, Result, ScanOptions,
-    Version, WatchOptions,
+    Bucket, BucketSettings, Change, Context, Kind, Mirror, MirrorOptions, Replicas, Result,
+    ScanOptions, Version, WatchOptions, WriteOptions,
 };
 use ringkeep_wire::LinkQuality;
 
@@ -63,6 +63,8 @@ struct State {
     report: Report,
     /// Keys that are written once and deleted at most once: whether they have a value, and since when that is certain.
     certain: BTreeMap<String, (bool, u64)>,
+    /// The contexts of their puts in an eventual bucket. A delete without one can lose by its coordinator's clock.
+    contexts: BTreeMap<String, Context>,
     /// The contents that each running watcher has reported, and whether each running subscriber has the last message.
     views: BTreeMap<String, Contents>,
     has_last: BTreeMap<String, bool>,
@@ -244,16 +246,23 @@ impl Run<'_> {
                         .timeout(timeout)
                         .await
                         .map(|_| None)?,
-                    4 if self.state.lock().certain.remove(&old).is_some() => bucket
-                        .delete(old.clone())
-                        .timeout(timeout)
-                        .await
-                        .map(|_| Some((old, false)))?,
-                    _ => bucket
-                        .put(once.clone(), value)
-                        .timeout(timeout)
-                        .await
-                        .map(|_| Some((once, true)))?,
+                    4 if self.state.lock().certain.remove(&old).is_some() => {
+                        let options = WriteOptions {
+                            context: self.state.lock().contexts.remove(&old),
+                            ..WriteOptions::default()
+                        };
+                        let delete = bucket.delete(old.clone()).options(options);
+                        delete.timeout(timeout).await?;
+                        Some((old, false))
+                    }
+                    _ => {
+                        let receipt = bucket.put(once.clone(), value).timeout(timeout).await?;
+                        if self.kind == Kind::Eventual {
+                            let context = receipt.context().clone();
+                            self.state.lock().contexts.insert(once.clone(), context);
+                        }
+                        Some((once, true))
+                    }
                 })
             };
             if let Ok(Some((key, has_value))) = host.pause_switch.hold(writing).await
