@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use ringkeep_base::sync::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
@@ -35,6 +36,7 @@ pub(crate) struct Channel {
     shards: Mutex<VecDeque<Queued>>,
     filled: Notify,
     bypasses: Arc<Semaphore>,
+    is_closed: AtomicBool,
 }
 
 impl Default for Channel {
@@ -43,6 +45,7 @@ impl Default for Channel {
             shards: Mutex::default(),
             filled: Notify::new(),
             bypasses: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
+            is_closed: AtomicBool::new(false),
         }
     }
 }
@@ -76,10 +79,21 @@ impl Channel {
         }
     }
 
-    /// Waits for shards, and takes at most this many.
-    pub(crate) async fn take(&self, most: usize) -> Vec<Queued> {
+    /// Lets the senders end once the queue is empty.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.filled.notify_one();
+    }
+
+    /// Waits for shards, and takes at most this many. `None` if the channel is closed and empty.
+    pub(crate) async fn take(&self, most: usize) -> Option<Vec<Queued>> {
         loop {
             if self.shards.lock().is_empty() {
+                if self.is_closed.load(Ordering::Acquire) {
+                    // Wakes the next sender.
+                    self.filled.notify_one();
+                    return None;
+                }
                 self.filled.notified().await;
                 continue;
             }
@@ -96,7 +110,7 @@ impl Channel {
                 taken
             };
             if !taken.is_empty() {
-                return taken;
+                return Some(taken);
             }
         }
     }
@@ -110,6 +124,14 @@ mod tests {
     use ringkeep_base::settings::Durability;
     use ringkeep_ring::shard::ShardId;
     use ringkeep_storage::{MemoryDisk, MemoryEngine};
+
+    #[tokio::test]
+    async fn all_senders_of_a_closed_channel_end() {
+        let channel = Channel::default();
+        let close = async { channel.close() };
+        let (first, second, ()) = tokio::join!(biased; channel.take(1), channel.take(1), close);
+        assert!(first.is_none() && second.is_none());
+    }
 
     #[tokio::test]
     async fn shards_that_change_at_the_same_time_share_a_message() {
@@ -132,7 +154,11 @@ mod tests {
         let channel = Arc::new(Channel::default());
         let (sender, taken) = tokio::sync::oneshot::channel();
         let taking = Arc::clone(&channel);
-        env.spawn(async move { sender.send(taking.take(usize::MAX).await.len()).unwrap() });
+        env.spawn(async move {
+            sender
+                .send(taking.take(usize::MAX).await.unwrap().len())
+                .unwrap()
+        });
         // The other task waits for the first shard afterwards.
         for _ in 0..4 {
             tokio::task::yield_now().await;

@@ -191,6 +191,7 @@ impl Replicator {
         if let Some(channel) = self.channels.read().get(&(node, lane)) {
             return Arc::clone(channel);
         }
+        self.close_channels_of_former_members();
         let mut channels = self.channels.write();
         let channel = channels.entry((node, lane)).or_insert_with(|| {
             let channel = Arc::new(Channel::default());
@@ -204,13 +205,25 @@ impl Replicator {
         Arc::clone(channel)
     }
 
-    /// Sends updates to one peer for as long as the node runs.
+    fn close_channels_of_former_members(&self) {
+        let Some(topology) = self.deps.source.current() else {
+            return;
+        };
+        self.channels.write().retain(|(node, _), channel| {
+            let is_former = topology.is_former(*node);
+            if is_former {
+                channel.close();
+            }
+            !is_former
+        });
+    }
+
+    /// Sends updates to one peer until its channel is closed.
     async fn send(self: Arc<Self>, node: NodeNumber, lane: Lane, channel: Arc<Channel>) {
         let mut backoff = BACKOFF;
         let mut probation = self.deps.env.deadline(Duration::ZERO);
         let most = if lane == Lane::Pages { 1 } else { UPDATES_MAX };
-        loop {
-            let taken = channel.take(most).await;
+        while let Some(taken) = channel.take(most).await {
             let failed = self.send_message(node, lane, taken, &channel).await;
             if !failed.is_empty() {
                 self.deps.env.sleep(backoff.pause()).await;

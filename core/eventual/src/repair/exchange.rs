@@ -212,7 +212,12 @@ impl Exchange {
     /// # Errors
     /// Errors of the request and of the member's disk.
     pub async fn persist(&self, peer: NodeNumber) -> Result<Memory> {
-        let syncs = Arc::clone(self.syncs.lock().entry(peer).or_default());
+        let syncs = {
+            let mut of_members = self.syncs.lock();
+            // Otherwise those of former members would stay.
+            of_members.retain(|_, syncs| Arc::strong_count(syncs) > 1);
+            Arc::clone(of_members.entry(peer).or_default())
+        };
         syncs.next(self.ask_to_sync(peer)).await
     }
 

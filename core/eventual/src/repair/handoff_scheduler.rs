@@ -379,6 +379,7 @@ impl HandoffScheduler {
                     owners: BTreeMap::new(),
                 };
             }
+            met.owners.retain(|other, _| !topology.is_former(*other));
             let is_late = has_recovered && !met.owners.contains_key(&owner);
             *met.owners.entry(owner).or_default() |= sound;
             (met.owners.clone(), is_late)

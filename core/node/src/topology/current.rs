@@ -457,7 +457,10 @@ impl NodeTopology {
                 .is_none_or(|current| current.epoch < epoch);
             if behind && let Some(from) = from {
                 let until = topology.env.deadline(IGNORE_CLAIM_TIME);
-                topology.disbelieved.lock().insert(from, (epoch, until));
+                let mut disbelieved = topology.disbelieved.lock();
+                disbelieved.retain(|_, (_, until)| !until.passed());
+                disbelieved.insert(from, (epoch, until));
+                drop(disbelieved);
                 topology.rejections.report(
                     "gossip_epoch",
                     Some(from),
