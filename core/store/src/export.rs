@@ -3,21 +3,22 @@
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-use std::borrow::Cow;
+use std::fmt;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 
 use base64::Engine;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use serde::Deserialize;
+use serde::de::Visitor;
+use serde::{Deserialize, Deserializer};
 
 use super::bucket::Bucket;
 use super::entry::{Entry, Value};
 use super::options::ScanOptions;
 use super::options::{Ttl, WriteOptions};
 use ringkeep_base::buffer;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_commands::collections::is_collection;
 use ringkeep_peers::EventsRequest;
 use ringkeep_ring::Resolver;
@@ -42,25 +43,41 @@ pub struct Imported {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Line<'a> {
-    #[serde(borrow)]
-    key: Option<Text<'a>>,
-    key64: Option<Text<'a>>,
-    values: Vec<LineValue<'a>>,
+struct Line {
+    key: Option<Text>,
+    key64: Option<Text>,
+    values: Vec<LineValue>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct LineValue<'a> {
-    #[serde(borrow)]
-    value: Option<Text<'a>>,
-    value64: Option<Text<'a>>,
+struct LineValue {
+    value: Option<Text>,
+    value64: Option<Text>,
     expires: Option<u64>,
 }
 
-/// A string of a line. Serde copies a `Cow` that is directly in an `Option`.
-#[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+/// A string of a line, in a [`buffer`].
+#[derive(Default)]
+struct Text(Bytes);
+
+impl<'de> Deserialize<'de> for Text {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        deserializer.deserialize_str(Self::default())
+    }
+}
+
+impl Visitor<'_> for Text {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a string")
+    }
+
+    fn visit_str<E>(self, text: &str) -> Result<Self, E> {
+        Ok(Self(buffer::copy(text.as_bytes())))
+    }
+}
 
 impl Bucket {
     /// Writes all keys with their values as JSON lines in key order, and returns the number of keys. Buckets
@@ -118,24 +135,17 @@ impl Bucket {
             .time_ms;
         let read_at = self.env().now();
         for number in 1_u64.. {
-            let Some(line) = next_line(input, number)? else {
+            let at = |error: Error| at_line(number, error);
+            let Some(line) = next_line(input).map_err(at)? else {
                 break;
             };
             if line.iter().all(u8::is_ascii_whitespace) {
                 continue;
             }
-            let at = |error: Error| {
-                let why = error.message();
-                Error::invalid(format!("line {number}: {why}. Earlier lines are imported"))
-            };
             let (key, values) = parse(&line).map_err(at)?;
-            self.check_key(&key).map_err(at)?;
-            for value in &values {
-                self.check_value(&value.bytes).map_err(at)?;
-            }
             let mut held = Vec::new();
             if resolver != Some(Resolver::Lww) {
-                let entry = self.read(key.clone()).await?;
+                let entry = self.read(key.clone()).await.map_err(at)?;
                 resolver = Some(entry.resolver);
                 if entry.resolver == Resolver::Siblings {
                     held = entry.siblings;
@@ -163,7 +173,8 @@ impl Bucket {
                         ttl,
                         ..WriteOptions::default()
                     })
-                    .await?;
+                    .await
+                    .map_err(at)?;
                 written += 1;
             }
             imported.values += written;
@@ -242,12 +253,20 @@ pub(crate) fn read_line(input: &mut dyn BufRead) -> io::Result<Vec<u8>> {
     Ok(line)
 }
 
-fn next_line(input: &mut dyn BufRead, number: u64) -> Result<Option<Vec<u8>>> {
+/// Names the line of an import that an error is about.
+fn at_line(number: u64, error: Error) -> Error {
+    if error.kind() != ErrorKind::InvalidArgument {
+        return error;
+    }
+    let why = error.message();
+    Error::invalid(format!("line {number}: {why}. Earlier lines are imported"))
+}
+
+fn next_line(input: &mut dyn BufRead) -> Result<Option<Vec<u8>>> {
     let line = read_line(input).map_err(|error| Error::io("import", error))?;
     if line.len() == LINE_BYTES_MAX {
         return Err(Error::invalid(format!(
-            "line {number} is longer than {LINE_BYTES_MAX} bytes: write one JSON object per line, as export \
-            does"
+            "it is longer than {LINE_BYTES_MAX} bytes: write one JSON object per line, as export does"
         )));
     }
     Ok((!line.is_empty()).then_some(line))
@@ -255,10 +274,10 @@ fn next_line(input: &mut dyn BufRead, number: u64) -> Result<Option<Vec<u8>>> {
 
 /// Parses a line into its key and its values with their expiry times.
 pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
-    let line: Line<'_> =
+    let line: Line =
         serde_json::from_slice(line).map_err(|error| Error::invalid(error.to_string()))?;
     let key = bytes_of("key", line.key, line.key64)?;
-    let value = |one: LineValue<'_>| {
+    let value = |one: LineValue| {
         Ok(Value {
             bytes: bytes_of("value", one.value, one.value64)?,
             expires: one.expires,
@@ -270,12 +289,12 @@ pub(crate) fn parse(line: &[u8]) -> Result<(Bytes, Vec<Value>)> {
     ))
 }
 
-fn bytes_of(what: &str, text: Option<Text<'_>>, base64: Option<Text<'_>>) -> Result<Bytes> {
+fn bytes_of(what: &str, text: Option<Text>, base64: Option<Text>) -> Result<Bytes> {
     match (text, base64) {
-        (Some(Text(text)), None) => Ok(buffer::copy(text.as_bytes())),
+        (Some(Text(text)), None) => Ok(text),
         (None, Some(Text(base64))) => {
             let mut bytes = buffer::with_capacity(base64::decoded_len_estimate(base64.len()));
-            match STANDARD.decode_vec(base64.as_bytes(), &mut bytes) {
+            match STANDARD.decode_vec(base64, &mut bytes) {
                 Ok(()) => Ok(Bytes::from(bytes)),
                 Err(_) => Err(Error::invalid(format!(
                     "{what}64 is not valid base64: correct this line"

@@ -155,9 +155,8 @@ mod tests {
         let (sender, taken) = tokio::sync::oneshot::channel();
         let taking = Arc::clone(&channel);
         env.spawn(async move {
-            sender
-                .send(taking.take(usize::MAX).await.unwrap().len())
-                .unwrap()
+            let shards = taking.take(usize::MAX).await.unwrap();
+            sender.send(shards.len()).unwrap();
         });
         // The other task waits for the first shard afterwards.
         for _ in 0..4 {

@@ -557,7 +557,7 @@ fn export_fault(error: Error) -> Failure {
 }
 
 /// The path of a file, or `None` for standard input or output.
-fn named_file(argument: &Path) -> Option<&Path> {
+pub(super) fn named_file(argument: &Path) -> Option<&Path> {
     (argument.as_os_str() != "-").then_some(argument)
 }
 

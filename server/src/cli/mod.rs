@@ -83,7 +83,7 @@ fn carry_out(command: Command) -> Outcome {
                 };
                 let out = Output::new(options.json);
                 let handles_interrupt = match &command {
-                    RingCommand::Export(export) => export.file.as_deref().is_some_and(Replacement::suits),
+                    RingCommand::Export(export) => keys::named_file(&export.file).is_some_and(Replacement::suits),
                     RingCommand::Buckets(buckets) => {
                         matches!(buckets.command, Some(BucketCommand::Clear { .. }))
                     }

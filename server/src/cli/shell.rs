@@ -14,6 +14,7 @@ use tokio::runtime::Builder;
 
 use super::arguments::{ClientOptions, RingCommand};
 use super::completion::Completion;
+use super::keys::named_file;
 use super::outcome::{Failure, Outcome};
 use super::output::{Output, complain};
 use super::{ask, connect};
@@ -134,7 +135,7 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     let reads_input = match &command {
         RingCommand::Put(put) => put.value.is_none(),
         RingCommand::Append(append) => append.value.is_none(),
-        RingCommand::Import(import) => import.file.is_none(),
+        RingCommand::Import(import) => named_file(&import.file).is_none(),
         _ => false,
     };
     if reads_input {

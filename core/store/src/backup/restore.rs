@@ -371,7 +371,7 @@ async fn check_empty(
             .find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0)
         {
             return Err(Error::invalid(format!(
-                "bucket {:?} already has jobs (queue {name:?}, which only delete_queue removes): restore needs an \
+                "bucket {:?} already has jobs (queue {name:?}, which clear leaves and delete_queue of the API removes): restore needs an \
                 empty {scope}. {remedy}",
                 bucket.name
             )));
