@@ -176,7 +176,12 @@ impl Coordinator {
         list_bytes: u32,
     ) -> Result<Listed> {
         let query = query(request, topology, list_bytes);
-        let page = self.context.replica.page_in_pieces(&query).await?;
+        let is_whole = || !self.context.may_lack_writes(request.bucket);
+        let page = self
+            .context
+            .replica
+            .page_in_pieces(&query, is_whole)
+            .await?;
         if let Some(lsn) = self.context.replica.unsynced.of_all() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline)
                 .await?;

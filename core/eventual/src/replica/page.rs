@@ -138,11 +138,25 @@ impl Replica {
         listing.finish(self)
     }
 
-    /// Lists a page like `page`, and lets other tasks run in between. Reads a slow disk on another thread.
+    /// Lists a page like `page`, and lets other tasks run in between. Reads a slow disk on another thread. Copies also
+    /// get new numbers when another bucket leaves them, so it then begins again if `may_repeat` agrees.
     ///
     /// # Errors
     /// The same as for `page`.
-    pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
+    pub async fn page_in_pieces(
+        self: &Arc<Self>,
+        query: &PageQuery,
+        may_repeat: impl Fn() -> bool,
+    ) -> Result<ReplicaPage> {
+        loop {
+            match self.read_in_pieces(query).await?.finish(self) {
+                Err(error) if error.kind() == ErrorKind::QuorumUnavailable && may_repeat() => {}
+                finished => return finished,
+            }
+        }
+    }
+
+    async fn read_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<PageListing> {
         let mut listing = PageListing::new(self, query);
         budget::take(
             listing
@@ -159,7 +173,7 @@ impl Replica {
             let ended;
             (listing, ended) = self.read_off_thread(read).await?;
             if ended {
-                return listing.finish(self);
+                return Ok(listing);
             }
             tokio::task::yield_now().await;
             budget::turn().await;
@@ -482,11 +496,9 @@ mod tests {
     use ringkeep_causality::Payload;
     use ringkeep_storage::{MemoryDisk, MemoryEngine};
 
-    /// 256 large values lie in 16 copies.
-    #[tokio::test]
-    async fn a_page_reads_few_values_that_it_does_not_return() {
-        let disk = MemoryDisk::new();
-        let engine = Arc::new(MemoryEngine::open(&disk, Durability::Sync).unwrap());
+    /// A replica with 16 copies, which get the keys in turn.
+    fn filled(disk: &MemoryDisk, keys: u16, value_bytes: usize) -> Arc<Replica> {
+        let engine = Arc::new(MemoryEngine::open(disk, Durability::Sync).unwrap());
         let env = Env::new(
             tokio::runtime::Handle::current(),
             Arc::new(SystemClock),
@@ -497,12 +509,12 @@ mod tests {
         hlc.extend(Time(u64::MAX >> 2));
         let limits = Limits::of(&Settings::default());
         let replica = Replica::open(engine, env, hlc, NodeNumber(1), 16, limits).unwrap();
-        for number in 0..=255_u8 {
+        for number in 0..keys {
             let mint = Mint {
-                copy: PartitionId(u16::from(number % 16)).into(),
+                copy: PartitionId(number % 16).into(),
                 bucket: BucketId(0),
-                key: Bytes::copy_from_slice(&[number]),
-                payload: Payload::Value(vec![number; 128 << 10].into()),
+                key: Bytes::copy_from_slice(&number.to_be_bytes()),
+                payload: Payload::Value(vec![7; value_bytes].into()),
                 expires: None,
                 basis: Basis::Stored,
                 floor: Time(0),
@@ -510,7 +522,29 @@ mod tests {
             };
             replica.mint(&mint).unwrap();
         }
+        Arc::new(replica)
+    }
 
+    #[tokio::test]
+    async fn a_scan_lists_a_copy_again_that_gets_a_new_number_meanwhile() {
+        let replica = filled(&MemoryDisk::new(), 2_000, 1);
+        let query = PageQuery {
+            copies: CopySet::Owned,
+            bucket: Some(BucketId(0)),
+            ..PageQuery::of(PartitionId(0), None, 2_000, 1 << 20)
+        };
+        for (may_repeat, expected) in [(false, None), (true, Some(2_000))] {
+            let listing = replica.page_in_pieces(&query, || may_repeat);
+            let renumbering = async { replica.renumber(PartitionId(3)).unwrap() };
+            let (page, ()) = tokio::join!(biased; listing, renumbering);
+            assert_eq!(page.ok().map(|page| page.items.len()), expected);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_page_reads_few_values_that_it_does_not_return() {
+        let disk = MemoryDisk::new();
+        let replica = filled(&disk, 256, 128 << 10);
         let query = PageQuery::of(PartitionId(0), None, 20, 1 << 20);
         let query = PageQuery {
             copies: CopySet::Owned,
@@ -521,7 +555,7 @@ mod tests {
         let page = replica.page(&query).unwrap();
         let read = disk.bytes_read() - before;
         assert!(read < 5 << 20, "{read} bytes were read for a page of 1 MiB");
-        let keys: Vec<u8> = page.items.iter().map(|item| item.key[0]).collect();
+        let keys: Vec<u8> = page.items.iter().map(|item| item.key[1]).collect();
         assert_eq!(keys, [0, 1, 2, 3, 4, 5, 6, 7]);
         assert!(page.more && page.items.iter().all(|item| item.record.len() > 128 << 10));
     }

@@ -48,7 +48,8 @@ impl ReplicaService {
             ));
         }
         let replica = &self.context.replica;
-        if partition.is_none() && bucket.is_none_or(|bucket| self.context.may_lack_writes(bucket)) {
+        let is_whole = || bucket.is_some_and(|bucket| !self.context.may_lack_writes(bucket));
+        if partition.is_none() && !is_whole() {
             let text = "copies of this node are recovering and cannot be listed yet";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
@@ -72,7 +73,8 @@ impl ReplicaService {
             None => true,
         };
         let began = self.context.env.now();
-        let page = replica.page_in_pieces(&query).await?;
+        let may_repeat = || partition.is_none() && is_whole();
+        let page = replica.page_in_pieces(&query, may_repeat).await?;
         if partition.is_some() {
             // Only repair lists a single partition.
             self.context.throttle.rest(began).await;
