@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use ringkeep::Client;
+use ringkeep_store::Replacement;
 use rustyline::error::ReadlineError;
 use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
@@ -135,13 +136,23 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     let reads_input = match &command {
         RingCommand::Put(put) => put.value.is_none(),
         RingCommand::Append(append) => append.value.is_none(),
-        RingCommand::Import(import) => named_file(&import.file).is_none(),
         _ => false,
     };
     if reads_input {
         // Standard input contains the next commands, not data.
         return Err(Failure::Usage(vec![
             "in the shell, the value must be part of the line".to_owned(),
+        ]));
+    }
+    // Ctrl-C could not interrupt the wait for a pipe.
+    let lacks_file = match &command {
+        RingCommand::Import(import) => !named_file(&import.file).is_some_and(Replacement::suits),
+        RingCommand::Export(export) => !Replacement::suits(&export.file),
+        _ => false,
+    };
+    if lacks_file {
+        return Err(Failure::Usage(vec![
+            "in the shell, name a regular file, not a pipe or a device".to_owned(),
         ]));
     }
     let own = own_options(&matches, command.client(), options);

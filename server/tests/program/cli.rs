@@ -416,6 +416,8 @@ fn lines_from_a_pipe_are_a_script_that_its_first_failure_ends() {
         ("get k -b nowhere", 2),
         ("gett k", 2),
         ("put 'k", 2),
+        ("import -", 2),
+        ("export /dev/null", 2),
         ("get k", 0),
     ] {
         let ended = node.run_with(&["shell"], format!("{line}\nput after x\n").as_bytes());
