@@ -177,11 +177,7 @@ impl Coordinator {
     ) -> Result<Listed> {
         let query = query(request, topology, list_bytes);
         let is_whole = || !self.context.may_lack_writes(request.bucket);
-        let page = self
-            .context
-            .replica
-            .page_in_pieces(&query, is_whole)
-            .await?;
+        let page = self.context.replica.page_of_scan(&query, is_whole).await?;
         if let Some(lsn) = self.context.replica.unsynced.of_all() {
             self.until_synced(lsn, topology.members.len() == 1, request.deadline)
                 .await?;

@@ -27,6 +27,8 @@ const REGION_BYTES: usize = 128 << 10;
 const PIECE_ITEMS: usize = 1_024;
 /// Most bytes read from one copy at a time.
 const SCAN_BYTES_MAX: usize = 1 << 20;
+/// How often a page of a scan is begun.
+const LISTINGS_MAX: usize = 8;
 
 /// Which copies to list.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -138,26 +140,39 @@ impl Replica {
         listing.finish(self)
     }
 
-    /// Lists a page like `page`, and lets other tasks run in between. Reads a slow disk on another thread. Copies also
-    /// get new numbers when another bucket leaves them, so it then begins again if `may_repeat` agrees.
+    /// Lists a page like `page`, and lets other tasks run in between. Reads a slow disk on another thread.
     ///
     /// # Errors
     /// The same as for `page`.
-    pub async fn page_in_pieces(
-        self: &Arc<Self>,
-        query: &PageQuery,
-        may_repeat: impl Fn() -> bool,
-    ) -> Result<ReplicaPage> {
-        loop {
-            match self.read_in_pieces(query).await?.finish(self) {
-                Err(error) if error.kind() == ErrorKind::QuorumUnavailable && may_repeat() => {}
-                finished => return finished,
-            }
-        }
+    pub async fn page_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<ReplicaPage> {
+        self.read_in_pieces(PageListing::new(self, query)).await
     }
 
-    async fn read_in_pieces(self: &Arc<Self>, query: &PageQuery) -> Result<PageListing> {
-        let mut listing = PageListing::new(self, query);
+    /// Like `page_in_pieces`, but begins again if a copy gets a new number, as it does when a bucket leaves it.
+    /// `is_whole` must be false while the copies may lack writes.
+    ///
+    /// # Errors
+    /// The same as for `page`.
+    pub async fn page_of_scan(
+        self: &Arc<Self>,
+        query: &PageQuery,
+        is_whole: impl Fn() -> bool,
+    ) -> Result<ReplicaPage> {
+        for _ in 0..LISTINGS_MAX {
+            let listing = PageListing::new(self, query);
+            // The listing notices only later damage.
+            if !is_whole() {
+                break;
+            }
+            match self.read_in_pieces(listing).await {
+                Err(error) if error.kind() == ErrorKind::QuorumUnavailable => {}
+                page => return page,
+            }
+        }
+        Err(replaced())
+    }
+
+    async fn read_in_pieces(self: &Arc<Self>, mut listing: PageListing) -> Result<ReplicaPage> {
         budget::take(
             listing
                 .sources
@@ -173,12 +188,19 @@ impl Replica {
             let ended;
             (listing, ended) = self.read_off_thread(read).await?;
             if ended {
-                return Ok(listing);
+                return listing.finish(self);
             }
             tokio::task::yield_now().await;
             budget::turn().await;
         }
     }
+}
+
+fn replaced() -> Error {
+    Error::new(
+        ErrorKind::QuorumUnavailable,
+        "a copy was damaged or replaced while it was listed",
+    )
 }
 
 /// The work of one search in the engine. Even if it finds nothing, it may read a block of each run.
@@ -335,10 +357,7 @@ impl PageListing {
                     .is_some_and(|now| now.actor != copy.actor)
         };
         if self.copies.iter().any(renewed) {
-            return Err(Error::new(
-                ErrorKind::QuorumUnavailable,
-                "a copy was damaged or replaced while it was listed",
-            ));
+            return Err(replaced());
         }
         // The page must not show records that a crash would lose.
         if replica.engine.write_buffered().is_err() {
@@ -533,8 +552,8 @@ mod tests {
             bucket: Some(BucketId(0)),
             ..PageQuery::of(PartitionId(0), None, 2_000, 1 << 20)
         };
-        for (may_repeat, expected) in [(false, None), (true, Some(2_000))] {
-            let listing = replica.page_in_pieces(&query, || may_repeat);
+        for (is_whole, expected) in [(false, None), (true, Some(2_000))] {
+            let listing = replica.page_of_scan(&query, || is_whole);
             let renumbering = async { replica.renumber(PartitionId(3)).unwrap() };
             let (page, ()) = tokio::join!(biased; listing, renumbering);
             assert_eq!(page.ok().map(|page| page.items.len()), expected);

@@ -73,8 +73,10 @@ impl ReplicaService {
             None => true,
         };
         let began = self.context.env.now();
-        let may_repeat = || partition.is_none() && is_whole();
-        let page = replica.page_in_pieces(&query, may_repeat).await?;
+        let page = match partition {
+            Some(_) => replica.page_in_pieces(&query).await?,
+            None => replica.page_of_scan(&query, is_whole).await?,
+        };
         if partition.is_some() {
             // Only repair lists a single partition.
             self.context.throttle.rest(began).await;
