@@ -147,12 +147,12 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     // Ctrl-C could not interrupt the wait for a pipe.
     let lacks_file = match &command {
         RingCommand::Import(import) => !named_file(&import.file).is_some_and(Replacement::suits),
-        RingCommand::Export(export) => !Replacement::suits(&export.file),
+        RingCommand::Export(export) => !named_file(&export.file).is_none_or(Replacement::suits),
         _ => false,
     };
     if lacks_file {
         return Err(Failure::Usage(vec![
-            "in the shell, name a regular file, not a pipe or a device".to_owned(),
+            "the shell cannot use this input or output: name a regular file".to_owned(),
         ]));
     }
     let own = own_options(&matches, command.client(), options);
