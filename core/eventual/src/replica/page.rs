@@ -27,7 +27,7 @@ const REGION_BYTES: usize = 128 << 10;
 const PIECE_ITEMS: usize = 1_024;
 /// Most bytes read from one copy at a time.
 const SCAN_BYTES_MAX: usize = 1 << 20;
-/// How often a page of a scan is begun.
+/// The most attempts to list one page of a scan.
 const LISTINGS_MAX: usize = 8;
 
 /// Which copies to list.
@@ -160,7 +160,7 @@ impl Replica {
     ) -> Result<ReplicaPage> {
         for _ in 0..LISTINGS_MAX {
             let listing = PageListing::new(self, query);
-            // The listing notices only later damage.
+            // The listing notices damage from now on, so check for earlier damage here.
             if !is_whole() {
                 break;
             }
@@ -552,12 +552,12 @@ mod tests {
             bucket: Some(BucketId(0)),
             ..PageQuery::of(PartitionId(0), None, 2_000, 1 << 20)
         };
-        for (is_whole, expected) in [(false, None), (true, Some(2_000))] {
-            let listing = replica.page_of_scan(&query, || is_whole);
-            let renumbering = async { replica.renumber(PartitionId(3)).unwrap() };
-            let (page, ()) = tokio::join!(biased; listing, renumbering);
-            assert_eq!(page.ok().map(|page| page.items.len()), expected);
-        }
+        let renumber = async || replica.renumber(PartitionId(3)).unwrap();
+        let (once, ()) = tokio::join!(biased; replica.page_in_pieces(&query), renumber());
+        assert!(once.is_err(), "the new number must overtake the listing");
+        let (page, ()) = tokio::join!(biased; replica.page_of_scan(&query, || true), renumber());
+        assert_eq!(page.unwrap().items.len(), 2_000);
+        assert!(replica.page_of_scan(&query, || false).await.is_err());
     }
 
     #[tokio::test]
