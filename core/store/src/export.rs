@@ -25,7 +25,7 @@ use ringkeep_ring::Resolver;
 
 /// Maximum line length in bytes: a record of maximum size with every byte escaped.
 const LINE_BYTES_MAX: usize = 128 << 20;
-/// A longer line is read into a large [`buffer`].
+/// A longer line is read into a [`buffer`] whose memory returns to the system.
 const SHORT_LINE_BYTES: usize = 256 << 10;
 /// A text with more control characters is written as base64.
 const ESCAPED_MAX: usize = 4_096;
@@ -57,7 +57,7 @@ struct LineValue {
     expires: Option<u64>,
 }
 
-/// A string of a line, in a [`buffer`].
+/// A JSON string. Unlike a `String`, it is copied into a [`buffer`] whose memory returns to the system.
 #[derive(Default)]
 struct Text(Bytes);
 

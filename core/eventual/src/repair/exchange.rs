@@ -214,7 +214,7 @@ impl Exchange {
     pub async fn persist(&self, peer: NodeNumber) -> Result<Memory> {
         let syncs = {
             let mut of_members = self.syncs.lock();
-            // Otherwise those of former members would stay.
+            // Removes the entries that no task uses, so that those of former members do not pile up.
             of_members.retain(|_, syncs| Arc::strong_count(syncs) > 1);
             Arc::clone(of_members.entry(peer).or_default())
         };

@@ -371,8 +371,8 @@ async fn check_empty(
             .find(|(_, jobs)| jobs.waiting + jobs.claimed + jobs.dead > 0)
         {
             return Err(Error::invalid(format!(
-                "bucket {:?} already has jobs (queue {name:?}, which clear leaves and delete_queue of the API removes): restore needs an \
-                empty {scope}. {remedy}",
+                "bucket {:?} already has jobs (queue {name:?}): restore needs an empty {scope}. {remedy}. \
+                A clear leaves jobs: remove them with delete_queue",
                 bucket.name
             )));
         }
