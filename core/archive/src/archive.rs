@@ -39,7 +39,7 @@ struct StoredHead {
 pub struct Archive {
     pub(crate) requests: Arc<Requests>,
     pub(crate) memory_bytes: u64,
-    secrets: Secrets,
+    secrets: Arc<Secrets>,
     known: Mutex<Option<StoredHead>>,
     /// The result of the probe. Each write of the head holds this lock, so that a process does not race itself.
     conditions: tokio::sync::Mutex<Option<Conditions>>,
@@ -57,7 +57,18 @@ impl Archive {
         Arc::new(Self {
             requests: Arc::new(Requests::new(env, objects)),
             memory_bytes,
-            secrets: Secrets::new(secret),
+            secrets: Arc::new(Secrets::new(secret)),
+            known: Mutex::new(None),
+            conditions: tokio::sync::Mutex::new(None),
+        })
+    }
+
+    /// Another archive with the same secret.
+    pub(crate) fn with_objects(&self, objects: Arc<dyn Objects>) -> Arc<Self> {
+        Arc::new(Self {
+            requests: Arc::new(Requests::new(self.requests.env.clone(), objects)),
+            memory_bytes: self.memory_bytes,
+            secrets: Arc::clone(&self.secrets),
             known: Mutex::new(None),
             conditions: tokio::sync::Mutex::new(None),
         })

@@ -27,6 +27,7 @@ mod reader;
 mod requests;
 mod seal;
 mod segment;
+mod set_aside;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -40,4 +41,5 @@ pub use memory::{MemoryObjects, ObjectCounts, ObjectFaults};
 pub use objects::{Condition, Object, ObjectVersion, Objects, Put, open_objects};
 pub use reader::{Item, Reader};
 pub use requests::Traffic;
+pub use set_aside::set_aside_url;
 pub use writer::{Change, Content, RunWriter};

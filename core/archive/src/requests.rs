@@ -40,7 +40,7 @@ pub struct Traffic {
 #[derive(Debug)]
 pub(crate) struct Requests {
     pub(crate) env: Env,
-    objects: Arc<dyn Objects>,
+    pub(crate) objects: Arc<dyn Objects>,
     traffic: Mutex<Traffic>,
 }
 

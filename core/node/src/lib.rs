@@ -17,6 +17,7 @@ mod ephemeral;
 mod features;
 mod gateways;
 mod health;
+mod life;
 mod lifecycle;
 mod requests;
 mod topology;
@@ -70,6 +71,8 @@ pub struct NodeParts {
     pub transport: Arc<dyn Transport>,
     /// The objects of the archive, in place of those that the setting `archive` names.
     pub objects: Option<Arc<dyn ringkeep_archive::Objects>>,
+    /// The objects for writes that are set aside, in place of a folder in the data directory.
+    pub set_aside: Option<Arc<dyn ringkeep_archive::Objects>>,
 }
 
 impl Node {

@@ -9,16 +9,16 @@ use bytes::Bytes;
 
 use super::StrongDeps;
 use super::execute::reserve;
-use super::keys;
+use super::keys::{self, HardState};
 use super::record::Record;
-use super::shard::State;
+use super::shard::{State, load_backlog, load_sections};
 use ringkeep_base::budget;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{FoundValue, Outcome, Reply};
-use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
 use ringkeep_storage::Engine;
 use ringkeep_storage::engine::KeysSnapshot;
 use ringkeep_wire::snapshot::{PAGE_ITEMS_MAX, SnapshotPage, SnapshotRequest};
@@ -67,9 +67,7 @@ impl ShardSnapshot {
             let changed = changed.iter().map(|key| keys::record(id, generation, key));
             engine.snapshot_keys(changed.collect())?
         } else {
-            let bounds = keys::records(id, generation);
-            let all = engine.snapshot(&bounds.from, &bounds.to)?;
-            Box::new(all.map(|item| item.map(|(key, record)| (key, Some(record)))))
+            all_records(id, generation, engine)?
         };
         Ok(Self {
             position: state.backlog.position(),
@@ -77,6 +75,33 @@ impl ShardSnapshot {
             records: records.peekable(),
             failure: None,
         })
+    }
+
+    /// Takes a snapshot of a replica in a directory that no member uses. `None` unless a batch after `since` may have
+    /// changed a key.
+    ///
+    /// # Errors
+    /// `Corruption`, and errors from the storage engine.
+    pub fn of_stored(id: ShardId, since: Time, engine: &dyn Engine) -> Result<Option<Self>> {
+        if engine.get(&keys::hard_state(id))?.is_none() {
+            return Ok(None);
+        }
+        let hard_state = HardState::load(id, engine)?;
+        let backlog = load_backlog(id, &hard_state, engine)?;
+        let mut later = backlog.later_than(since);
+        let is_unchanged = hard_state.replica_state != ReplicaState::Incomplete
+            && load_sections(id, &hard_state, engine)?.is_empty()
+            && backlog.base().version <= since
+            && later.all(|batch| batch.keys().next().is_none());
+        if is_unchanged {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            position: backlog.position(),
+            is_whole: true,
+            records: all_records(id, hard_state.generation, engine)?.peekable(),
+            failure: None,
+        }))
     }
 
     /// Reads the next page, which may take reads of the disk. Only the last page can be empty.
@@ -113,6 +138,14 @@ impl ShardSnapshot {
         }
         Ok(items)
     }
+}
+
+fn all_records(id: ShardId, generation: u64, engine: &dyn Engine) -> Result<KeysSnapshot> {
+    let bounds = keys::records(id, generation);
+    let all = engine.snapshot(&bounds.from, &bounds.to)?;
+    Ok(Box::new(
+        all.map(|item| item.map(|(key, record)| (key, Some(record)))),
+    ))
 }
 
 /// A snapshot that a client reads.

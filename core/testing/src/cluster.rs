@@ -384,6 +384,7 @@ impl Cluster {
             engine,
             transport,
             objects: None,
+            set_aside: None,
         })
         .await
     }

@@ -295,6 +295,7 @@ impl Cluster {
             )),
             transport: self.0.network.transport(&host(number)),
             objects: None,
+            set_aside: None,
         };
         let opened = pause_switch.hold(Node::open_with(parts)).await;
         let mut running = machine.running.lock();

@@ -67,6 +67,8 @@ pub struct Deployment {
     pub stopwatch: Stopwatch,
     /// The bucket of the replicas that have the setting `archive`.
     pub objects: Arc<MemoryObjects>,
+    /// The writes that replicas have set aside in their directories.
+    pub set_aside: Arc<MemoryObjects>,
     /// The writes of the application of `run_archived`.
     pub journal: Journal,
     seed: u64,
@@ -110,6 +112,7 @@ impl Deployment {
             let stopwatch = Stopwatch::start(&env);
             let deployment = Self {
                 objects: MemoryObjects::new(&env, seed),
+                set_aside: MemoryObjects::new(&env, seed),
                 journal: Journal::new(&stopwatch),
                 env,
                 network,
@@ -283,6 +286,7 @@ impl Deployment {
             engine,
             transport: self.network.transport(&host(replica)),
             objects,
+            set_aside: Some(self.set_aside.handle()),
         };
         let node = Node::open_with(parts).await?;
         let application = env();

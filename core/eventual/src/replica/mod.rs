@@ -22,6 +22,7 @@ mod stored_trees;
 mod trees;
 mod unsynced;
 
+pub use changes::StoredCopies;
 pub use collect::{Settled, is_left_out};
 pub use copies::{Copies, CopyId, CopyRole, CopyState};
 pub use fallbacks::{FallbackMark, Fallbacks};

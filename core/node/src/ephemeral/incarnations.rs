@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::NodeCore;
-use crate::lifecycle::{Host, LeaveUntil, start};
-use crate::topology::is_former_member;
+use crate::lifecycle::{Host, Identity, LeaveUntil, start};
+use crate::topology::{has_handed_over, is_former_member};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
+use ringkeep_life::{Proof, Unsaved};
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, ReadyWait, Succession};
 use ringkeep_wire::Listener;
@@ -136,11 +137,11 @@ impl Incarnations {
         settings.create = false;
         settings.replace = None;
         let (engine, incarnation) = if before.gate.starts_afresh() {
-            (self.erased_disk(is_erased)?, Incarnation::First)
+            (self.erased_disk(is_erased).await?, Incarnation::First)
         } else if before.incarnation == Incarnation::Applicant {
             settings.seeds.clone_from(&before.settings.seeds);
             (
-                self.erased_disk(is_erased)?,
+                self.erased_disk(is_erased).await?,
                 Incarnation::Admitted(before.identity.id.clone()),
             )
         } else {
@@ -164,14 +165,31 @@ impl Incarnations {
         Ok(next)
     }
 
-    /// Erases the directory, unless an earlier attempt has.
-    fn erased_disk(&self, is_erased: &mut bool) -> Result<Arc<dyn Engine>> {
+    /// Sets the writes of the directory aside and erases it, unless an earlier attempt has.
+    async fn erased_disk(&self, is_erased: &mut bool) -> Result<Arc<dyn Engine>> {
         if !*is_erased {
             let disk = Arc::clone(&self.disk.lock());
-            *self.disk.lock() = disk.erase()?;
+            let proof = if has_handed_over(disk.as_ref())? {
+                Proof::TakenOver
+            } else {
+                let member = Identity::stored_id(disk.as_ref())?.unwrap_or_default();
+                self.host
+                    .set_aside
+                    .save(disk.as_ref(), &member, Unsaved::ALL)
+                    .await?
+            };
+            self.erase(proof)?;
             *is_erased = true;
         }
         Ok(Arc::clone(&self.disk.lock()))
+    }
+
+    /// The only place that deletes a directory.
+    fn erase(&self, proof: Proof) -> Result<()> {
+        tracing::info!(?proof, "this node erases its directory");
+        let disk = Arc::clone(&self.disk.lock());
+        *self.disk.lock() = disk.erase()?;
+        Ok(())
     }
 
     /// Closes the node. If it is ephemeral and `leaves` is set, it hands over its data first.

@@ -5,6 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::ephemeral::notice;
+use crate::life::SetAside;
 use crate::topology::own_address;
 use ringkeep_archive::{Archive, Objects, open_objects};
 use ringkeep_base::account::Accounts;
@@ -26,7 +27,8 @@ pub(crate) struct Host {
     pub(super) transport: Arc<dyn Transport>,
     pub(super) clock: Arc<TrustedClock>,
     pub(crate) accounts: Arc<Accounts>,
-    pub(super) archive: Option<Arc<Archive>>,
+    pub(crate) archive: Option<Arc<Archive>>,
+    pub(crate) set_aside: Arc<SetAside>,
     /// The address for other nodes. Empty without a port, or while the seeds have no address.
     pub(crate) address: Arc<OnceLock<String>>,
     /// The address of the port.
@@ -40,6 +42,7 @@ impl Host {
         env: Env,
         transport: Arc<dyn Transport>,
         objects: Option<Arc<dyn Objects>>,
+        set_aside: Option<Arc<dyn Objects>>,
     ) -> Result<(Self, Option<Box<dyn Listener>>)> {
         if settings.ephemeral && settings.listen.is_none() {
             notice::warn("this ephemeral node has no seeds, so it is a cluster of its own");
@@ -52,6 +55,7 @@ impl Host {
             env
         };
         let archive = open_archive(&settings, &env, objects)?;
+        let set_aside = SetAside::new(&env, &settings, archive.clone(), set_aside);
         let mut listener = None;
         let mut address = None;
         if let Some(listen) = &settings.listen {
@@ -83,6 +87,7 @@ impl Host {
                 clock,
                 accounts,
                 archive,
+                set_aside,
                 address,
                 bound,
             },

@@ -28,6 +28,15 @@ pub(crate) struct Identity {
 }
 
 impl Identity {
+    /// The id in a directory. `None` if no node has used it.
+    pub(crate) fn stored_id(engine: &dyn Engine) -> Result<Option<String>> {
+        let Some(bytes) = engine.get(&meta_key(ID))? else {
+            return Ok(None);
+        };
+        let damaged = |_| Error::corrupt("the node's id in the data directory is not text");
+        String::from_utf8(bytes.to_vec()).map(Some).map_err(damaged)
+    }
+
     /// Loads the identity, and increments the start number. Durable on return. A new node takes the id that the
     /// cluster has admitted, or draws one.
     ///
@@ -38,9 +47,8 @@ impl Identity {
         env: &Env,
         incarnation: &Incarnation,
     ) -> Result<Self> {
-        let id = match engine.get(&meta_key(ID))? {
-            Some(bytes) => String::from_utf8(bytes.to_vec())
-                .map_err(|_| Error::corrupt("the node's id in the data directory is not text"))?,
+        let id = match Self::stored_id(engine)? {
+            Some(id) => id,
             None => match incarnation {
                 Incarnation::Admitted(id) => id.clone(),
                 _ => draw_id(env),

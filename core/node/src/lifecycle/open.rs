@@ -59,6 +59,7 @@ pub(crate) async fn open(settings: Settings, env: Env) -> Result<Node> {
         engine,
         transport: Arc::new(transport),
         objects: None,
+        set_aside: None,
     })
     .await?;
     if let Some(socket) = socket {
@@ -106,6 +107,7 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
         engine,
         transport,
         objects,
+        set_aside,
     } = parts;
     settings.validate()?;
     refuse_servers(&settings)?;
@@ -114,7 +116,7 @@ pub(crate) async fn open_with(parts: NodeParts) -> Result<Node> {
         return Err(Error::invalid(text));
     }
     let opened = async {
-        let (host, listener) = Host::open(settings, env, transport, objects).await?;
+        let (host, listener) = Host::open(settings, env, transport, objects, set_aside).await?;
         Incarnations::open(host, Arc::clone(&engine), listener).await
     };
     // Return the error that prevented the start, not one of closing.

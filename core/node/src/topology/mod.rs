@@ -33,5 +33,5 @@ pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
 pub(crate) use seeds::own_address;
-pub(crate) use standing::is_former_member;
+pub(crate) use standing::{has_handed_over, is_former_member};
 pub(crate) use upgrade::{UpgradeTimer, upgrade_note};

@@ -20,6 +20,7 @@ use ringkeep_storage::{Batch, Engine};
 
 /// Exists once this node has stored a topology in which it has left or was removed.
 const FORMER: &str = "node/former";
+const LEFT: &[u8] = b"left";
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
@@ -110,6 +111,13 @@ pub(crate) fn is_former_member(engine: &dyn Engine) -> Result<bool> {
     Ok(engine.get(&meta_key(FORMER))?.is_some())
 }
 
+/// Whether the node of this engine has left after a handover.
+pub(crate) fn has_handed_over(engine: &dyn Engine) -> Result<bool> {
+    Ok(engine
+        .get(&meta_key(FORMER))?
+        .is_some_and(|cause| cause == LEFT))
+}
+
 impl NodeTopology {
     /// Notes a departure of this node in the batch that stores the next topology.
     pub(super) fn note_departure(&self, next: &Topology, batch: &mut Batch) {
@@ -123,7 +131,12 @@ impl NodeTopology {
             self.standing.begin_leave();
         }
         if next.is_removed(me) || next.member_with_id(&self.id).is_none() {
-            batch.put(meta_key(FORMER), Bytes::from_static(b"1"));
+            let has_left =
+                before.departing.get(&me) == Some(&Departure::Leaving) && !next.is_removed(me);
+            batch.put(
+                meta_key(FORMER),
+                Bytes::from_static(if has_left { LEFT } else { b"removed" }),
+            );
         }
     }
 

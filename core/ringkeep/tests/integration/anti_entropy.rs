@@ -85,6 +85,7 @@ impl Ring {
             engine,
             transport,
             objects: None,
+            set_aside: None,
         })
         .await
         .unwrap()

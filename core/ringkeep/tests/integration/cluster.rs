@@ -184,6 +184,7 @@ async fn founder(number: usize, network: &MemoryNetwork, env: Env) -> Node {
         engine,
         transport,
         objects: None,
+        set_aside: None,
     })
     .await
     .unwrap();

@@ -236,6 +236,7 @@ async fn new_cluster(network: &MemoryNetwork, host: &str, kind: Kind) -> Node {
         engine: Arc::new(engine),
         transport: network.transport(host),
         objects: None,
+        set_aside: None,
     };
     Node::open_with(parts).await.unwrap()
 }

@@ -250,6 +250,7 @@ async fn a_full_disk_is_logged_and_published_without_a_port() {
         engine,
         transport,
         objects: None,
+        set_aside: None,
     })
     .await
     .unwrap();

@@ -130,6 +130,7 @@ async fn a_few_deletes_do_not_make_a_node_read_all_its_data_again_and_again() {
         env: env.clone(),
         settings,
         objects: None,
+        set_aside: None,
     };
     let node = Node::open_with(parts).await.unwrap();
     let bucket = node.default_bucket();

@@ -126,6 +126,7 @@ async fn the_timeout_of_a_client_also_applies_to_its_status() {
         engine,
         transport: network.transport("10.0.0.1"),
         objects: None,
+        set_aside: None,
     };
     let node = Node::open_with(parts).await.unwrap();
     let options = ConnectOptions::parse("ringkeep://10.0.0.1:7400?timeout=30s").unwrap();

@@ -310,6 +310,7 @@ async fn a_job_costs_the_same_in_a_long_queue_and_after_many_have_passed() {
         engine,
         transport,
         objects: None,
+        set_aside: None,
     })
     .await
     .unwrap();

@@ -3,6 +3,9 @@
 
 mod checkpoints;
 mod pages;
+
+pub use pages::StoredCopies;
+
 #[cfg(test)]
 mod tests;
 

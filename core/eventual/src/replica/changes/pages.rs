@@ -5,13 +5,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::checkpoints::Checkpoints;
-use crate::replica::copies::CopyId;
+use crate::replica::Fallbacks;
+use crate::replica::copies::{Copies, CopyId, CopyState};
 use crate::replica::store::Replica;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::BucketId;
+
 use ringkeep_causality::encoding;
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
+use ringkeep_storage::Engine;
 use ringkeep_storage::key::{self, DATA_PREFIX_BYTES, bucket_bounds, data_key};
 use ringkeep_wire::control::{CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage};
 
@@ -63,7 +65,7 @@ impl Replica {
         }
         let page = match since {
             Some(root) => self.changed_records(shard, root, after)?,
-            None => self.all_records(&[shard.partition.into()], bucket, after)?,
+            None => self.all_records(&[shard.partition.into()], shard, after)?,
         };
         self.checked(shard, |checkpoints| {
             checkpoints.is_intact(bucket).then_some(())
@@ -84,7 +86,7 @@ impl Replica {
         {
             copies.push(shard.partition.into());
         }
-        self.all_records(&copies, shard.bucket, after)
+        self.all_records(&copies, shard, after)
     }
 
     /// Calls `look` with the checkpoints of a shard's copy. The listing fails if it returns `None`.
@@ -129,53 +131,94 @@ impl Replica {
         Ok(page)
     }
 
-    /// A page of a bucket's records in some copies. Records of the same key are merged.
+    /// A page of a bucket's records in some copies.
     fn all_records(
         &self,
         copies: &[CopyId],
-        bucket: BucketId,
+        shard: ShardId,
         after: Option<&Bytes>,
     ) -> Result<ChangesPage> {
-        let mut records: BTreeMap<Bytes, Bytes> = BTreeMap::new();
-        // The last key that was read of each copy that has more.
-        let mut ends = Vec::new();
-        for copy in copies {
-            let Some(state) = self.state(*copy) else {
-                continue;
-            };
-            let bounds = bucket_bounds(copy.partition, state.generation, bucket);
-            let from = match after {
-                Some(last) => key::after(&data_key(copy.partition, state.generation, bucket, last)),
-                None => bounds.from,
-            };
-            let scanned =
-                self.engine
-                    .scan(&from, &bounds.to, CHANGES_PAGE_ITEMS_MAX, PAGE_BYTES)?;
-            if scanned.more
-                && let Some((last, _)) = scanned.items.last()
-            {
-                ends.push(last.slice(DATA_PREFIX_BYTES..));
-            }
-            for (key, record) in scanned.items {
-                let key = key.slice(DATA_PREFIX_BYTES..);
-                if let Some(merged) = encoding::merge(records.get(&key), &record)?.changed {
-                    records.insert(key, merged);
-                }
-            }
-        }
+        let states = copies.iter().filter_map(|copy| self.state(*copy));
+        let page = merged_page(self.engine.as_ref(), states, shard, after)?;
         // The page must not show records that a crash would lose.
         self.unsynced.write_log_of_all()?;
-        let end = ends.into_iter().min();
-        let mut builder = PageBuilder::default();
-        builder.page.more = end.is_some();
-        for (key, record) in records {
-            let is_past_end = end.as_ref().is_some_and(|end| key > *end);
-            if is_past_end || !builder.add(key, Some(record)) {
-                break;
+        Ok(page)
+    }
+}
+
+/// The copies in a directory that no member uses.
+#[derive(Debug)]
+pub struct StoredCopies<'a> {
+    engine: &'a dyn Engine,
+    own: Copies,
+    fallbacks: Fallbacks,
+}
+
+impl<'a> StoredCopies<'a> {
+    /// Finds the copies in an engine.
+    ///
+    /// # Errors
+    /// `Corruption`, and errors of the engine.
+    pub fn load(engine: &'a dyn Engine, partitions: u32) -> Result<Self> {
+        Ok(Self {
+            engine,
+            own: Copies::load(engine, partitions)?,
+            fallbacks: Fallbacks::load(engine, partitions, u64::MAX)?,
+        })
+    }
+
+    /// The records of a shard after a key, including those that were held for other owners.
+    ///
+    /// # Errors
+    /// The same as for `load`.
+    pub fn page(&self, shard: ShardId, after: Option<&Bytes>) -> Result<ChangesPage> {
+        let states = [
+            self.own.get(shard.partition),
+            self.fallbacks.get(shard.partition),
+        ];
+        merged_page(self.engine, states.into_iter().flatten(), shard, after)
+    }
+}
+
+/// A page of a shard's records in some copies. Records of the same key are merged.
+fn merged_page(
+    engine: &dyn Engine,
+    copies: impl Iterator<Item = CopyState>,
+    ShardId { partition, bucket }: ShardId,
+    after: Option<&Bytes>,
+) -> Result<ChangesPage> {
+    let mut records: BTreeMap<Bytes, Bytes> = BTreeMap::new();
+    // The last key that was read of each copy that has more.
+    let mut ends = Vec::new();
+    for state in copies {
+        let bounds = bucket_bounds(partition, state.generation, bucket);
+        let from = match after {
+            Some(last) => key::after(&data_key(partition, state.generation, bucket, last)),
+            None => bounds.from,
+        };
+        let scanned = engine.scan(&from, &bounds.to, CHANGES_PAGE_ITEMS_MAX, PAGE_BYTES)?;
+        if scanned.more
+            && let Some((last, _)) = scanned.items.last()
+        {
+            ends.push(last.slice(DATA_PREFIX_BYTES..));
+        }
+        for (key, record) in scanned.items {
+            let key = key.slice(DATA_PREFIX_BYTES..);
+            if let Some(merged) = encoding::merge(records.get(&key), &record)?.changed {
+                records.insert(key, merged);
             }
         }
-        Ok(builder.page)
     }
+    let end = ends.into_iter().min();
+    let mut builder = PageBuilder::default();
+    builder.page.more = end.is_some();
+    for (key, record) in records {
+        let is_past_end = end.as_ref().is_some_and(|end| key > *end);
+        if is_past_end || !builder.add(key, Some(record)) {
+            break;
+        }
+    }
+    Ok(builder.page)
 }
 
 fn interrupted(shard: ShardId) -> Error {

@@ -1,0 +1,5 @@
+//! The life of a member. Pure.
+
+mod proof;
+
+pub use proof::{Proof, Unsaved};

@@ -1,0 +1,411 @@
+//! Saves the writes of a former member that its cluster may lack, so that its directory can be erased. They go beside
+//! the archive, or else into the data directory. `ringkeep restore` loads them from both places.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use crate::ephemeral::notice;
+use crate::topology::NodeTopology;
+use ringkeep_archive::{
+    Archive, Change, Content, Head, Mark, Objects, RunWriter, open_objects, set_aside_url,
+};
+use ringkeep_base::dates::rfc3339;
+use ringkeep_base::ids::Time;
+use ringkeep_base::sync::Mutex;
+use ringkeep_base::{Env, Error, Result, Settings};
+use ringkeep_causality::encoding;
+use ringkeep_eventual::replica::StoredCopies;
+use ringkeep_life::{Proof, Unsaved};
+use ringkeep_platform::files;
+use ringkeep_ring::shard::{Position, ShardId};
+use ringkeep_ring::{Kind, Topology};
+use ringkeep_storage::Engine;
+use ringkeep_strong::ShardSnapshot;
+
+/// The folder in the data directory.
+const FOLDER: &str = "unsaved";
+
+/// The places to which a node sets writes aside.
+#[derive(Debug)]
+pub(crate) struct SetAside {
+    env: Env,
+    settings: Settings,
+    archive: Option<Arc<Archive>>,
+    folder: PathBuf,
+    /// Takes the place of the folder in the simulation.
+    objects: Option<Arc<dyn Objects>>,
+    /// The former members whose writes are in the folder.
+    kept: Mutex<Vec<String>>,
+}
+
+/// The shards with writes that the cluster may lack. Each is saved as a whole, because queues and collections consist
+/// of several records.
+#[derive(Default)]
+struct Finding {
+    shards: BTreeMap<ShardId, Kind>,
+    /// The number of keys that were written in the time in question.
+    keys: u64,
+    /// The times of the first and the last of these writes.
+    times: Option<(Time, Time)>,
+}
+
+/// A record, with the time of its last write.
+struct Stored {
+    key: Bytes,
+    content: Content,
+    written: Time,
+}
+
+/// Reads one shard of a directory, page by page.
+enum Pages<'a> {
+    Strong(ShardSnapshot),
+    Eventual {
+        copies: &'a StoredCopies<'a>,
+        shard: ShardId,
+        after: Option<Bytes>,
+    },
+}
+
+/// A directory that no member uses.
+struct Directory<'a> {
+    engine: &'a dyn Engine,
+    copies: StoredCopies<'a>,
+    topology: &'a Topology,
+}
+
+impl SetAside {
+    pub(crate) fn new(
+        env: &Env,
+        settings: &Settings,
+        archive: Option<Arc<Archive>>,
+        objects: Option<Arc<dyn Objects>>,
+    ) -> Arc<Self> {
+        let folder = match &settings.path {
+            Some(path) => path.join(FOLDER),
+            None => std::env::temp_dir().join(format!("ringkeep-{FOLDER}-{}", std::process::id())),
+        };
+        Arc::new(Self {
+            env: env.clone(),
+            settings: settings.clone(),
+            archive,
+            folder: std::path::absolute(&folder).unwrap_or(folder),
+            objects,
+            kept: Mutex::default(),
+        })
+    }
+
+    /// Saves and logs the writes of a directory that the cluster may lack.
+    ///
+    /// # Errors
+    /// If the directory cannot be read, or no place takes the writes.
+    pub(crate) async fn save(
+        &self,
+        engine: &dyn Engine,
+        member: &str,
+        unsaved: Unsaved,
+    ) -> Result<Proof> {
+        let capabilities = crate::features::capabilities(&self.env);
+        let Some(topology) = &NodeTopology::stored(engine, capabilities)? else {
+            return Ok(Proof::NeverServed);
+        };
+        let directory = Directory {
+            engine,
+            copies: StoredCopies::load(engine, topology.partitions)?,
+            topology,
+        };
+        let finding = self.find(&directory, unsaved).await?;
+        if finding.shards.is_empty() {
+            return Ok(Proof::SetAside);
+        }
+        let url = self.write_somewhere(&directory, &finding, member).await?;
+        notice::error(&format!(
+            "{member} is no longer a member, and the cluster may lack {}. They are set aside. To add the keys that are \
+             missing, run: ringkeep restore --merge '{}'",
+            finding.describe(topology),
+            set_aside_url(&url, member)
+        ));
+        Ok(Proof::SetAside)
+    }
+
+    /// Looks for writes in the folder, and moves them beside the archive. Returns whether some remain.
+    ///
+    /// # Errors
+    /// If the folder cannot be read, or the archive cannot be written.
+    pub(crate) async fn upload_kept(&self) -> Result<bool> {
+        let local = self.local()?;
+        let members = local.list_set_aside().await?;
+        self.kept.lock().clone_from(&members);
+        let (Some(archive), Some(url)) = (&self.archive, &self.settings.archive) else {
+            return Ok(!members.is_empty());
+        };
+        for member in &members {
+            local.move_set_aside(member, archive).await?;
+            self.kept.lock().retain(|kept| kept != member);
+            let url = set_aside_url(url, member);
+            notice::warn(&format!(
+                "the writes that {member} has set aside have moved to {url}"
+            ));
+        }
+        Ok(false)
+    }
+
+    /// Names the writes in the folder, for the status.
+    pub(crate) fn note(&self) -> Option<String> {
+        let url = set_aside_url(&self.local_url(), self.kept.lock().first()?);
+        Some(format!(
+            "it has set aside writes that the cluster may lack. Load them on its machine with \
+             \"ringkeep restore --merge {url}\", then delete {}",
+            self.folder.display()
+        ))
+    }
+
+    async fn find(&self, directory: &Directory<'_>, unsaved: Unsaved) -> Result<Finding> {
+        let mut finding = Finding::default();
+        for bucket in directory.topology.buckets.values() {
+            let since_ms = match bucket.kind {
+                _ if bucket.max_bytes.is_some() && !self.settings.archive_caches => None,
+                Kind::Strong => unsaved.strong_since_ms,
+                Kind::Eventual => unsaved.eventual_since_ms,
+            };
+            let Some(since_ms) = since_ms else {
+                continue;
+            };
+            // The clock that dated a write may have been behind.
+            let since =
+                Time::from_unix_ms(since_ms.saturating_sub(self.settings.limits.clock_skew_ms));
+            for partition in directory.topology.partitions_with(bucket.id, b"") {
+                let shard = ShardId {
+                    partition,
+                    bucket: bucket.id,
+                };
+                finding
+                    .examine(directory, shard, bucket.kind, since)
+                    .await?;
+            }
+        }
+        Ok(finding)
+    }
+
+    /// Returns the URL of the place that has taken the writes.
+    async fn write_somewhere(
+        &self,
+        directory: &Directory<'_>,
+        finding: &Finding,
+        member: &str,
+    ) -> Result<String> {
+        if let (Some(archive), Some(url)) = (&self.archive, &self.settings.archive)
+            && self
+                .write(archive, directory, finding, member)
+                .await
+                .is_ok()
+        {
+            return Ok(url.clone());
+        }
+        if self.objects.is_none() {
+            files::create_private_directory(&self.folder)
+                .map_err(|error| Error::io(self.folder.display(), error))?;
+        }
+        self.write(&*self.local()?, directory, finding, member)
+            .await?;
+        self.kept.lock().push(member.to_owned());
+        Ok(self.local_url())
+    }
+
+    async fn write(
+        &self,
+        place: &Archive,
+        directory: &Directory<'_>,
+        finding: &Finding,
+        member: &str,
+    ) -> Result<()> {
+        let topology = directory.topology;
+        let archive = place.set_aside_by(member);
+        let head = Head {
+            version: topology.version,
+            created_ms: self.env.unix_ms(),
+            origin: topology.origin,
+            generation: topology.generation,
+            partitions: topology.partitions,
+            next_bucket: topology.next_bucket,
+            uses_redis: topology.uses_redis,
+            ..Head::default()
+        };
+        let mut run = archive.writer(&*archive.create(head).await?);
+        for (shard, kind) in &finding.shards {
+            directory.copy(*shard, *kind, &mut run).await?;
+        }
+        let run = run.finish().await?;
+        let now_ms = Some(self.env.unix_ms());
+        let complete = |head: &mut Head| {
+            head.buckets = topology.archived_buckets();
+            head.buckets
+                .retain(|bucket| finding.shards.keys().any(|shard| shard.bucket == bucket.id));
+            for (shard, kind) in &finding.shards {
+                let mark = match kind {
+                    Kind::Strong => Mark::Position(Position::default()),
+                    Kind::Eventual => Mark::Roots(Vec::new()),
+                };
+                head.marks.insert(*shard, mark);
+            }
+            if let Some(run) = &run {
+                head.append(run);
+            }
+            head.strong_ms = now_ms;
+            head.eventual_ms = now_ms;
+            Ok(())
+        };
+        archive.change(&complete).await?;
+        place.finish_set_aside(member).await
+    }
+
+    /// Opens the folder. An operator may have deleted it since the last time.
+    fn local(&self) -> Result<Arc<Archive>> {
+        let objects = match &self.objects {
+            Some(objects) => Arc::clone(objects),
+            None => open_objects(&self.local_url(), &self.env)?,
+        };
+        let secret = self.settings.secret_of_archive();
+        Ok(Archive::new(
+            self.env.clone(),
+            objects,
+            secret,
+            self.settings.memory().page,
+        ))
+    }
+
+    fn local_url(&self) -> String {
+        let mut url = "file:///".to_owned();
+        for character in self
+            .folder
+            .to_string_lossy()
+            .trim_start_matches('/')
+            .chars()
+        {
+            match character {
+                '%' | '?' | '#' | '\'' | ' ' => url += &format!("%{:02X}", u32::from(character)),
+                std::path::MAIN_SEPARATOR => url.push('/'),
+                _ => url.push(character),
+            }
+        }
+        url
+    }
+}
+
+impl Finding {
+    /// Adds a shard if it was written after a time.
+    async fn examine(
+        &mut self,
+        directory: &Directory<'_>,
+        shard: ShardId,
+        kind: Kind,
+        since: Time,
+    ) -> Result<()> {
+        let Some(mut pages) = directory.pages(shard, kind, since)? else {
+            return Ok(());
+        };
+        if kind == Kind::Strong {
+            // Its log has a later write, which may be a delete.
+            self.shards.insert(shard, kind);
+        }
+        while let Some(page) = pages.next().await? {
+            for Stored { written, .. } in page.iter().filter(|stored| stored.written > since) {
+                let (first, last) = self.times.unwrap_or((*written, *written));
+                self.times = Some((first.min(*written), last.max(*written)));
+                self.keys += 1;
+                self.shards.insert(shard, kind);
+            }
+        }
+        Ok(())
+    }
+
+    fn describe(&self, topology: &Topology) -> String {
+        let buckets = self
+            .shards
+            .keys()
+            .filter_map(|shard| topology.buckets.get(&shard.bucket));
+        let names: BTreeSet<_> = buckets.map(|bucket| format!("{:?}", bucket.name)).collect();
+        let names = Vec::from_iter(names).join(", ");
+        match self.times {
+            Some((first, last)) => format!(
+                "its writes to {} keys in the buckets {names}, from {} to {}",
+                self.keys,
+                rfc3339(first.unix_ms()),
+                rfc3339(last.unix_ms())
+            ),
+            None => format!("its last deletes in the buckets {names}"),
+        }
+    }
+}
+
+impl Directory<'_> {
+    /// `None` if the shard has certainly not changed after `since`.
+    fn pages(&self, shard: ShardId, kind: Kind, since: Time) -> Result<Option<Pages<'_>>> {
+        Ok(match kind {
+            Kind::Strong => ShardSnapshot::of_stored(shard, since, self.engine)?.map(Pages::Strong),
+            Kind::Eventual => Some(Pages::Eventual {
+                copies: &self.copies,
+                shard,
+                after: None,
+            }),
+        })
+    }
+
+    async fn copy(&self, shard: ShardId, kind: Kind, run: &mut RunWriter) -> Result<()> {
+        let Some(mut pages) = self.pages(shard, kind, Time(0))? else {
+            return Ok(());
+        };
+        let replaces_shard = true;
+        run.begin_shard(shard, replaces_shard);
+        while let Some(page) = pages.next().await? {
+            for Stored { key, content, .. } in page {
+                run.add(&key, Change::Put(content)).await?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Pages<'_> {
+    /// `None` at the end.
+    async fn next(&mut self) -> Result<Option<Vec<Stored>>> {
+        tokio::task::yield_now().await;
+        let mut page = Vec::new();
+        match self {
+            Self::Strong(snapshot) => {
+                for (key, found) in snapshot.next_page()?.items {
+                    page.extend(found.map(|found| Stored {
+                        key,
+                        written: found.version,
+                        content: Content::Value {
+                            bytes: found.value,
+                            expires: found.expires,
+                        },
+                    }));
+                }
+            }
+            Self::Eventual {
+                copies,
+                shard,
+                after,
+            } => {
+                for item in copies.page(*shard, after.as_ref())?.items {
+                    *after = Some(item.key.clone());
+                    let Some(record) = item.record else {
+                        continue;
+                    };
+                    let siblings = encoding::decode(&record)?.siblings;
+                    let written = siblings.iter().map(|sibling| sibling.dot.time).max();
+                    page.push(Stored {
+                        key: item.key,
+                        written: written.unwrap_or_default(),
+                        content: Content::Record(record),
+                    });
+                }
+            }
+        }
+        Ok((!page.is_empty()).then_some(page))
+    }
+}
