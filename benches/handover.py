@@ -21,7 +21,7 @@ MEGABYTES = int(sys.argv[1])
 ROUNDS = int(sys.argv[2])
 PROGRAMS = sys.argv[3:]
 SECRET = os.urandom(32).hex()
-VARIABLES = {"RINGKEEP_SECRET": SECRET, "RINGKEEP_EPHEMERAL": "true", "RINGKEEP_TIMEOUTS_CLOSE_MS": "600000"}
+VARIABLES = {"RINGKEEP_SECRET": SECRET, "RINGKEEP_EPHEMERAL": "true", "RINGKEEP_ARCHIVE": "none", "RINGKEEP_TIMEOUTS_CLOSE_MS": "600000",}
 ADDRESSES = (f"127.0.0.1:{port}" for port in range(random.randrange(20_000, 30_000), 32_768))
 
 

@@ -33,7 +33,7 @@ class Replicas {
   /** Starts a replica with an empty disk, and waits until it is ready. */
   async #add(address, seeds) {
     const DATA = fs.mkdtempSync(path.join(this.#directory, 'replica-'))
-    const ring = { RINGKEEP_LISTEN: address, RINGKEEP_SEEDS: seeds.join(), RINGKEEP_SECRET: this.secret, RINGKEEP_EPHEMERAL: 'true' }
+    const ring = { RINGKEEP_LISTEN: address, RINGKEEP_SEEDS: seeds.join(), RINGKEEP_SECRET: this.secret, RINGKEEP_EPHEMERAL: 'true', RINGKEEP_ARCHIVE: 'none' }
     const child = fork(path.join(__dirname, 'server.js'), { env: { ...process.env, ...ring, DATA, HOST: '127.0.0.1', PORT: 0 }, silent: true })
     this.#children.push(child)
     for (const stream of [child.stdout, child.stderr]) stream.setEncoding('utf8').on('data', this.print)

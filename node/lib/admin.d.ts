@@ -8,6 +8,10 @@ export interface Member {
   address: string
   location: string
   state: 'joining' | 'up' | 'suspect' | 'down' | 'leaving'
+  /** The phase of its life, such as `probation` or `serving`. Empty until it is known. */
+  phase: string
+  /** What it waits for, and until when. Empty if nothing. */
+  waitsFor: string
   /** Share of the default bucket's replicas that the member owns, from 0 to 1. */
   owns: number
   hintsPending: number

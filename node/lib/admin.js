@@ -129,8 +129,8 @@ function status({ health, available, epoch, partitions, partitions_available, pa
   }
 }
 
-function member({ hints_pending, ...rest }) {
-  return { ...rest, hintsPending: hints_pending }
+function member({ hints_pending, waits_for, ...rest }) {
+  return { ...rest, waitsFor: waits_for, hintsPending: hints_pending }
 }
 
 // Names are in camel case, and times have no suffix `_ms` in Node.js.

@@ -26,6 +26,7 @@ async function start(t, script, variables = {}) {
     RINGKEEP_SEEDS: first.address,
     RINGKEEP_LISTEN: '127.0.0.1:0',
     RINGKEEP_EPHEMERAL: 'true',
+    RINGKEEP_ARCHIVE: 'none',
     RINGKEEP_PROBATION_MS: '0',
     RINGKEEP_TIMEOUT_MS: '60000',
     RINGKEEP_TIMEOUTS_CLOSE_MS: '60000',

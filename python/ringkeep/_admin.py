@@ -25,6 +25,8 @@ class Member:
     """A cluster member.
 
     - `owns`: share of the default bucket's replicas that the member owns, from 0 to 1.
+    - `phase`: the phase of its life, such as "probation" or "serving". Empty until it is known.
+    - `waits_for`: what it waits for, and until when. Empty if nothing.
     - `version`: release that the member runs. Empty until it is known.
     """
 
@@ -33,6 +35,8 @@ class Member:
     address: str
     location: str
     state: Literal["joining", "up", "suspect", "down", "leaving"]
+    phase: str
+    waits_for: str
     owns: float
     hints_pending: int
     version: str

@@ -52,6 +52,7 @@ def test_an_ephemeral_member_leaves_when_its_process_ends(
 ) -> None:
     with ringkeep.open(listen="127.0.0.1:0", create=True, remove_after_ms=3_600_000, timeout_ms=60_000) as first:
         variables = {"SEEDS": first.address, "LISTEN": "127.0.0.1:0", "EPHEMERAL": "true", "TIMEOUTS_CLOSE_MS": "60000"}
+        variables["ARCHIVE"] = "none"
         monkeypatch.setenv("RINGKEEP_PROBATION_MS", "0")
         for name, value in variables.items():
             monkeypatch.setenv(f"RINGKEEP_{name}", str(value))

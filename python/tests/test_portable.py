@@ -86,6 +86,7 @@ def test_an_attached_process_takes_over_from_a_killed_one(start: Start, tmp_path
 
 def test_an_ephemeral_node_leaves_when_its_process_ends(node: ringkeep.Node, start: Start, tmp_path: Path) -> None:
     settings = {"seeds": node.address, "listen": "127.0.0.1:0", "ephemeral": "true", "timeouts_close_ms": PATIENT_MS}
+    settings["archive"] = "none"
     variables = {f"RINGKEEP_{name.upper()}": str(value) for name, value in settings.items()}
     code = "import ringkeep, sys; db = ringkeep.from_env(sys.argv[1]); print('ready', flush=True); input()"
     replica = start(sys.executable, "-c", code, str(tmp_path / "replica"), env=os.environ | variables)

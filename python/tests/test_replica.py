@@ -36,6 +36,7 @@ class Platform:
 
     def start(self, *arguments: str, wrapper: tuple[str, ...] = (), **settings: str) -> subprocess.Popen[bytes]:
         usual = {"seeds": str(self.first.address), "listen": "127.0.0.1:0", "ephemeral": "true", "probation_ms": "0"}
+        usual["archive"] = "none"
         patient = {"timeout_ms": "60000", "timeouts_close_ms": "60000"}
         variables = {f"RINGKEEP_{name.upper()}": value for name, value in (usual | patient | settings).items()}
         with (self.directory / "log").open("a") as log:

@@ -23,4 +23,5 @@ spec:
             - {name: RINGKEEP_SEEDS, value: "app-peers:7400"}
             - {name: RINGKEEP_SECRET, valueFrom: {secretKeyRef: {name: app, key: ringkeep}}}
             - {name: RINGKEEP_EPHEMERAL, value: "true"}
+            - {name: RINGKEEP_ARCHIVE, value: none}
           readinessProbe: {httpGet: {path: /health, port: 8000}}

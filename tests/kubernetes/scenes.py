@@ -171,8 +171,9 @@ class Application:
         return pod_spec(["sleep", "infinity"], [*self.variables, connect])
 
     def set_archive(self, _pod, container):
-        """Removes the archive, which could make up for a handover that has failed."""
+        """Turns the archive off, which could make up for a handover that has failed."""
         container["env"] = [variable for variable in container["env"] if variable["name"] != "RINGKEEP_ARCHIVE"]
+        container["env"].append({"name": "RINGKEEP_ARCHIVE", "value": "none"})
 
     def start(self):
         self.run_pod("client", self.install())
@@ -272,7 +273,7 @@ class ArchivedApplication(Application):
         mount = {"name": "shared", "mountPath": "/shared"}
         pod.setdefault("volumes", []).append(volume)
         container.setdefault("volumeMounts", []).append(mount)
-        container["env"].append({"name": "RINGKEEP_ARCHIVE", "value": "file:///shared/archive"})
+        container["env"][-1]["value"] = "file:///shared/archive"
         owner = pod_spec(["sleep", "infinity"], []) | {"volumes": [volume], "securityContext": {"runAsUser": 0}}
         owner["containers"][0]["volumeMounts"] = [mount]
         self.run_pod("shared", owner)

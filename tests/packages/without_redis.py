@@ -34,7 +34,7 @@ def program() -> str:
 
 def join(program: str, path: Path, seed: str) -> subprocess.Popen[str]:
     # Only an ephemeral member waits until it has joined.
-    variables = os.environ | {"RINGKEEP_EPHEMERAL": "1", "RINGKEEP_PROBATION_MS": "1000"}
+    variables = os.environ | {"RINGKEEP_EPHEMERAL": "1", "RINGKEEP_ARCHIVE": "none", "RINGKEEP_PROBATION_MS": "1000"}
     variables |= {"RINGKEEP_LISTEN": "127.0.0.1:0", "RINGKEEP_SEEDS": seed}
     pipe = subprocess.PIPE
     return subprocess.Popen([program, path], env=variables, stdin=pipe, stdout=pipe, stderr=pipe, text=True)

@@ -1,6 +1,6 @@
 //! The head: the only object of an archive that changes. A segment counts only once the head names it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -8,23 +8,24 @@ use bytes::Bytes;
 use crate::ledger::Ledger;
 use crate::seal::DataKey;
 use crate::segment::Segment;
-use ringkeep_base::ids::{ClusterId, Epoch, Time};
+use ringkeep_base::ids::{ClusterId, Time};
+use ringkeep_life::{Loader, Reach, Roster};
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::{Position, ShardId};
 
-/// The state of the cluster of the head.
+/// A recovery, or the start of a new cluster, that is not finished.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub enum State {
-    /// It runs, has closed, or was killed.
-    #[default]
-    Open,
-    /// It has lost a majority for good, and its survivors give it up.
-    Abandoned,
-    /// It loads the archive, and serves nobody yet.
-    Restoring {
-        /// The last key that it has loaded.
-        after: Option<(ShardId, Bytes)>,
-    },
+pub struct Restore {
+    /// A time above all versions of the dead. It identifies the restore.
+    pub floor: Time,
+    /// The encoded first topology of a new era, if the survivors need one.
+    pub era: Option<Bytes>,
+    /// The shards to load. Their marks do not move meanwhile.
+    pub shards: BTreeSet<ShardId>,
+    /// The last key that is loaded.
+    pub after: Option<(ShardId, Bytes)>,
+    /// The member that loads them.
+    pub loader: Loader,
 }
 
 /// The state of a shard that the runs contain.
@@ -34,21 +35,6 @@ pub enum Mark {
     Position(Position),
     /// An eventual shard with all records of the copies that had these Merkle roots.
     Roots(Vec<u128>),
-}
-
-/// A member of the head's cluster.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
-pub struct Member {
-    /// Its id.
-    pub id: String,
-    /// Its address.
-    pub address: String,
-    /// Whether it gives up its cluster once that has lost a majority for good.
-    pub is_ephemeral: bool,
-    /// The number of the start with which it has closed and uploaded everything.
-    pub closed_start: Option<u64>,
-    /// A time in its directory, in Unix milliseconds. A directory with an earlier one is an old copy.
-    pub watermark_ms: u64,
 }
 
 /// A run of a member's process.
@@ -87,34 +73,24 @@ pub struct Head {
     pub version: u8,
     /// When the archive was created, in Unix milliseconds. It tells the archives of a cluster apart.
     pub created_ms: u64,
-    /// The cluster that may write the archive.
-    pub cluster: ClusterId,
+    /// The cluster that may write the archive, and its members.
+    pub roster: Roster,
     /// The cluster of generation 1.
     pub origin: ClusterId,
-    /// The last clusters that it has succeeded, oldest first.
-    pub predecessors: Vec<ClusterId>,
     /// The setting `cluster_name`.
     pub name: Option<String>,
     /// Counts the clusters that have written the archive, from 1.
     pub generation: u32,
-    /// The state of the cluster.
-    pub state: State,
+    /// Set while shards are loaded.
+    pub restore: Option<Restore>,
     /// Counts the writes of the head. `Archive` sets it.
     pub counter: u64,
     /// When the head was written, in Unix milliseconds. `Archive` sets it.
     pub written_ms: u64,
-    /// Counts the writes at which the cluster had all its majorities.
-    pub beat: u64,
-    /// The cluster writes the head three times within this many milliseconds.
-    pub silence_ms: u64,
     /// The member that has written it.
     pub writer: Writer,
     /// That member's hybrid time.
     pub time: Time,
-    /// The epoch of the topology from which the members and the buckets come.
-    pub epoch: Epoch,
-    /// The members.
-    pub members: Vec<Member>,
     /// The number of partitions.
     pub partitions: u32,
     /// The buckets with their numbers, in the order of these.
@@ -151,6 +127,23 @@ impl Head {
     #[must_use]
     pub fn is_complete(&self) -> bool {
         self.strong_ms.is_some() && self.eventual_ms.is_some()
+    }
+
+    /// The times up to which the runs have all writes.
+    #[must_use]
+    pub fn reach(&self) -> Reach {
+        Reach {
+            strong_ms: self.strong_ms.unwrap_or(0),
+            eventual_ms: self.eventual_ms.unwrap_or(0),
+        }
+    }
+
+    /// Whether a shard is being loaded.
+    #[must_use]
+    pub fn is_loading(&self, shard: ShardId) -> bool {
+        self.restore
+            .as_ref()
+            .is_some_and(|restore| restore.shards.contains(&shard))
     }
 
     /// The size of all segments in bytes.

@@ -1,6 +1,7 @@
 //! The fields of a head as bytes (docs/FORMATS.md). Decoding checks all that later code relies on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -8,40 +9,31 @@ use crate::codec::{Decoder, Encode};
 use crate::ledger::{Ledger, Moment};
 use crate::seal::DataKey;
 use crate::segment::{Segment, SegmentId};
-use crate::{Head, Mark, Member, Run, State, Writer};
+use crate::{Head, Mark, Restore, Run, Writer};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber, PartitionId, Time};
+use ringkeep_life::{Claim, Loader, Member, Reach, Roster, Verdict};
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::{Position, Term};
 
 pub(crate) fn encode(head: &Head) -> Vec<u8> {
     let mut out = Vec::new();
-    out.bytes(&head.cluster.0);
+    put_roster(&mut out, &head.roster);
     out.bytes(&head.origin.0);
-    put_list(&mut out, &head.predecessors, |out, id| out.bytes(&id.0));
     out.number(head.name.is_some());
     if let Some(name) = &head.name {
         out.bytes(name.as_bytes());
     }
     out.number(head.generation);
-    put_state(&mut out, &head.state);
+    put_option(&mut out, head.restore.as_ref(), put_restore);
     out.number(head.created_ms);
     out.number(head.counter);
     out.number(head.written_ms);
-    out.number(head.beat);
-    out.number(head.silence_ms);
+
     out.bytes(head.writer.id.as_bytes());
     out.number(head.writer.start);
     out.number(head.writer.nonce);
     out.number(head.time.0);
-    put_epoch(&mut out, head.epoch);
-    put_list(&mut out, &head.members, |out, member| {
-        out.bytes(member.id.as_bytes());
-        out.bytes(member.address.as_bytes());
-        out.push(u8::from(member.is_ephemeral));
-        out.optional(member.closed_start);
-        out.number(member.watermark_ms);
-    });
     out.number(head.partitions);
     put_list(&mut out, &head.buckets, put_bucket);
     out.number(head.next_bucket);
@@ -63,33 +55,21 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
     let input = &mut Decoder(plain);
     let head = Head {
         version,
-        cluster: ClusterId(input.array()?),
+        roster: roster(input)?,
         origin: ClusterId(input.array()?),
-        predecessors: input.list(|input| input.array().map(ClusterId))?,
         name: input.flag()?.then(|| input.text()).transpose()?,
         generation: input.number()?,
-        state: state(input)?,
+        restore: input.flag()?.then(|| restore(input)).transpose()?,
         created_ms: input.number()?,
         counter: input.number()?,
         written_ms: input.number()?,
-        beat: input.number()?,
-        silence_ms: input.number()?,
+
         writer: Writer {
             id: input.text()?,
             start: input.number()?,
             nonce: input.number()?,
         },
         time: time(input)?,
-        epoch: epoch(input)?,
-        members: input.list(|input| {
-            Ok(Member {
-                id: input.text()?,
-                address: input.text()?,
-                is_ephemeral: input.flag()?,
-                closed_start: input.optional()?,
-                watermark_ms: input.number()?,
-            })
-        })?,
         partitions: input.number()?,
         buckets: input.list(bucket)?,
         next_bucket: input.number()?,
@@ -125,31 +105,120 @@ fn time(input: &mut Decoder) -> Result<Time> {
     Ok(time)
 }
 
-fn put_state(out: &mut Vec<u8>, state: &State) {
-    match state {
-        State::Open => out.push(0),
-        State::Abandoned => out.push(1),
-        State::Restoring { after: None } => out.push(2),
-        State::Restoring {
-            after: Some((shard, key)),
-        } => {
-            out.push(3);
-            out.shard(*shard);
-            out.bytes(key);
-        }
+fn put_option<T>(out: &mut Vec<u8>, item: Option<&T>, put: impl Fn(&mut Vec<u8>, &T)) {
+    out.number(item.is_some());
+    if let Some(item) = item {
+        put(out, item);
     }
 }
 
-fn state(input: &mut Decoder) -> Result<State> {
-    match input.number::<u8>()? {
-        0 => Ok(State::Open),
-        1 => Ok(State::Abandoned),
-        2 => Ok(State::Restoring { after: None }),
-        3 => Ok(State::Restoring {
-            after: Some((input.shard()?, input.bytes()?)),
-        }),
-        other => Err(Error::corrupt(format!("the state {other} is unknown"))),
+fn put_texts(out: &mut Vec<u8>, texts: &BTreeSet<String>) {
+    out.count(texts.len());
+    for text in texts {
+        out.bytes(text.as_bytes());
     }
+}
+
+fn put_roster(out: &mut Vec<u8>, roster: &Roster) {
+    out.bytes(&roster.cluster.0);
+    put_list(out, &roster.predecessors, |out, id| out.bytes(&id.0));
+    put_texts(out, &roster.seeds);
+    put_epoch(out, roster.epoch);
+    put_epoch(out, roster.forced);
+    put_list(out, &roster.members, |out, member| {
+        out.bytes(member.id.as_bytes());
+        out.bytes(member.address.as_bytes());
+        out.number(member.is_ephemeral);
+        out.optional(member.closed_start);
+        out.number(member.watermark_ms);
+    });
+    out.number(roster.is_released);
+    out.number(roster.worked_ms);
+    put_option(out, roster.claim.as_ref(), |out, claim| {
+        out.count(claim.waited.len());
+        for (id, waited) in &claim.waited {
+            out.bytes(id.as_bytes());
+            out.number(u64::try_from(waited.as_millis()).unwrap_or(u64::MAX));
+        }
+        out.number(claim.by_new_node);
+        out.number(claim.renewal);
+    });
+    put_option(out, roster.verdict.as_ref(), |out, verdict| {
+        put_texts(out, &verdict.dead);
+        out.number(verdict.reach.strong_ms);
+        out.number(verdict.reach.eventual_ms);
+    });
+}
+
+fn roster(input: &mut Decoder) -> Result<Roster> {
+    Ok(Roster {
+        cluster: ClusterId(input.array()?),
+        predecessors: input.list(|input| input.array().map(ClusterId))?,
+        seeds: BTreeSet::from_iter(input.list(Decoder::text)?),
+        epoch: epoch(input)?,
+        forced: epoch(input)?,
+        members: input.list(|input| {
+            Ok(Member {
+                id: input.text()?,
+                address: input.text()?,
+                is_ephemeral: input.flag()?,
+                closed_start: input.optional()?,
+                watermark_ms: input.number()?,
+            })
+        })?,
+        is_released: input.flag()?,
+        worked_ms: input.number()?,
+        claim: input.flag()?.then(|| claim(input)).transpose()?,
+        verdict: input.flag()?.then(|| verdict(input)).transpose()?,
+    })
+}
+
+fn claim(input: &mut Decoder) -> Result<Claim> {
+    let waited = input.list(|input| Ok((input.text()?, Duration::from_millis(input.number()?))))?;
+    Ok(Claim {
+        waited: BTreeMap::from_iter(waited),
+        by_new_node: input.flag()?,
+        renewal: input.number()?,
+    })
+}
+
+fn verdict(input: &mut Decoder) -> Result<Verdict> {
+    Ok(Verdict {
+        dead: BTreeSet::from_iter(input.list(Decoder::text)?),
+        reach: Reach {
+            strong_ms: input.number()?,
+            eventual_ms: input.number()?,
+        },
+    })
+}
+
+fn put_restore(out: &mut Vec<u8>, restore: &Restore) {
+    out.number(restore.floor.0);
+    put_option(out, restore.era.as_ref(), |out, era| out.bytes(era));
+    out.count(restore.shards.len());
+    for shard in &restore.shards {
+        out.shard(*shard);
+    }
+    put_option(out, restore.after.as_ref(), |out, (shard, key)| {
+        out.shard(*shard);
+        out.bytes(key);
+    });
+    out.bytes(restore.loader.id.as_bytes());
+    out.number(restore.loader.renewals);
+}
+
+fn restore(input: &mut Decoder) -> Result<Restore> {
+    let place = |input: &mut Decoder| Ok::<_, Error>((input.shard()?, input.bytes()?));
+    Ok(Restore {
+        floor: time(input)?,
+        era: input.flag()?.then(|| input.bytes()).transpose()?,
+        shards: BTreeSet::from_iter(input.list(Decoder::shard)?),
+        after: input.flag()?.then(|| place(input)).transpose()?,
+        loader: Loader {
+            id: input.text()?,
+            renewals: input.number()?,
+        },
+    })
 }
 
 fn put_epoch(out: &mut Vec<u8>, epoch: Epoch) {

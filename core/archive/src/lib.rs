@@ -33,7 +33,7 @@ mod tests;
 mod writer;
 
 pub use archive::Archive;
-pub use head::{Head, Mark, Member, Run, State, Writer};
+pub use head::{Head, Mark, Restore, Run, Writer};
 pub use history::{Point, Span};
 pub use ledger::Ledger;
 #[doc(hidden)]

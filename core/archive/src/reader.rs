@@ -29,6 +29,8 @@ pub struct Item {
     pub key: Bytes,
     /// Its data.
     pub content: Content,
+    /// The generation that has written a record of an eventual bucket.
+    pub generation: Option<u32>,
 }
 
 /// Reads the keys of a point in time, in the order of their shards and keys.
@@ -108,10 +110,12 @@ impl Reader {
         };
         let item_bytes = key.len() + merged.value.len();
         let bytes = merged.value;
-        let content = match merged.action {
+        let (content, generation) = match merged.action {
             Action::Delete => return,
-            Action::Value { expires } => Content::Value { bytes, expires },
-            Action::Record { .. } | Action::Merge { .. } => Content::Record(bytes),
+            Action::Value { expires } => (Content::Value { bytes, expires }, None),
+            Action::Record { generation } | Action::Merge { generation } => {
+                (Content::Record(bytes), Some(generation))
+            }
         };
         self.items_bytes += item_bytes + ENTRY_BYTES;
         self.items.push(Item {
@@ -119,6 +123,7 @@ impl Reader {
             // A slice would keep its whole frame in memory.
             key: Bytes::copy_from_slice(&key),
             content,
+            generation,
         });
     }
 }

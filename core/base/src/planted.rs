@@ -164,6 +164,36 @@ bugs! {
     DroppedKeysUnreported,
     /// A subscriber gets a message after a later one of the same publisher.
     OvertakenMessagesArrive,
+    /// A member without all majorities does not object to a claim.
+    MinoritiesStaySilent,
+    /// Only the archiver reads the head, and a node under any name may claim it.
+    OnlyTheArchiverWatches,
+    /// A cluster gives way to a successor of which it only knows from the head.
+    HeadsProveSuccession,
+    /// A cache without an owner needs a recovery.
+    CachesNeedRecovery,
+    /// The lag of eventual buckets does not hold up a recovery.
+    EventualLagIsIgnored,
+    /// A failed lookup counts as a name without addresses.
+    FailedLookupsListNobody,
+    /// Founders wait for a dead member whose address is silent.
+    FoundersAwaitTheSilent,
+    /// Time in which no member ran counts as lag.
+    DowntimeIsLag,
+}
+
+impl Bug {
+    /// The bugs that the model of a member's life finds, in place of the simulation.
+    pub const OF_LIFE: [Self; 8] = [
+        Self::MinoritiesStaySilent,
+        Self::OnlyTheArchiverWatches,
+        Self::HeadsProveSuccession,
+        Self::CachesNeedRecovery,
+        Self::EventualLagIsIgnored,
+        Self::FailedLookupsListNobody,
+        Self::FoundersAwaitTheSilent,
+        Self::DowntimeIsLag,
+    ];
 }
 
 thread_local! {

@@ -160,8 +160,8 @@ define_settings! {
         archive_interval_ms: u64 = 5_000, 20..=TIMEOUT_MS_MAX;
         /// How far back in time the archive reaches. It stores all changes of this time, about three times.
         archive_keep_ms: u64 = 604_800_000, 0..=3_650 * TIMEOUT_MS_MAX;
-        /// How long a cluster that has not closed must leave its archive unchanged before a new one takes it over. A
-        /// shorter time restarts sooner after a kill of all replicas, but may replace a cluster that only pauses.
+        /// Scales the waits before missing members are declared dead: 4/9 of it with evidence that their processes are
+        /// gone, and 40/3 of it without. A shorter time recovers sooner, but may replace members that only pause.
         archive_silence_ms: u64 = 45_000, 300..=TIMEOUT_MS_MAX;
         /// Archives the values of buckets that evict, too. Otherwise they come back empty.
         archive_caches: bool = false;

@@ -54,6 +54,11 @@ impl SettingsBuilder {
         }
     }
 
+    /// Gives a setting its default again.
+    pub fn unset(&mut self, name: &str) {
+        self.values.remove(name);
+    }
+
     /// Sets a value from text, unless a source has set it. A member of a group has a dotted name.
     pub fn set_default(&mut self, name: &str, text: &str) {
         let is_set = match name.split_once('.') {

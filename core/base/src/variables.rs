@@ -24,6 +24,8 @@ const TESTS: [&str; 8] = [
     "rounds",
     "steps",
 ];
+/// The value of `RINGKEEP_ARCHIVE` that accepts the risk of having none.
+const NO_ARCHIVE: &str = "none";
 /// The least Jaro similarity of a suggestion, as for the options of the program.
 const SIMILARITY_MIN: f64 = 0.7;
 
@@ -66,6 +68,7 @@ impl Variables {
                 (_, None) => {
                     builder.fault(variable, "the value is not UTF-8: set it again as text");
                 }
+                (Some(name), Some(NO_ARCHIVE)) if name == "archive" => builder.unset(name),
                 (Some(name), Some(text)) => builder.set_text(variable, name, text),
                 _ if others.contains(variable) || tests.contains(variable) => {}
                 (None, Some(text)) if is_service_link(variable, text) => {}
@@ -111,6 +114,14 @@ impl Variables {
         if given.ephemeral {
             // Kubernetes, ECS and gunicorn all wait 30 seconds by default.
             builder.set_default("timeouts.close_ms", "25000");
+        }
+        if given.ephemeral
+            && given.archive.is_none()
+            && self.get("archive").is_none_or(str::is_empty)
+        {
+            builder.fault("", "RINGKEEP_EPHEMERAL needs RINGKEEP_ARCHIVE, such as s3://bucket/app. Without an archive, all data is \
+                 lost if all replicas stop at once, and a lost majority needs an operator. To accept that, set \
+                 RINGKEEP_ARCHIVE=none");
         }
         builder
             .checked()
@@ -207,6 +218,7 @@ mod tests {
     fn an_ephemeral_node_has_more_time_to_close_unless_that_is_set() {
         let mut variables = vec![
             ("RINGKEEP_EPHEMERAL", "true"),
+            ("RINGKEEP_ARCHIVE", "none"),
             ("RINGKEEP_TIMEOUTS_PEER_MS", "900"),
         ];
         assert_eq!(
@@ -215,6 +227,15 @@ mod tests {
         );
         variables.push(("RINGKEEP_TIMEOUTS_CLOSE_MS", "5000"));
         assert_eq!(settings(None, &variables).unwrap().timeouts.close_ms, 5_000);
+    }
+
+    #[test]
+    fn an_ephemeral_node_needs_an_archive_or_the_word_none() {
+        let ephemeral = ("RINGKEEP_EPHEMERAL", "true");
+        let error = settings(None, &[ephemeral]).unwrap_err();
+        assert!(error.message().contains("RINGKEEP_ARCHIVE=none"), "{error}");
+        let accepted = settings(None, &[ephemeral, ("RINGKEEP_ARCHIVE", "none")]);
+        assert_eq!(accepted.unwrap().archive, None);
     }
 
     #[test]

@@ -180,7 +180,7 @@ impl Call {
         ) || matches!(
             self.command,
             Command::ExtensionRead | Command::ExtensionWrite | Command::Merge | Command::Collect
-        ) || self.command == Command::DeleteQueue
+        ) || matches!(self.command, Command::DeleteQueue | Command::Discard)
     }
 
     /// Whether the command may wait at the leader, so that its duration says nothing.

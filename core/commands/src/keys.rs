@@ -86,6 +86,26 @@ pub(crate) fn restore(view: &mut dyn View, call: &Call) -> Done {
     Ok(Reply::Ok)
 }
 
+/// Looks at some records from a key on, and deletes those up to a version. The second argument packs that version and
+/// the number of records. The reply is the key at which to go on, or nil at the end.
+pub(crate) fn discard(view: &mut dyn View, call: &Call) -> Done {
+    let [version, records_max] = unpack(call.argument(1))?;
+    let limit = usize::try_from(records_max).unwrap_or(usize::MAX);
+    // It is longer than any key.
+    let end = bytes::Bytes::from_static(&[u8::MAX; 8_192]);
+    let records = view.range(call.argument(0), &end, limit)?;
+    for (key, _) in records
+        .iter()
+        .filter(|(_, found)| found.version.0 <= version)
+    {
+        view.delete(key)?;
+    }
+    Ok(match records.last() {
+        Some((last, _)) if records.len() == limit => Reply::Bulk([last, &[0][..]].concat().into()),
+        _ => Reply::Null,
+    })
+}
+
 /// Unless the record belongs to a queue, the reply is 1 if the key has the value of the backup afterwards.
 pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();

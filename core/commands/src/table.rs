@@ -283,4 +283,6 @@ table! {
     Evict("evict", 3, First, Write, keys::evict),
     /// Counts some of the values that a shard had before its bucket got `max_bytes`.
     Measure("measure", 1, None, Write, keys::left_to_leader),
+    /// Deletes the records of a shard that a load from the archive has not replaced. See `keys::discard`.
+    Discard("discard", 3, None, Write, keys::discard),
 }

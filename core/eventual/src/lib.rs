@@ -211,6 +211,13 @@ impl Eventual {
         self.context.hints.pending_for(member) + self.replica.fallbacks().pending_for(member)
     }
 
+    /// Whether this node may be the only one with some writes, because other owners have not confirmed them.
+    #[must_use]
+    pub fn may_have_sole_copies(&self) -> bool {
+        let undelivered = self.replica.fallbacks().pending() + self.context.hints.len();
+        undelivered > 0 || self.coordinator.writes_in_flight() > 0
+    }
+
     /// The members of this data centre that have missed writes, with the number of hints and fallback copies for
     /// each. Other data centres are left out, because hints are the usual way in which they get writes.
     #[must_use]

@@ -13,7 +13,8 @@ use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
 use ringkeep_base::versions::Capabilities;
 use ringkeep_ring::turnover::Turnover;
 use ringkeep_ring::{
-    BucketChanges, BucketSettings, Departure, Inheritance, Location, Member, MoveStep, Topology,
+    BucketChanges, BucketSettings, Departure, Inheritance, Location, Member, MoveStep, Recovery,
+    Topology,
 };
 
 /// Identifies one Paxos instance.
@@ -52,8 +53,10 @@ pub enum TopologyChange {
     Restoring(Option<u64>, Time),
     /// Gives a cluster that is opening the buckets of its archive.
     Inherit(Box<Inheritance>),
-    /// Lets a cluster serve that has loaded its archive.
-    Open,
+    /// Lets all shards serve, because they are loaded from the archive. Only valid while the topology has this `forced`.
+    Open(Epoch),
+    /// Removes dead members, and lets their shards wait for the archive.
+    Recover(Recovery),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which versions and features the member with this id supports.
@@ -161,8 +164,19 @@ impl TopologyChange {
             // A generation above 1 shows that the cluster has inherited already.
             Self::Inherit(_) if !topology.opening || topology.generation > 1 => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
-            Self::Open if !topology.opening => Ok(None),
-            Self::Open => Ok(Some(topology.next().with_opening_ended())),
+            Self::Open(forced) if *forced != topology.forced => Ok(None),
+            Self::Open(_) if !topology.is_loading_any() => Ok(None),
+            Self::Open(_) => Ok(Some(topology.next().with_loading_ended())),
+            Self::Recover(recovery) => {
+                let mut recovery = recovery.clone();
+                recovery.dead.retain(|node| {
+                    topology.members.contains_key(node) && !topology.is_removed(*node)
+                });
+                if recovery.dead.is_empty() {
+                    return Ok(None);
+                }
+                topology.next().with_recovery(&recovery).map(Some)
+            }
             Self::Alter(id, capacity, location) => {
                 let next = topology
                     .next()

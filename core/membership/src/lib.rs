@@ -18,4 +18,4 @@ pub use chain::{Chain, Decree, Founders};
 pub use clocks::Clocks;
 pub use detector::{Evidence, Timing};
 pub use members::{MemberState, MemberStateChange, Members, Refused};
-pub use state::{Digest, GossipState};
+pub use state::{Digest, GossipState, LifeReport};

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::detector::{Evidence, Timing};
 use super::news::News;
-use super::state::{Digest, GossipState};
+use super::state::{Digest, GossipState, LifeReport};
 use super::watch::Watchlist;
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
 
@@ -397,6 +397,14 @@ impl Members {
         }
     }
 
+    /// Announces this node's phase.
+    pub fn report_life(&mut self, life: LifeReport) {
+        if self.own.life != life {
+            self.own.life = life;
+            self.own.version += 1;
+        }
+    }
+
     /// Announces the address of this node's Redis gateway.
     pub fn speak_redis_at(&mut self, address: &str) {
         address.clone_into(&mut self.own.redis);
@@ -425,6 +433,7 @@ mod tests {
             release: String::new(),
             recovering: BTreeSet::new(),
             problems: Vec::new(),
+            life: LifeReport::default(),
             system_ms: 0,
             suspects: BTreeSet::new(),
             now: Time(0),

@@ -15,6 +15,8 @@ const PROBLEM_BYTES_MAX: usize = 512;
 
 /// Maximum length of a release name in bytes.
 const RELEASE_BYTES_MAX: usize = 64;
+/// Maximum length of a `LifeReport` in bytes. It has two paths.
+const LIFE_BYTES_MAX: usize = 16 << 10;
 
 /// The state of a member. Heartbeat, epoch, load and clocks change often, so only messages of the member itself are
 /// up to date. Any other change raises `version` and spreads to all members.
@@ -42,12 +44,25 @@ pub struct GossipState {
     pub recovering: BTreeSet<PartitionId>,
     /// Its problems. Each one says what to do.
     pub problems: Vec<String>,
+    /// Where it is in its life.
+    pub life: LifeReport,
     /// The neighbours that it suspects, or all suspects if it may be cut off.
     pub suspects: BTreeSet<NodeNumber>,
     /// Its hybrid logical clock at sending time. Valid only when received directly from the member.
     pub now: Time,
     /// Its system clock in Unix milliseconds, even if the member itself distrusts it.
     pub system_ms: u64,
+}
+
+/// The phase of a member, for the status of the others.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct LifeReport {
+    /// The name of the phase.
+    pub phase: String,
+    /// What it waits for, and until when. Empty if nothing.
+    pub waits_for: String,
+    /// Names the writes that it has set aside on its disk. Empty if there are none.
+    pub set_aside: String,
 }
 
 impl GossipState {
@@ -81,7 +96,8 @@ impl GossipState {
                 .problems
                 .iter()
                 .all(|problem| problem.len() <= PROBLEM_BYTES_MAX)
-            && self.now < Time::LIMIT
+            && self.life.phase.len() + self.life.waits_for.len() + self.life.set_aside.len() <= LIFE_BYTES_MAX
+&& self.now < Time::LIMIT
             // So that additions to these cannot overflow.
             && self.heartbeat < u64::MAX / 2
             && self.version < u64::MAX / 2

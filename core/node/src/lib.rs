@@ -4,7 +4,7 @@
 //! - `lifecycle` opens and closes the node.
 //! - `requests` handles requests of the application, of clients and of other members.
 //! - `topology` agrees with other members on the topology, and follows it.
-//! - `ephemeral` lets ephemeral members leave, be removed and join again.
+//! - `life` takes it through its phases. `ephemeral` has the work of arriving and leaving.
 //! - `administration` runs admin operations as tasks.
 //! - `archive` keeps the data in object storage, and loads it into a new cluster.
 //! - `health` watches the clock, latencies and problems, and reports them.
@@ -31,8 +31,9 @@ use std::sync::{Arc, OnceLock};
 
 use administration::{Administration, AuditLog};
 use archive::ArchiveStatus;
-use ephemeral::{Arrival, Departures, Incarnation, Incarnations};
+use ephemeral::{Arrival, Departures};
 use health::{Health, Latencies, NodeClock, ProblemMonitor};
+use life::{Incarnation, Incarnations, SharedLife};
 use lifecycle::{Identity, Serving, Shutdown, ShutdownGate};
 use requests::Service;
 use ringkeep_base::account::Accounts;
@@ -248,6 +249,7 @@ pub(crate) struct NodeCore {
     // Lifecycle.
     gate: Arc<ShutdownGate>,
     incarnation: Incarnation,
+    life: Arc<SharedLife>,
     /// Empty until this node is a member.
     serving: Arc<OnceLock<Serving>>,
     shutdown: Shutdown,
@@ -304,7 +306,7 @@ impl NodeCore {
     /// Refuses the requests of applications until the cluster has loaded its archive.
     fn check_opened(&self) -> Result<()> {
         if self.topology.is_opening() {
-            let obstacle = self.archive_status.opening_obstacle();
+            let obstacle = self.archive_status.load_obstacle();
             return Err(Error::new(ErrorKind::QuorumUnavailable, obstacle.message()));
         }
         Ok(())

@@ -69,6 +69,14 @@ pub enum AdminOperation {
         #[serde(default)]
         force: bool,
     },
+    /// Changes nothing, but says in its task's detail what `Remove` or `Recover` would do.
+    PlanRemoval {
+        /// Id of the member to remove. `None` plans a recovery.
+        node_id: Option<String>,
+        /// See `Remove`.
+        #[serde(default)]
+        force: bool,
+    },
     /// Reads the whole cluster into one file. The task runs in the process that starts it.
     BackupFile {
         /// The file, or `-` for standard output.
@@ -139,6 +147,7 @@ impl AdminOperation {
             Self::Sweep { .. } => "sweep",
             Self::Leave { .. } => "leave",
             Self::Remove { .. } => "remove",
+            Self::PlanRemoval { .. } => "plan_removal",
             Self::BackupFile { .. } => "backup_file",
             Self::RestoreFile { .. } => "restore_file",
             Self::RestoreArchive(_) => "restore_archive",

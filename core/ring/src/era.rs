@@ -33,6 +33,15 @@ impl Topology {
                 remove a dead member, use remove"
             )));
         }
+        self.with_any_era(by, reached)
+    }
+
+    /// Like `with_era`, whether or not the voters have a majority.
+    pub(super) fn with_any_era(
+        &self,
+        by: NodeNumber,
+        reached: &BTreeSet<NodeNumber>,
+    ) -> Result<Self> {
         let begun = (self.epoch.era >> NODE_BITS) + 1;
         if begun >= 1 << (u32::BITS - NODE_BITS) {
             return Err(Error::invalid(

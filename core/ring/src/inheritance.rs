@@ -77,13 +77,4 @@ impl NextEpoch {
         }
         Ok(self.0)
     }
-
-    /// Returns the next epoch, from which the cluster serves applications.
-    #[must_use]
-    pub fn with_opening_ended(self) -> Topology {
-        Topology {
-            opening: false,
-            ..self.0
-        }
-    }
 }

@@ -1,7 +1,7 @@
 //! Membership changes: join, leave, removal, replacement, and changes of capacity or location. Each one
 //! computes a new target placement. It applies at once without data, and through partition moves later.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -71,6 +71,7 @@ impl NextEpoch {
         let relocates = next.relocating.remove(&old).is_some();
         let departs = next.departing.insert(old, Departure::Removed).is_some() || relocates;
         next.excuse(old);
+        next.forced = next.epoch;
         next.choose_voters();
         if departs {
             // Its partitions were already assigned to others, so treat the new member like any joining one.
@@ -133,13 +134,23 @@ impl NextEpoch {
     /// The same as for `with_leave`, except that a leaving member can be removed.
     pub fn with_removal(self, id: &str) -> Result<Topology> {
         let number = self.known(id)?.number;
-        let mut next = self.without(number, Departure::Removed)?;
-        next.excuse(number);
+        self.with_removals(&BTreeSet::from([number]))
+    }
+
+    pub(super) fn with_removals(self, dead: &BTreeSet<NodeNumber>) -> Result<Topology> {
+        if dead.is_empty() {
+            return Ok(self.0);
+        }
+        let mut next = self;
+        for number in dead {
+            next = next.without(*number, Departure::Removed)?;
+            next.excuse(*number);
+        }
         let is_lost = |partition: &PartitionId| {
             next.sealed
                 && next.buckets.values().any(|bucket| {
                     let owners = next.replica_set(*partition, bucket).present();
-                    owners.iter().all(|owner| next.is_removed(*owner))
+                    bucket.max_bytes.is_none() && owners.iter().all(|owner| next.is_removed(*owner))
                 })
         };
         let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();

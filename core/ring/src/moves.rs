@@ -281,6 +281,8 @@ pub struct Report {
     pub missed: BTreeMap<NodeNumber, Duration>,
     /// Whether it is about to close or leave.
     pub closing: bool,
+    /// Whether it has the setting `archive`.
+    pub has_archive: bool,
     /// The size of its data in bytes.
     pub stored_bytes: u64,
 }

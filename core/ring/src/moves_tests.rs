@@ -72,6 +72,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         copied: stages().collect(),
         dropped: stages().collect(),
         keeps: false,
+        has_archive: false,
         down: away.clone(),
         agreed: BTreeMap::new(),
         incomplete: BTreeSet::new(),

@@ -18,7 +18,7 @@ pub(super) const TAKEN_AT_ONCE_MAX: u32 = 64;
 const STARTED_AT_ONCE_MAX: u32 = 64;
 
 /// Moves wait this long for a member that does not answer. It may only restart.
-pub(super) const DEAD_AFTER: Duration = Duration::from_secs(3);
+pub const DEAD_AFTER: Duration = Duration::from_secs(3);
 
 /// Whether a member does not answer, and most of the others have missed it for a while.
 fn is_dead(node: NodeNumber, reports: &Reports) -> bool {
@@ -330,7 +330,12 @@ impl<'a> MovePlanner<'a> {
                 };
                 !self.topology.is_removed(**owner) && !lacking.contains(&partition)
             };
-            owners.contains(&node) && owners.iter().filter(has_data).count() < needed
+            // A cache without an owner starts again empty.
+            let starts_empty = bucket.max_bytes.is_some()
+                && owners.iter().all(|owner| !self.reports.contains_key(owner));
+            owners.contains(&node)
+                && !starts_empty
+                && owners.iter().filter(has_data).count() < needed
         };
         let loses_data = |partition: &PartitionId| {
             self.topology

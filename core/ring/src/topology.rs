@@ -18,6 +18,7 @@ use super::hash::{PARTITIONS_MAX, partition, tag, token};
 use super::location::Location;
 use super::moves::{Departure, Stage};
 use super::placement::{POSITIONS_MAX, Placement, place};
+use super::shard::ShardId;
 use super::voters::{self, VOTERS_MAX};
 
 /// Maximum number of members, to bound the memory that a hostile record can use. Tests cover a quarter of it.
@@ -150,6 +151,13 @@ pub struct Topology {
     pub restoring: Option<u64>,
     /// Whether the cluster has still to load its archive. It serves no application until then.
     pub opening: bool,
+    /// The shards that a recovery loads from the archive. They serve no application until then.
+    pub loading: BTreeSet<ShardId>,
+    /// The shards of recent recoveries, each with a time above its earlier versions. They do not know the outcomes of
+    /// requests from before it.
+    pub loaded: BTreeMap<ShardId, Time>,
+    /// The last epoch that has removed a member whose writes the others may have lacked.
+    pub forced: Epoch,
     /// The first cluster that has had this data: this one, unless it was restored from its archive.
     pub origin: ClusterId,
     /// Counts the clusters since `origin`, from 1.
@@ -244,6 +252,9 @@ impl Topology {
             lost: BTreeSet::new(),
             restoring: None,
             opening: false,
+            loading: BTreeSet::new(),
+            loaded: BTreeMap::new(),
+            forced: Epoch::default(),
             origin: cluster,
             generation: 1,
             version_floor: Time(0),

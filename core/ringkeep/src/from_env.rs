@@ -19,7 +19,8 @@ impl StoreSettings {
     /// Reads the variables. `path` is the data directory of a node, unless `RINGKEEP_PATH` names another one.
     ///
     /// # Errors
-    /// `InvalidArgument` for unknown variables and invalid values.
+    /// `InvalidArgument` for unknown variables and invalid values, and for an ephemeral node without
+    /// `RINGKEEP_ARCHIVE`. The value `none` accepts the risk.
     pub fn new(path: Option<&Path>, variables: &Variables) -> Result<Self> {
         Ok(match variables.get("connect") {
             Some(uri) => Self::Client(Box::new(

@@ -41,7 +41,8 @@ impl Store {
     /// Restores the cluster after a majority of its voters was lost permanently. The members that this node
     /// can reach become the voters of a new era, which supersedes all earlier changes. Returns once a
     /// majority of them has stored it. Lost members adopt it if they return, and stay members until removed.
-    /// Ephemeral members that do not answer are removed at once, even if data is lost with them.
+    /// Ephemeral members that do not answer are removed at once, even if data is lost with them. Shards that the
+    /// archive has in a later state than the remaining members are loaded from it.
     ///
     /// A client asks the members of its connection string, and the first one that answers runs the recovery.
     ///

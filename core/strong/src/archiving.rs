@@ -72,6 +72,23 @@ impl Strong {
         })
     }
 
+    /// Lists the replicas on this node that have all batches up to their mark, each with its position. After a power
+    /// failure, a replica may lack later ones.
+    ///
+    /// # Errors
+    /// Errors from the storage engine.
+    pub fn caught_up_with(&self, marks: &BTreeMap<ShardId, Position>) -> Result<Ahead> {
+        let mut caught_up = Vec::new();
+        for (id, mark) in marks {
+            let shard = self.replicas.polled(*id)?;
+            let state = shard.state.lock();
+            if state.is_consistent() && state.backlog.position() >= *mark {
+                caught_up.push((*id, Some(state.backlog.position())));
+            }
+        }
+        Ok(caught_up)
+    }
+
     /// Tells a replica of its mark, if it is loaded.
     fn prune(&self, id: ShardId, mark: Option<Position>) {
         let Some(shard) = self.replicas.get(id) else {

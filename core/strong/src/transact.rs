@@ -263,6 +263,9 @@ impl Leader {
                     .buckets
                     .get(&request.bucket)
                     .ok_or_else(|| gone(request.bucket))?;
+                if !is_load(&transaction.calls) {
+                    topology.check_loaded(transaction.partition, bucket.id)?;
+                }
                 let mut run = self.run(&request, &topology, bucket, Shards::Owned);
                 run.ignores_reservations = patience.passed();
                 match self.start(&mut run, 0, transaction)? {
@@ -314,6 +317,11 @@ impl Leader {
         calls: impl Into<Calls>,
         deadline: Deadline,
     ) -> Result<Answer> {
+        let calls = calls.into();
+        if !calls.is_empty() {
+            // The sweep would free the pages of a collection whose head is not loaded yet.
+            current(self.deps.source.as_ref())?.check_loaded(shard.partition, shard.bucket)?;
+        }
         let transactions: Transactions = smallvec![Transaction::new(shard.partition, calls)];
         self.lead_and_transact(
             Transact::new(shard.bucket, Default::default(), 0, transactions),
@@ -376,6 +384,9 @@ impl Leader {
                 .contains(&self.deps.number)
         {
             return Ok(Some(Answer::Moved(topology.epoch)));
+        }
+        if !is_load(calls) {
+            topology.check_loaded(*partition, bucket.id)?;
         }
         // After replies that were too large, nothing more is read in vain.
         if run.room == 0 && calls.iter().any(ringkeep_commands::Call::reads) {
@@ -604,6 +615,16 @@ impl Leader {
         }
         Ok(())
     }
+}
+
+/// Whether a shard may run these commands while it is loaded from the archive. An empty transaction only finds the leader.
+fn is_load(calls: &Calls) -> bool {
+    calls.iter().all(|call| {
+        matches!(
+            call.command,
+            Command::Restore | Command::Discard | Command::Collect
+        )
+    })
 }
 
 fn is_only(transaction: &Transaction, command: Command) -> bool {

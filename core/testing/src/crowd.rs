@@ -70,6 +70,7 @@ impl Crowd {
                 release: RELEASE.to_owned(),
                 recovering: BTreeSet::new(),
                 problems: Vec::new(),
+                life: ringkeep_membership::LifeReport::default(),
                 system_ms: 0,
                 suspects: BTreeSet::new(),
                 now: Time::from_unix_ms(1_700_000_000_000),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use clap::{Args, Subcommand};
 use ringkeep::{Env, Error, Variables};
-use ringkeep_archive::Span;
+use ringkeep_archive::{Span, set_aside_url};
 use ringkeep_base::dates::{parse_rfc3339, rfc3339_ms};
 use ringkeep_base::settings::Secret;
 use ringkeep_base::sync::Mutex;
@@ -26,7 +26,7 @@ pub(super) struct Archive {
 
 #[derive(Debug, Subcommand)]
 enum ArchiveCommand {
-    /// List the points in time that `restore --at` can load.
+    /// List the points in time that `restore --at` can load, and the writes that members have set aside.
     List(Place),
     /// Read and authenticate the segments of all points in time.
     Verify(Place),
@@ -100,10 +100,25 @@ pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
 }
 
 async fn list(place: &Place, out: Output) -> Outcome {
-    let spans = place.open()?.history().await?;
+    let archive = place.open()?;
+    let spans = archive.history().await?;
+    let mut set_aside = Vec::new();
+    for member in archive.list_set_aside().await? {
+        let history = archive.set_aside_by(&member).history().await?;
+        set_aside.extend(
+            history
+                .into_iter()
+                .map(|span| (set_aside_url(&place.url, &member), span)),
+        );
+    }
     if out.json {
-        let spans: Vec<_> = spans.iter().map(span_json).collect();
-        return Ok(out.value(&spans)?);
+        let mut all: Vec<_> = spans.iter().map(|span| span_json(span, None)).collect();
+        all.extend(
+            set_aside
+                .iter()
+                .map(|(url, span)| span_json(span, Some(url))),
+        );
+        return Ok(out.value(&all)?);
     }
     let heads = [
         "first",
@@ -124,10 +139,19 @@ async fn list(place: &Place, out: Output) -> Outcome {
             printable(&span.buckets.join(",")).into_owned(),
         ]);
     }
-    Ok(out.table(&rows)?)
+    out.table(&rows)?;
+    for (url, span) in &set_aside {
+        let text = format!(
+            "set aside at {}, from the buckets {}: {url}",
+            rfc3339_ms(span.last_ms),
+            span.buckets.join(",")
+        );
+        out.line(printable(&text))?;
+    }
+    Ok(())
 }
 
-fn span_json(span: &Span) -> Value {
+fn span_json(span: &Span, set_aside: Option<&str>) -> Value {
     json!({
         "first": rfc3339_ms(span.first_ms),
         "last": rfc3339_ms(span.last_ms),
@@ -135,6 +159,7 @@ fn span_json(span: &Span) -> Value {
         "generation": span.generation,
         "stored_bytes": span.stored_bytes,
         "buckets": span.buckets,
+        "set_aside": set_aside,
     })
 }
 

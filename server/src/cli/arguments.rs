@@ -107,11 +107,11 @@ pub(super) enum RingCommand {
     Alter(Alter),
     /// Move all data off a member, then remove it from the cluster.
     Leave(Leave),
-    /// Remove a dead member permanently. Data that only it held is lost.
+    /// Remove a dead member permanently. Shows first which writes may be lost.
     Remove(Remove),
     /// Continue after a majority is lost permanently, and remove the ephemeral members that do not answer. Runs
-    /// on the first member of --connect that answers.
-    Recover(ClientOptions),
+    /// on the first member of --connect that answers. Shows first which writes may be lost.
+    Recover(Recover),
     /// Use the formats of the new release now. It can then no longer be rolled back.
     FinishUpgrade(ClientOptions),
     /// Export a bucket as JSON lines.
@@ -158,7 +158,7 @@ impl RingCommand {
             | Self::Wait(client)
             | Self::Top(Top { client, .. })
             | Self::Ring(Ring { client, .. })
-            | Self::Recover(client)
+            | Self::Recover(Recover { client, .. })
             | Self::FinishUpgrade(client)
             | Self::Events(Events { client, .. })
             | Self::Queues(Queues { client, .. })
@@ -332,6 +332,18 @@ pub(super) struct Remove {
     /// Remove the member even if it is up or if data is lost.
     #[arg(long)]
     pub(super) force: bool,
+    /// Do not ask after showing the plan.
+    #[arg(short, long)]
+    pub(super) yes: bool,
+}
+
+#[derive(Args, Debug)]
+pub(super) struct Recover {
+    /// Do not ask after showing the plan.
+    #[arg(short, long)]
+    pub(super) yes: bool,
+    #[command(flatten)]
+    pub(super) client: ClientOptions,
 }
 
 #[derive(Args, Debug)]

@@ -40,6 +40,7 @@ fn status_lines(status: &Status) -> Vec<String> {
         "hints_pending",
         "location",
         "version",
+        "phase",
     ]
     .map(str::to_owned);
     let member = |member: &MemberInfo| {
@@ -53,6 +54,7 @@ fn status_lines(status: &Status) -> Vec<String> {
             pending,
             member.location.clone(),
             member.version.clone(),
+            member.phase.clone(),
         ]
     };
     let rows: Vec<_> = std::iter::once(heads)

@@ -155,12 +155,8 @@ async fn ask(client: Client, out: Output, command: RingCommand) -> Outcome {
         }
         RingCommand::Alter(alter) => tasks::alter(&client, out, &alter).await,
         RingCommand::Leave(leave) => tasks::leave(client, out, leave).await,
-        RingCommand::Remove(remove) => {
-            let id = &remove.member.id;
-            let patience = remove.member.client.timeout;
-            tasks::follow(client.remove(id, remove.force).await?, out, patience).await
-        }
-        RingCommand::Recover(_) => tasks::recover(&client, out).await,
+        RingCommand::Remove(remove) => tasks::remove(&client, out, &remove).await,
+        RingCommand::Recover(recover) => tasks::recover(&client, out, recover.yes).await,
         RingCommand::FinishUpgrade(_) => tasks::finish_upgrade(&client, out).await,
         RingCommand::Export(export) => keys::export(client, out, &export).await,
         RingCommand::Import(import) => keys::import(client, out, &import).await,

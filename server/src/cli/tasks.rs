@@ -1,5 +1,6 @@
 //! Follows long operations (tasks). They run on a member and continue if nobody follows them.
 
+use std::io::{self, IsTerminal};
 use std::path::Path;
 use std::time::Duration;
 
@@ -9,9 +10,9 @@ use ringkeep_ring::Location;
 use ringkeep_store::{AdminOperation, Task};
 use serde_json::json;
 
-use super::arguments::{Alter, Leave};
+use super::arguments::{Alter, Leave, Remove};
 use super::outcome::Outcome;
-use super::output::{Output, Progress};
+use super::output::{Output, Progress, complain, printable};
 
 /// Polling interval for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -135,8 +136,37 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
     follow(task, out, leave.client.timeout).await
 }
 
+/// Shows what the removal of a member would do, or else a recovery. On a terminal, it then asks whether to go on.
+async fn confirm(client: &Client, node_id: Option<String>, force: bool, yes: bool) -> Outcome {
+    let task = client
+        .start_task(AdminOperation::PlanRemoval { node_id, force })
+        .await?;
+    task.wait(None).await?;
+    complain(&format!("Plan: {}.", printable(&task.report().detail)));
+    if yes || !io::stdin().is_terminal() {
+        return Ok(());
+    }
+    complain("Go on? [y/N]");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer)?;
+    match answer.trim().to_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Error::invalid("nothing was changed").into()),
+    }
+}
+
+/// Removes a dead member.
+pub(super) async fn remove(client: &Client, out: Output, remove: &Remove) -> Outcome {
+    let Remove { member, force, yes } = remove;
+    confirm(client, Some(member.id.clone()), *force, *yes).await?;
+    let task = client.remove(&member.id, *force).await?;
+    follow(task, out, member.client.timeout).await
+}
+
 /// Rebuilds the voters, and removes the ephemeral members that are lost.
-pub(super) async fn recover(client: &Client, out: Output) -> Outcome {
+pub(super) async fn recover(client: &Client, out: Output, yes: bool) -> Outcome {
+    let force = false;
+    confirm(client, None, force, yes).await?;
     client.recover().await?;
     done(
         out,

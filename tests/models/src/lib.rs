@@ -10,6 +10,8 @@ mod epochs;
 #[cfg(test)]
 mod founding;
 #[cfg(test)]
+mod life;
+#[cfg(test)]
 mod moves;
 #[cfg(test)]
 mod strong;

@@ -23,13 +23,14 @@ use crate::network::Network;
 use crate::program::{repository, text};
 
 /// The environment of every replica.
-const ENVIRONMENT: [(&str, &str); 4] = [
+const ENVIRONMENT: [(&str, &str); 5] = [
     ("RINGKEEP_SEEDS", "app.internal:7400"),
     (
         "RINGKEEP_SECRET",
         "Zq3vN8xK1mWc7TfLr5YbHd2JsP9gUe4AoXi6MnVt0Ck",
     ),
     ("RINGKEEP_EPHEMERAL", "true"),
+    ("RINGKEEP_ARCHIVE", "none"),
     // Lets the C library return all lines of a name in the hosts file.
     ("RESOLV_MULTI", "on"),
 ];

@@ -33,9 +33,11 @@ pub const GRACE: Duration = Duration::from_secs(25);
 /// How long anything may take that must end by itself.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Replica {
     disk: MemoryDisk,
+    /// Its way to the bucket.
+    objects: Arc<MemoryObjects>,
     pause_switch: PauseSwitch,
     /// The node and the environment of its application, while the process runs.
     process: Option<(Node, Env)>,
@@ -211,7 +213,12 @@ impl Deployment {
     #[must_use]
     pub fn create(&self) -> u32 {
         let replicas = &mut self.state.lock().replicas;
-        replicas.push(Replica::default());
+        replicas.push(Replica {
+            disk: MemoryDisk::default(),
+            objects: self.objects.handle(),
+            pause_switch: PauseSwitch::default(),
+            process: None,
+        });
         u32::try_from(replicas.len() - 1).expect("a test has few replicas")
     }
 
@@ -236,6 +243,20 @@ impl Deployment {
         }
     }
 
+    /// Lets the requests of a replica to the bucket fail, or work again.
+    pub fn cut_off_bucket(&self, replica: u32, is_cut_off: bool) {
+        self.with(replica, |one| one.objects.set_cut_off(is_cut_off));
+    }
+
+    /// Cuts some replicas off from all others that run.
+    pub fn split_off(&self, side: &[u32]) {
+        let mut others = self.running();
+        others.retain(|replica| !side.contains(replica));
+        for replica in side {
+            self.isolate(*replica, &others);
+        }
+    }
+
     /// Lists a replica, and starts its process with the disk that it has.
     pub async fn start(&self, replica: u32) {
         self.list(replica, true);
@@ -255,7 +276,7 @@ impl Deployment {
     /// Those of `Node::open`.
     pub async fn try_start_process(&self, replica: u32) -> Result<()> {
         let settings = self.settings.lock().clone();
-        let objects: Arc<dyn Objects> = self.objects.handle();
+        let objects: Arc<dyn Objects> = self.with(replica, |one| Arc::clone(&one.objects));
         let objects = settings.archive.is_some().then_some(objects);
         let (disk, pause_switch) =
             self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));

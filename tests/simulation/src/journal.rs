@@ -1,14 +1,16 @@
 //! An application that notes what was acknowledged, when, and by which cluster. So it can tell what a cluster must
 //! have after a restore: all writes except those that a test has allowed it to lose.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ringkeep::{BucketSettings, Error, Kind, Level, Replicas, Result, ScanOptions, Store};
-use ringkeep_base::{ClusterId, Env};
+use ringkeep_base::{ClusterId, Env, Epoch};
+use ringkeep_ring::Topology;
 
 use crate::clock::Stopwatch;
 use crate::deployment::EVENTUAL;
@@ -61,9 +63,29 @@ pub struct Reach {
     pub eventual_ms: u64,
 }
 
+/// The time of a cluster between two recoveries.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub struct Span {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The epoch of the last recovery.
+    pub forced: Epoch,
+}
+
+impl Span {
+    /// The span to which a topology belongs.
+    #[must_use]
+    pub fn of(topology: &Topology) -> Self {
+        Self {
+            cluster: topology.cluster,
+            forced: topology.forced,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct Ack {
-    cluster: ClusterId,
+    span: Span,
     kind: Kind,
     at_ms: u64,
 }
@@ -92,8 +114,8 @@ struct Notes {
     turns: BTreeMap<Wheel, Vec<Turn>>,
     /// The greatest fence of each generation.
     fences: BTreeMap<u32, u64>,
-    /// The clusters that may lose their last writes.
-    losses: BTreeMap<ClusterId, Reach>,
+    /// The spans that may lose their last writes.
+    losses: BTreeMap<Span, Reach>,
     /// The broken promises.
     faults: Vec<String>,
 }
@@ -145,7 +167,7 @@ pub fn random_value(env: &Env, bytes: usize) -> Bytes {
 impl Notes {
     /// Whether a write must still be there.
     fn is_safe(&self, ack: Ack) -> bool {
-        match (self.losses.get(&ack.cluster), ack.kind) {
+        match (self.losses.get(&ack.span), ack.kind) {
             (None, _) => true,
             (Some(reach), Kind::Strong) => ack.at_ms < reach.strong_ms,
             (Some(reach), Kind::Eventual) => ack.at_ms < reach.eventual_ms,
@@ -212,8 +234,8 @@ impl Journal {
     }
 
     /// Allows a cluster to lose the writes that it has acknowledged since these times.
-    pub fn allow_loss(&self, cluster: ClusterId, reach: Reach) {
-        self.notes.lock().losses.insert(cluster, reach);
+    pub fn allow_loss(&self, span: Span, reach: Reach) {
+        self.notes.lock().losses.insert(span, reach);
     }
 
     /// Everything that was written and acknowledged, with the times.
@@ -225,7 +247,7 @@ impl Journal {
     fn ack(&self, store: &Store, bucket: &str) -> Option<Ack> {
         let is_eventual = [EVENTUAL, SINGLE].contains(&bucket);
         Some(Ack {
-            cluster: store.topology()?.cluster,
+            span: Span::of(&*store.topology()?),
             kind: if is_eventual {
                 Kind::Eventual
             } else {
@@ -325,7 +347,7 @@ impl Journal {
             return Ok(());
         };
         // A cluster that was succeeded does not know the turns of its successor.
-        let is_given_up = self.notes.lock().losses.contains_key(&ack.cluster);
+        let is_given_up = self.notes.lock().losses.contains_key(&ack.span);
         if count <= least && !is_given_up {
             self.report(&format!("{wheel:?} was turned to {count} after {least}"));
         }
@@ -380,6 +402,30 @@ impl Journal {
             faults.insert(0, format!("allowed losses: {:?}", notes.losses));
         }
         Ok(faults)
+    }
+
+    /// The keys that a store lacks, although their puts were acknowledged between two times of the stopwatch.
+    ///
+    /// # Errors
+    /// Those of the reads.
+    pub(crate) async fn missing(
+        &self,
+        store: &Store,
+        acked_ms: Range<u64>,
+    ) -> Result<BTreeSet<Bytes>> {
+        let mut missing = BTreeSet::new();
+        for (index, key) in self.notes.lock().keys.iter().enumerate() {
+            if key.put.is_some_and(|ack| acked_ms.contains(&ack.at_ms)) {
+                missing.insert((index, key_name(index)));
+            }
+        }
+        for bucket in [STRONG, EVENTUAL, SINGLE] {
+            let found = scan_keys(store, bucket).await?;
+            missing.retain(|(_, name)| !found.contains_key(name));
+        }
+        let notes = self.notes.lock();
+        missing.retain(|(index, _)| !notes.keys[*index].may_be_deleted);
+        Ok(missing.into_iter().map(|(_, name)| name).collect())
     }
 
     async fn check_wheel(&self, store: &Store, wheel: Wheel) -> Result<Option<String>> {

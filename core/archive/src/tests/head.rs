@@ -115,7 +115,16 @@ async fn a_change_counts_once_despite_lost_answers_late_writes_and_passing_confl
     });
     fixture.archive.create(complete()).await.unwrap();
     for count in 1..=200 {
-        assert_eq!(fixture.archive.change(&beat).await.unwrap().beat, count);
+        assert_eq!(
+            fixture
+                .archive
+                .change(&beat)
+                .await
+                .unwrap()
+                .roster
+                .worked_ms,
+            count
+        );
     }
 }
 
@@ -137,7 +146,17 @@ async fn twelve_writers_create_one_archive_and_all_get_through_in_seconds() {
             changed.unwrap();
         }
         assert!(fixture.env.now() - began < Duration::from_secs(4));
-        assert_eq!(fixture.archive.read_head().await.unwrap().unwrap().beat, 12);
+        assert_eq!(
+            fixture
+                .archive
+                .read_head()
+                .await
+                .unwrap()
+                .unwrap()
+                .roster
+                .worked_ms,
+            12
+        );
     }
 }
 
@@ -145,11 +164,20 @@ async fn twelve_writers_create_one_archive_and_all_get_through_in_seconds() {
 async fn an_error_of_a_change_counts_only_for_the_present_head() {
     let fixture = Fixture::new(1).await;
     fixture.other(None).change(&beat).await.unwrap();
-    let second_beat = |head: &mut Head| match head.beat {
+    let second_beat = |head: &mut Head| match head.roster.worked_ms {
         1 => beat(head),
         _ => Err(Error::invalid("another beat")),
     };
-    assert_eq!(fixture.archive.change(&second_beat).await.unwrap().beat, 2);
+    assert_eq!(
+        fixture
+            .archive
+            .change(&second_beat)
+            .await
+            .unwrap()
+            .roster
+            .worked_ms,
+        2
+    );
     let error = fixture.archive.change(&second_beat).await.unwrap_err();
     assert_eq!(error.message(), "another beat");
 }
@@ -179,7 +207,7 @@ async fn dropped_changes_and_late_reads_never_turn_the_known_head_back() {
     };
     tokio::join!(write, read(), read(), read());
     let head = fixture.archive.change(&beat).await.unwrap();
-    assert_eq!(head.beat + 1, head.counter);
+    assert_eq!(head.roster.worked_ms + 1, head.counter);
 }
 
 #[tokio::test(start_paused = true)]

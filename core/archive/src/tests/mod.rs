@@ -18,8 +18,9 @@ use crate::{Archive, Change, Content, Head, Item, Mark, MemoryObjects, Reader, R
 use ringkeep_base::env::{Env, WallClock};
 use ringkeep_base::settings::Secret;
 use ringkeep_base::{Actor, BucketId, CopyNumber, Dot, NodeNumber, PartitionId, Result};
-use ringkeep_base::{Throttle, Time};
+use ringkeep_base::{ClusterId, Epoch, Throttle, Time};
 use ringkeep_causality::{Payload, Record, Sibling};
+use ringkeep_life as life;
 use ringkeep_ring::shard::ShardId;
 
 const MEMORY_BYTES: u64 = 256 << 10;
@@ -165,7 +166,7 @@ pub(crate) fn complete() -> Head {
 }
 
 pub(crate) fn beat(head: &mut Head) -> Result<()> {
-    head.beat += 1;
+    head.roster.worked_ms += 1;
     Ok(())
 }
 
@@ -203,7 +204,7 @@ fn record(node: u32, time: u64, payload: Payload) -> Bytes {
 
 /// A head in which no field has its default.
 pub(crate) fn full_head() -> Head {
-    use ringkeep_base::{ClusterId, Epoch};
+    
     use ringkeep_ring::shard::{Position, Term};
     use ringkeep_ring::{BucketSettings, Level, Replicas};
     let epoch = Epoch { era: 1, number: 2 };
@@ -229,14 +230,18 @@ pub(crate) fn full_head() -> Head {
         version: Time::MAX,
     };
     Head {
-        cluster: ClusterId([8; 16]),
-        predecessors: vec![ClusterId([9; 16])],
+        roster: full_roster(epoch),
         name: Some("shop".to_owned()),
-        state: crate::State::Restoring {
+        restore: Some(crate::Restore {
+            floor: Time(10),
+            era: Some("topology".into()),
+            shards: [shard(0), shard(1)].into(),
             after: Some((shard(1), "key".into())),
-        },
-        beat: 10,
-        silence_ms: 11,
+            loader: life::Loader {
+                id: "a".to_owned(),
+                renewals: 11,
+            },
+        }),
         writer: crate::Writer {
             id: "a".to_owned(),
             start: 12,
@@ -245,14 +250,6 @@ pub(crate) fn full_head() -> Head {
         time: Time(13),
         created_ms: 19,
         origin: ClusterId([15; 16]),
-        epoch,
-        members: vec![crate::Member {
-            id: "b".to_owned(),
-            address: "127.0.0.1:7400".to_owned(),
-            is_ephemeral: true,
-            closed_start: Some(17),
-            watermark_ms: 18,
-        }],
         partitions: 16,
         buckets: vec![strong, eventual],
         next_bucket: 14,
@@ -260,5 +257,36 @@ pub(crate) fn full_head() -> Head {
         unfinished_restore: Some(u64::MAX),
         marks: [(shard(0), Mark::Position(position)), (shard(1), mark())].into(),
         ..complete()
+    }
+}
+
+fn full_roster(epoch: Epoch) -> life::Roster {
+    life::Roster {
+        cluster: ClusterId([8; 16]),
+        predecessors: vec![ClusterId([9; 16])],
+        seeds: ["app:7400".to_owned()].into(),
+        epoch,
+        forced: epoch,
+        members: vec![life::Member {
+            id: "b".to_owned(),
+            address: "127.0.0.1:7400".to_owned(),
+            is_ephemeral: true,
+            closed_start: Some(17),
+            watermark_ms: 18,
+        }],
+        is_released: true,
+        worked_ms: 20,
+        claim: Some(life::Claim {
+            waited: [("b".to_owned(), std::time::Duration::from_secs(21))].into(),
+            by_new_node: true,
+            renewal: 22,
+        }),
+        verdict: Some(life::Verdict {
+            dead: ["c".to_owned()].into(),
+            reach: life::Reach {
+                strong_ms: 23,
+                eventual_ms: 24,
+            },
+        }),
     }
 }

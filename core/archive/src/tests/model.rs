@@ -28,6 +28,7 @@ impl Model {
                     shard,
                     key,
                     content,
+                    generation: None,
                 });
             }
         }

@@ -188,7 +188,13 @@ impl Coordinator {
 
     /// Refuses a write if its client's clock is too far ahead.
     fn check_floor(&self, floor: Time) -> Result<()> {
-        let now = self.context.env.unix_ms();
+        // A recovery lifts the versions of all members above those of the dead.
+        let lifted = self
+            .context
+            .source
+            .current()
+            .map_or(0, |topology| topology.version_floor.unix_ms());
+        let now = self.context.env.unix_ms().max(lifted);
         // This node may have issued the time itself, if its own wall clock is slow.
         if floor.unix_ms() > now.saturating_add(self.clock_skew_max_ms)
             && floor > self.context.replica.clock.now()
@@ -243,6 +249,7 @@ impl Coordinator {
             .get(&bucket)
             .ok_or_else(|| no_such_bucket(bucket))?;
         let partition = topology.partition_of(bucket, key);
+        topology.check_loaded(partition, bucket)?;
         let owners = topology.owners(partition, settings);
         let copy = match CopyRole::of(self.me(), &topology, partition, settings, sloppy) {
             Some(role) => CopyId { partition, role },

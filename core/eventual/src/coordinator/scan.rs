@@ -79,6 +79,9 @@ impl Coordinator {
         request: &ScanRequest,
     ) -> Result<ScannedPage, (Error, Epoch)> {
         let plain = |error| (error, Epoch::default());
+        topology
+            .check_range_loaded(request.bucket, &request.prefix)
+            .map_err(plain)?;
         let mut coverage = self.coverage(topology, request).map_err(plain)?;
         // A scan reads the disk, which must not block an event loop's thread.
         if request.caller == Caller::EventLoop {

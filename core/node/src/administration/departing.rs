@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::Administration;
 use super::repairing::share;
 use super::tasks::{Body, Progress, body};
+use crate::archive::Plan;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -82,23 +83,30 @@ impl Administration {
     /// if it is running, or if the reachable members may lack some of its data.
     pub(super) async fn remove_body(
         self: &Arc<Self>,
-        id: String,
+        id: &str,
         force: bool,
         deadline: Deadline,
     ) -> Result<Body> {
+        let _turn = deadline.limit(self.agreement.rebuilding.lock()).await?;
+        self.plan_removal(id, force)
+            .await?
+            .force(&self.core()?)
+            .await?;
+        let after = self.topology.current().ok_or_else(no_cluster)?;
+        Ok(self.taken_over_body(id, &after))
+    }
+
+    /// Plans what `remove_body` does, and fails as it would.
+    pub(super) async fn plan_removal(self: &Arc<Self>, id: &str, force: bool) -> Result<Plan> {
         if id == self.id {
             return Err(Error::invalid(
                 "this node cannot remove itself: use leave, which hands over its data first",
             ));
         }
         if !force {
-            self.check_removal(&id).await?;
+            self.check_removal(id).await?;
         }
-        let after = self
-            .agreement
-            .propose_new(&TopologyChange::Remove(id.clone()), deadline)
-            .await?;
-        Ok(self.taken_over_body(&id, &after))
+        Plan::of_removal(&self.core()?, id).await
     }
 
     /// A task that waits until other members hold the partitions of a departing one.

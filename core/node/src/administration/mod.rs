@@ -6,6 +6,7 @@ mod audit;
 mod buckets;
 mod departing;
 mod parts;
+mod recovering;
 mod repairing;
 mod restoring;
 mod tasks;
@@ -89,6 +90,10 @@ impl Administration {
         })
     }
 
+    fn core(&self) -> Result<Arc<NodeCore>> {
+        self.core.upgrade().ok_or_else(|| self.gate.reason())
+    }
+
     fn serving(&self) -> Result<&Serving> {
         self.serving.get().ok_or_else(no_cluster)
     }
@@ -124,6 +129,7 @@ impl Administration {
                 | AdminOperation::Recover {}
                 | AdminOperation::Leave { .. }
                 | AdminOperation::Remove { .. }
+                | AdminOperation::PlanRemoval { .. }
         );
         if !concerns_members {
             self.await_opening(deadline).await?;
@@ -156,8 +162,19 @@ impl Administration {
                 return self.ended_task(kind);
             }
             AdminOperation::Recover {} => {
-                self.agreement.recover(deadline).await?;
-                return self.ended_task(kind);
+                let _turn = deadline.limit(self.agreement.rebuilding.lock()).await?;
+                let plan = self.plan_recovery().await?;
+                plan.carry_out(self).await?;
+                return self.ended_with(kind, plan.to_string());
+            }
+            AdminOperation::PlanRemoval { node_id: None, .. } => {
+                return self.ended_with(kind, self.plan_recovery().await?.to_string());
+            }
+            AdminOperation::PlanRemoval {
+                node_id: Some(id),
+                force,
+            } => {
+                return self.ended_with(kind, self.plan_removal(&id, force).await?.to_string());
             }
             AdminOperation::FinishUpgrade {} => {
                 self.finish_upgrade(deadline).await?;
@@ -171,7 +188,7 @@ impl Administration {
             AdminOperation::Sweep { bucket } => self.await_swept_body(BucketId(bucket))?,
             AdminOperation::Leave { node_id } => self.leave_body(node_id, deadline).await?,
             AdminOperation::Remove { node_id, force } => {
-                self.remove_body(node_id, force, deadline).await?
+                self.remove_body(&node_id, force, deadline).await?
             }
             AdminOperation::WaitArchived {} => self.wait_archived_body()?,
             AdminOperation::Restoring { checksum, taken_ms } => {
@@ -194,7 +211,7 @@ impl Administration {
     /// Waits until the cluster has loaded its archive, which replaces all buckets.
     async fn await_opening(&self, deadline: Deadline) -> Result<()> {
         while self.topology.is_opening() {
-            let obstacle = self.archive_status.opening_obstacle();
+            let obstacle = self.archive_status.load_obstacle();
             // Gives up just before the deadline, so that the caller gets the reason instead of a timeout.
             if !obstacle.retryable() || deadline.remaining() <= 2 * OPENING_INTERVAL {
                 return Err(obstacle);
@@ -215,7 +232,7 @@ impl Administration {
 
     fn wait_archived_body(&self) -> Result<Body> {
         self.archive_status.check_exists()?;
-        let core = self.core.upgrade().ok_or_else(|| self.gate.reason())?;
+        let core = self.core()?;
         Ok(body(move |progress| {
             await_archived(core, move |activity| progress.set(0.0, activity))
         }))
@@ -223,6 +240,10 @@ impl Administration {
 
     /// Reports a short operation as done.
     fn ended_task(&self, kind: &str) -> Result<TaskWatch> {
+        self.ended_with(kind, String::new())
+    }
+
+    fn ended_with(&self, kind: &str, detail: String) -> Result<TaskWatch> {
         let id = TaskId {
             node: self.serving()?.number,
             number: self.env.random(),
@@ -233,7 +254,7 @@ impl Administration {
             id,
             kind,
             progress: 1.0,
-            detail: String::new(),
+            detail,
             outcome,
         };
         Ok(Arc::new(Watched::new(report)))

@@ -1,5 +1,5 @@
-//! The archiver: the member with the lowest number that has the setting `archive`. Two at a time do no harm, because
-//! each change of the head checks its conditions. It tells all members how far the archive reaches.
+//! The archiver: the member with the lowest number that reaches the archive. Two at a time do no harm, because each
+//! change of the head checks its conditions. It tells all members how far the archive reaches.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,12 +11,13 @@ use tokio::time::Instant;
 use super::head::HeadWriter;
 use super::status::{EVENTUAL_INTERVALS, is_permanent};
 use super::upload::Upload;
-use super::{eventual, opening, strong};
+use super::{eventual, strong};
 use crate::NodeCore;
-use crate::ephemeral::notice;
+
 use ringkeep_archive::Head;
 use ringkeep_base::watched::Watched;
-use ringkeep_base::{Backoff, Error, ErrorKind, Result};
+use ringkeep_base::{Backoff, Error, ErrorKind, Result, Settings};
+use ringkeep_life::{Life, Reach};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
@@ -24,15 +25,13 @@ use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, ArchiveNews};
 
 /// The longest pause between two news.
-const NEWS_INTERVAL: Duration = Duration::from_secs(2);
+pub(super) const NEWS_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a member checks whether it is the archiver.
 const TURN_INTERVAL: Duration = Duration::from_millis(250);
 /// Pauses after a failure.
 const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 /// A failure that may pass is reported after it has lasted this long.
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
-/// How often a new cluster logs that it cannot load its archive.
-const LOG_INTERVAL: Duration = Duration::from_secs(15);
 /// Pause after a merge of runs has failed, because each attempt downloads them.
 const MERGE_PAUSE: Duration = Duration::from_secs(60);
 /// The archiver checks that some segments still exist once in this many intervals.
@@ -43,10 +42,24 @@ const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
 /// How often the watermarks rise. A disk image that is less behind the archive may go unnoticed.
 const WATERMARK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The longest time for which the archiver leaves the head unwritten.
+fn heartbeat_ms(settings: &Settings) -> u64 {
+    settings.archive_silence_ms / 3
+}
+
+/// How far the times in the head are behind at most while the archive works.
+pub(crate) fn usual_lag(settings: &Settings) -> Reach {
+    Reach {
+        strong_ms: heartbeat_ms(settings) + settings.archive_interval_ms,
+        eventual_ms: heartbeat_ms(settings)
+            + u64::from(EVENTUAL_INTERVALS) * settings.archive_interval_ms,
+    }
+}
+
 /// One of the archiver's concurrent tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 enum Duty {
-    Opening,
+    Ownership,
     Voters,
     Heartbeat,
     Pass(Kind),
@@ -97,7 +110,6 @@ impl Coverage {
 struct Progress {
     strong: Reached,
     eventual: Reached,
-    activity: String,
     /// The last error of each duty that fails, and since when it does.
     failures: BTreeMap<Duty, (Error, Instant)>,
     /// Rises with each change that the members should hear at once.
@@ -122,7 +134,7 @@ fn time_of(head: &mut Head, kind: Kind) -> &mut Option<u64> {
 }
 
 /// This member, while it is the archiver.
-pub(super) struct Archiver {
+struct Archiver {
     writer: HeadWriter,
     core: Arc<NodeCore>,
     progress: Watched<Progress>,
@@ -130,20 +142,20 @@ pub(super) struct Archiver {
 
 impl Archiver {
     /// Archives whenever it is this member's turn, until the node closes.
-    pub(super) async fn run(writer: HeadWriter) {
+    async fn run(writer: HeadWriter) {
         let core = Arc::clone(&writer.core);
         if core.gate.joined().await.is_err() {
             return;
         }
-        let joined = core.env.now();
+
         while !core.gate.is_closed() {
-            if !has_turn(&core, joined) {
+            if !core.is_archiver() {
                 core.env.sleep(TURN_INTERVAL).await;
                 continue;
             }
             let archiver = Self::new(&writer);
             let turn_ends = async {
-                while has_turn(&core, joined) {
+                while core.is_archiver() {
                     core.env.sleep(TURN_INTERVAL).await;
                 }
             };
@@ -191,16 +203,25 @@ impl Archiver {
         let is_reported = |(error, since): &&(Error, Instant)| {
             is_permanent(error) || now.saturating_duration_since(*since) >= FAILURE_GRACE
         };
+        let (activity, load_failure) = self.core.archive_status.own_load();
+        let watches_head = self.core.life.look(Life::watches_head);
+        let cannot_read = self.core.life.look(Life::is_cut_off);
         self.progress.look(|progress| {
             let failure = progress.failures.values().find(is_reported);
+            let cannot_write = progress
+                .failures
+                .get(&Duty::Heartbeat)
+                .filter(is_reported)
+                .is_some();
             ArchiveNews {
                 nonce: self.core.identity.nonce,
                 strong_ms: progress.strong.time_ms,
                 eventual_ms: progress.eventual.time_ms,
                 served: progress.strong.demand.min(progress.eventual.demand),
-                activity: progress.activity.clone(),
-                failure: failure.map(|(error, _)| error.clone()),
-                is_succeeded: false,
+                activity,
+                failure: load_failure.or(failure.map(|(error, _)| error.clone())),
+                watches_head,
+                is_cut_off: cannot_read || cannot_write,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
             }
         })
@@ -238,57 +259,30 @@ impl Archiver {
     }
 
     async fn work(&self) {
+        // A new cluster loads the archive first.
+        while let Ok(topology) = self.writer.topology()
+            && topology.opening
+        {
+            self.core.topology.newer_than(topology.epoch).await;
+        }
         let mut backoff = BACKOFF;
-        let mut next_log = self.core.env.deadline(FAILURE_GRACE);
         loop {
             let opened = self.open().await;
-            self.note(Duty::Opening, &opened);
-            // An ephemeral node logs why it is not ready.
-            let waits_silently = self.core.topology.is_opening() && !self.core.settings.ephemeral;
-            if let Err(error) = &opened
-                && waits_silently
-                && next_log.passed()
-            {
-                let cause = error.message();
-                notice::warn(&format!("the archive is not loaded yet: {cause}"));
-                next_log = self.core.env.deadline(LOG_INTERVAL);
-            }
+            self.note(Duty::Ownership, &opened);
             if opened.is_ok() {
                 backoff = BACKOFF;
                 // These only end if the head is no longer this cluster's.
                 let _ended =
                     try_join3(self.beat(), self.archive_data(), self.check_segments()).await;
             }
-            let known = self.writer.archive.known_head();
-            if known.is_some_and(|head| self.writer.is_succeeded(&head)) {
-                return self.stop_cluster().await;
-            }
             self.core.env.sleep(backoff.pause()).await;
         }
     }
 
-    async fn stop_cluster(&self) {
-        self.send(ArchiveNews {
-            is_succeeded: true,
-            ..self.news()
-        });
-        // Stopping closes the connections. A member that misses the news reads the head as the next archiver.
-        self.core.env.sleep(TURN_INTERVAL).await;
-        self.core.stop_as_succeeded();
-    }
-
-    /// Makes the head this cluster's. A new cluster loads the archive first.
+    /// Checks that the head is this cluster's, or creates it.
     async fn open(&self) -> Result<()> {
-        let show = |activity: String| {
-            self.note(Duty::Opening, &Ok(()));
-            self.progress
-                .change(|progress| progress.activity = activity);
-        };
-        if self.writer.topology()?.opening {
-            Box::pin(opening::open(&self.writer, &show)).await?;
-        }
         let head = self.writer.read_or_create().await?;
-        let is_own = head.cluster == self.writer.topology()?.cluster;
+        let is_own = head.roster.cluster == self.writer.topology()?.cluster;
         if is_own && self.writer.check_directory(&head).is_err() {
             // One old directory does no harm in a cluster that has gone on.
             self.writer.check_voters(&head).await?;
@@ -301,7 +295,7 @@ impl Archiver {
         }
         self.progress.change(|progress| {
             progress.failures.clear();
-            progress.activity.clear();
+
             progress.strong.time_ms = head.strong_ms;
             progress.eventual.time_ms = head.eventual_ms;
             progress.edition += 1;
@@ -323,21 +317,25 @@ impl Archiver {
         }
     }
 
-    /// Writes the head if nothing else has for a while. This tells new clusters that this one lives.
+    /// Raises the times in a head to those that passes without changes have reached. Only a pass sets the first one.
+    fn renew_times(&self, head: &mut Head) {
+        for kind in [Kind::Strong, Kind::Eventual] {
+            let reached = self.progress.change(|progress| progress.of(kind).time_ms);
+            let time_ms = time_of(head, kind);
+            if time_ms.is_some() {
+                *time_ms = reached.max(*time_ms);
+            }
+        }
+    }
+
+    /// Writes the head if nothing else has for a while, so that its times show what a recovery would lose.
     async fn beat(&self) -> Result<()> {
-        let period = self.writer.silence() / 3;
+        let period = Duration::from_millis(heartbeat_ms(&self.core.settings));
         let mut backoff = BACKOFF;
         let counter = || self.writer.archive.known_head().map(|head| head.counter);
         loop {
-            // Only a pass sets the first time of a kind. A heartbeat merely raises it.
             let renew = |head: &mut Head| {
-                for kind in [Kind::Strong, Kind::Eventual] {
-                    let reached = self.progress.change(|progress| progress.of(kind).time_ms);
-                    let time_ms = time_of(head, kind);
-                    if time_ms.is_some() {
-                        *time_ms = reached.max(*time_ms);
-                    }
-                }
+                self.renew_times(head);
                 Ok(())
             };
             let written = self.writer.change(&renew).await;
@@ -450,6 +448,7 @@ impl Archiver {
         let completes_base = before.time_ms.is_none() && reached.time_ms.is_some();
         if upload.has_changes() || is_demanded || completes_base || !is_described {
             let record_time = |head: &mut Head| {
+                self.renew_times(head);
                 let time_ms = time_of(head, kind);
                 *time_ms = reached.time_ms.max(*time_ms);
                 Ok(())
@@ -523,20 +522,37 @@ fn vanished() -> Error {
     Error::new(ErrorKind::Io, "its head has disappeared")
 }
 
-/// Whether this member should archive. It leaves that to members with lower numbers, unless they send no news.
-fn has_turn(core: &NodeCore, joined: Instant) -> bool {
-    let (Some(topology), Some(me)) = (core.topology.current(), core.topology.number()) else {
-        return false;
-    };
-    if core.gate.is_closed() || core.topology.standing.has_left() {
-        return false;
+impl NodeCore {
+    /// Starts the archiver, if this node has an archive. It works only in its turn.
+    pub(crate) fn start_archiving(self: &Arc<Self>) {
+        if let Some(writer) = HeadWriter::of(self) {
+            self.env.spawn(Archiver::run(writer));
+        }
     }
-    let rank = topology.members.range(..me).count();
-    let rank = u32::try_from(rank).unwrap_or(u32::MAX);
-    let last_news = core.archive_status.lower_heard.get().unwrap_or(joined);
-    let silence = core.env.now().saturating_duration_since(last_news);
-    // Each further member waits one interval longer, so that they do not take over at the same time.
-    rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
+
+    /// Whether this member should archive. It leaves that to members with lower numbers, unless they send no news or
+    /// cannot reach the archive.
+    pub(crate) fn is_archiver(&self) -> bool {
+        let (Some(topology), Ok(serving)) = (self.topology.current(), self.serving()) else {
+            return false;
+        };
+        if self.gate.is_closed() || self.topology.standing.has_left() {
+            return false;
+        }
+        let lower = topology.members.range(..serving.number);
+        let rank = lower
+            .filter(|(node, _)| !topology.is_removed(**node))
+            .count();
+        let rank = u32::try_from(rank).unwrap_or(u32::MAX);
+        let last_news = self
+            .archive_status
+            .lower_heard
+            .get()
+            .unwrap_or(serving.since);
+        let silence = self.env.now().saturating_duration_since(last_news);
+        // Each further member waits one interval longer, so that they do not take over at the same time.
+        rank == 0 || silence >= NEWS_INTERVAL.saturating_mul(rank.saturating_add(1))
+    }
 }
 
 #[cfg(test)]

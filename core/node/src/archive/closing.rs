@@ -4,18 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::head::{HeadWriter, is_closed, is_restoring};
+use super::head::HeadWriter;
 use super::status::is_permanent;
 use super::upload::Upload;
 use super::{eventual, strong};
 use crate::NodeCore;
 use crate::ephemeral::notice;
-use ringkeep_archive::{Head, State};
+use crate::life::marks;
+use ringkeep_archive::Head;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
+use ringkeep_life::Phase;
 
 /// An ephemeral member gives up its handover this long before its deadline, to upload its replicas.
 pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(5);
+/// The time for one attempt to upload the replicas of a member that yields. It must suffice for the largest shard.
+const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 /// Pauses after a failure. Members that close together overtake each other.
 const BACKOFF: Backoff = Backoff::from_ms(10, 500);
 
@@ -28,10 +32,12 @@ impl NodeCore {
         let Some(writer) = HeadWriter::of(self) else {
             return Ok(());
         };
-        let is_member = self.serving.get().is_some() && !self.topology.standing.has_left();
-        // A member that has given up its cluster may not have finished its upload.
-        let is_giving_up = self.gate.starts_afresh() && !self.gate.is_superseded();
-        if !is_member || (self.gate.fenced().is_some() && !is_giving_up) {
+        let phase = self.life.phase();
+        if phase == Phase::Left && self.departures.ends_archive() {
+            // If this fails, the archive only looks as if its cluster had been killed.
+            let _released = deadline.limit(release(&writer)).await;
+        }
+        if self.serving.get().is_none() || !(phase.is_member() || phase == Phase::Yielding) {
             return Ok(());
         }
         let mismatch = self.archive_status.mismatch();
@@ -60,10 +66,37 @@ impl NodeCore {
         notice::error(&text);
         Err(Error::new(error.kind(), text))
     }
+
+    /// Stops serving, and uploads this member's replicas for the new node that claims its place.
+    pub(crate) async fn yield_place(self: &Arc<Self>) {
+        let Some(writer) = HeadWriter::of(self) else {
+            return;
+        };
+        self.shutdown.stop_serving().await;
+        if let Err(error) = upload_own(&writer, self.env.deadline(UPLOAD_TIME)).await {
+            notice::error(&format!(
+                "this node cannot archive its replicas, and tries again: {}",
+                error.message()
+            ));
+            self.env.sleep(self.life.config.times.renewal).await;
+        }
+    }
+}
+
+/// Records that the cluster goes on without its archive.
+async fn release(writer: &HeadWriter) -> Result<()> {
+    let release = |head: &mut Head| {
+        writer.check_own(head)?;
+        head.roster.is_released = true;
+        Ok(())
+    };
+    writer.archive.change(&release).await?;
+    notice::warn("no remaining member has the setting archive, so later writes are not archived");
+    Ok(())
 }
 
 /// Uploads this member's replicas and records that it has closed. It tries until the deadline.
-pub(super) async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
+async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let env = &writer.core.env;
     let mut backoff = BACKOFF;
     let text = "the time ran out: raise timeouts.close_ms and the grace period of the platform";
@@ -83,25 +116,29 @@ pub(super) async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Resul
 async fn attempt(writer: &HeadWriter) -> Result<()> {
     let head = writer.read_or_create().await?;
     writer.check_own(&head)?;
-    if is_restoring(&head) || writer.is_removed(&head) {
+    if writer.is_removed(&head) {
         return Ok(());
     }
     writer.core.archive_status.check_directories()?;
     writer.raise_own_watermark(&head).await;
     let identity = &writer.core.identity;
     let close = |head: &mut Head| {
-        for member in &mut head.members {
+        for member in &mut head.roster.members {
             if member.id == identity.id {
                 member.closed_start = Some(identity.start);
             }
         }
-        if is_closed(head) && head.state == State::Open {
+        if head.roster.is_closed() && head.restore.is_none() {
             let now_ms = Some(writer.core.env.unix_ms());
             head.strong_ms = now_ms.max(head.strong_ms);
             head.eventual_ms = now_ms.max(head.eventual_ms);
         }
         Ok(())
     };
+    if writer.core.topology.is_opening() && head.restore.is_some() {
+        // It has nothing but keys from the archive.
+        return writer.change(&close).await.map(drop);
+    }
     // These come first, because they can drain into this node's own copies.
     let mut upload = Upload::new(writer, head);
     eventual::add_fallbacks(writer, &mut upload).await?;
@@ -109,5 +146,7 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
     eventual::add_own(writer, &mut upload).await?;
     let mut upload = upload.begin_next().await?;
     strong::add_own(writer, &mut upload).await?;
-    upload.finish(&close).await
+    upload.finish(&close).await?;
+    marks::set(writer.core.engine.as_ref(), marks::UPLOADED);
+    Ok(())
 }

@@ -284,8 +284,11 @@ impl Cursor {
 /// Adds the changes of all eventual shards, as a majority of their owners has them.
 pub(super) async fn add_acknowledged(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
     let marks = ArchiveMarks::Eventual(marks(&upload.base));
-    let poll = Poll::run(writer, &marks, upload.base.epoch).await?;
+    let poll = Poll::run(writer, &marks, upload.base.roster.epoch).await?;
     for shard in poll.shards(writer, Kind::Eventual) {
+        if upload.skips_loading(&poll.topology, shard) {
+            continue;
+        }
         let owners = poll.owners(shard);
         match complete_copies(&owners, shard) {
             Some(copies) => {
@@ -340,7 +343,7 @@ pub(super) async fn present_marks(
     head: &Head,
 ) -> Result<Vec<(ShardId, Mark)>> {
     let no_marks = ArchiveMarks::Eventual(BTreeMap::new());
-    let poll = Poll::run(writer, &no_marks, head.epoch).await?;
+    let poll = Poll::run(writer, &no_marks, head.roster.epoch).await?;
     let mut present = Vec::new();
     for shard in marks(head).into_keys() {
         let copies = complete_copies(&poll.owners(shard), shard);

@@ -6,35 +6,26 @@ use std::time::Duration;
 
 use crate::NodeCore;
 use crate::ephemeral::notice;
-use ringkeep_archive::{Archive, Head, Mark, Member, State, Writer};
-use ringkeep_base::{BucketId, Error, NodeNumber, Result};
+use ringkeep_archive::{Archive, Head, Mark, Writer};
+use ringkeep_base::{BucketId, Error, ErrorKind, Result};
+use ringkeep_life::{Life, Member, Phase, Renewal, Roster};
 use ringkeep_peers::current;
-use ringkeep_ring::{Kind, Topology, majority};
+use ringkeep_ring::{Kind, Topology};
 
 /// A change of the head. It may run several times.
 pub(super) type HeadChange<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
 
 /// This node, and its archive.
 #[derive(Clone)]
-pub(super) struct HeadWriter {
-    pub(super) core: Arc<NodeCore>,
-    pub(super) archive: Arc<Archive>,
-}
-
-/// Whether all members have closed after their last upload, so that no newer data exists anywhere.
-pub(super) fn is_closed(head: &Head) -> bool {
-    let has_closed = |member: &Member| member.closed_start.is_some();
-    head.members.iter().all(has_closed)
-}
-
-pub(super) fn is_restoring(head: &Head) -> bool {
-    matches!(head.state, State::Restoring { .. })
+pub(crate) struct HeadWriter {
+    pub(crate) core: Arc<NodeCore>,
+    pub(crate) archive: Arc<Archive>,
 }
 
 impl HeadWriter {
-    pub(super) fn of(core: &Arc<NodeCore>) -> Option<Self> {
+    pub(crate) fn of(core: &Arc<NodeCore>) -> Option<Self> {
         Some(Self {
-            archive: core.archive_status.archive.clone()?,
+            archive: Arc::clone(core.archive_status.archive()?),
             core: Arc::clone(core),
         })
     }
@@ -47,31 +38,26 @@ impl HeadWriter {
         Duration::from_millis(self.core.settings.archive_interval_ms)
     }
 
-    pub(super) fn silence(&self) -> Duration {
-        Duration::from_millis(self.core.settings.archive_silence_ms)
-    }
-
-    /// Whether a later cluster has taken the archive over from this one.
-    pub(super) fn is_succeeded(&self, head: &Head) -> bool {
-        self.topology()
-            .is_ok_and(|topology| head.predecessors.contains(&topology.cluster))
-    }
-
     /// Whether the cluster has gone on without this member. Its replicas may have keys that were deleted since.
     pub(super) fn is_removed(&self, head: &Head) -> bool {
-        let is_listed = |member: &Member| member.id == self.core.identity.id;
-        let is_later = self.topology().is_ok_and(|known| head.epoch >= known.epoch);
-        is_later && !head.members.iter().any(is_listed)
+        let epoch = self.topology().map(|known| known.epoch).unwrap_or_default();
+        head.roster.has_removed(&self.core.identity.id, epoch)
     }
 
     /// Checks that this member may change a head.
     pub(super) fn check_own(&self, head: &Head) -> Result<()> {
-        if head.cluster != self.topology()?.cluster {
+        if head.roster.cluster != self.topology()?.cluster {
             return Err(Error::invalid(format!(
                 "it belongs to cluster {}, not to this one: give each cluster its own prefix. To continue with its \
-                data, start all nodes on empty directories",
-                head.cluster
+         data, start all nodes on empty directories",
+                head.roster.cluster
             )));
+        }
+        if head.roster.verdict_on(&self.core.identity.id).is_some() {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "the other members have declared this one dead",
+            ));
         }
         self.check_directory(head)
     }
@@ -91,7 +77,10 @@ impl HeadWriter {
         }
         let mut head = Head {
             created_ms: self.core.env.unix_ms(),
-            cluster: topology.cluster,
+            roster: Roster {
+                cluster: topology.cluster,
+                ..Roster::default()
+            },
             origin: topology.origin,
             generation: topology.generation,
             partitions: topology.partitions,
@@ -101,7 +90,7 @@ impl HeadWriter {
         };
         self.stamp(&mut head)?;
         let head = self.archive.create(head).await?;
-        if topology.opening && head.cluster == topology.cluster {
+        if topology.opening && head.roster.cluster == topology.cluster {
             let url = self.core.settings.archive.as_deref().unwrap_or_default();
             notice::info(&format!(
                 "there was no archive at {url}, so the cluster starts empty, and creates it"
@@ -125,19 +114,49 @@ impl HeadWriter {
         unwritten_ms > self.core.settings.limits.record_age_ms
     }
 
-    /// Records that this member is there. After a gap, a copy may be back at an earlier root, so these no longer count.
-    pub(super) async fn resume(&self) -> Result<()> {
-        let forget_roots = |head: &mut Head| {
-            if self.has_gap(head) {
-                for mark in head.marks.values_mut() {
-                    if let Mark::Roots(roots) = mark {
-                        roots.truncate(1);
-                    }
-                }
-            }
+    /// Records that this member is there.
+    pub(crate) async fn resume(&self) -> Result<Arc<Head>> {
+        let resume = |head: &mut Head| {
+            self.forget_roots_after_gap(head);
             Ok(())
         };
-        self.change(&forget_roots).await.map(drop)
+        self.change(&resume).await
+    }
+
+    /// After a gap, a copy may be back at an earlier root, so these no longer count.
+    fn forget_roots_after_gap(&self, head: &mut Head) {
+        if self.has_gap(head) {
+            for mark in head.marks.values_mut() {
+                if let Mark::Roots(roots) = mark {
+                    roots.truncate(1);
+                }
+            }
+        }
+    }
+
+    /// Makes or renews a claim, unless another node just has. Returns the head afterwards.
+    pub(crate) async fn claim(&self, renewal: &Renewal) -> Result<Option<Arc<Head>>> {
+        let claim = |head: &mut Head| {
+            let before = head.roster.claim.clone();
+            if self
+                .topology()
+                .is_ok_and(|known| known.cluster == head.roster.cluster)
+            {
+                self.stamp(head)?;
+            }
+            self.forget_roots_after_gap(head);
+            if head.roster.renew(renewal, self.core.env.random()) || head.roster.claim != before {
+                return Ok(());
+            }
+            Err(Error::new(
+                ErrorKind::Canceled,
+                "the claim needs no renewal",
+            ))
+        };
+        match self.archive.change(&claim).await {
+            Err(error) if error.kind() == ErrorKind::Canceled => Ok(self.archive.known_head()),
+            written => written.map(Some),
+        }
     }
 
     /// Brings the description of the cluster up to date.
@@ -148,10 +167,11 @@ impl HeadWriter {
             settings,
             identity,
             hlc,
+            life,
             ..
         } = &*self.core;
         head.name.clone_from(&settings.cluster_name);
-        head.silence_ms = settings.archive_silence_ms;
+        head.roster.seeds.clone_from(&life.config.seeds);
         head.time = head.time.max(hlc.read(env.reading()));
         head.writer = Writer {
             id: identity.id.clone(),
@@ -160,40 +180,21 @@ impl HeadWriter {
         };
         let topology = self.topology()?;
         head.version = head.version.max(topology.version);
-        // A member with an old topology must not drop a new bucket.
-        if topology.epoch >= head.epoch {
-            head.epoch = topology.epoch;
-            head.members = self.members(head, &topology);
-            if !is_restoring(head) {
-                self.stamp_buckets(head, &topology);
-            }
+        // A member with an old topology must not drop a new bucket, and a new cluster has its buckets from the head.
+        let awaits_buckets = topology.opening && head.restore.is_some();
+        if topology.epoch >= head.roster.epoch && !awaits_buckets {
+            self.stamp_buckets(head, &topology);
         }
+        let members = self.members(head, &topology);
+        head.roster
+            .describe(topology.epoch, topology.forced, members);
         self.note_returns(head, &topology);
-        // `beat` counts the writes with all majorities. Such a write also reopens an abandoned head.
-        if self.is_working() {
-            head.beat += 1;
-            if head.state == State::Abandoned {
-                head.state = State::Open;
-                for member in &mut head.members {
-                    member.closed_start = None;
-                }
-            }
+        head.roster.worked_ms = head.roster.worked_ms.max(life.look(Life::worked_ms));
+        if life.phase() != Phase::Yielding {
+            head.roster
+                .note_write(&identity.id, life.look(Life::has_majorities));
         }
         Ok(())
-    }
-
-    /// Whether the cluster has all majorities. Just after its start, a member may take dead ones for up.
-    fn is_working(&self) -> bool {
-        let is_sure = self.uptime() >= self.silence() / 9 && !self.core.gate.is_closed();
-        is_sure && self.has_majorities(Duration::ZERO)
-    }
-
-    /// For how long this process has been a member.
-    pub(super) fn uptime(&self) -> Duration {
-        let Ok(serving) = self.core.serving() else {
-            return Duration::ZERO;
-        };
-        self.core.env.now().saturating_duration_since(serving.since)
     }
 
     fn members(&self, head: &Head, topology: &Topology) -> Vec<Member> {
@@ -205,7 +206,7 @@ impl HeadWriter {
                 continue;
             }
             let peer = peers.iter().find(|peer| peer.number == *number);
-            let before = head.members.iter().find(|before| before.id == member.id);
+            let before = head.roster.member(&member.id);
             let address = peer.map(|peer| &peer.address);
             let address = address.or(before.map(|before| &before.address));
             let recorded_ms = before.map(|before| before.watermark_ms);
@@ -224,7 +225,7 @@ impl HeadWriter {
     /// Finds the members that have started again since they closed.
     fn note_returns(&self, head: &mut Head, topology: &Topology) {
         let peers = self.core.topology.known_peers();
-        for member in &mut head.members {
+        for member in &mut head.roster.members {
             let number = topology.member_with_id(&member.id).map(|one| one.number);
             let start = if member.id == self.core.identity.id {
                 Some(self.core.identity.start)
@@ -252,34 +253,5 @@ impl HeadWriter {
         let bucket = topology.buckets.get(&bucket)?;
         let is_archived = bucket.max_bytes.is_none() || self.core.settings.archive_caches;
         is_archived.then_some(bucket.kind)
-    }
-
-    /// The members that this node has missed for at least this long.
-    pub(super) fn missed_for(&self, time: Duration) -> Vec<NodeNumber> {
-        let missed = self.core.topology.missed().into_iter();
-        let long = missed.filter(|(_, missed_for)| *missed_for >= time);
-        long.map(|(node, _)| node).collect()
-    }
-
-    /// Whether the voters and the owners of each shard have a majority without the members missed for this long.
-    pub(super) fn has_majorities(&self, missed_for: Duration) -> bool {
-        let Ok(topology) = self.topology() else {
-            return false;
-        };
-        let missed = self.missed_for(missed_for);
-        if missed.is_empty() {
-            return true;
-        }
-        let has_majority = |nodes: &[NodeNumber]| {
-            let present = nodes.iter().filter(|node| !missed.contains(node));
-            present.count() >= majority(nodes.len())
-        };
-        let has_owners = |partition| {
-            let buckets = topology.kinds(partition);
-            buckets
-                .iter()
-                .all(|bucket| has_majority(&topology.leaders(partition, bucket)))
-        };
-        has_majority(&topology.voters) && topology.partition_ids().all(has_owners)
     }
 }

@@ -1,4 +1,4 @@
-//! The only way into a cluster that is opening. It writes only under a lease, so that a member which has paused
+//! The only way into shards that are being loaded. It writes only under a lease, so that a member which has paused
 //! during a restore cannot overwrite what the application has written since.
 
 use std::sync::Arc;
@@ -45,9 +45,14 @@ impl Loader {
         *self.lease.lock() = Some(lease);
     }
 
-    fn check_lease(&self) -> Result<()> {
+    pub(super) fn check_lease(&self) -> Result<()> {
         let has_lease = self.lease.lock().is_some_and(|lease| !lease.passed());
-        if !has_lease || !self.core.topology.is_opening() {
+        let is_loading = self
+            .core
+            .topology
+            .current()
+            .is_some_and(|known| known.is_loading_any());
+        if !has_lease || !is_loading {
             let text = "this member could not record the progress of the restore";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }

@@ -21,7 +21,7 @@ const REPEATS_MAX: usize = 3;
 /// The answers of the members, and a topology that is at least as new as each of theirs.
 pub(super) struct Poll {
     pub(super) topology: Arc<Topology>,
-    answers: BTreeMap<NodeNumber, PolledArchive>,
+    pub(super) answers: BTreeMap<NodeNumber, PolledArchive>,
 }
 
 /// The answers of a shard's owners.

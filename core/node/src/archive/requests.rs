@@ -58,9 +58,6 @@ impl NodeCore {
                 page.await.map(Kind::Changes)
             }
             Kind::ArchiveNews(news) => {
-                if news.is_succeeded {
-                    self.stop_as_succeeded();
-                }
                 self.hear_archiver(news, from);
                 // News demand nothing: this ticket is only an acknowledgement.
                 Ok(Kind::ArchiveTicket(self.ticket(0)))
@@ -112,6 +109,7 @@ impl NodeCore {
             ArchiveMarks::Strong(marks) => {
                 answer.ahead.extend(serving.strong.ahead_of(marks).await?);
             }
+            ArchiveMarks::Lost(marks) => answer.ahead.extend(serving.strong.caught_up_with(marks)?),
             ArchiveMarks::Eventual(marks) => {
                 answer.copies = serving.eventual.poll_changes(&topology, marks).await;
             }

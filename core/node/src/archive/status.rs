@@ -6,12 +6,15 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::archiver::NEWS_INTERVAL;
 use super::watermark::Watermarks;
+use crate::life::SharedLife;
 use ringkeep_archive::{Archive, Head};
 use ringkeep_base::error::Detail;
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
+use ringkeep_life::{Life, Reach, Wait};
 use ringkeep_wire::control::ArchiveNews;
 
 /// Eventual buckets are archived once in this many intervals.
@@ -38,6 +41,14 @@ struct Refusal {
     heard_ms: u64,
 }
 
+/// This node's own attempts to read the head, and to load shards.
+#[derive(Default, Debug)]
+struct Load {
+    activity: String,
+    failure: Option<Error>,
+    read_failure: Option<Error>,
+}
+
 /// How far the archive is behind the cluster. `None` while it is incomplete, or if there is none.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct ArchiveLag {
@@ -53,12 +64,12 @@ pub(crate) struct ArchiveStatus {
     /// This node's setting `archive`.
     url: Option<String>,
     /// `None` without the setting `archive`. The other members may have it.
-    pub(super) archive: Option<Arc<Archive>>,
+    archive: Option<Arc<Archive>>,
+    life: Arc<SharedLife>,
     pub(super) heard: Watched<Heard>,
     /// When a member with a lower number has last sent news.
     pub(super) lower_heard: Watched<Option<Instant>>,
-    /// When this member has last found that another one was loading the archive.
-    pub(super) rival_seen: Mutex<Option<Instant>>,
+    load: Mutex<Load>,
     /// Counts the callers that have asked this node's archiver to hurry.
     pub(super) demands: Watched<u64>,
     /// The watermarks that this node has last raised, for the head.
@@ -79,7 +90,12 @@ pub(crate) fn is_permanent(error: &Error) -> bool {
 }
 
 impl ArchiveStatus {
-    pub(crate) fn new(env: &Env, settings: &Settings, archive: Option<Arc<Archive>>) -> Arc<Self> {
+    pub(crate) fn new(
+        env: &Env,
+        settings: &Settings,
+        archive: Option<Arc<Archive>>,
+        life: &Arc<SharedLife>,
+    ) -> Arc<Self> {
         let heard = Heard {
             news: ArchiveNews::default(),
             from: None,
@@ -92,15 +108,67 @@ impl ArchiveStatus {
             archive,
             heard: Watched::new(heard),
             lower_heard: Watched::new(None),
-            rival_seen: Mutex::default(),
+            life: Arc::clone(life),
+            load: Mutex::default(),
             demands: Watched::new(0),
             watermarks: Mutex::default(),
             refusal: Mutex::default(),
         })
     }
 
+    /// `None` without the setting `archive`.
+    pub(crate) fn archive(&self) -> Option<&Arc<Archive>> {
+        self.archive.as_ref()
+    }
+
+    /// Notes why the head could not be read, or is of no use to this new cluster.
+    pub(crate) fn note_read(&self, failure: Option<Error>) {
+        self.load.lock().read_failure = failure;
+    }
+
+    /// Notes how a step of a recovery or a load has ended.
+    pub(crate) fn note_restore(&self, failure: Option<&Error>) {
+        let mut load = self.load.lock();
+        load.activity.clear();
+        load.failure = failure.cloned();
+    }
+
+    /// Notes the progress of a load.
+    pub(super) fn show(&self, activity: String) {
+        let mut load = self.load.lock();
+        load.activity = activity;
+        // Damage stays visible while the next attempt runs into it again.
+        load.failure.take_if(|error| !is_permanent(error));
+    }
+
+    /// The progress and the failure of this node's load. A failure ends with the need for a load.
+    pub(super) fn own_load(&self) -> (String, Option<Error>) {
+        let is_needed = self.life.look(Life::wait) == Some(Wait::Load);
+        let mut load = self.load.lock();
+        if !is_needed {
+            load.failure = None;
+        }
+        (load.activity.clone(), load.failure.clone())
+    }
+
+    /// Whether an archiver reports that it reads the head, and finds nothing wrong.
+    pub(crate) fn is_head_watched(&self) -> bool {
+        self.heard.look(|heard| {
+            let is_fresh = heard.from.is_some() && self.age(heard) < 2 * NEWS_INTERVAL;
+            is_fresh && heard.news.watches_head && heard.news.failure.is_none()
+        })
+    }
+
+    /// How far the archive reaches, according to the archiver.
+    pub(crate) fn reach(&self) -> Reach {
+        self.heard.look(|heard| Reach {
+            strong_ms: heard.news.strong_ms.unwrap_or(0),
+            eventual_ms: heard.news.eventual_ms.unwrap_or(0),
+        })
+    }
+
     /// Takes the times of a head, until an archiver tells better ones.
-    pub(super) fn begin_with(&self, head: &Head) {
+    pub(crate) fn begin_with(&self, head: &Head) {
         self.heard.change(|heard| {
             if heard.from.is_none() {
                 heard.news.strong_ms = head.strong_ms;
@@ -111,8 +179,16 @@ impl ArchiveStatus {
 
     pub(super) fn hear(&self, news: ArchiveNews, from: NodeNumber, me: NodeNumber) {
         let at = self.env.now();
-        if from < me {
+        let can_do_better = news.is_cut_off && self.life.look(Life::reaches_archive);
+        if from < me && !can_do_better {
             self.lower_heard.replace(Some(at));
+        }
+        let knows_better = |heard: &Heard| {
+            let is_other = heard.from.is_some_and(|other| other != from);
+            is_other && !heard.news.is_cut_off && self.age(heard) < 2 * NEWS_INTERVAL
+        };
+        if news.is_cut_off && self.heard.look(knows_better) {
+            return;
         }
         self.note_refusal(&news);
         self.heard.replace(Heard {
@@ -140,12 +216,6 @@ impl ArchiveStatus {
         let heard = self.heard.get();
         let is_fresh = heard.from.is_some() && self.age(&heard) < NEWS_LIFETIME;
         (self.archive.is_some() || is_fresh).then_some(heard)
-    }
-
-    /// Whether the last head that was read names a member at this address. Its data is in the archive then.
-    pub(crate) fn has_member_at(&self, address: &str) -> bool {
-        let head = self.archive.as_deref().and_then(Archive::known_head);
-        head.is_some_and(|head| head.members.iter().any(|member| member.address == address))
     }
 
     pub(crate) fn check_exists(&self) -> Result<()> {
@@ -229,15 +299,25 @@ impl ArchiveStatus {
     }
 
     /// The error for an operation on a cluster that has not loaded its archive yet.
-    pub(crate) fn opening_obstacle(&self) -> Error {
-        let ArchiveNews {
-            failure, activity, ..
-        } = self.heard.get().news;
-        let (kind, cause) = match &failure {
-            Some(error) if is_permanent(error) => (error.kind(), error.message()),
-            Some(error) => (ErrorKind::QuorumUnavailable, error.message()),
-            None if activity.is_empty() => (ErrorKind::QuorumUnavailable, "it is reading the head"),
-            None => (ErrorKind::QuorumUnavailable, activity.as_str()),
+    pub(crate) fn load_obstacle(&self) -> Error {
+        let news = self.heard.get().news;
+        let (own_activity, own_failure) = self.own_load();
+        let read_failure = self.load.lock().read_failure.clone();
+        let failure = read_failure.or(own_failure).or(news.failure);
+        let activity = [own_activity, news.activity]
+            .into_iter()
+            .find(|activity| !activity.is_empty());
+        let (kind, cause) = match (failure, activity, self.life.waits_for()) {
+            (Some(error), ..) if is_permanent(&error) => (error.kind(), error.message().to_owned()),
+            (Some(error), ..) => (ErrorKind::QuorumUnavailable, error.message().to_owned()),
+            (None, Some(activity), _) => (ErrorKind::QuorumUnavailable, activity),
+            (None, None, Some(wait)) => {
+                (ErrorKind::QuorumUnavailable, format!("it waits for {wait}"))
+            }
+            (None, None, None) => (
+                ErrorKind::QuorumUnavailable,
+                "it is reading the head".to_owned(),
+            ),
         };
         Error::new(
             kind,

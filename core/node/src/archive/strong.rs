@@ -9,10 +9,11 @@ use super::head::HeadWriter;
 use super::poll::{Poll, shards_of, too_few_owners};
 use super::upload::Upload;
 use ringkeep_archive::{Change, Content, Head, Mark};
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_peers::TransactRequest;
 use ringkeep_ring::Kind;
+use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{Position, ShardId};
 use ringkeep_strong::ShardSnapshot;
 use ringkeep_wire::control::ArchiveMarks;
@@ -57,9 +58,12 @@ fn mark_of(head: &Head, shard: ShardId) -> Position {
 /// Adds the changes of all strong shards, as their leaders have them.
 pub(super) async fn add_committed(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
     let marks = ArchiveMarks::Strong(marks(&upload.base));
-    let poll = Poll::run(writer, &marks, upload.base.epoch).await?;
+    let poll = Poll::run(writer, &marks, upload.base.roster.epoch).await?;
     let mut changed = Vec::new();
     for shard in poll.shards(writer, Kind::Strong) {
+        if upload.skips_loading(&poll.topology, shard) {
+            continue;
+        }
         let owners = poll.owners(shard);
         let mut answers = owners.answers.iter();
         if owners.answers.len() < owners.needed {
@@ -93,7 +97,8 @@ pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Res
     let ahead = BTreeMap::from_iter(ahead);
     for shard in shards_of(writer, &*writer.topology()?, Kind::Strong) {
         let since = mark_of(&upload.base, shard);
-        if !ahead.contains_key(&shard) {
+        // A replica that is being loaded has nothing that the archive lacks.
+        if !ahead.contains_key(&shard) || upload.base.is_loading(shard) {
             continue;
         }
         let Some(own) = strong.own_snapshot(shard, since)? else {
@@ -111,13 +116,32 @@ pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Res
     Ok(())
 }
 
+/// Those of these shards whose marks none of their remaining owners has reached.
+pub(super) async fn behind_archive(
+    writer: &HeadWriter,
+    head: &Head,
+    lost: &BTreeMap<ShardId, Nodes>,
+) -> Result<Vec<ShardId>> {
+    let mut marks = marks(head);
+    marks.retain(|shard, _| lost.contains_key(shard));
+    let poll = Poll::run(writer, &ArchiveMarks::Lost(marks.clone()), Epoch::default()).await?;
+    let mut behind = Vec::new();
+    for (shard, owners) in lost.iter().filter(|(shard, _)| marks.contains_key(shard)) {
+        let mut answers = owners.iter().filter_map(|owner| poll.answers.get(owner));
+        if !answers.any(|answer| answer.ahead.contains_key(shard)) {
+            behind.push(*shard);
+        }
+    }
+    Ok(behind)
+}
+
 /// The marks of a cluster that has just loaded the shards of a head, and has changed nothing since.
 pub(super) async fn present_marks(
     writer: &HeadWriter,
     head: &Head,
 ) -> Result<Vec<(ShardId, Mark)>> {
     let no_marks = ArchiveMarks::Strong(BTreeMap::new());
-    let poll = Poll::run(writer, &no_marks, head.epoch).await?;
+    let poll = Poll::run(writer, &no_marks, head.roster.epoch).await?;
     let mut present = Vec::new();
     for shard in marks(head).into_keys() {
         let owners = poll.owners(shard);

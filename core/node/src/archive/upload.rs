@@ -4,10 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::head::{HeadChange, HeadWriter, is_restoring};
+use super::head::{HeadChange, HeadWriter};
 use ringkeep_archive::{Change, Head, Mark, RunWriter};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
 
 /// The changes of some shards since one head.
@@ -75,6 +76,16 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
+    /// Leaves a shard out if it is being loaded from the archive. Returns whether it did.
+    pub(super) fn skips_loading(&mut self, topology: &Topology, shard: ShardId) -> bool {
+        let is_loading = self.base.is_loading(shard) || topology.is_loading(shard);
+        if is_loading {
+            let text = format!("partition {} is being loaded from it", shard.partition);
+            self.leave_out(shard, Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        is_loading
+    }
+
     /// Notes that a shard is missing. The others are still committed.
     pub(super) fn leave_out(&mut self, shard: ShardId, error: Error) {
         self.left_out.insert(shard, error);
@@ -124,7 +135,12 @@ impl<'a> Upload<'a> {
             };
             // The objects may have been deleted, and the archive created anew.
             let is_lost = |shard: &ShardId| !head.marks.contains_key(shard) && is_archived(shard);
-            if is_restoring(head) || writer.is_removed(head) || base.marks.keys().any(is_lost) {
+            // The marks of the shards that a recovery loads must not move.
+            let floor = |head: &Head| head.restore.as_ref().map(|restore| restore.floor);
+            if floor(head) != floor(base)
+                || writer.is_removed(head)
+                || base.marks.keys().any(is_lost)
+            {
                 return Err(overtaken());
             }
             let mut moved = Vec::new();

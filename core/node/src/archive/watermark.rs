@@ -44,7 +44,7 @@ fn key(created_ms: u64) -> Bytes {
 
 /// Whether a head has recorded a later watermark for a member.
 fn is_old(head: &Head, id: &str, watermark_ms: u64) -> bool {
-    let recorded = head.members.iter().find(|member| member.id == id);
+    let recorded = head.roster.member(id);
     recorded.is_some_and(|member| member.watermark_ms > watermark_ms)
 }
 
@@ -103,8 +103,8 @@ impl HeadWriter {
             let Some(member) = topology.members.get(voter) else {
                 continue;
             };
-            let is_listed = head.members.iter().any(|listed| listed.id == member.id);
-            let was_removed = !is_listed && head.epoch > topology.epoch;
+            let is_listed = head.roster.member(&member.id).is_some();
+            let was_removed = !is_listed && head.roster.epoch > topology.epoch;
             if was_removed || is_old(head, &member.id, *watermark_ms) {
                 old_ids.push(member.id.as_str());
             } else if is_listed {

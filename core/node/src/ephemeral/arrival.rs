@@ -1,34 +1,24 @@
-//! The first seconds of an ephemeral member: it joins, copies its share, gets ready, and serves its probation.
+//! Finds out whether an ephemeral member is ready, and ends its probation.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::{Departures, notice};
+use super::Departures;
 use crate::archive::ArchiveStatus;
-use crate::lifecycle::{NodeContext, ShutdownGate};
+use crate::life::SharedLife;
+use crate::lifecycle::NodeContext;
 use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::sync::Mutex;
-use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result, Settings};
+use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result};
+use ringkeep_life::{Event, Phase};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::moves::Reports;
 use ringkeep_ring::{COPIES_MIN, MovePlanner, Topology, majority};
-use ringkeep_storage::key::meta_key;
-use ringkeep_storage::{Batch, Engine};
+use ringkeep_storage::Engine;
 
-/// Exists once this member has been ready.
-const READY: &str = "node/ready";
-/// Pause between two checks, each of which asks all members.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// How often a node logs what it waits for.
-const NOTICE_INTERVAL: Duration = Duration::from_secs(5);
-/// An obstacle that is logged more often than this deserves a warning.
-const USUAL_REPEATS: u32 = 4;
-/// How long a member that was ready before tries to find out whether it has been removed since.
-const CONFIRMATION_TIME: Duration = Duration::from_secs(5);
 /// The speed of a handover that is assumed unless this node has measured a slower copy, in bytes per second.
 const BYTES_PER_SECOND: u64 = 20_000_000;
 /// The speed of a smaller copy says little, because elections take most of its time.
@@ -37,16 +27,15 @@ const MEASURED_BYTES_MIN: u64 = 100_000_000;
 /// The readiness and the probation of this node.
 pub(crate) struct Arrival {
     env: Env,
-    settings: Arc<Settings>,
+    life: Arc<SharedLife>,
     engine: Arc<dyn Engine>,
     topology: Arc<NodeTopology>,
     joining: Arc<Joining>,
     departures: Arc<Departures>,
-    gate: Arc<ShutdownGate>,
+
     archive_status: Arc<ArchiveStatus>,
-    was_ready: AtomicBool,
-    /// When this process began to run the node, or when the node got ready, because its application starts only then.
-    probation_since: Mutex<Instant>,
+    /// Why the last check has found this node not ready.
+    obstacle: Mutex<String>,
     progress: Mutex<Progress>,
     /// Lets one caller at a time ask all members.
     checking: tokio::sync::Mutex<()>,
@@ -84,31 +73,6 @@ impl Progress {
     }
 }
 
-/// Logs what this node waits for.
-#[derive(Default)]
-struct Notices {
-    last: String,
-    repeats: u32,
-}
-
-impl Notices {
-    /// An obstacle that stays the same becomes a warning, with pauses that double.
-    fn log(&mut self, obstacle: &str) {
-        let text = format!("this replica is not ready yet: {obstacle}");
-        self.repeats = if text == self.last {
-            self.repeats + 1
-        } else {
-            0
-        };
-        if self.repeats < USUAL_REPEATS {
-            notice::info(&text);
-        } else if self.repeats.is_power_of_two() {
-            notice::warn(&text);
-        }
-        self.last = text;
-    }
-}
-
 fn unready(text: impl Into<String>) -> Error {
     Error::new(ErrorKind::QuorumUnavailable, text.into())
 }
@@ -119,111 +83,50 @@ impl Arrival {
         topology: &Arc<NodeTopology>,
         joining: &Arc<Joining>,
         departures: &Arc<Departures>,
-        gate: &Arc<ShutdownGate>,
     ) -> Arc<Self> {
         Arc::new(Self {
             env: context.env.clone(),
-            settings: Arc::clone(&context.settings),
+            life: Arc::clone(&context.life),
             engine: Arc::clone(&context.engine),
             topology: Arc::clone(topology),
             joining: Arc::clone(joining),
             departures: Arc::clone(departures),
-            gate: Arc::clone(gate),
+
             archive_status: Arc::clone(&context.archive_status),
-            // A node without a port has nobody to wait for.
-            was_ready: AtomicBool::new(context.settings.listen.is_none()),
-            probation_since: Mutex::new(context.env.now()),
+            obstacle: Mutex::new("it has not heard from all members yet".to_owned()),
             progress: Mutex::default(),
             checking: tokio::sync::Mutex::default(),
         })
     }
 
-    /// Runs until this node has been ready and its probation is over.
-    pub(crate) async fn run(self: Arc<Self>) {
-        if self
-            .engine
-            .get(&meta_key(READY))
-            .is_ok_and(|found| found.is_some())
-        {
-            let _confirmed = self
-                .env
-                .deadline(CONFIRMATION_TIME)
-                .limit(self.confirm_membership())
+    /// Asks the voters once. They refuse a former member, which then joins again.
+    pub(crate) async fn confirm_membership(&self) {
+        let Ok((topology, reports)) = self.departures.ask_all().await else {
+            return;
+        };
+        let answers = topology
+            .voters
+            .iter()
+            .filter(|voter| reports.contains_key(voter));
+        if answers.count() >= majority(topology.voters.len()) {
+            self.life.tell(Event::Confirmed);
+        }
+    }
+
+    /// Proposes the promotion of this node.
+    pub(crate) async fn end_probation(&self) {
+        if let Some(me) = self.topology.number() {
+            let was_ready = self.life.phase().was_ready();
+            let _promoted = self
+                .departures
+                .turn_over(|planner| planner.after_probation(me, was_ready))
                 .await;
-            self.was_ready
-                .store(!self.gate.is_closed(), Ordering::Release);
-        }
-        let probation = Duration::from_millis(self.settings.probation_ms);
-        let mut next_notice = self.env.deadline(NOTICE_INTERVAL);
-        let mut notices = Notices::default();
-        while !self.gate.is_closed() && !self.topology.standing.has_left() {
-            if self.topology.number().is_some()
-                && !self.was_ready()
-                && let Err(obstacle) = self.check_redundancy().await
-                && next_notice.passed()
-                && !self.was_ready()
-            {
-                notices.log(obstacle.message());
-                next_notice = self.env.deadline(NOTICE_INTERVAL);
-            }
-            // In this order, because getting ready starts the probation again.
-            let was_ready = self.was_ready();
-            let served = self
-                .env
-                .now()
-                .saturating_duration_since(*self.probation_since.lock());
-            match self.newcomer() {
-                Some(me) if served >= probation => {
-                    // If this fails, the next round tries again.
-                    let _promoted = self
-                        .departures
-                        .turn_over(|planner| planner.after_probation(me, was_ready))
-                        .await;
-                }
-                None if was_ready => return,
-                _ => {}
-            }
-            self.env.sleep(CHECK_INTERVAL).await;
         }
     }
 
-    /// Waits until most voters have answered. They refuse a former member, which then joins again.
-    async fn confirm_membership(&self) {
-        while let Ok((topology, reports)) = self.departures.ask_all().await {
-            let answers = topology
-                .voters
-                .iter()
-                .filter(|voter| reports.contains_key(voter))
-                .count();
-            if answers >= majority(topology.voters.len()) {
-                return;
-            }
-            self.env.sleep(CHECK_INTERVAL).await;
-        }
-    }
-
-    /// This node's number, if it is on probation.
-    fn newcomer(&self) -> Option<NodeNumber> {
-        let topology = self.topology.current()?;
-        self.topology
-            .number()
-            .filter(|me| topology.is_on_probation(*me))
-    }
-
-    fn note_ready(&self) {
-        let mut since = self.probation_since.lock();
-        if !self.was_ready.swap(true, Ordering::AcqRel) {
-            *since = self.env.now();
-            let mut batch = Batch::new();
-            batch.put(meta_key(READY), Bytes::from_static(b"1"));
-            // Without the entry, the next process only waits longer.
-            let _stored = self.engine.apply(batch);
-        }
-    }
-
-    /// Whether this directory has been ready since it has joined.
-    pub(crate) fn was_ready(&self) -> bool {
-        self.was_ready.load(Ordering::Acquire)
+    /// Why this node is not ready.
+    pub(crate) fn obstacle(&self) -> String {
+        self.obstacle.lock().clone()
     }
 
     /// Checks what `from_env` waits for. A new process needs a member, so a node that has left joins again.
@@ -232,20 +135,21 @@ impl Arrival {
     /// `QuorumUnavailable` while it has to wait, `InvalidArgument` if that is of no use.
     pub(crate) fn check_was_ready(&self) -> Result<()> {
         let standing = &self.topology.standing;
-        if standing.has_left() && !self.gate.is_closed() {
-            self.gate.supersede();
+        let phase = self.life.phase();
+        if phase == Phase::Left {
+            self.life.tell(Event::Removed);
         }
         let is_departing = self.topology.current().is_some_and(|topology| {
             self.topology
                 .number()
                 .is_some_and(|me| topology.departing.contains_key(&me))
         });
-        if standing.is_closing() || standing.has_left() || is_departing {
+        if standing.is_closing() || phase == Phase::Left || is_departing {
             return Err(unready(
                 "this node is leaving the cluster, and joins it again afterwards",
             ));
         }
-        if self.was_ready() {
+        if phase.was_ready() {
             return Ok(());
         }
         self.joining.check_listed()?;
@@ -263,13 +167,22 @@ impl Arrival {
     }
 
     /// Checks whether any one other member may stop now. Asks all of them, because gossip notices a death late.
-    /// This is also where the node gets ready (`note_ready`).
+    /// This is also where the node gets ready.
     ///
     /// # Errors
     /// `QuorumUnavailable` with the reason why not.
     pub(crate) async fn check_redundancy(&self) -> Result<()> {
-        if self.topology.is_opening() {
-            return Err(self.archive_status.opening_obstacle());
+        let checked = self.check_all().await;
+        checked.inspect_err(|error| error.message().clone_into(&mut self.obstacle.lock()))
+    }
+
+    async fn check_all(&self) -> Result<()> {
+        if self
+            .topology
+            .current()
+            .is_some_and(|known| known.is_loading_any())
+        {
+            return Err(self.archive_status.load_obstacle());
         }
         let _turn = self.checking.lock().await;
         let (topology, reports) = self.departures.ask_all().await?;
@@ -284,7 +197,7 @@ impl Arrival {
             topology.proven_members().len() < topology.staying_members().len().min(COPIES_MIN);
         // A single member would stop with a second owner that crashes. So that one's application runs first.
         if !awaits_probation || !topology.lacks_third_member() {
-            self.note_ready();
+            self.life.tell(Event::Ready);
         }
         if awaits_probation {
             return Err(unready(

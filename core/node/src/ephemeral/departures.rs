@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::notice;
-use crate::lifecycle::{NodeContext, ShutdownGate};
+use crate::lifecycle::NodeContext;
 use crate::topology::{Agreement, Moves, NodeTopology};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
+use ringkeep_base::sync::Mutex;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::Topology;
@@ -36,7 +37,7 @@ pub(crate) struct Departures {
     topology: Arc<NodeTopology>,
     agreement: Arc<Agreement>,
     moves: Arc<Moves>,
-    gate: Arc<ShutdownGate>,
+    ends_archive: Mutex<bool>,
 }
 
 impl Departures {
@@ -45,7 +46,6 @@ impl Departures {
         topology: &Arc<NodeTopology>,
         agreement: &Arc<Agreement>,
         moves: &Arc<Moves>,
-        gate: &Arc<ShutdownGate>,
     ) -> Arc<Self> {
         Arc::new(Self {
             env: context.env.clone(),
@@ -55,7 +55,7 @@ impl Departures {
             topology: Arc::clone(topology),
             agreement: Arc::clone(agreement),
             moves: Arc::clone(moves),
-            gate: Arc::clone(gate),
+            ends_archive: Mutex::default(),
         })
     }
 
@@ -108,6 +108,8 @@ impl Departures {
     pub(crate) fn log_outcome(&self, left: &Result<bool>) {
         match left {
             Ok(true) => {}
+            // The archive takes the data of the last members.
+            Ok(false) if self.settings.archive.is_some() => {}
             Ok(false) => {
                 self.log_failure(
                     "no other member answers and stays. Let replicas stop one at a time",
@@ -135,11 +137,16 @@ impl Departures {
             .partition_ids()
             .filter(|partition| topology.holders(*partition).contains(&me))
             .count();
-        // A member with an archive uploads its replicas instead, and reports if that fails.
-        if owned > 0 && self.settings.listen.is_some() && self.settings.archive.is_none() {
+        if owned == 0 || self.settings.listen.is_none() {
+            return;
+        }
+        let text =
+            format!("this node closes without having handed over {owned} partitions: {reason}");
+        if self.settings.archive.is_some() {
+            notice::warn(&format!("{text}. It uploads them to the archive instead"));
+        } else {
             notice::error(&format!(
-                "this node closes without having handed over {owned} partitions: {reason}. Their data is lost if most \
-                of their owners lose their directories"
+                "{text}. Their data is lost if most of their owners lose their directories"
             ));
         }
     }
@@ -166,6 +173,9 @@ impl Departures {
                 .ask(others.iter().copied().filter(is_asked), &topology)
                 .await;
             reports.remove(&me);
+            if reports.len() == others.len() {
+                *self.ends_archive.lock() = reports.values().all(|report| !report.has_archive);
+            }
             closing.retain(|node| !reports.contains_key(node));
             for (node, report) in &reports {
                 if report.closing {
@@ -245,31 +255,34 @@ impl Departures {
         true
     }
 
-    /// Removes ephemeral members that stay away, while this node is a voter. Runs until the node closes.
-    pub(crate) async fn run(self: Arc<Self>) {
-        while !self.gate.is_closed() {
-            self.env.sleep(WATCH_INTERVAL).await;
-            // If this fails, the next process only removes later.
-            let _stored = self.topology.store_missed();
-            let Some(topology) = self.topology.current() else {
-                continue;
-            };
-            let is_voter = self
-                .topology
-                .number()
-                .is_some_and(|me| topology.voters.contains(&me));
-            let is_silent = |(node, time): (NodeNumber, Duration)| {
-                let is_ephemeral = topology
-                    .members
-                    .get(&node)
-                    .is_some_and(|member| member.ephemeral);
-                is_ephemeral && time >= SILENCE_MAX && !topology.is_removed(node)
-            };
-            if is_voter && self.topology.missed().into_iter().any(is_silent) {
-                // If this fails, the next round checks again.
-                let _removed = self.turn_over(|planner| planner.after_silence()).await;
-            }
+    /// Removes an ephemeral member that stays away, if this node is a voter.
+    pub(crate) async fn remove_silent(&self) {
+        self.env.sleep(WATCH_INTERVAL).await;
+        // If this fails, the next process only removes later.
+        let _stored = self.topology.store_missed();
+        let Some(topology) = self.topology.current() else {
+            return;
+        };
+        let is_voter = self
+            .topology
+            .number()
+            .is_some_and(|me| topology.voters.contains(&me));
+        let is_silent = |(node, time): (NodeNumber, Duration)| {
+            let is_ephemeral = topology
+                .members
+                .get(&node)
+                .is_some_and(|member| member.ephemeral);
+            is_ephemeral && time >= SILENCE_MAX && !topology.is_removed(node)
+        };
+        if is_voter && self.topology.missed().into_iter().any(is_silent) {
+            // If this fails, the next round checks again.
+            let _removed = self.turn_over(|planner| planner.after_silence()).await;
         }
+    }
+
+    /// Whether this node has found, while it left, that no remaining member has an archive.
+    pub(crate) fn ends_archive(&self) -> bool {
+        *self.ends_archive.lock()
     }
 
     /// Removes the members that had the address of a joining node, unless data could be lost.

@@ -1,7 +1,8 @@
 //! Counts the partitions that have their quorums, for the status. Pure.
 
-use ringkeep_base::ids::{NodeNumber, PartitionId};
+use ringkeep_base::ids::{BucketId, NodeNumber, PartitionId};
 use ringkeep_eventual::coordinator::quorum::Requirement;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 
 /// The number of partitions in which every bucket has enough owners for its own r and w. `up` are the
@@ -29,7 +30,16 @@ pub(super) fn partitions_available(
             distinct_buckets.push(bucket);
         }
     }
-    let has_quorums = |partition: &_| {
+    let has_quorums = |partition: &PartitionId| {
+        let is_loading = |bucket: &BucketId| {
+            topology.is_loading(ShardId {
+                partition: *partition,
+                bucket: *bucket,
+            })
+        };
+        if topology.is_loading_any() && topology.buckets.keys().any(is_loading) {
+            return false;
+        }
         distinct_buckets.iter().all(|bucket| {
             // A new owner's answer always counts.
             let sure = |node: &NodeNumber| {

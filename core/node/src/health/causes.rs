@@ -12,12 +12,13 @@ use ringkeep_store::MemberInfo;
 /// Maximum number of members with a note of their own.
 const MEMBERS_NAMED: usize = 16;
 
-/// Describes the absent members, after what their absence prevents.
+/// Describes the absent members, after what their absence prevents. `waits_for` is the wait of this node.
 pub(super) fn absence_notes(
     topology: &Topology,
     members: &[MemberInfo],
     partitions_available: u32,
     settings: &Settings,
+    waits_for: Option<&str>,
 ) -> Vec<String> {
     let number = |member: &MemberInfo| NodeNumber(member.number);
     let members = members
@@ -49,11 +50,15 @@ pub(super) fn absence_notes(
         (false, true) => "\"ringkeep remove --force ID\" for each continues with what is left",
         (false, false) => "run \"ringkeep recover\", then \"ringkeep remove ID\" for each",
     };
-    let mut remedy =
-        format!("start the missing members again. If they are lost for good, {command}");
-    if settings.archive.is_some() {
-        remedy += ". That drops writes that only the archive has: to keep them, start all nodes on empty directories instead";
-    }
+    let recovers_alone = settings.archive.is_some() && absent.iter().all(is_ephemeral);
+    let remedy = match waits_for {
+        Some(wait) if recovers_alone => format!("this node waits for {wait}"),
+        None if recovers_alone => {
+            "the cluster goes on by itself once the missing members return or are replaced"
+                .to_owned()
+        }
+        _ => format!("start the missing members again. If they are lost for good, {command}"),
+    };
     let are_newcomers = absent
         .iter()
         .all(|member| topology.is_on_probation(number(member)));
@@ -93,7 +98,13 @@ pub(super) fn absence_notes(
                 .lost_without(number(member), by_majority)
                 .is_empty()
         {
-            format!("it is not removed, because data could be lost. Start it again; or {command}")
+            if recovers_alone {
+                "it is not removed yet, because data could be lost".to_owned()
+            } else {
+                format!(
+                    "it is not removed, because data could be lost. Start it again; or {command}"
+                )
+            }
         } else if !proven.iter().any(|other| other.number == number(member)) {
             "it is removed soon, unless it returns".to_owned()
         } else if live < members_min(settings) {

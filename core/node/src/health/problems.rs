@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::NodeClock;
 use crate::archive::ArchiveStatus;
+use crate::life::{SetAside, SharedLife};
 use crate::lifecycle::{NodeContext, Serving};
 use crate::topology::NodeTopology;
 use ringkeep_base::env::Env;
@@ -17,6 +18,7 @@ use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
 use ringkeep_engines::DAMAGE_UNREPAIRED;
+use ringkeep_membership::state::LifeReport;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
@@ -138,6 +140,15 @@ impl ProblemKind {
 /// Problems by kind, each with a sentence that says what to do.
 pub(crate) type Problems = BTreeMap<ProblemKind, String>;
 
+/// The contact with members of other clusters.
+#[derive(Clone, Debug)]
+struct ForeignContact {
+    /// The address of the last one.
+    address: String,
+    first: Instant,
+    last: Instant,
+}
+
 /// Finds this node's problems.
 #[derive(Debug)]
 pub(crate) struct ProblemMonitor {
@@ -149,8 +160,9 @@ pub(crate) struct ProblemMonitor {
     events: Arc<Events>,
     archive_status: Arc<ArchiveStatus>,
     serving: Arc<OnceLock<Serving>>,
-    /// Address of the last member of another cluster that answered, and the time.
-    foreign: Mutex<Option<(String, Instant)>>,
+    life: Arc<SharedLife>,
+    set_aside: Arc<SetAside>,
+    foreign: Mutex<Option<ForeignContact>>,
     /// Problems that were already logged and published as events.
     published: Mutex<Problems>,
     /// The most bytes that running copies had left, and when.
@@ -170,6 +182,8 @@ impl ProblemMonitor {
             events: Arc::clone(&context.events),
             archive_status: Arc::clone(&context.archive_status),
             serving: Arc::clone(&context.serving),
+            life: Arc::clone(&context.life),
+            set_aside: Arc::clone(&context.set_aside),
             foreign: Mutex::default(),
             published: Mutex::default(),
             copying: Mutex::default(),
@@ -248,10 +262,7 @@ impl ProblemMonitor {
                 log names the keys. Check the disk";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         }
-        let foreign = self.foreign.lock().clone();
-        if let Some((address, at)) = foreign
-            && self.env.now().saturating_duration_since(at) < FOREIGN_CONTACT_TTL
-        {
+        if let Some(address) = self.foreign_address() {
             let text = format!(
                 "the node at {address} belongs to another cluster, but was expected in this one: restart one \
                 of the two on an empty directory, with seeds of the other's cluster"
@@ -338,7 +349,7 @@ impl ProblemMonitor {
             );
             found.insert(ProblemKind::DataLost, text);
         }
-        if !topology.opening
+        if !topology.is_loading_any()
             && let Some(text) = self.archive_status.problem()
         {
             found.insert(ProblemKind::ArchiveBehind, text);
@@ -352,7 +363,40 @@ impl ProblemMonitor {
 
     /// Records that a node of another cluster answered at a member's address.
     pub(crate) fn meet_foreign(&self, address: String) {
-        *self.foreign.lock() = Some((address, self.env.now()));
+        let last = self.env.now();
+        let mut foreign = self.foreign.lock();
+        let ongoing = foreign
+            .take()
+            .filter(|contact| last < contact.last + FOREIGN_CONTACT_TTL);
+        let first = ongoing.map_or(last, |contact| contact.first);
+        *foreign = Some(ForeignContact {
+            address,
+            first,
+            last,
+        });
+    }
+
+    /// The address of a member of another cluster, if an operator has to act. Ephemeral members with an archive
+    /// first get time to settle which cluster gives way.
+    fn foreign_address(&self) -> Option<String> {
+        let ForeignContact {
+            address,
+            first,
+            last,
+        } = self.foreign.lock().clone()?;
+        let config = &self.life.config;
+        let may_heal =
+            config.is_ephemeral && config.has_archive && last < first + 2 * config.times.absence;
+        (!may_heal && self.env.now() < last + FOREIGN_CONTACT_TTL).then_some(address)
+    }
+
+    /// The phase of this node, for its own status and that of the others.
+    pub(crate) fn life(&self) -> LifeReport {
+        LifeReport {
+            phase: self.life.phase().name().to_owned(),
+            waits_for: self.life.waits_for().unwrap_or_default(),
+            set_aside: self.set_aside.note().unwrap_or_default(),
+        }
     }
 
     fn certificate_problem(&self) -> Option<String> {

@@ -14,7 +14,9 @@ use crate::topology::{Joining, NodeTopology, upgrade_note};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{CollectMap, Error, ErrorKind, NodeNumber, Result};
+use ringkeep_life::Phase;
 use ringkeep_membership::Members;
+use ringkeep_membership::state::LifeReport;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
 use ringkeep_store::{MemberInfo, Readiness, Status};
@@ -125,11 +127,7 @@ impl Health {
         let refusing = self.refusing();
         let partitions_available =
             partitions_available(&topology, me, &reachable, &is_sure, &refusing);
-        let partitions_available = if topology.opening {
-            0
-        } else {
-            partitions_available
-        };
+
         let available = partitions_available == topology.partitions;
         let all_up = members
             .iter()
@@ -142,14 +140,9 @@ impl Health {
             (_, true) => "degraded",
             (_, false) => "unavailable",
         };
-        let absences = absence_notes(
-            &topology,
-            &members,
-            partitions_available,
-            &self.context.settings,
-        );
-        if topology.opening {
-            let obstacle = self.context.archive_status.opening_obstacle();
+        let absences = self.absence_notes(&topology, &members, partitions_available);
+        if topology.is_loading_any() {
+            let obstacle = self.context.archive_status.load_obstacle();
             notes.insert(0, obstacle.message().to_owned());
         } else if !available && absences.is_empty() && refusing.is_empty() {
             notes.push(quorum_note(&topology, partitions_available));
@@ -186,6 +179,7 @@ impl Health {
         notes.extend(self.collection_notes(&topology));
         notes.extend(pair_note(&topology));
         notes.extend(probation_notes(&topology));
+        notes.extend(self.set_aside_notes(&topology));
         notes.extend(handover_note(
             self.arrival.handover_time(),
             &self.context.settings,
@@ -245,8 +239,9 @@ impl Health {
             .filter(|node| !silent.contains(node))
             .collect();
         let available = partitions_available(&topology, me, &reachable, &|_, _| true, &[]);
-        let notes =
-            absence_notes(&topology, &members, available, &self.context.settings).join(". ");
+        let notes = self
+            .absence_notes(&topology, &members, available)
+            .join(". ");
         if available < topology.partitions {
             notice::error(&format!("the majority is lost: {notes}"));
         } else {
@@ -254,6 +249,73 @@ impl Health {
                 "a member has vanished without a handover: {notes}"
             ));
         }
+    }
+
+    fn absence_notes(
+        &self,
+        topology: &Topology,
+        members: &[MemberInfo],
+        partitions_available: u32,
+    ) -> Vec<String> {
+        let waits_for = self.context.life.waits_for();
+        absence_notes(
+            topology,
+            members,
+            partitions_available,
+            &self.context.settings,
+            waits_for.as_deref(),
+        )
+    }
+
+    fn set_aside_notes(&self, topology: &Topology) -> Vec<String> {
+        let mut notes = Vec::new();
+        for member in topology.members.values() {
+            let LifeReport { set_aside, .. } = self.life_of(member.number);
+            if !set_aside.is_empty() {
+                notes.push(format!("{}: {set_aside}", member.id));
+            }
+        }
+        notes
+    }
+
+    /// The phase of a member. Empty if unknown.
+    fn life_of(&self, number: NodeNumber) -> LifeReport {
+        if self.topology.number() == Some(number) {
+            return self.problems.life();
+        }
+        let read = |members: &mut Members| members.state(number).map(|state| state.life.clone());
+        self.topology
+            .with_members(read)
+            .flatten()
+            .unwrap_or_default()
+    }
+
+    /// The line with which the log says what this node waits for. `Joining` logs the wait for a cluster.
+    pub(crate) fn wait_notice(&self) -> Option<String> {
+        let life = &self.context.life;
+        let phase = life.phase();
+        let obstacle = match phase {
+            Phase::Restoring => self
+                .context
+                .archive_status
+                .load_obstacle()
+                .message()
+                .to_owned(),
+            Phase::Copying => life.waits_for().map_or_else(
+                || self.arrival.obstacle(),
+                |wait| format!("it waits for {wait}"),
+            ),
+            Phase::Serving | Phase::Yielding => {
+                return life
+                    .waits_for()
+                    .map(|wait| format!("this node is {}, and waits for {wait}", phase.name()));
+            }
+            _ => return None,
+        };
+        Some(format!(
+            "this replica is not ready yet: {obstacle}. Its phase is {}",
+            phase.name()
+        ))
     }
 
     /// The members whose disks accept no writes.
@@ -395,7 +457,7 @@ impl Health {
             return Err(Error::new(ErrorKind::QuorumUnavailable, obstacle));
         }
         if self.topology.is_opening() {
-            return Err(self.context.archive_status.opening_obstacle());
+            return Err(self.context.archive_status.load_obstacle());
         }
         Ok(())
     }
@@ -404,7 +466,7 @@ impl Health {
     pub(crate) fn check_serves(&self) -> Result<()> {
         let serves_some = || {
             self.context.settings.ephemeral
-                && self.arrival.was_ready()
+                && self.context.life.phase().was_ready()
                 && self.status().partitions_available > 0
         };
         match self.check_ready() {
@@ -467,7 +529,12 @@ impl Health {
             .serving
             .get()
             .is_some_and(|serving| serving.number == number);
+        let LifeReport {
+            phase, waits_for, ..
+        } = self.life_of(number);
         MemberInfo {
+            phase,
+            waits_for,
             id: member.map(|member| member.id.clone()).unwrap_or_default(),
             number: number.0,
             address: if me {

@@ -135,9 +135,9 @@ impl Shutdown {
         self.context.engine.close().and(archived)
     }
 
-    /// Ends all requests of a member that gives up its cluster. Its replicas then change no more.
+    /// Ends all requests of a member that yields its place. Its replicas then change no more.
     pub(crate) async fn stop_serving(&self) {
-        self.gate.give_up();
+        self.gate.suspend();
         self.context.sessions.close();
         self.context.events.end();
         let limit = self.context.env.deadline(self.context.settings.timeout());
@@ -158,7 +158,7 @@ impl Shutdown {
         }
     }
 
-    /// Ends an incarnation that was superseded, and frees its ports. The engine stays open.
+    /// Ends an incarnation that is replaced, and frees its ports. The engine stays open.
     pub(crate) async fn retire(&self) {
         self.context.sessions.close();
         self.context.events.end();

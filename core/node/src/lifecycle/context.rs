@@ -6,8 +6,8 @@ use super::identity::Identity;
 use super::serving::Serving;
 use crate::NodeCore;
 use crate::archive::ArchiveStatus;
-use crate::ephemeral::Incarnation;
 use crate::health::NodeClock;
+use crate::life::{Incarnation, SetAside, SharedLife};
 use ringkeep_base::env::Env;
 use ringkeep_base::events::Events;
 use ringkeep_base::settings::Settings;
@@ -24,6 +24,8 @@ pub(crate) struct NodeContext {
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) identity: Identity,
     pub(crate) incarnation: Incarnation,
+    pub(crate) life: Arc<SharedLife>,
+    pub(crate) set_aside: Arc<SetAside>,
     pub(crate) peers: Arc<Peers>,
     pub(crate) events: Arc<Events>,
     pub(crate) sessions: Arc<Sessions>,

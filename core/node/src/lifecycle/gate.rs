@@ -6,14 +6,15 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::Notify;
 
 use super::context::NodeContext;
-use crate::ephemeral::notice;
+use crate::life::SharedLife;
 use crate::topology::NodeTopology;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::watched::Watched;
 use ringkeep_engines::Rejections;
+use ringkeep_life::{Event, Phase};
 use ringkeep_peers::Peers;
 
-/// The state of a node between its start and its end.
+/// Admits the operations of one incarnation.
 pub(crate) struct ShutdownGate {
     peers: Arc<Peers>,
     topology: Arc<NodeTopology>,
@@ -27,11 +28,7 @@ pub(crate) struct ShutdownGate {
     /// Why this node must stop: another process has its identity, it is no longer a member, or the cluster
     /// uses a version that it does not support.
     fenced: OnceLock<Error>,
-    is_ephemeral: bool,
-    /// Whether another incarnation takes the place of this one.
-    superseded: Watched<bool>,
-    /// Whether that one begins as a new node would.
-    starts_afresh: AtomicBool,
+    life: Arc<SharedLife>,
     under_way: AtomicUsize,
     left: Notify,
 }
@@ -50,9 +47,7 @@ impl ShutdownGate {
             ending: AtomicBool::new(false),
             ended: Watched::new(None),
             fenced: OnceLock::new(),
-            is_ephemeral: context.settings.ephemeral,
-            superseded: Watched::new(false),
-            starts_afresh: AtomicBool::new(false),
+            life: Arc::clone(&context.life),
             under_way: AtomicUsize::new(0),
             left: Notify::new(),
         })
@@ -99,9 +94,19 @@ impl ShutdownGate {
         self.fenced.get().cloned().unwrap_or_else(closed)
     }
 
+    /// Waits until the gate is closed.
+    pub(crate) async fn closed(&self) {
+        self.serves.wait(|_| self.is_closed().then_some(())).await;
+    }
+
     /// Stops this node for good, for example because another process has its identity. Operations then fail
     /// with `reason`.
     pub(crate) fn fence(&self, reason: &Error) {
+        if self.fenced().is_some() {
+            return;
+        }
+        // First, because an operation that fails looks at the phase.
+        self.life.tell(Event::Fenced);
         if self.stop(reason.clone()) {
             tracing::error!(
                 reason = reason.message(),
@@ -112,62 +117,41 @@ impl ShutdownGate {
         }
     }
 
-    /// Acts on the news that this node is no longer a member. An ephemeral node does not stop: if it was asked to
-    /// leave, it continues as a client. Otherwise it joins again.
+    /// Acts on a peer's word that this node is no longer a member. A node that leaves often learns of its end in this way.
     pub(crate) fn depart(&self, reason: &Error) {
-        let standing = &self.topology.standing;
-        let is_news = match (self.is_ephemeral, standing.is_leaving()) {
-            (false, false) => return self.fence(reason),
-            (false, true) => self.stop(reason.clone()),
-            (true, true) => standing.end_leave(),
-            (true, false) => {
-                if !self.is_closed() {
-                    notice::warn(
-                        "this node was removed from the cluster: it joins again as a new member",
-                    );
-                }
-                return self.supersede();
-            }
-        };
-        if is_news {
-            tracing::info!("this node has left the cluster");
+        if self.topology.standing.is_leaving() {
+            self.end_leave();
+        } else {
+            self.remove(reason);
         }
     }
 
-    /// Stops this incarnation, so that the next one can start.
-    pub(crate) fn supersede(&self) {
-        // First, because an operation that fails looks here.
-        self.superseded.replace(true);
-        let text = "this node was removed from the cluster, and joins again as a new member: try again when it is \
-            ready";
+    /// Acts on the removal of this node. An ephemeral node joins again.
+    pub(crate) fn remove(&self, reason: &Error) {
+        if !self.life.config.is_ephemeral {
+            self.fence(reason);
+        } else if self.fenced().is_none() {
+            self.life.tell(Event::Removed);
+        }
+    }
+
+    /// Acts on the end of this node's handover. An ephemeral node continues as a client.
+    pub(crate) fn end_leave(&self) {
+        if self.life.phase() != Phase::Leaving {
+            return;
+        }
+        tracing::info!("this node has left the cluster");
+        if self.life.tell(Event::HandedOver) == Phase::Stopped {
+            let text =
+                "this node has left the cluster: start it on an empty directory, as a new node";
+            self.stop(Error::new(ErrorKind::Closed, text));
+        }
+    }
+
+    /// Stops this incarnation. Operations wait for the next one.
+    pub(crate) fn suspend(&self) {
+        let text = "this node is no longer a member, and joins the cluster again: try again when it is ready";
         self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
-    }
-
-    /// Stops this incarnation. The next one erases the directory, and may found a cluster.
-    pub(crate) fn start_afresh(&self) {
-        self.give_up();
-        self.superseded.replace(true);
-    }
-
-    /// Stops serving a cluster that has lost a majority for good. Operations wait for the next incarnation.
-    pub(super) fn give_up(&self) {
-        self.starts_afresh.store(true, Ordering::Release);
-        let text = "the cluster has lost a majority, and starts again from its archive: try again when it is ready";
-        self.stop(Error::new(ErrorKind::QuorumUnavailable, text));
-    }
-
-    pub(crate) fn starts_afresh(&self) -> bool {
-        self.starts_afresh.load(Ordering::Acquire)
-    }
-
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.superseded.get()
-    }
-
-    pub(crate) async fn superseded(&self) {
-        self.superseded
-            .wait(|superseded| superseded.then_some(()))
-            .await;
     }
 
     /// Returns false if the node had been stopped before.

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use crate::ephemeral::notice;
-use crate::life::SetAside;
+use crate::life::{SetAside, SharedLife};
 use crate::topology::own_address;
 use ringkeep_archive::{Archive, Objects, open_objects};
 use ringkeep_base::account::Accounts;
@@ -29,6 +29,7 @@ pub(crate) struct Host {
     pub(crate) accounts: Arc<Accounts>,
     pub(crate) archive: Option<Arc<Archive>>,
     pub(crate) set_aside: Arc<SetAside>,
+    pub(crate) life: Arc<SharedLife>,
     /// The address for other nodes. Empty without a port, or while the seeds have no address.
     pub(crate) address: Arc<OnceLock<String>>,
     /// The address of the port.
@@ -76,6 +77,7 @@ impl Host {
                 }
             };
         }
+        let life = SharedLife::new(&env, &settings, address.as_deref());
         let address = Arc::new(address.map_or_else(OnceLock::new, OnceLock::from));
         let accounts = Accounts::new(&env, &settings);
         let bound = listener.as_ref().map(|port| port.address());
@@ -88,6 +90,7 @@ impl Host {
                 accounts,
                 archive,
                 set_aside,
+                life,
                 address,
                 bound,
             },

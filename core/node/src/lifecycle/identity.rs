@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 
-use crate::ephemeral::Incarnation;
+use crate::life::Incarnation;
 use ringkeep_base::Env;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_storage::key::meta_key;
@@ -50,7 +50,7 @@ impl Identity {
         let id = match Self::stored_id(engine)? {
             Some(id) => id,
             None => match incarnation {
-                Incarnation::Admitted(id) => id.clone(),
+                Incarnation::Successor(id) => id.clone(),
                 _ => draw_id(env),
             },
         };

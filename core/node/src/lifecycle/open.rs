@@ -12,8 +12,9 @@ use super::serving::Serving;
 use crate::administration::{Administration, AuditLog};
 use crate::archive::ArchiveStatus;
 use crate::attached::socket_in;
-use crate::ephemeral::{Arrival, Departures, Incarnation, Incarnations};
+use crate::ephemeral::{Arrival, Departures};
 use crate::health::{Health, Latencies, NodeClock, ProblemMonitor};
+use crate::life::{self, Incarnation, Incarnations, marks};
 use crate::requests::Service;
 use crate::topology::{
     AcceptorState, Activate, Agreement, Gossip, Handshakes, Joining, Moves, NodeTopology, Paxos,
@@ -249,7 +250,14 @@ impl Loaded {
             env: self.env.clone(),
             peers: reach(weak, &settings, &self.env, Arc::clone(&host.transport)),
             sessions: Sessions::new(&self.env, &settings),
-            archive_status: ArchiveStatus::new(&self.env, &settings, host.archive.clone()),
+            archive_status: ArchiveStatus::new(
+                &self.env,
+                &settings,
+                host.archive.clone(),
+                &host.life,
+            ),
+            life: Arc::clone(&host.life),
+            set_aside: Arc::clone(&host.set_aside),
             settings: Arc::new(settings),
             engine,
             identity: self.identity.clone(),
@@ -305,8 +313,8 @@ fn compose(
     let slow = Duration::from_millis(context.settings.slow_log_ms);
     let moves = Moves::new(&context, &topology, &agreement, &gate);
     let audit = AuditLog::new(&context.identity.id);
-    let departures = Departures::new(&context, &topology, &agreement, &moves, &gate);
-    let arrival = Arrival::new(&context, &topology, &joining, &departures, &gate);
+    let departures = Departures::new(&context, &topology, &agreement, &moves);
+    let arrival = Arrival::new(&context, &topology, &joining, &departures);
     let administration = Administration::new(
         &context,
         &topology,
@@ -329,6 +337,7 @@ fn compose(
         engine: context.engine,
         identity: context.identity,
         incarnation: context.incarnation,
+        life: context.life,
         arrival,
         departures,
         hlc,
@@ -479,19 +488,17 @@ impl NodeCore {
         self.joining.check_origin()?;
         self.handshakes.load()?;
         self.joining.check_seeds().await?;
-        self.start_archiving().await?;
+        life::begin(self).await?;
         self.activate().await?;
+        self.start_archiving();
         self.env.spawn(Arc::clone(self).watch_health());
         if self.settings.listen.is_some() {
             self.env.spawn(Arc::clone(&self.gossip).run());
             self.env.spawn(Arc::clone(&self.moves).run());
-            self.env.spawn(Arc::clone(&self.departures).run());
-            self.env.spawn(Arc::clone(self).hurry_handovers());
+
+            self.env.spawn(Arc::clone(self).follow_topologies());
             self.env
                 .spawn(host.clone().find_address(Arc::clone(&self.peers)));
-        }
-        if is_ephemeral(&self.settings) {
-            self.env.spawn(Arc::clone(&self.arrival).run());
         }
         if self.serving.get().is_none() {
             self.env.spawn(Arc::clone(&self.joining).run());
@@ -516,6 +523,10 @@ impl NodeCore {
         let Some(member) = topology.member_with_id(&self.identity.id) else {
             return Ok(());
         };
+        if !self.gate.is_closed() {
+            // From now on, the replicas may get writes that the archive lacks.
+            marks::clear(self.engine.as_ref(), marks::UPLOADED).await?;
+        }
         let serving = Serving::open(self, topology, member.number).await?;
         self.topology.meet(
             member.number,
@@ -546,10 +557,11 @@ impl NodeCore {
                 Arc::clone(&self.joining).tell(TopologyChange::Restart(id.clone(), ephemeral)),
             );
         } else if topology.departure(id) == Some(Departure::Leaving) {
-            self.topology.standing.begin_leave();
+            self.life.tell(ringkeep_life::Event::LeaveBegan);
         }
         // Announce this node to the others at once.
         self.gossip.hurry();
+        life::look(self);
         Ok(())
     }
 
@@ -564,13 +576,18 @@ impl NodeCore {
         }
     }
 
-    /// Lifts the throttle while an ephemeral member leaves.
-    async fn hurry_handovers(self: Arc<Self>) {
-        let mut seen = Epoch::default();
+    /// Lifts the throttle while an ephemeral member leaves, and lets watchers read again after a recovery.
+    async fn follow_topologies(self: Arc<Self>) {
+        let mut before = self.topology.newer_than(Epoch::default()).await;
         loop {
-            let topology = self.topology.newer_than(seen).await;
-            self.throttle.set_urgent(topology.has_handover());
-            seen = topology.epoch;
+            self.throttle.set_urgent(before.has_handover());
+            let topology = self.topology.newer_than(before.epoch).await;
+            if topology.forced != before.forced || topology.loading != before.loading {
+                for bucket in topology.buckets.keys() {
+                    self.sessions.changed_unnamed(*bucket);
+                }
+            }
+            before = topology;
         }
     }
 

@@ -177,6 +177,7 @@ impl NodeCore {
                     .check_applicant(&join.address, deadline)
                     .await?;
             }
+            self.joining.note_applicant();
             // It would be removed again and again, and keep other replicas from getting ready.
             let dialed = self.peers.pool().connection(&join.address, deadline).await;
             let reason = |error: Error| {

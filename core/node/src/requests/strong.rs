@@ -210,6 +210,7 @@ impl NodeCore {
             partition: topology.partition_of(bucket.id, key),
             bucket: bucket.id,
         };
+        topology.check_loaded(shard.partition, bucket.id).ok()?;
         let strong = &self.serving().ok()?.strong;
         let found = if has_one_owner(topology, bucket) {
             let owner_since = topology.changed_for(shard.partition, bucket);
@@ -504,6 +505,7 @@ impl NodeCore {
         }
         loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
+            topology.check_range_loaded(request.bucket, &request.prefix)?;
             let lists = self.ask_lists(request, &topology).await?;
             let missing = unlisted(&lists, request, &topology);
             if missing.is_empty() {

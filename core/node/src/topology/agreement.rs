@@ -20,7 +20,7 @@ use ringkeep_membership::chain::{Decree, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
-use ringkeep_ring::{Departure, Member, Topology, majority};
+use ringkeep_ring::{DEAD_AFTER, Departure, Member, Topology, majority};
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
@@ -41,8 +41,8 @@ pub(crate) struct Agreement {
     paxos: Arc<Paxos>,
     /// Lets one change at a time be proposed.
     proposing: tokio::sync::Mutex<()>,
-    /// Lets one request at a time start a new era.
-    rebuilding: tokio::sync::Mutex<()>,
+    /// Lets one recovery run at a time. Two from the same epoch could give one era two sets of voters.
+    pub(crate) rebuilding: tokio::sync::Mutex<()>,
 }
 
 impl Agreement {
@@ -114,7 +114,11 @@ impl Agreement {
             }
             // Voters that are down would delay later changes. One that only failed
             // recently may still be starting.
-            let next = next.with_voters_up(&topology, &|node| !self.peers.is_down(node));
+            let missed = self.topology.missed();
+            let is_up = |node| {
+                !self.peers.is_down(node) && missed.get(&node).is_none_or(|time| *time < DEAD_AFTER)
+            };
+            let next = next.with_voters_up(&topology, &is_up);
             let decree = Decree {
                 cluster: topology.cluster,
                 epoch: next.epoch,
@@ -462,27 +466,28 @@ impl Agreement {
             .submit(member, first, deadline, Box::new(answered));
     }
 
-    /// Continues with the members that can be reached. If a majority of the voters is lost, this starts a new era.
-    /// Ephemeral members that do not answer are removed, even if data is lost.
+    /// Asks all members, and fetches the newest topology among them. Returns it, and the members that have answered.
     ///
     /// # Errors
-    /// `InvalidArgument` if there is nothing to do. `Timeout` if too few new voters confirm; the era may have
-    /// started anyway.
-    pub(crate) async fn recover(&self, deadline: Deadline) -> Result<()> {
-        let me = self.topology.number().ok_or_else(no_cluster)?;
-        // One at a time: two recoveries from the same epoch could reach different members. One era would then
-        // have two sets of voters.
-        let turn = deadline.limit(self.rebuilding.lock()).await?;
-        let (topology, reached) = loop {
+    /// `Timeout` if that topology cannot be fetched.
+    pub(crate) async fn survey(&self) -> Result<(Arc<Topology>, Reports)> {
+        let deadline = self.env.deadline(self.settings.timeout());
+        loop {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            let reached = self
-                .reach(topology.members.keys().copied(), topology.epoch, deadline)
-                .await;
+            let limit = self
+                .env
+                .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
+            let members = topology
+                .members
+                .keys()
+                .copied()
+                .filter(|node| !topology.is_removed(*node));
+            let reached = self.reach(members, topology.epoch, limit).await;
             if reached
                 .values()
                 .all(|theirs| theirs.epoch <= topology.epoch)
             {
-                break (topology, BTreeSet::from_iter(reached.into_keys()));
+                return Ok((topology, reached));
             }
             // Another member has a newer topology, which may name further members.
             if deadline.passed() {
@@ -491,37 +496,20 @@ impl Agreement {
                     "the latest topology could not be fetched",
                 ));
             }
-        };
-        let is_lost = |member: &&Member| {
-            member.ephemeral
-                && !reached.contains(&member.number)
-                && !topology.is_removed(member.number)
-        };
-        let lost: Vec<_> = topology.members.values().filter(is_lost).collect();
-        let reached_voters = topology
-            .voters
-            .iter()
-            .filter(|voter| reached.contains(voter))
-            .count();
-        let has_majority = reached_voters >= majority(topology.voters.len());
-        let only_removes = has_majority && !lost.is_empty();
-        if !only_removes {
-            // With a majority and no lost member, this fails: there is nothing to recover.
-            let next = topology.with_era(me, &reached)?;
-            tracing::warn!(epoch = %next.epoch, voters = ?next.voters, "replacing the lost voters");
-            self.announce(next.clone())
-                .await
-                .map_err(|error| error.maybe_applied_if(true))?;
-            drop(turn);
-            self.until_stored(&next, deadline).await?;
         }
-        for member in lost {
-            let removed = self
-                .propose(&TopologyChange::Remove(member.id.clone()), deadline)
-                .await;
-            removed.map_err(|error| error.maybe_applied_if(true))?;
-        }
-        Ok(())
+    }
+
+    /// Takes the first topology of a new era, and waits until a majority of its voters has it, too.
+    ///
+    /// # Errors
+    /// `Timeout` if too few confirm; the era has started anyway.
+    pub(crate) async fn begin_era(&self, first: Topology) -> Result<()> {
+        tracing::warn!(epoch = %first.epoch, voters = ?first.voters, "replacing the lost voters");
+        self.announce(first.clone())
+            .await
+            .map_err(|error| error.maybe_applied_if(true))?;
+        self.until_stored(&first, self.env.deadline(self.settings.timeout()))
+            .await
     }
 
     /// Waits until a majority of the voters of a new era has stored it.
@@ -603,6 +591,7 @@ impl Agreement {
             down,
             missed,
             closing,
+            has_archive: self.settings.archive.is_some(),
             stored_bytes,
             ..Report::default()
         };

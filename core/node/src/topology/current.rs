@@ -124,7 +124,7 @@ impl NodeTopology {
         Arc::new(Self {
             env: context.env.clone(),
             id: context.identity.id.clone(),
-            standing: Standing::load(context.engine.as_ref(), context.env.now()),
+            standing: Standing::load(context.engine.as_ref(), &context.life, context.env.now()),
             engine: Arc::clone(&context.engine),
             peers: Arc::clone(&context.peers),
             events: Arc::clone(&context.events),
@@ -176,7 +176,7 @@ impl NodeTopology {
         }
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
-        self.note_departure(&topology, &mut batch);
+        self.note_departure(&topology, &mut batch)?;
         let stored = async {
             if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
                 for engine in engines(&serving) {
@@ -213,6 +213,7 @@ impl NodeTopology {
         self.peers
             .retain(|node| before.as_ref().is_none_or(|before| !before.is_former(node)));
         self.publish_change(before.as_deref());
+        self.standing.life.wake();
         Ok(())
     }
 

@@ -169,9 +169,11 @@ impl Gossip {
             .map(Serving::recovering)
             .unwrap_or_default();
         let problems = shared_problems(self.problems.current());
+        let life = self.problems.life();
         let peers = self.topology.with_members(|members| {
             members.admit(topology.epoch, topology.members.keys().copied(), now);
             members.beat(topology.epoch, address, load, recovering, problems);
+            members.report_life(life);
             members.judge(now);
             members.peers(now, |bound| self.env.random_below(bound))
         });
@@ -547,6 +549,7 @@ impl Gossip {
             release: RELEASE.to_owned(),
             recovering: BTreeSet::new(),
             problems: Vec::new(),
+            life: self.problems.life(),
             system_ms: 0,
             suspects: BTreeSet::new(),
             now: Time(0),

@@ -1,7 +1,7 @@
 //! Joins a cluster through a seed, or founds one with the other nodes that the seeds name. After a restart,
 //! tells the cluster what has changed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -12,14 +12,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::founding::{founders, member};
 use super::seeds::{self, Lookup};
 use super::{Agreement, NodeTopology, Paxos};
-use crate::archive::ArchiveStatus;
-use crate::ephemeral::{Incarnation, notice};
+use crate::ephemeral::notice;
+use crate::life::{Incarnation, SharedLife};
 use crate::lifecycle::{NodeContext, ShutdownGate};
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
+use ringkeep_life::{Event, Life};
 use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
@@ -33,7 +34,7 @@ const APPLICANT_PAUSE: Duration = Duration::from_millis(500);
 /// How long the addresses of the seeds are used before they are looked up again.
 const LOOKUP_INTERVAL: Duration = Duration::from_millis(500);
 /// Time limit for a lookup. A resolver repeats a lost query after five seconds.
-const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
+pub(crate) const LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 /// How long a node waits for a cluster before it logs what is missing, and how often it then repeats that.
 const FIRST_NOTICE: Duration = Duration::from_secs(3);
 const NOTICE_INTERVAL: Duration = Duration::from_secs(15);
@@ -59,9 +60,14 @@ pub(crate) struct Joining {
     paxos: Arc<Paxos>,
     /// The seed list, if it names this node.
     founders: Option<Founders>,
-    incarnation: Incarnation,
+    life: Arc<SharedLife>,
+    /// Whether this node has no disk, because a former member has the directory.
+    is_applicant: bool,
     gate: Arc<ShutdownGate>,
-    archive_status: Arc<ArchiveStatus>,
+    /// Set once a cluster has admitted this applicant.
+    admitted: OnceLock<()>,
+    /// Set for a while after a new node has asked this member to admit it.
+    asked: Mutex<Option<Deadline>>,
     /// Why each seed did not admit this node.
     turned_away: Mutex<BTreeMap<String, String>>,
     /// The addresses that refuse connections, each with the time from which it may be passed over. The `age` of that
@@ -94,8 +100,10 @@ impl Joining {
             gate: Arc::clone(gate),
             paxos: Arc::clone(paxos),
             founders: founders(&context.settings),
-            incarnation: context.incarnation.clone(),
-            archive_status: Arc::clone(&context.archive_status),
+            life: Arc::clone(&context.life),
+            is_applicant: matches!(context.incarnation, Incarnation::Applicant(_)),
+            admitted: OnceLock::new(),
+            asked: Mutex::default(),
             turned_away: Mutex::default(),
             refusing: Mutex::default(),
             missing: Mutex::default(),
@@ -108,20 +116,42 @@ impl Joining {
     pub(crate) fn obstacle(&self) -> String {
         let missing = self.missing.lock();
         let reasons = reasons(&self.turned_away.lock());
+        let advice = match self.life.waits_for() {
+            Some(wait) => format!("It waits for {wait}"),
+            None => "Check its seeds, and that they are running".to_owned(),
+        };
         let missing = if missing.is_empty() {
             String::new()
         } else {
             format!("{missing}; ")
         };
         format!(
-            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}. Check its seeds, \
-            and that they are running"
+            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}. {advice}"
         )
+    }
+
+    pub(crate) fn was_admitted(&self) -> bool {
+        self.admitted.get().is_some()
+    }
+
+    /// Notes that a new node asks this member to admit it.
+    pub(crate) fn note_applicant(&self) {
+        // Its next attempt comes once this one has failed.
+        *self.asked.lock() = Some(self.env.deadline(3 * self.settings.timeout()));
+    }
+
+    /// Whether a new node has lately asked this member to admit it.
+    pub(crate) fn has_applicant(&self) -> bool {
+        self.asked.lock().is_some_and(|until| !until.passed())
+    }
+
+    fn is_done(&self) -> bool {
+        self.topology.number().is_some() || self.gate.is_closed() || self.was_admitted()
     }
 
     /// Tries to join or found a cluster, until this node is a member or closes.
     pub(crate) async fn run(self: Arc<Self>) {
-        if self.incarnation == Incarnation::Applicant {
+        if self.is_applicant {
             self.env.sleep(APPLICANT_PAUSE).await;
         }
         let usual_wait = self.env.deadline(USUAL_WAIT);
@@ -130,7 +160,7 @@ impl Joining {
         let mut next_lookup = self.env.deadline(LOOKUP_INTERVAL);
         let mut round = 0;
         let mut outbid = Ballot::default();
-        while self.topology.number().is_none() && !self.gate.is_closed() {
+        while !self.is_done() {
             if next_lookup.passed() {
                 lookup = self.look_up_as_replica().await;
                 next_lookup = self.env.deadline(LOOKUP_INTERVAL);
@@ -145,7 +175,7 @@ impl Joining {
             *self.missing.lock() = attempt.err().unwrap_or_default();
             // If the disk fails here, it fails in the next round too, and every operation reports it.
             let _activated = self.topology.activate().await;
-            if self.topology.number().is_none() && !self.gate.is_closed() {
+            if !self.is_done() {
                 if next_notice.passed() {
                     self.log_obstacle(usual_wait);
                     next_notice = self.env.deadline(NOTICE_INTERVAL);
@@ -283,6 +313,7 @@ impl Joining {
         round: u32,
         outbid: &mut Ballot,
     ) -> Result<(), String> {
+        let dead = self.life.look(Life::founding);
         let seeds = self.dial_seeds(lookup).await;
         if let Err(error) = self.peers.pool().check_one_cluster(&seeds) {
             self.is_misconfigured.store(true, Ordering::Relaxed);
@@ -297,7 +328,16 @@ impl Joining {
         if self.topology.current().is_some() {
             return Ok(());
         }
-        let founded = self.found(lookup, round, outbid).await;
+        let Some(dead) = dead else {
+            self.paxos.see_addresses(0);
+            let cause = if self.is_applicant {
+                "it was a member before"
+            } else {
+                "the cluster of its archive still runs"
+            };
+            return Err(format!("{cause}, so it creates no cluster"));
+        };
+        let founded = self.found(lookup, &dead, round, outbid).await;
         if self.settings.ephemeral && self.refusing.lock().values().any(|since| since.passed()) {
             return founded.map_err(|missing| {
                 format!("{missing}. If the other replicas do not use Ringkeep yet, deploy once with RINGKEEP_WAIT=false")
@@ -315,17 +355,17 @@ impl Joining {
         others
     }
 
-    /// Tries to found a cluster, if it is this node's turn. Competing attempts are safe.
+    /// Tries to found a cluster without the `dead` addresses, if it is this node's turn. Competing attempts are safe.
     ///
     /// # Errors
     /// A text that says what is missing, if there is more to say than that the seeds do not answer.
-    async fn found(&self, lookup: &Lookup, round: u32, outbid: &mut Ballot) -> Result<(), String> {
-        if self.incarnation != Incarnation::First {
-            return Err(
-                "it was a member before, so it creates no cluster unless its directory is deleted"
-                    .to_owned(),
-            );
-        }
+    async fn found(
+        &self,
+        lookup: &Lookup,
+        dead: &BTreeSet<String>,
+        round: u32,
+        outbid: &mut Ballot,
+    ) -> Result<(), String> {
         if let Some(founders) = &self.founders {
             if lookup.is_one_name_for_several() {
                 return Err(
@@ -351,7 +391,12 @@ impl Joining {
                 .hello(seed)
                 .is_some_and(|hello| hello.cluster.is_some())
         };
-        if self.others(lookup).iter().any(has_cluster) {
+        if self
+            .others(lookup)
+            .iter()
+            .filter(|seed| !dead.contains(*seed))
+            .any(has_cluster)
+        {
             self.paxos.see_addresses(0);
             return Err("it has found one".to_owned());
         }
@@ -363,17 +408,9 @@ impl Joining {
                 .is_some_and(|since| since.passed())
         };
         // A platform that rolls a release back starts one replica, and keeps the crashing ones until it is ready.
-        let silence = Duration::from_millis(self.settings.archive_silence_ms);
-        let is_archived = |address: &str| {
-            let refusing = self.refusing.lock();
-            let has_ended = refusing
-                .get(address)
-                .is_some_and(|since| since.age() >= silence);
-            has_ended && self.archive_status.has_member_at(address)
-        };
         let mut listed = lookup.founders(own, &self.settings);
         if let Ok(listed) = &mut listed {
-            listed.retain(|address| !is_archived(address));
+            listed.retain(|address| !dead.contains(address));
         }
         let founders =
             listed.map(|listed| seeds::without_refusing(listed, refuses, self.settings.expect));
@@ -527,9 +564,13 @@ impl Joining {
             }
         });
         match accepted? {
-            Kind::JoinReply(_) if self.incarnation == Incarnation::Applicant => {
+            Kind::JoinReply(reply) if self.is_applicant => {
                 // An applicant has no disk. The next incarnation takes over its id, and becomes the member.
-                self.gate.supersede();
+                let _first = self.admitted.set(());
+                self.life.tell(Event::Admitted {
+                    cluster: reply.topology.cluster,
+                    forced: reply.topology.forced,
+                });
                 Ok(())
             }
             Kind::JoinReply(reply) => {

@@ -28,10 +28,10 @@ pub(crate) use current::{Activate, NodeTopology};
 pub(crate) use founding::{first_topology, founders, is_ephemeral, member};
 pub(crate) use gossip::Gossip;
 pub(crate) use handshakes::Handshakes;
-pub(crate) use joining::Joining;
+pub(crate) use joining::{Joining, LOOKUP_TIMEOUT};
 pub(crate) use moves::Moves;
 pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
 pub(crate) use seeds::own_address;
-pub(crate) use standing::{has_handed_over, is_former_member};
+
 pub(crate) use upgrade::{UpgradeTimer, upgrade_note};

@@ -17,8 +17,8 @@ use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::MovePlanner;
+use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Reports;
-use ringkeep_ring::{Departure, Topology};
 use ringkeep_wire::control::{self, Kind};
 
 /// Pauses after a step of the moves. They begin short, because small partitions are copied at once.
@@ -32,7 +32,7 @@ const STEP_INTERVAL_MIN: Duration = Duration::from_secs(2);
 const HANDOVER_STEP_INTERVAL: Duration = Duration::from_millis(250);
 /// Polling interval of a voter that has taken over from the first one, and during a probation.
 const SLOW_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Polling interval while nothing moves. Each poll also checks whether this node is still a member.
+/// Polling interval while nothing moves.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Time limit for progress reports. Slower members are asked again in the next round.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -66,7 +66,7 @@ impl Awaited {
     }
 }
 
-/// Drives the moves, and notices when this node is no longer a member.
+/// Drives the moves.
 pub(crate) struct Moves {
     env: Env,
     /// Time limit for a proposal.
@@ -103,7 +103,7 @@ impl Moves {
         let mut backoff = BACKOFF;
         while !self.gate.is_closed() {
             let topology = self.topology.current();
-            let Some(topology) = topology.filter(|topology| !self.must_stop(topology)) else {
+            let Some(topology) = topology.filter(|_| !self.topology.standing.has_left()) else {
                 self.env.sleep(IDLE_POLL_INTERVAL).await;
                 continue;
             };
@@ -213,7 +213,7 @@ impl Moves {
     pub(crate) async fn left(&self, look: &(dyn Fn(&Topology) + Send + Sync)) -> Result<()> {
         while !self.gate.is_closed() {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            if self.has_departed(&topology) {
+            if self.topology.standing.has_left() {
                 return Ok(());
             }
             look(&topology);
@@ -255,37 +255,6 @@ impl Moves {
             .filter(|voter| self.peers.is_healthy(**voter))
             .count();
         (before.count() < topology.voters.len()).then(|| u32::try_from(healthy).unwrap_or(u32::MAX))
-    }
-
-    /// Stops this node if it is no longer a member, or does not support the cluster's version.
-    fn must_stop(&self, topology: &Topology) -> bool {
-        if let Some(error) = self.topology.outgrown() {
-            self.gate.fence(error);
-            return true;
-        }
-        self.has_departed(topology)
-    }
-
-    fn has_departed(&self, topology: &Topology) -> bool {
-        let Some(number) = self.topology.number() else {
-            return false;
-        };
-        if self.topology.standing.has_left() {
-            return true;
-        }
-        let what = match (
-            topology.members.get(&number),
-            topology.departing.get(&number),
-        ) {
-            (Some(_), Some(Departure::Removed)) => "was removed from the cluster",
-            (None, _) => "has left the cluster",
-            _ => return false,
-        };
-        self.gate.depart(&Error::new(
-            ErrorKind::Closed,
-            format!("this node {what}: start it on an empty directory, as a new node"),
-        ));
-        true
     }
 
     /// Asks the members that take part in the moves for their progress, unless they are down. Members that answer

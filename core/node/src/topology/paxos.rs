@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use super::NodeTopology;
 use super::founding::member;
-use crate::ephemeral::Incarnation;
+use crate::life::Incarnation;
 use crate::lifecycle::NodeContext;
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -122,8 +122,8 @@ impl Paxos {
         acceptor: AcceptorState,
     ) -> Arc<Self> {
         let Settings { seeds, replace, .. } = &*context.settings;
-        let may_found =
-            context.incarnation == Incarnation::First && replace.is_none() && !seeds.is_empty();
+        let is_applicant = matches!(context.incarnation, Incarnation::Applicant(_));
+        let may_found = !is_applicant && replace.is_none() && !seeds.is_empty();
         let founding = may_found
             .then(|| founders.map_or_else(|| Decree::under_names(seeds), Founders::decree));
         Arc::new(Self {

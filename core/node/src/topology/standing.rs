@@ -1,40 +1,38 @@
 //! This node's standing in the cluster: whether it is about to leave or has left, which members it misses, and
 //! what it must note on disk before it follows a new topology.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, BufMut};
 use tokio::time::Instant;
 
 use super::NodeTopology;
+use crate::life::{SharedLife, marks};
 use ringkeep_base::CollectMap;
-use ringkeep_base::error::Result;
-use ringkeep_base::ids::NodeNumber;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::sync::Mutex;
+use ringkeep_life::{Cause, Event, Phase};
 use ringkeep_peers::TopologySource;
-use ringkeep_ring::{Departure, Topology};
+use ringkeep_ring::{Departure, Loss, Topology};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 
-/// Exists once this node has stored a topology in which it has left or was removed.
-const FORMER: &str = "node/former";
-const LEFT: &[u8] = b"left";
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
-/// For this long after its start, a node may take a dead member for up, because others pass on its last heartbeat.
-const STARTUP_GRACE: Duration = Duration::from_secs(5);
-
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Standing {
+    pub(super) life: Arc<SharedLife>,
     /// The number of callers that want this node to leave now.
     closing: AtomicUsize,
-    /// Whether this node was asked to leave since it started.
-    is_leaving: AtomicBool,
-    /// Whether it has left, but still forwards the operations of its application as a client.
-    has_left: AtomicBool,
+    /// Set once a topology has removed this node.
+    removal: OnceLock<Error>,
+    /// The last result of `NodeTopology::loss`, with its arguments.
+    loss: Mutex<(Epoch, BTreeSet<NodeNumber>, Loss)>,
     /// The members that are not up.
     missed: Mutex<BTreeMap<NodeNumber, Absence>>,
 }
@@ -57,7 +55,7 @@ impl Drop for Closing<'_> {
 
 impl Standing {
     /// Continues to miss the members that the previous process missed. If they cannot be read, their time begins again.
-    pub(super) fn load(engine: &dyn Engine, now: Instant) -> Self {
+    pub(super) fn load(engine: &dyn Engine, life: &Arc<SharedLife>, now: Instant) -> Self {
         let mut stored = engine
             .get(&meta_key(MISSED))
             .ok()
@@ -74,8 +72,11 @@ impl Standing {
             );
         }
         Self {
+            life: Arc::clone(life),
+            closing: AtomicUsize::new(0),
+            removal: OnceLock::new(),
+            loss: Mutex::default(),
             missed: Mutex::new(missed),
-            ..Self::default()
         }
     }
 
@@ -89,55 +90,84 @@ impl Standing {
     }
 
     pub(crate) fn begin_leave(&self) {
-        self.is_leaving.store(true, Ordering::Release);
+        self.life.tell(Event::LeaveBegan);
     }
 
+    /// Whether this node was asked to leave since it started.
     pub(crate) fn is_leaving(&self) -> bool {
-        self.is_leaving.load(Ordering::Acquire)
+        matches!(self.life.phase(), Phase::Leaving | Phase::Left)
     }
 
-    /// Returns whether this is news.
-    pub(crate) fn end_leave(&self) -> bool {
-        !self.has_left.swap(true, Ordering::AcqRel)
-    }
-
+    /// Whether it has left, but still forwards the operations of its application as a client.
     pub(crate) fn has_left(&self) -> bool {
-        self.has_left.load(Ordering::Acquire)
+        self.life.phase() == Phase::Left
     }
-}
 
-/// Whether the node of this engine has left its cluster or was removed.
-pub(crate) fn is_former_member(engine: &dyn Engine) -> Result<bool> {
-    Ok(engine.get(&meta_key(FORMER))?.is_some())
-}
-
-/// Whether the node of this engine has left after a handover.
-pub(crate) fn has_handed_over(engine: &dyn Engine) -> Result<bool> {
-    Ok(engine
-        .get(&meta_key(FORMER))?
-        .is_some_and(|cause| cause == LEFT))
+    /// The error for a node that a topology has removed.
+    pub(crate) fn removal(&self) -> Option<&Error> {
+        self.removal.get()
+    }
 }
 
 impl NodeTopology {
     /// Notes a departure of this node in the batch that stores the next topology.
-    pub(super) fn note_departure(&self, next: &Topology, batch: &mut Batch) {
-        let Some(before) = self.current() else { return };
-        let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
-            return;
+    ///
+    /// # Errors
+    /// `Closed` if this node was removed. It must not take that topology, because its engines would drop their replicas.
+    pub(super) fn note_departure(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
+        let Some(before) = self.current() else {
+            return Ok(());
         };
-        if next.departing.get(&me) == Some(&Departure::Leaving)
-            && !before.departing.contains_key(&me)
-        {
-            self.standing.begin_leave();
+        let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
+            return Ok(());
+        };
+        if !next.is_gone(me) {
+            if next.departing.get(&me) == Some(&Departure::Leaving)
+                && !before.departing.contains_key(&me)
+            {
+                self.standing.begin_leave();
+            }
+            return Ok(());
         }
-        if next.is_removed(me) || next.member_with_id(&self.id).is_none() {
-            let has_left =
-                before.departing.get(&me) == Some(&Departure::Leaving) && !next.is_removed(me);
-            batch.put(
-                meta_key(FORMER),
-                Bytes::from_static(if has_left { LEFT } else { b"removed" }),
-            );
+        if self.standing.is_leaving() && !next.is_removed(me) && next.forced <= before.epoch {
+            marks::put_former(batch, Cause::HandedOver);
+            return Ok(());
         }
+        if self.standing.removal().is_none() {
+            let mut batch = Batch::new();
+            marks::put_former(&mut batch, Cause::RemovedWithSoleCopies);
+            // If the disk refuses it, the cluster tells the next process again.
+            let _stored = self.engine.apply(batch);
+        }
+        self.standing.life.wake();
+        let text =
+            "this node was removed from the cluster: start it on an empty directory, as a new node";
+        Err(self
+            .standing
+            .removal
+            .get_or_init(|| Error::new(ErrorKind::Closed, text))
+            .clone())
+    }
+
+    /// Whether this node has taken a topology without itself, which it does only at the end of its handover.
+    pub(crate) fn has_left(&self) -> bool {
+        let is_gone = |me| self.current().is_some_and(|topology| topology.is_gone(me));
+        self.number().is_some_and(is_gone)
+    }
+
+    /// The consequences if these members never answer again. It visits every shard, so the result is kept.
+    pub(crate) fn loss(&self, topology: &Topology, missed: BTreeSet<NodeNumber>) -> Loss {
+        if missed.is_empty() {
+            return Loss::default();
+        }
+        let mut last = self.standing.loss.lock();
+        let (epoch, members, loss) = &mut *last;
+        if *epoch != topology.epoch || *members != missed {
+            *loss = topology.loss(&missed);
+            *epoch = topology.epoch;
+            *members = missed;
+        }
+        *loss
     }
 
     /// The members that this node suspects, cannot reach or has never heard, each with the duration. It counts from the first
@@ -161,8 +191,10 @@ impl NodeTopology {
         );
         let mut missed = self.standing.missed.lock();
         let now = self.env.now();
-        let is_inherited =
-            |absence: &Absence| !absence.inherited.is_zero() && now < absence.since + STARTUP_GRACE;
+        let is_inherited = |absence: &Absence| {
+            !absence.inherited.is_zero()
+                && now < absence.since + self.standing.life.config.times.settling
+        };
         missed.retain(|node, entry| absent.contains(node) || is_inherited(entry));
         let time = |node| {
             let absence = missed.entry(node).or_insert(Absence {

@@ -44,7 +44,7 @@ impl UpgradeTimer {
     /// The pending version, if this node is one of those that count.
     fn awaited_version(&self, topology: &Topology) -> Option<u8> {
         let me = self.topology.number()?;
-        if topology.opening || !topology.voters.contains(&me) {
+        if topology.is_loading_any() || !topology.voters.contains(&me) {
             return None;
         }
         topology.pending_version()

@@ -45,7 +45,8 @@ impl Store {
     /// all replicas. The default timeout is one minute.
     ///
     /// # Errors
-    /// `InvalidArgument` if the cluster has no archive, and `Timeout`.
+    /// `InvalidArgument` if the cluster has no archive, and `Timeout`. `Corruption` if the cluster has recovered from a
+    /// loss during the wait: the writes may be gone.
     #[must_use]
     pub fn wait_archived(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();
@@ -103,6 +104,8 @@ impl Store {
 
 /// Asks again if a member is busy or gone, because a later wait includes the same writes. Notes the last reason.
 async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()> {
+    let last_loss = || store.topology().map(|known| (known.cluster, known.forced));
+    let before = last_loss();
     loop {
         let waited = match store.start_task(AdminOperation::WaitArchived {}).await {
             Ok(task) => task.wait(None).await,
@@ -110,10 +113,17 @@ async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()
         };
         match waited {
             Err(error) if error.retryable() => *obstacle = Some(error),
-            ended => return ended,
+            Err(error) => return Err(error),
+            Ok(()) => break,
         }
         store.env().sleep(RETRY_PAUSE).await;
     }
+    store.refresh().await?;
+    if before.is_some() && last_loss() != before {
+        let text = "the cluster has gone on without lost members meanwhile, so the writes may be lost: read them again";
+        return Err(Error::new(ErrorKind::Corruption, text).during("wait_archived"));
+    }
+    Ok(())
 }
 
 async fn restore_archive(
@@ -316,6 +326,7 @@ mod tests {
             shard,
             key: key.into(),
             content,
+            generation: None,
         }
     }
 

@@ -522,10 +522,15 @@ impl FetchedTopology {
         let mut addresses = self.addresses();
         match operation {
             // In a network partition, the operator chooses the side on which the new era starts.
-            AdminOperation::Recover {} if self.peers.relay().is_none() => {
+            AdminOperation::Recover {} | AdminOperation::PlanRemoval { node_id: None, .. }
+                if self.peers.relay().is_none() =>
+            {
                 addresses.clone_from(&self.seeds);
             }
             AdminOperation::Leave { node_id: Some(id) }
+            | AdminOperation::PlanRemoval {
+                node_id: Some(id), ..
+            }
             | AdminOperation::Remove { node_id: id, .. } => {
                 // Asked last, because the task would end with this member.
                 let departing = self.address_of_member(id);

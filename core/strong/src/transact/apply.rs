@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use smallvec::smallvec;
 
-use super::{Leader, Run, is_only};
+use super::{Leader, Run, is_load, is_only};
 use crate::append::UnstoredBatch;
 use crate::execute::{LeaderParts, WriteSet, execute_at, reserve};
 use crate::outcomes::RequestState;
@@ -16,7 +16,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
-use ringkeep_commands::{Calls, Command, Outcome, Reply, ShardRules};
+use ringkeep_commands::{Call, Calls, Command, Outcome, Reply, ShardRules};
 use ringkeep_wire::strong::{RequestId, Transaction};
 
 impl Leader {
@@ -54,6 +54,16 @@ impl Leader {
                 .map(|()| Ok(known))
                 .map_err(|error| error.maybe_applied_if(true));
         }
+        // A load from the archive has brought the effects of requests, but not their outcomes.
+        let floor = run
+            .topology
+            .loaded
+            .get(&shard.id)
+            .copied()
+            .unwrap_or_default();
+        if identified && *again && *seen < floor && !is_load(calls) {
+            return Ok(Ok(Outcome::Unknown));
+        }
         let (mut outcome, changes) = self.execute(run, shard, state, calls, elected_ms)?;
         // A retry stores its outcome even without changes. Otherwise an earlier attempt could still take effect later.
         let is_retried_write = writes && *again;
@@ -66,7 +76,7 @@ impl Leader {
         }
         let version = match self
             .appender
-            .next_version(state.backlog.position().version.max(*seen))
+            .next_version(state.backlog.position().version.max(*seen).max(floor))
         {
             Ok(version) => version,
             Err(needed) => return Ok(Err(needed)),
@@ -115,13 +125,15 @@ impl Leader {
             keys::scan(shard.id, generation, from, to, limit, engine)
         };
         let topology = run.topology;
-        let is_restoring = topology.restoring.is_some() || topology.opening;
+        let is_loading = topology.is_loading(shard.id);
+        let is_restoring = topology.restoring.is_some() || is_loading;
         // A request that arrives late would replace what the application has written since.
-        if !is_restoring
-            && calls
-                .first()
-                .is_some_and(|call| call.command == Command::Restore)
-        {
+        let is_late = |call: &Call| match call.command {
+            Command::Restore => !is_restoring,
+            Command::Discard => !is_loading,
+            _ => false,
+        };
+        if calls.iter().any(is_late) {
             let text = "the key's leader knows of no restore in progress";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
@@ -153,11 +165,7 @@ impl Leader {
             && (!changes.0.is_empty() || measures())
         {
             // The archive may have a value from before the limit was lowered. It is evicted later.
-            let max_bytes = if topology.opening {
-                u64::MAX
-            } else {
-                max_bytes
-            };
+            let max_bytes = if is_loading { u64::MAX } else { max_bytes };
             self.replicas
                 .caches
                 .count(shard.id, generation, max_bytes, &mut changes)?;

@@ -119,6 +119,7 @@ extensible! {
         busy,
         missed: (2 * MEMBERS_MAX, (), ()),
         closing,
+        has_archive,
         stored_bytes,
     }
 }

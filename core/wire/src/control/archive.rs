@@ -12,7 +12,7 @@ use ringkeep_base::ids::Epoch;
 use ringkeep_ring::shard::{Position, ShardId};
 
 /// The most shards in a message. A frame has no room for more.
-const SHARDS_MAX: usize = 1 << 22;
+pub(super) const SHARDS_MAX: usize = 1 << 22;
 /// The most roots of one shard.
 const ROOTS: (usize, ()) = (64, ());
 
@@ -23,12 +23,15 @@ pub enum ArchiveMarks {
     Strong(BTreeMap<ShardId, Position>),
     /// The Merkle roots of copies of each shard.
     Eventual(BTreeMap<ShardId, Vec<u128>>),
+    /// The positions of strong shards that have lost their majority. The answer lists the replicas that have reached them.
+    Lost(BTreeMap<ShardId, Position>),
 }
 
 extensible! {
     enum ArchiveMarks {
         0 => Strong(positions: (SHARDS_MAX, (), ())),
         1 => Eventual(roots: (SHARDS_MAX, (), ROOTS)),
+        2 => Lost(positions: (SHARDS_MAX, (), ())),
     }
 }
 
@@ -75,12 +78,14 @@ messages! {
         eventual_ms: Option<u64>,
         /// The archive has all writes before the archiver's demand with this number.
         served: u64,
-        /// The reason why a cluster is still opening.
+        /// The progress of a load from the archive.
         activity: String,
         /// Why the archive cannot be read or written.
         failure: Option<Error>,
-        /// Whether a later cluster has taken the archive over, so that this one must stop.
-        is_succeeded: bool,
+        /// Whether the archiver reads the head in time, and finds no claim there. Otherwise all members read it.
+        watches_head: bool,
+        /// Whether another member should archive, because this one cannot reach the archive.
+        is_cut_off: bool,
         /// The archiver's setting `archive`.
         url: String,
     }

@@ -4,6 +4,7 @@ use super::topology::PARTITIONS;
 use crate::layout::extensible::{extensible, messages};
 use ringkeep_base::ids::ClusterId;
 use ringkeep_membership::gossip::{Ack, Syn};
+use ringkeep_membership::state::LifeReport;
 use ringkeep_membership::{Digest, GossipState};
 use ringkeep_ring::topology::MEMBERS_MAX;
 
@@ -34,6 +35,7 @@ messages! {
 
 extensible! { Syn { own, digests: MEMBERS } }
 extensible! { Ack { own, states: MEMBERS, wanted: MEMBERS, digests: MEMBERS } }
+extensible! { LifeReport { phase, waits_for, set_aside } }
 extensible! { Digest { number, start, heartbeat, version } }
 extensible! {
     GossipState {
@@ -48,6 +50,7 @@ extensible! {
         release,
         recovering: PARTITIONS,
         problems: (256, ()),
+        life,
         suspects: MEMBERS,
         now,
         system_ms,

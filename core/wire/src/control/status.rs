@@ -48,6 +48,10 @@ messages! {
         location: String,
         /// `joining`, `up`, `suspect`, `down` or `leaving`.
         state: String,
+        /// Its phase, such as `copying`, `probation` or `serving`. Empty until the member has reported it.
+        phase: String,
+        /// What it waits for, and until when. Empty if nothing.
+        waits_for: String,
         /// Share of the default bucket's replicas that the member owns, from 0 to 1.
         owns: f64,
         /// Pending hints for this member: keys, whole partitions and fallback copies.

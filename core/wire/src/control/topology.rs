@@ -1,5 +1,6 @@
 //! The layout of the topology, as it is agreed on, stored and sent. A decoded topology is validated as a whole.
 
+use super::archive::SHARDS_MAX;
 use crate::layout::extensible::{extensible, put, read, values};
 use ringkeep_base::{Capabilities, Error, Result, VersionRange};
 use ringkeep_ring::bucket::REPLICA_DATA_CENTRES_MAX;
@@ -45,6 +46,9 @@ extensible! {
         lost: PARTITIONS,
         restoring,
         opening,
+        loading: (SHARDS_MAX, ()),
+        loaded: (SHARDS_MAX, (), ()),
+        forced,
         origin,
         generation,
         version_floor,

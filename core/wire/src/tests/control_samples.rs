@@ -15,7 +15,7 @@ use ringkeep_base::{Capabilities, Error, ErrorKind, VersionRange};
 use ringkeep_causality::{Payload, Record, Sibling};
 use ringkeep_membership::consensus::{Ballot, Vote};
 use ringkeep_membership::gossip::{Ack, Syn};
-use ringkeep_membership::{Decree, Digest, GossipState};
+use ringkeep_membership::{Decree, Digest, GossipState, LifeReport};
 use ringkeep_ring::moves::Report;
 use ringkeep_ring::shard::{Position, ShardId, Term};
 use ringkeep_ring::{
@@ -148,6 +148,20 @@ pub(super) fn topology() -> Topology {
         lost: [PartitionId(3), PartitionId(7)].into(),
         restoring: Some(0x1122_3344),
         opening: true,
+        loading: [ShardId {
+            partition: PartitionId(1),
+            bucket: BucketId(2),
+        }]
+        .into(),
+        loaded: [(
+            ShardId {
+                partition: PartitionId(0),
+                bucket: BucketId(1),
+            },
+            Time(76),
+        )]
+        .into(),
+        forced: EARLIER,
         origin: CLUSTER,
         generation: 1,
         version_floor: Time(77),
@@ -250,6 +264,7 @@ fn topologies() -> Samples {
         busy: true,
         missed: [(NodeNumber(2), Duration::from_secs(31))].into(),
         closing: true,
+        has_archive: true,
         stored_bytes: 1 << 40,
     };
     vec![
@@ -281,6 +296,11 @@ fn gossip() -> Samples {
         release: "0.1.0".to_owned(),
         recovering: [PartitionId(0), PartitionId(258)].into(),
         problems: vec!["the disk is full".to_owned()],
+        life: LifeReport {
+            phase: "serving".to_owned(),
+            waits_for: "the archive".to_owned(),
+            set_aside: "some writes".to_owned(),
+        },
         system_ms: 99,
     };
     let digest = Digest {
@@ -325,6 +345,8 @@ fn status() -> Samples {
         address: "db2.example:7400".to_owned(),
         location: "aws/eu/b".to_owned(),
         state: "suspect".to_owned(),
+        phase: "serving".to_owned(),
+        waits_for: "the archive".to_owned(),
         owns: 0.25,
         hints_pending: 17,
         version: "0.1.0".to_owned(),
@@ -560,7 +582,8 @@ fn archive() -> Samples {
         served: 2,
         activity: "10 % of 20 MB are restored".to_owned(),
         failure: Some(failure()),
-        is_succeeded: false,
+        watches_head: true,
+        is_cut_off: true,
         url: "s3://bucket/app".to_owned(),
     };
     let ticket = control::ArchiveTicket {

@@ -53,6 +53,7 @@ function actions(member, me) {
 
 function row(member, me) {
   const { id, number, state, address, location, owns, load, hints_pending: pending, clock_ahead_ms: ahead } = member
+  const phase = member.phase + (member.waits_for ? `, waits for ${member.waits_for}` : '')
   const figure = (label, text) => element('td', { class: 'figure', 'data-label': label }, text)
   const out = () => single(number)
   const listeners = { pointerenter: out, focusin: out, pointerleave: () => single(), focusout: () => single() }
@@ -66,6 +67,7 @@ function row(member, me) {
       element('b', {}, `n${number}`),
       id === me ? element('span', { class: 'me' }, 'this node') : '',
       element('small', { title: id }, [address, location].filter(Boolean).join(' · ') || id),
+      element('small', { title: phase }, phase),
     ),
     element('td', { 'data-label': 'State' }, element('span', { class: 'chip', 'data-state': state }, state)),
     figure('Owns', `${amount(owns * 100)} %`),

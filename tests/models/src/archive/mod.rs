@@ -1,9 +1,9 @@
-//! Model checks of the archive: the marks of a strong shard, the succession of clusters, and the collection of
-//! segments. They state the rules themselves, and call no production code. Eventual shards, changes of the owners or
-//! buckets, and damaged replicas are not modelled.
+//! Model checks of the archive: the marks of a strong shard, and the collection of segments. They state the rules
+//! themselves, and call no production code. Eventual shards, changes of the owners or buckets, and damaged
+//! replicas are not modelled.
 
 mod collection;
-mod generations;
+
 mod marks;
 
 use std::hash::Hash;

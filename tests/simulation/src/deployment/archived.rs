@@ -1,16 +1,19 @@
 //! A deployment with an archive, whose clusters succeed each other. Its application is that of `Journal`. Each failure
 //! shows the seed, the time, the status of all replicas, and the head.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use ringkeep::{Node, Secret, Settings};
 use ringkeep_archive::{Archive, Head, MemoryObjects};
+use ringkeep_ring::Topology;
 
 use super::{Deployment, NAME};
 use crate::cluster::address;
-use crate::journal::{Journal, Reach, STRONG, random_value};
+use crate::journal::{Journal, Reach, STRONG, Span, random_value};
 
 const SECOND: Duration = Duration::from_secs(1);
 const SECRET: &str = "the-secret-of-the-simulated-archive-0123456789";
@@ -133,6 +136,15 @@ impl Deployment {
         head.expect("the archive exists")
     }
 
+    /// The present span, according to the head.
+    pub async fn span(&self) -> Span {
+        let roster = &self.head().await.roster;
+        Span {
+            cluster: roster.cluster,
+            forced: roster.forced,
+        }
+    }
+
     /// Waits until the head fulfills a condition, and returns it.
     pub async fn await_head(&self, what: &str, holds: &dyn Fn(&Head) -> bool) -> Arc<Head> {
         let deadline = self.env.deadline(PATIENCE);
@@ -169,30 +181,43 @@ impl Deployment {
     /// Allows the present cluster to lose the lag that it reports now, and all later writes.
     pub async fn allow_loss_of_lag(&self) -> Reach {
         let reach = self.reported_reach().await;
-        self.journal.allow_loss(self.head().await.cluster, reach);
+        self.journal.allow_loss(self.span().await, reach);
         reach
     }
 
     /// Waits until a replica serves this generation, and checks its data as soon as it is ready. Returns the
     /// time until it served.
     pub async fn await_generation(&self, generation: u32) -> Duration {
+        let step = format!("generation {generation} serves");
+        self.await_service(&step, &|topology| topology.generation == generation)
+            .await
+    }
+
+    /// Like `await_generation`, for a recovery in place that ends this span.
+    pub async fn await_recovery(&self, span: Span) -> Duration {
+        let is_later =
+            |topology: &Topology| topology.cluster == span.cluster && topology.forced > span.forced;
+        self.await_service("the cluster has recovered in place", &is_later)
+            .await
+    }
+
+    async fn await_service(&self, step: &str, is_meant: &dyn Fn(&Topology) -> bool) -> Duration {
         let began = self.stopwatch.elapsed();
         let deadline = self.env.deadline(PATIENCE);
         let serves = |replica: &u32| {
             let topology = self.node(*replica).topology();
-            topology.is_some_and(|now| now.generation == generation && !now.opening)
+            topology.is_some_and(|now| is_meant(&now) && !now.is_loading_any())
         };
-        let step = format!("generation {generation} serves");
         let first = loop {
             if let Some(replica) = self.running().into_iter().find(serves) {
                 break replica;
             }
-            self.require(!deadline.passed(), &step).await;
+            self.require(!deadline.passed(), step).await;
             self.env.sleep(SECOND / 10).await;
         };
         let waited = self.stopwatch.elapsed() - began;
         self.ready(first).await;
-        self.check_journal(first, &step).await;
+        self.check_journal(first, step).await;
         waited
     }
 
@@ -205,6 +230,63 @@ impl Deployment {
         faults.truncate(FAULTS_SHOWN);
         let text = format!("{step}, and m{replica} has all data. {count} findings: {faults:#?}");
         self.require(count == 0, &text).await;
+    }
+
+    /// Checks that each key that was put in this time is served, or has been set aside. Returns the number of the latter.
+    pub async fn check_set_aside(&self, acked_ms: Range<u64>) -> usize {
+        let missing = self.journal.missing(self.oldest().store(), acked_ms).await;
+        let missing = missing.expect("the keys can be read");
+        let saved = self.keys_set_aside().await.expect("the writes can be read");
+        let lost = Vec::from_iter(missing.difference(&saved));
+        self.require(
+            lost.is_empty(),
+            &format!("these keys are set aside: {lost:?}"),
+        )
+        .await;
+        missing.len()
+    }
+
+    async fn keys_set_aside(&self) -> ringkeep::Result<BTreeSet<Bytes>> {
+        let secret = Secret::new(SECRET);
+        let mut keys = BTreeSet::new();
+        for objects in [&self.objects, &self.set_aside] {
+            let place = Archive::new(self.env.clone(), objects.handle(), Some(&secret), 1 << 20);
+            for member in place.list_set_aside().await? {
+                let archive = place.set_aside_by(&member);
+                let mut reader = archive.reader(&archive.point(None).await?.head, None, None);
+                let items = reader.next(usize::MAX).await?;
+                keys.extend(items.into_iter().map(|item| item.key));
+            }
+        }
+        Ok(keys)
+    }
+
+    /// Writes through a replica until it is dropped, and requires each write to succeed. It uses all partitions of which
+    /// these other replicas own no majority.
+    pub async fn require_service_without(&self, replica: u32, absent: &[u32]) -> ! {
+        let node = self.node(replica);
+        let topology = node.topology().expect("the replica is a member");
+        let bucket = topology.bucket_named(STRONG).expect("the bucket exists");
+        let ids = Vec::from_iter(absent.iter().map(|replica| self.node(*replica).id()));
+        let mut keys = BTreeMap::new();
+        for key in (0..64).map(|index| format!("probe{index}")) {
+            let partition = topology.partition_of(bucket.id, key.as_bytes());
+            let owners = topology.owners(partition, bucket);
+            let gone = owners
+                .iter()
+                .filter(|owner| ids.contains(&topology.members[owner].id));
+            if 2 * gone.count() < owners.len() {
+                keys.insert(partition, key);
+            }
+        }
+        loop {
+            self.env.sleep(SECOND / 2).await;
+            for key in keys.values() {
+                let put = node.default_bucket().put(key.clone(), "value").await;
+                self.require(put.is_ok(), &format!("m{replica} writes {key}: {put:?}"))
+                    .await;
+            }
+        }
     }
 
     /// Waits for all replicas, and checks the data.

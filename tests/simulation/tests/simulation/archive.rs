@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use ringkeep::{BucketSettings, Replicas, Settings};
-use ringkeep_archive::State;
+
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{HOT_WHEEL, Load, Reach, STRONG};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
-/// The default of `archive_silence_ms`.
-const SILENCE: Duration = Duration::from_secs(45);
+/// The default time after which a member that is not listed counts as dead.
+pub(crate) const ABSENCE: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug)]
 enum Order {
@@ -57,7 +57,7 @@ async fn wait_archived(app: &Deployment, replica: u32) {
         strong_ms: now_ms,
         eventual_ms: now_ms,
     };
-    app.journal.allow_loss(app.head().await.cluster, reach);
+    app.journal.allow_loss(app.span().await, reach);
 }
 
 async fn close_all(app: &Deployment, order: Order) {
@@ -95,7 +95,7 @@ fn close_in_each_order(tune: fn(&mut Settings)) {
                 app.add_many(replicas).await;
                 let waited = app.await_generation(generation).await;
                 app.require(
-                    waited < SECOND * 30,
+                    waited < SECOND * 5,
                     &format!("no wait after a clean stop: {waited:?}"),
                 )
                 .await;
@@ -122,8 +122,8 @@ fn a_kill_of_all_loses_at_most_the_reported_lag() {
             app.env.sleep(SECOND * 37).await;
             allow_usual_loss(app).await;
             let waited = kill_all_and_restore(app).await;
-            let is_in_time = (SILENCE..SILENCE * 2).contains(&waited);
-            app.require(is_in_time, &format!("a wait of 45 s: {waited:?}"))
+            let is_in_time = (ABSENCE..SECOND * 30).contains(&waited);
+            app.require(is_in_time, &format!("a wait of 20 s: {waited:?}"))
                 .await;
         }
     });
@@ -211,17 +211,20 @@ fn queues_expiry_and_settings_return_and_a_cache_is_empty() {
 }
 
 #[test]
-fn the_survivor_of_three_starts_again_from_the_archive() {
+fn the_survivor_of_three_recovers_in_place() {
     for lost in [[0, 1], [1, 2]] {
         with_three(async |app| {
+            let span = app.span().await;
             allow_usual_loss(app).await;
             app.lose(&lost);
+            let survivor = app.oldest().id();
             app.add_many(2).await;
-            let waited = app.await_generation(2).await;
-            let is_in_time = (SILENCE..SILENCE * 3).contains(&waited);
-            app.require(is_in_time, &format!("45 s without {lost:?}: {waited:?}"))
+            let waited = app.await_recovery(span).await;
+            let is_in_time = (ABSENCE..ABSENCE * 2).contains(&waited);
+            app.require(is_in_time, &format!("20 s without {lost:?}: {waited:?}"))
                 .await;
-            app.settle_and_check("the survivor has joined").await;
+            app.settle_and_check("the replacements have joined").await;
+            assert_eq!(app.oldest().id(), survivor);
         });
     }
 }
@@ -230,18 +233,15 @@ fn the_survivor_of_three_starts_again_from_the_archive() {
 fn a_survivor_waits_ten_minutes_for_members_that_are_listed() {
     with_three(async |app| {
         allow_usual_loss(app).await;
-        let began = app.stopwatch.elapsed();
         app.kill(1);
         app.kill(2);
-        app.await_head("the survivor gives up", &|head| head.state != State::Open)
-            .await;
-        let waited = app.stopwatch.elapsed() - began;
+        let waited = app.await_recovery(app.span().await).await;
         let is_in_time = (590..660).contains(&waited.as_secs());
         app.require(is_in_time, &format!("a wait of ten minutes: {waited:?}"))
             .await;
         app.lose(&[1, 2]);
         app.add_many(2).await;
-        app.await_generation(2).await;
+        app.settle_and_check("the replacements have joined").await;
     });
 }
 
@@ -268,7 +268,7 @@ fn one_good_replica_gets_ready_while_all_others_keep_crashing() {
             let rollback = async {
                 app.env.sleep(SECOND * 40).await;
                 let good = app.add().await;
-                let ready = app.env.deadline(SECOND * 1_500);
+                let ready = app.env.deadline(SECOND * 120);
                 let node = app.node(good);
                 let ready = ready.limit(node.ready_once()).await;
                 let step =
@@ -290,9 +290,9 @@ fn one_good_replica_gets_ready_while_all_others_keep_crashing() {
 }
 
 #[test]
-fn a_member_that_returns_in_time_keeps_the_generation() {
+fn a_member_that_returns_in_time_prevents_a_recovery() {
     with_three(async |app| {
-        let cluster = app.head().await.cluster;
+        let span = app.span().await;
         app.kill(1);
         app.kill(2);
         app.env.sleep(SECOND * 120).await;
@@ -302,26 +302,35 @@ fn a_member_that_returns_in_time_keeps_the_generation() {
         app.add().await;
         app.env.sleep(SECOND * 60).await;
         app.settle_and_check("a member has returned").await;
-        app.require(app.head().await.cluster == cluster, "the same cluster")
-            .await;
+        app.require(app.span().await == span, "no recovery").await;
     });
 }
 
 #[test]
-fn a_shard_without_a_majority_ends_the_generation() {
+fn shards_with_a_majority_serve_while_others_are_recovered() {
     Deployment::run_archived(
         1,
         7,
-        |_| {},
+        |settings| settings.partitions = 16,
         async |app| {
+            let span = app.span().await;
             let ring = app.node(0).ring().unwrap();
-            let owners = &ring[0][..2];
-            let mut lost = app.running();
-            lost.retain(|replica| owners.contains(&app.node(*replica).id()));
+            let is_lost = |replica: &u32| ring[0][..2].contains(&app.node(*replica).id());
+            let (lost, survivors): (Vec<_>, Vec<_>) = app.running().into_iter().partition(is_lost);
+            let ids = || Vec::from_iter(survivors.iter().map(|replica| app.node(*replica).id()));
+            let before = ids();
             allow_usual_loss(app).await;
-            app.lose(&lost);
-            app.await_generation(2).await;
-            app.settle_and_check("all survivors have joined").await;
+            let recovery = async {
+                app.lose(&lost);
+                app.await_recovery(span).await;
+                app.settle_and_check("the shards have new owners").await;
+            };
+            tokio::select! {
+                biased;
+                _ = app.require_service_without(survivors[0], &lost) => {}
+                () = recovery => {}
+            }
+            assert_eq!(ids(), before);
         },
     );
 }
@@ -329,13 +338,13 @@ fn a_shard_without_a_majority_ends_the_generation() {
 #[test]
 fn kept_disks_never_give_up_and_are_never_restored_over() {
     Deployment::run_archived(1, 3, keep_disks, async |app| {
-        let cluster = app.head().await.cluster;
+        let cluster = app.head().await.roster.cluster;
         app.lose(&[1, 2]);
-        app.env.sleep(SILENCE * 3).await;
-        app.require(app.head().await.state == State::Open, "an open head")
+        app.env.sleep(ABSENCE * 6).await;
+        app.require(app.head().await.roster.claim.is_none(), "no claim")
             .await;
         app.kill(0);
-        app.env.sleep(SILENCE * 2).await;
+        app.env.sleep(ABSENCE * 4).await;
         for replica in 0..3 {
             app.start(replica).await;
         }
@@ -347,11 +356,14 @@ fn kept_disks_never_give_up_and_are_never_restored_over() {
         app.settle_and_check("all are back after a clean stop")
             .await;
         app.env.sleep(SECOND * 35).await;
-        app.require(app.head().await.cluster == cluster, "the same cluster")
-            .await;
+        app.require(
+            app.head().await.roster.cluster == cluster,
+            "the same cluster",
+        )
+        .await;
         allow_usual_loss(app).await;
         let waited = kill_all_and_restore(app).await;
-        app.require(waited >= SILENCE, "the head no longer counts as closed")
+        app.require(waited >= ABSENCE, "the head no longer counts as closed")
             .await;
     });
 }

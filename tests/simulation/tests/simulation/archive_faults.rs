@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use ringkeep::{BucketSettings, Replicas, Secret, Settings};
-use ringkeep_archive::{Head, ObjectFaults, State};
+use ringkeep_archive::{Head, ObjectFaults};
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL, GRACE};
 use ringkeep_simulation::journal::Load;
 
@@ -184,12 +184,12 @@ fn a_server_that_ignores_conditions_is_refused() {
 #[test]
 fn a_second_set_leaves_the_archive_of_a_living_one_alone() {
     with_three(async |app| {
-        let cluster = app.head().await.cluster;
+        let cluster = app.head().await.roster.cluster;
         let others = app.add_other_set().await;
         app.env.sleep(SECOND * 40).await;
         expect_unready(app, others[1], "its own archive").await;
         app.require(
-            app.head().await.cluster == cluster,
+            app.head().await.roster.cluster == cluster,
             "the first set has the head",
         )
         .await;
@@ -236,12 +236,17 @@ fn another_member_continues_a_restore() {
                 ..ObjectFaults::default()
             });
             app.add_many(3).await;
-            let has_progress =
-                |head: &Head| matches!(head.state, State::Restoring { after: Some(_) });
+            let has_progress = |head: &Head| {
+                head.restore
+                    .as_ref()
+                    .is_some_and(|restore| restore.after.is_some())
+            };
             let begun = app
                 .await_head("the restore records its progress", &has_progress)
                 .await;
-            let is_loader = |replica: &u32| app.node(*replica).id() == begun.writer.id;
+            let is_loader = |replica: &u32| {
+                app.node(*replica).id() == begun.restore.as_ref().unwrap().loader.id
+            };
             let loader = app.running().into_iter().find(is_loader).unwrap();
             if is_paused {
                 app.pause_switch(loader).begin();
@@ -250,15 +255,15 @@ fn another_member_continues_a_restore() {
             }
             app.objects.set_faults(ObjectFaults::default());
             app.add().await;
-            let is_open = |head: &Head| match (&head.state, &begun.state) {
-                (State::Restoring { after }, State::Restoring { after: before }) => {
-                    assert!(
-                        after >= before,
-                        "the restore went back from {before:?} to {after:?}"
-                    );
-                    false
-                }
-                _ => true,
+            let is_open = |head: &Head| {
+                let (Some(now), Some(before)) = (&head.restore, &begun.restore) else {
+                    return true;
+                };
+                assert!(
+                    now.after >= before.after,
+                    "the restore went back from {before:?} to {now:?}"
+                );
+                false
             };
             app.await_head("another member ends the restore", &is_open)
                 .await;
@@ -275,30 +280,28 @@ fn another_member_continues_a_restore() {
 }
 
 #[test]
-fn the_waits_outlast_processes_that_live_for_thirty_seconds() {
+fn the_waits_outlast_processes_that_live_for_fifteen_seconds() {
     for lost in [&[0_u32, 1, 2][..], &[1, 2][..]] {
         with_three(async |app| {
+            let span = app.span().await;
             allow_usual_loss(app).await;
             app.lose(lost);
             app.add_many(u32::try_from(lost.len()).unwrap()).await;
             let deadline = app.env.deadline(SECOND * 240);
             loop {
-                app.env.sleep(SECOND * 30).await;
-                if app.head().await.generation == 2 {
+                app.env.sleep(SECOND * 15).await;
+                if app.span().await != span {
                     break;
                 }
-                app.require(
-                    !deadline.passed(),
-                    &format!("a new generation without {lost:?}"),
-                )
-                .await;
+                app.require(!deadline.passed(), &format!("a recovery without {lost:?}"))
+                    .await;
                 for replica in app.running() {
                     app.kill(replica);
                     app.env.sleep(SECOND / 10).await;
                     app.start(replica).await;
                 }
             }
-            app.await_generation(2).await;
+            app.settle_and_check("the cluster has recovered").await;
         });
     }
 }
@@ -336,7 +339,7 @@ fn a_removed_member_brings_no_deleted_key_back() {
         app.isolate(2, &[0, 1, 3]);
         app.list(2, false);
         app.add().await;
-        let is_gone = |head: &Head| head.members.iter().all(|one| one.id != removed.id());
+        let is_gone = |head: &Head| head.roster.members.iter().all(|one| one.id != removed.id());
         app.await_head("the member is removed", &is_gone).await;
         delete_the_key(app).await;
         app.env.sleep(SECOND * 180).await;
@@ -384,7 +387,7 @@ fn a_later_loss_does_not_count_as_lag() {
             }
             app.env.sleep(SECOND * 300).await;
             app.kill(1);
-            app.await_head("the survivor gives up", &|head| head.state != State::Open)
+            app.await_head("a verdict", &|head| head.roster.verdict.is_some())
                 .await;
         },
     );
@@ -401,8 +404,9 @@ fn a_survivor_with_much_newer_data_keeps_the_archive() {
         app.add_other_set().await;
         app.env.sleep(SECOND * 900).await;
         let head = app.head().await;
-        let is_kept = head.generation == 1 && head.state == State::Open;
+        let is_kept = head.generation == 1 && head.roster.verdict.is_none();
         app.require(is_kept, "all wait for an operator").await;
+        require_note(app, 0, "ringkeep recover").await;
     });
 }
 
@@ -495,8 +499,8 @@ fn one_old_image_does_not_stop_the_archive() {
 async fn require_note(app: &Deployment, replica: u32, part: &str) {
     let status = app.node(replica).status().await.unwrap();
     let has_note = status.notes.iter().any(|note| note.contains(part));
-    let expectation = format!("m{replica} is degraded, and says {part:?}");
-    app.require(status.health == "degraded" && has_note, &expectation)
+    let expectation = format!("m{replica} is not healthy, and says {part:?}");
+    app.require(status.health != "healthy" && has_note, &expectation)
         .await;
 }
 
@@ -548,6 +552,7 @@ fn two_of_three_listed_seeds_are_replaced_at_once() {
     // The survivor runs all the time, or returns after the others have founded a cluster.
     for returns_later in [false, true] {
         Deployment::run_archived(1, 3, list_the_seeds, async |app| {
+            let span = app.span().await;
             allow_usual_loss(app).await;
             app.kill(1);
             app.kill(2);
@@ -563,16 +568,16 @@ fn two_of_three_listed_seeds_are_replaced_at_once() {
                 app.env.sleep(SECOND * 10).await;
                 app.start(0).await;
             }
-            let waited = app.await_generation(2).await;
+            let waited = app.await_recovery(span).await;
             let expectation = format!("no long wait: {waited:?}");
-            app.require(waited < SECOND * 180, &expectation).await;
+            app.require(waited < SECOND * 60, &expectation).await;
             app.settle_and_check("the survivor has joined").await;
         });
     }
 }
 
 #[test]
-fn the_archive_follows_a_recovery_that_has_lost_writes() {
+fn an_operator_who_recovers_from_an_old_disk_gets_the_data_of_the_archive() {
     with_three(async |app| {
         app.journal.set_load(Load::Idle);
         let late = BucketSettings::named("late", Replicas::Count(3));
@@ -588,13 +593,16 @@ fn the_archive_follows_a_recovery_that_has_lost_writes() {
         app.node(2).recover().await.unwrap();
         app.add_many(2).await;
         app.settle().await;
-        app.node(2).wait_archived(None).await.unwrap();
+        let found = app.oldest().store().bucket("late").get("lost").await;
+        assert!(
+            matches!(found, Ok(Some(_))),
+            "after the recovery: {found:?}"
+        );
         app.stop(&app.running()).await;
         app.add_many(3).await;
         app.settle().await;
         let found = app.oldest().store().bucket("late").get("lost").await;
-        let expectation = format!("the restore has what the cluster had: {found:?}");
-        app.require(matches!(found, Ok(None)), &expectation).await;
+        assert!(matches!(found, Ok(Some(_))), "after the restore: {found:?}");
     });
 }
 
@@ -627,40 +635,21 @@ fn a_key_that_was_deleted_while_the_archive_was_off_stays_deleted() {
 }
 
 #[test]
-fn a_replica_that_has_passed_over_crashing_members_joins_them_when_they_return() {
+fn members_that_return_with_their_disks_void_the_claim_of_a_new_replica() {
     with_three(async |app| {
+        let span = app.span().await;
         for replica in 0..3 {
             app.kill(replica);
         }
-        let new = app.add().await;
-        app.env.sleep(SECOND * 120).await;
-        let has_founded = app.node(new).status().await.unwrap().members.len() == 1;
-        app.require(has_founded, "it has founded a cluster").await;
+        app.add().await;
+        app.await_head("a claim", &|head| head.roster.claim.is_some())
+            .await;
         for replica in 0..3 {
             app.start(replica).await;
         }
         app.env.sleep(SECOND * 60).await;
         app.settle_and_check("it has joined the others").await;
-        app.require(app.head().await.generation == 1, "nothing was restored")
+        app.require(app.span().await == span, "nothing was restored")
             .await;
-    });
-}
-
-#[test]
-fn a_survivor_that_closes_during_its_last_upload_says_if_that_fails() {
-    with_three(async |app| {
-        app.lose(&[1, 2]);
-        app.objects.set_faults(ObjectFaults {
-            latency: SECOND * 2,
-            ..ObjectFaults::default()
-        });
-        app.await_head("the survivor gives up", &|head| head.state != State::Open)
-            .await;
-        // Its write of the head gets an answer, but its upload needs two more requests.
-        app.env.sleep(SECOND * 2).await;
-        set_down(app, true);
-        app.env.sleep(SECOND * 20).await;
-        let closed = app.node(0).close(Some(GRACE)).await;
-        assert!(closed.is_err(), "{closed:?}");
     });
 }

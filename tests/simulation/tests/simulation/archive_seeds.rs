@@ -16,12 +16,25 @@ enum Step {
     Roll,
     BadRelease,
     LoseMachine,
+    Split,
+    Pause,
+    FailLookups,
+    CutOffBucket,
+    AddRival,
     CloseAll,
     KillAll,
     LoseMajority,
 }
 
 const DEPLOYMENTS: [Step; 3] = [Step::Roll, Step::BadRelease, Step::LoseMachine];
+/// Faults that must cost no write and no member.
+const FAULTS: [Step; 5] = [
+    Step::Split,
+    Step::Pause,
+    Step::FailLookups,
+    Step::CutOffBucket,
+    Step::AddRival,
+];
 const DISASTERS: [Step; 3] = [Step::CloseAll, Step::KillAll, Step::LoseMajority];
 
 fn index_below(app: &Deployment, bound: usize) -> usize {
@@ -42,7 +55,7 @@ fn random_faults(app: &Deployment) -> ObjectFaults {
 
 /// Closes all replicas. Only an error of `close` excuses a loss.
 async fn close_all(app: &Deployment) {
-    let cluster = app.head().await.cluster;
+    let span = app.span().await;
     let reach = app.reported_reach().await;
     let close = async |replica: u32| {
         app.env
@@ -54,7 +67,7 @@ async fn close_all(app: &Deployment) {
     };
     let closed = join_all(app.running().into_iter().map(close)).await;
     if closed.iter().any(Result::is_err) {
-        app.journal.allow_loss(cluster, reach);
+        app.journal.allow_loss(span, reach);
     }
 }
 
@@ -68,21 +81,73 @@ async fn kill_all_but(app: &Deployment, survivors: usize) {
     app.lose(&lost);
 }
 
+/// Lets a fault hit some replicas for up to three minutes. The partitions that keep a majority serve all the time.
+async fn disturb(app: &Deployment, step: Step) {
+    let span = app.span().await;
+    let all = app.running();
+    let mut others = all.clone();
+    let count = 1 + index_below(app, all.len() / 2);
+    let hit = Vec::from_iter((0..count).map(|_| others.remove(index_below(app, others.len()))));
+    let mut absent = &hit[..];
+    let mut rivals = Vec::new();
+    match step {
+        Step::Split => app.split_off(&hit),
+        Step::Pause => hit
+            .iter()
+            .for_each(|replica| app.pause_switch(*replica).begin()),
+        Step::FailLookups => {
+            all.iter().for_each(|replica| app.list(*replica, false));
+            app.split_off(&hit);
+        }
+        Step::CutOffBucket => {
+            hit.iter()
+                .for_each(|replica| app.cut_off_bucket(*replica, true));
+            absent = &[];
+        }
+        _ => {
+            rivals.extend(app.add_other_set().await);
+            absent = &[];
+        }
+    }
+    tokio::select! {
+        biased;
+        _ = app.require_service_without(others[0], absent) => {}
+        () = app.env.sleep(Duration::from_millis(app.env.random_below(180_000))) => {}
+    }
+    app.lose(&rivals);
+    app.network.heal_all();
+    for replica in all {
+        app.list(replica, true);
+        app.cut_off_bucket(replica, false);
+        app.pause_switch(replica).end();
+    }
+    app.env.sleep(SECOND * 10).await;
+    app.require(app.span().await == span, "no recovery").await;
+}
+
 async fn take(app: &Deployment, step: Step) {
     let replicas = app.running().len();
+    let span = app.span().await;
     let generation = app.head().await.generation;
     let platform = Platform::new(app);
     match step {
         Step::Roll => return platform.roll().await,
         Step::BadRelease => return platform.ship_bad_release().await,
         Step::LoseMachine => return platform.lose_machine().await,
+        Step::Split | Step::Pause | Step::FailLookups | Step::CutOffBucket | Step::AddRival => {
+            return disturb(app, step).await;
+        }
         Step::CloseAll => close_all(app).await,
         Step::KillAll => kill_all_but(app, 0).await,
         Step::LoseMajority => kill_all_but(app, 1).await,
     }
     let missing = replicas - app.running().len();
     app.add_many(u32::try_from(missing).unwrap()).await;
-    app.await_generation(generation + 1).await;
+    if missing == replicas {
+        app.await_generation(generation + 1).await;
+    } else {
+        app.await_recovery(span).await;
+    }
 }
 
 /// Returns the history of the application, and the names and sizes of all objects.
@@ -95,7 +160,7 @@ fn run(seed: u64, rounds: u32) -> String {
         |_| {},
         async |app| {
             for _ in 0..rounds {
-                for steps in [DEPLOYMENTS, DISASTERS] {
+                for steps in [&DEPLOYMENTS[..], &FAULTS, &DISASTERS] {
                     let step = steps[index_below(app, steps.len())];
                     let faults = random_faults(app);
                     println!(

@@ -17,6 +17,7 @@ mod feeds;
 mod joining;
 mod large;
 mod levels;
+mod life;
 mod local_reads;
 mod planted;
 mod platform;

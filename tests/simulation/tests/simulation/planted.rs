@@ -92,7 +92,7 @@ pub(crate) fn is_caught(bug: Bug, breaks: impl Fn(u64) -> bool) {
 #[test]
 fn every_planted_bug_has_a_stored_seed() {
     let (seeds, _lock) = read_seeds();
-    for bug in Bug::ALL {
+    for bug in Bug::ALL.iter().filter(|bug| !Bug::OF_LIFE.contains(bug)) {
         assert!(
             seeds.contains_key(&format!("{bug:?}")),
             "{bug:?} has no seed: run its test with UPDATE_SEEDS=1"

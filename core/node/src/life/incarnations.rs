@@ -1,20 +1,22 @@
-//! The successive members that run behind one handle. An ephemeral node that is no longer a member does not
-//! stop. An applicant with a new id takes its place, and leaves the data directory untouched. Once the cluster has
-//! admitted that id, the directory is erased, and the new member starts in it. Other nodes have one incarnation.
+//! The successive members that run behind one handle. An ephemeral node that is no longer a member does not stop. An
+//! applicant with a new id takes its place, and leaves the data directory untouched. Once there is a proof, the
+//! directory is erased, and a new member starts in it. Other nodes have one incarnation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use super::{driver, marks};
 use crate::NodeCore;
-use crate::lifecycle::{Host, Identity, LeaveUntil, start};
-use crate::topology::{has_handed_over, is_former_member};
+use crate::features::capabilities;
+use crate::lifecycle::{Host, LeaveUntil, start};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::watched::Watched;
-use ringkeep_life::{Proof, Unsaved};
-use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
+use ringkeep_life::{Action, Cause, Former, Phase, Proof};
+
+use ringkeep_storage::{Batch, Engine, MemoryDisk, MemoryEngine};
 use ringkeep_store::{Backend, ReadyWait, Succession};
 use ringkeep_wire::Listener;
 
@@ -24,12 +26,12 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// How a node begins.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Incarnation {
-    /// With what its directory contains. Only this one may create a cluster.
-    First,
-    /// Without a disk. It ends once the cluster has admitted it.
-    Applicant,
-    /// On an empty disk, with the id of the applicant.
-    Admitted(String),
+    /// With what its directory contains.
+    Plain,
+    /// Without a disk, in place of this former member.
+    Applicant(Former),
+    /// On an erased disk, with the id of the applicant.
+    Successor(String),
 }
 
 /// The current node of a handle, and what the next one needs.
@@ -53,10 +55,14 @@ impl Incarnations {
         disk: Arc<dyn Engine>,
         listener: Option<Box<dyn Listener>>,
     ) -> Result<Arc<Self>> {
-        let (engine, incarnation) = if !is_former_member(disk.as_ref())? {
-            (Arc::clone(&disk), Incarnation::First)
-        } else if host.settings.ephemeral && !host.settings.seeds.is_empty() {
-            (no_disk(&host)?, Incarnation::Applicant)
+        let former = marks::former(disk.as_ref(), capabilities(&host.env))?;
+        let (engine, incarnation) = if former.is_none() {
+            (Arc::clone(&disk), Incarnation::Plain)
+        } else if let Some(former) = former
+            && host.settings.ephemeral
+            && !host.settings.seeds.is_empty()
+        {
+            (no_disk(&host)?, Incarnation::Applicant(former))
         } else {
             return Err(Error::invalid(
                 "the node of this directory has left the cluster or was removed: start it on an empty \
@@ -72,8 +78,17 @@ impl Incarnations {
             turn: tokio::sync::Mutex::default(),
             closed: AtomicBool::new(false),
         });
-        if incarnations.host.settings.ephemeral {
-            incarnations.host.env.spawn(Arc::clone(&incarnations).run());
+        let Host {
+            env,
+            life,
+            settings,
+            ..
+        } = &incarnations.host;
+        if settings.listen.is_some() || life.config.has_archive {
+            env.spawn(driver::run(Arc::clone(&incarnations)));
+        }
+        if life.config.is_ephemeral {
+            env.spawn(driver::tend_kept(Arc::clone(&incarnations)));
         }
         Ok(incarnations)
     }
@@ -84,7 +99,7 @@ impl Incarnations {
 
     /// Whether another incarnation follows this one.
     fn is_replaced(&self, core: &NodeCore) -> bool {
-        let has_ended = core.gate.is_superseded() || core.gate.starts_afresh();
+        let has_ended = core.gate.is_closed() && self.host.life.phase() != Phase::Stopped;
         has_ended && !self.closed.load(Ordering::Acquire)
     }
 
@@ -106,54 +121,66 @@ impl Incarnations {
         Ok(())
     }
 
-    async fn run(self: Arc<Self>) {
-        loop {
-            let before = self.current();
-            before.gate.superseded().await;
-            let _turn = self.turn.lock().await;
-            before.shutdown.retire().await;
-            let mut is_erased = false;
-            loop {
-                if self.closed.load(Ordering::Acquire) {
+    /// The engine of the data directory.
+    pub(super) fn disk(&self) -> Arc<dyn Engine> {
+        Arc::clone(&self.disk.lock())
+    }
+
+    /// Replaces the current incarnation, as an action orders. Tries until the node closes.
+    pub(super) async fn relaunch(&self, action: &Action) {
+        let before = self.current();
+        if *action == Action::Retire && !before.gate.is_closed() && !before.topology.has_left() {
+            crate::ephemeral::notice::warn(
+                "this node was removed from the cluster: it joins again as a new member",
+            );
+        }
+        before.gate.suspend();
+        // A node that closes has the turn, and its driver must go on.
+        if self.closed.load(Ordering::Acquire) {
+            return;
+        }
+        let _turn = self.turn.lock().await;
+        before.shutdown.retire().await;
+        let mut incarnation = None;
+        while !self.closed.load(Ordering::Acquire) {
+            match self.start_after(&before, action, &mut incarnation).await {
+                Ok(next) => {
+                    self.current.replace(next);
                     return;
                 }
-                match self.start_after(&before, &mut is_erased).await {
-                    Ok(next) => {
-                        self.current.replace(next);
-                        break;
-                    }
-                    Err(error) => tracing::warn!(%error, "this node cannot join again yet"),
-                }
-                self.host.env.sleep(RETRY_PAUSE).await;
+                Err(error) => tracing::warn!(%error, "this node cannot join again yet"),
             }
+            self.host.env.sleep(RETRY_PAUSE).await;
         }
     }
 
-    async fn start_after(&self, before: &NodeCore, is_erased: &mut bool) -> Result<Arc<NodeCore>> {
+    /// `prepared` remembers that an earlier attempt has prepared the directory.
+    async fn start_after(
+        &self,
+        before: &NodeCore,
+        action: &Action,
+        prepared: &mut Option<Incarnation>,
+    ) -> Result<Arc<NodeCore>> {
         let host = &self.host;
         let listener = host.listen_again().await?;
-        // The seeds may be out of date, and the node that created the cluster has none.
+        let incarnation = match prepared {
+            Some(incarnation) => incarnation.clone(),
+            None => prepared.insert(self.prepare(before, action)?).clone(),
+        };
         let mut settings = host.settings.clone();
         settings.create = false;
         settings.replace = None;
-        let (engine, incarnation) = if before.gate.starts_afresh() {
-            (self.erased_disk(is_erased).await?, Incarnation::First)
-        } else if before.incarnation == Incarnation::Applicant {
+        let mut engine = self.disk();
+        // The seeds may be out of date, and the node that created the cluster has none.
+        if let Incarnation::Applicant(_) = incarnation {
+            let known = before.peers.addresses().into_iter();
+            settings
+                .seeds
+                .extend(known.map(|(_, address)| address.to_string()));
+            engine = no_disk(host)?;
+        } else if before.joining.was_admitted() || settings.seeds.is_empty() {
             settings.seeds.clone_from(&before.settings.seeds);
-            (
-                self.erased_disk(is_erased).await?,
-                Incarnation::Admitted(before.identity.id.clone()),
-            )
-        } else {
-            settings.seeds.extend(
-                before
-                    .peers
-                    .addresses()
-                    .into_iter()
-                    .map(|(_, address)| address.to_string()),
-            );
-            (no_disk(host)?, Incarnation::Applicant)
-        };
+        }
         let next = start(host, settings, engine, listener, incarnation).await?;
         next.gossip.announce_gateway(&before.gossip.gateway());
         let socket = self.socket.lock().clone();
@@ -165,30 +192,50 @@ impl Incarnations {
         Ok(next)
     }
 
-    /// Sets the writes of the directory aside and erases it, unless an earlier attempt has.
-    async fn erased_disk(&self, is_erased: &mut bool) -> Result<Arc<dyn Engine>> {
-        if !*is_erased {
-            let disk = Arc::clone(&self.disk.lock());
-            let proof = if has_handed_over(disk.as_ref())? {
-                Proof::TakenOver
-            } else {
-                let member = Identity::stored_id(disk.as_ref())?.unwrap_or_default();
-                self.host
-                    .set_aside
-                    .save(disk.as_ref(), &member, Unsaved::ALL)
-                    .await?
-            };
-            self.erase(proof)?;
-            *is_erased = true;
+    /// Prepares the directory for the next incarnation.
+    fn prepare(&self, before: &NodeCore, action: &Action) -> Result<Incarnation> {
+        match action {
+            Action::Retire => self.mark_former(before).map(Incarnation::Applicant),
+            Action::Erase(proof) => {
+                self.erase(*proof)?;
+                Ok(match before.incarnation {
+                    Incarnation::Applicant(_) => Incarnation::Successor(before.identity.id.clone()),
+                    _ => Incarnation::Plain,
+                })
+            }
+            _ => Ok(Incarnation::Plain),
         }
-        Ok(Arc::clone(&self.disk.lock()))
+    }
+
+    /// Notes in the directory how its member has ended.
+    fn mark_former(&self, before: &NodeCore) -> Result<Former> {
+        let disk = self.disk();
+        let capabilities = capabilities(&self.host.env);
+        let noted = marks::former(disk.as_ref(), capabilities)?;
+        let cause = if noted.is_some_and(|former| former.cause == Cause::HandedOver) {
+            Cause::HandedOver
+        } else if marks::has(disk.as_ref(), marks::UPLOADED) {
+            Cause::Uploaded
+        } else if before
+            .serving()
+            .is_ok_and(|serving| !serving.eventual.may_have_sole_copies())
+        {
+            Cause::Removed
+        } else {
+            Cause::RemovedWithSoleCopies
+        };
+        let mut batch = Batch::new();
+        marks::put_former(&mut batch, cause);
+        // If the disk refuses it, the cluster tells the next process again.
+        let _stored = disk.apply(batch);
+        marks::describe_former(disk.as_ref(), capabilities, cause)
     }
 
     /// The only place that deletes a directory.
     fn erase(&self, proof: Proof) -> Result<()> {
         tracing::info!(?proof, "this node erases its directory");
-        let disk = Arc::clone(&self.disk.lock());
-        *self.disk.lock() = disk.erase()?;
+        let erased = self.disk().erase()?;
+        *self.disk.lock() = erased;
         Ok(())
     }
 

@@ -1,0 +1,91 @@
+//! Decides what becomes of the directory of a former member: whether the cluster has its writes, or which it may lack.
+
+use crate::{HeadView, Proof, Reach, Unsaved};
+use ringkeep_base::{ClusterId, Epoch};
+
+/// The state in which a member has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+pub enum Cause {
+    /// It has handed over its data.
+    HandedOver,
+    /// It has uploaded its replicas.
+    Uploaded,
+    /// It was removed, and a majority of the owners had each of its writes.
+    Removed,
+    /// It was removed, and may be the only one with some writes to eventual buckets.
+    RemovedWithSoleCopies,
+}
+
+/// A member that its cluster no longer has.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Former {
+    /// Its id.
+    pub id: String,
+    /// Its cluster.
+    pub cluster: ClusterId,
+    /// The last epoch that it has known.
+    pub epoch: Epoch,
+    /// How it has ended.
+    pub cause: Cause,
+}
+
+/// The fate of a directory.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Fate {
+    Erase(Proof),
+    SetAside(Unsaved),
+}
+
+impl Former {
+    /// The fate once a cluster has admitted the node again.
+    pub(crate) fn after_admission(
+        &self,
+        cluster: ClusterId,
+        forced: Epoch,
+        head: Option<&HeadView>,
+    ) -> Fate {
+        let was_lossless = cluster == self.cluster && forced <= self.epoch;
+        match self.cause {
+            Cause::Removed if was_lossless => Fate::Erase(Proof::TakenOver),
+            Cause::RemovedWithSoleCopies if was_lossless => Fate::SetAside(Unsaved {
+                strong_since_ms: None,
+                eventual_since_ms: Some(0),
+            }),
+            _ => {
+                let verdict = head.and_then(|head| head.roster.verdict_on(&self.id));
+                self.given(verdict.map(|verdict| verdict.reach).unwrap_or_default())
+            }
+        }
+    }
+
+    /// The fate according to the head. `None` if the node should rather wait for its admission, which proves more.
+    pub(crate) fn after_reading(&self, head: &HeadView, has_waited: bool) -> Option<Fate> {
+        let roster = &head.roster;
+        if let Some(verdict) = roster.verdict_on(&self.id) {
+            return Some(self.given(verdict.reach));
+        }
+        if !has_waited && !roster.is_closed() && !roster.predecessors.contains(&self.cluster) {
+            return None;
+        }
+        let was_lossless = roster.cluster == self.cluster && roster.forced <= self.epoch;
+        Some(self.given(if was_lossless {
+            head.reach
+        } else {
+            Reach::default()
+        }))
+    }
+
+    /// The fate if the cluster has all writes up to these times that a majority of their owners had.
+    fn given(&self, reach: Reach) -> Fate {
+        let eventual_ms = match self.cause {
+            Cause::HandedOver => return Fate::Erase(Proof::TakenOver),
+            Cause::Uploaded => return Fate::Erase(Proof::Archived),
+            Cause::Removed => reach.eventual_ms,
+            Cause::RemovedWithSoleCopies => 0,
+        };
+        Fate::SetAside(Unsaved {
+            strong_since_ms: Some(reach.strong_ms),
+            eventual_since_ms: Some(eventual_ms),
+        })
+    }
+}

@@ -1,0 +1,705 @@
+//! The state machine. Each step notes one event, and decides what follows from it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use crate::claims::{Facts, Stance};
+use crate::former::Fate;
+use crate::{
+    Action, Claim, Config, Directory, Event, Former, HeadView, Phase, Probe, Proof, Renewal,
+    Roster, View, Wait, Waits,
+};
+use ringkeep_base::planted;
+
+/// A node in trouble reads the head this many times between two renewals.
+const URGENT_READS: u32 = 5;
+
+/// Something that a node has seen in the head, and for how long.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+struct Sighting {
+    number: u64,
+    age: Duration,
+}
+
+/// The state of this node's requests for the head. It sends one at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Access {
+    Unread,
+    /// The last request has succeeded this long ago.
+    Answered(Duration),
+    /// A request has been under way for this long.
+    Waiting(Duration),
+    /// The last request has failed this long ago.
+    Failed(Duration),
+    /// A request is under way, and the one before has failed.
+    Retrying,
+}
+
+/// The life of one node. All its times count up from an event, so it needs no clock.
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct Life {
+    config: Config,
+    phase: Phase,
+    in_phase: Duration,
+    id: String,
+    start: u64,
+    directory: Directory,
+    /// The time since the launch, or since the process has last paused.
+    uptime: Duration,
+    view: Option<View>,
+    /// For how long the cluster has lacked a majority.
+    lacking: Duration,
+    /// When this member last saw all majorities, in Unix milliseconds.
+    worked_ms: u64,
+    head: Option<Box<HeadView>>,
+    access: Access,
+    /// The duration of the last request for the head.
+    latency: Duration,
+    probe: Option<Probe>,
+    /// The last renewal of the claim, and of the loader's lease.
+    claim: Option<Sighting>,
+    loader: Option<Sighting>,
+    /// The time since a claim was last voided.
+    voided: Option<Duration>,
+    /// The last renewal of a claim to which this member has yielded in vain.
+    lapsed: Option<u64>,
+}
+
+impl Life {
+    /// A node that has not opened its directory yet.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        Self {
+            config,
+            phase: Phase::Launching,
+            in_phase: Duration::ZERO,
+            id: String::new(),
+            start: 0,
+            directory: Directory::Empty,
+            uptime: Duration::ZERO,
+            view: None,
+            lacking: Duration::ZERO,
+            worked_ms: 0,
+            head: None,
+            access: Access::Unread,
+            latency: Duration::ZERO,
+            probe: None,
+            claim: None,
+            loader: None,
+            voided: None,
+            lapsed: None,
+        }
+    }
+
+    /// Takes an event, and the time since the previous one.
+    pub fn step(&mut self, event: Event, elapsed: Duration) -> Vec<Action> {
+        self.age(elapsed);
+        let phase = self.phase;
+        match event {
+            Event::Launched {
+                id,
+                start,
+                directory,
+                worked_ms,
+            } if phase == Phase::Launching => {
+                self.launch(id, start, directory, worked_ms);
+            }
+            Event::Observed(view) => self.observe(view),
+            Event::Tick => return self.tick(),
+            Event::Head(head) => {
+                self.note_head(head);
+                return self.judge_head();
+            }
+            Event::HeadChanged if matches!(self.access, Access::Answered(_)) => {
+                return vec![self.request(Action::ReadHead)];
+            }
+            Event::HeadFailed => {
+                self.access = Access::Failed(Duration::ZERO);
+                // The missing members may have had no chance to object.
+                self.claim = None;
+            }
+            Event::Probed(probe) => self.probe = Some(probe),
+            Event::Confirmed | Event::Ready if phase == Phase::Resuming => self.take_place(),
+            Event::Ready if phase == Phase::Copying => {
+                self.directory = Directory::Ready;
+                self.take_place();
+                return vec![Action::NoteReady];
+            }
+            Event::LeaveBegan if phase.successors().contains(&Phase::Leaving) => {
+                self.enter(Phase::Leaving)
+            }
+            Event::HandedOver if phase == Phase::Leaving && self.config.is_ephemeral => {
+                self.enter(Phase::Left)
+            }
+            Event::HandedOver if phase == Phase::Leaving => self.enter(Phase::Stopped),
+            Event::Removed
+                if phase.is_member() || matches!(phase, Phase::Joining | Phase::Left) =>
+            {
+                return vec![self.give_way()];
+            }
+            Event::Admitted { cluster, forced } if phase == Phase::Applying => {
+                let fate = self
+                    .former()
+                    .after_admission(cluster, forced, self.head.as_deref());
+                return vec![self.meet(fate)];
+            }
+            Event::Saved(proof) if phase == Phase::SettingAside => {
+                return vec![self.meet(Fate::Erase(proof))];
+            }
+            Event::Fenced if phase != Phase::Stopped => self.enter(Phase::Stopped),
+            // The event is late, or repeated.
+            _ => {}
+        }
+        Vec::new()
+    }
+
+    /// The present phase.
+    #[must_use]
+    pub fn phase(&self) -> Phase {
+        self.phase
+    }
+
+    /// What the node waits for, apart from other members' work.
+    #[must_use]
+    pub fn wait(&self) -> Option<Wait> {
+        let view = self.view.as_ref();
+        let needs_head =
+            self.phase == Phase::Restoring || view.is_some_and(|view| !view.loss.is_none());
+        if self.phase == Phase::Yielding {
+            return Some(Wait::Verdict);
+        }
+        if needs_head && self.is_cut_off() {
+            return Some(Wait::Archive);
+        }
+        match self.stance() {
+            Stance::Waits(wait) => Some(wait),
+            Stance::Claims(needed) => self.claim_wait(&needed),
+            Stance::Content if view.is_some_and(|view| view.is_loading) => Some(Wait::Load),
+            Stance::Content if self.phase == Phase::Probation => Some(Wait::Probation(
+                self.config.times.probation.saturating_sub(self.in_phase),
+            )),
+            Stance::Content => None,
+        }
+    }
+
+    /// The addresses that this node passes over when it founds a cluster. `None` if it may found none.
+    #[must_use]
+    pub fn founding(&self) -> Option<BTreeSet<String>> {
+        if self.phase != Phase::Joining {
+            return None;
+        }
+        let Some(facts) = self.facts() else {
+            return Some(BTreeSet::new());
+        };
+        // Members that have closed get time to start again with their directories.
+        let has_waited = self.in_phase >= self.config.times.absence && self.probe.is_some();
+        match self.stance() {
+            Stance::Waits(Wait::Survivors) => None,
+            Stance::Claims(needed)
+                if has_waited && facts.head.roster.time_left(&needed).is_zero() =>
+            {
+                Some(facts.dead_addresses())
+            }
+            _ => Some(BTreeSet::new()),
+        }
+    }
+
+    /// Whether this member is sure that its cluster has all majorities.
+    #[must_use]
+    pub fn has_majorities(&self) -> bool {
+        let is_settled = self.phase.is_member() && self.uptime >= self.config.times.settling;
+        is_settled
+            && self
+                .view
+                .as_ref()
+                .is_some_and(|view| view.loss.is_none() && !view.is_loading)
+    }
+
+    /// When this member last saw all majorities, in Unix milliseconds.
+    #[must_use]
+    pub fn worked_ms(&self) -> u64 {
+        self.worked_ms
+    }
+
+    /// Whether this node reads the head in time to object to a claim.
+    #[must_use]
+    pub fn reaches_archive(&self) -> bool {
+        match self.access {
+            Access::Answered(age) => age < self.config.times.absence,
+            Access::Waiting(age) => age < self.config.times.renewal,
+            Access::Unread | Access::Failed(_) | Access::Retrying => false,
+        }
+    }
+
+    /// Whether another member should archive in this one's place.
+    #[must_use]
+    pub fn is_cut_off(&self) -> bool {
+        planted!(OnlyTheArchiverWatches => return false);
+        match self.access {
+            Access::Unread | Access::Answered(_) => false,
+            Access::Waiting(age) => age >= self.config.times.absence,
+            Access::Failed(_) | Access::Retrying => true,
+        }
+    }
+
+    /// Whether the other members need not read the head themselves.
+    #[must_use]
+    pub fn watches_head(&self) -> bool {
+        self.claim.is_none() && (self.access == Access::Unread || self.reaches_archive())
+    }
+
+    fn enter(&mut self, next: Phase) {
+        let phase = self.phase;
+        if next != phase {
+            assert!(
+                phase.successors().contains(&next),
+                "{next:?} cannot follow {phase:?}"
+            );
+            self.phase = next;
+            self.in_phase = Duration::ZERO;
+        }
+    }
+
+    fn age(&mut self, elapsed: Duration) {
+        self.in_phase += elapsed;
+        self.uptime += elapsed;
+        self.lacking += elapsed;
+        if elapsed > self.config.times.settling {
+            // The process has paused, so its view and the sighting of the claim are out of date.
+            self.uptime = Duration::ZERO;
+            self.lacking = Duration::ZERO;
+            self.claim = None;
+        }
+        if let Access::Answered(age) | Access::Waiting(age) | Access::Failed(age) = &mut self.access
+        {
+            *age += elapsed;
+        }
+        for sighting in [&mut self.claim, &mut self.loader].into_iter().flatten() {
+            sighting.age += elapsed;
+        }
+        self.voided = self.voided.map(|age| age + elapsed);
+        self.voided.take_if(|age| *age > self.config.times.absence);
+    }
+
+    fn launch(&mut self, id: String, start: u64, directory: Directory, worked_ms: u64) {
+        let phase = match directory {
+            Directory::Empty => Phase::Joining,
+            Directory::Unready | Directory::Ready => Phase::Resuming,
+            Directory::Former(_) => Phase::Applying,
+        };
+        *self = Self {
+            id,
+            start,
+            directory,
+            worked_ms,
+            lapsed: self.lapsed,
+            // They keep a node from founding the same needless cluster again.
+            head: self.head.take(),
+            probe: self.probe.take(),
+            ..Self::new(self.config.clone())
+        };
+        self.enter(phase);
+    }
+
+    fn observe(&mut self, view: View) {
+        let now_ms = view.now_ms;
+        if view.loss.is_none() {
+            self.lacking = Duration::ZERO;
+        }
+        self.view = Some(view);
+        if self.has_majorities() {
+            self.worked_ms = now_ms;
+        }
+    }
+
+    /// Enters the phase that the topology and the directory give a member.
+    fn take_place(&mut self) {
+        let Some(view) = &self.view else {
+            return;
+        };
+        let next = if view.is_new {
+            Phase::Restoring
+        } else if !self.config.is_ephemeral {
+            Phase::Serving
+        } else if self.directory != Directory::Ready {
+            Phase::Copying
+        } else if view.is_on_probation {
+            Phase::Probation
+        } else {
+            Phase::Serving
+        };
+        // A late topology must not take a member back.
+        if self.phase.successors().contains(&next) {
+            self.enter(next);
+        }
+    }
+
+    fn tick(&mut self) -> Vec<Action> {
+        let times = self.config.times;
+        let awaits_voters = self.config.is_ephemeral && self.directory == Directory::Ready;
+        match self.phase {
+            Phase::Resuming if awaits_voters && self.in_phase < times.settling => {}
+            Phase::Yielding if self.in_phase > times.absence && !self.reaches_archive() => {
+                return vec![self.resume()];
+            }
+            phase if phase == Phase::Joining || phase.is_member() => self.take_place(),
+            _ => {}
+        }
+        let mut actions = Vec::new();
+        if self.is_read_due() {
+            actions.push(self.request(Action::ReadHead));
+        }
+        let Some(view) = self.view.as_ref().filter(|_| self.phase.is_member()) else {
+            return actions;
+        };
+        match self.phase {
+            Phase::Resuming => actions.push(Action::Confirm),
+            Phase::Copying => actions.push(Action::CheckReady),
+            _ => {}
+        }
+        let has_served = self.in_phase >= times.probation;
+        if view.is_on_probation
+            && has_served
+            && matches!(self.phase, Phase::Copying | Phase::Probation)
+        {
+            actions.push(Action::Promote);
+        }
+        if !view.missing.is_empty() {
+            actions.push(Action::RemoveSilent);
+        }
+        let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
+        let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;
+        if self.config.has_archive && is_lagging && self.has_majorities() {
+            actions.push(Action::NoteWorked(self.worked_ms));
+        }
+        actions
+    }
+
+    fn is_read_due(&self) -> bool {
+        let Some(interval) = self.read_interval().filter(|_| self.config.has_archive) else {
+            return false;
+        };
+        match self.access {
+            Access::Unread => true,
+            Access::Answered(age) | Access::Failed(age) => age >= interval,
+            Access::Waiting(_) | Access::Retrying => false,
+        }
+    }
+
+    /// `None` if the node can rely on the archiver.
+    fn read_interval(&self) -> Option<Duration> {
+        let usual = self.config.times.renewal;
+        let urgent = usual / URGENT_READS;
+        if matches!(
+            self.phase,
+            Phase::Joining | Phase::Yielding | Phase::Applying
+        ) {
+            return Some(urgent);
+        }
+        let view = self.view.as_ref().filter(|_| self.phase.is_member())?;
+        planted!(OnlyTheArchiverWatches if !view.is_archiver && !view.is_new => return None);
+        if !view.loss.is_none() || view.is_loading || self.claim.is_some() || self.loader.is_some()
+        {
+            return Some(urgent);
+        }
+        (view.is_archiver || !view.is_head_watched || !view.missing.is_empty()).then_some(usual)
+    }
+
+    /// Notes that a request for the head begins.
+    fn request(&mut self, action: Action) -> Action {
+        self.access = match self.access {
+            Access::Failed(_) | Access::Retrying => Access::Retrying,
+            _ => Access::Waiting(Duration::ZERO),
+        };
+        action
+    }
+
+    fn note_head(&mut self, head: Option<Box<HeadView>>) {
+        if let Access::Waiting(age) = self.access {
+            self.latency = age;
+        }
+        self.access = Access::Answered(Duration::ZERO);
+        let sight = |before: Option<Sighting>, number: u64| {
+            let same = before.filter(|before| before.number == number);
+            same.unwrap_or(Sighting {
+                number,
+                age: Duration::ZERO,
+            })
+        };
+        let claim = head.as_ref().and_then(|head| head.roster.claim.as_ref());
+        let loader = head.as_ref().and_then(|head| head.loader.as_ref());
+        if self.claim.is_some() && claim.is_none() && loader.is_none() {
+            self.voided = Some(Duration::ZERO);
+        }
+        self.claim = claim.map(|claim| sight(self.claim, claim.renewal));
+        self.loader = loader.map(|loader| sight(self.loader, loader.renewals));
+        self.head = head;
+    }
+
+    fn facts(&self) -> Option<Facts<'_>> {
+        Some(Facts {
+            config: &self.config,
+            head: self.head.as_deref()?,
+            probe: self.probe.as_ref(),
+        })
+    }
+
+    fn former(&self) -> &Former {
+        match &self.directory {
+            Directory::Former(former) => former,
+            _ => unreachable!("only a former member applies"),
+        }
+    }
+
+    /// Whether the node can begin again with an empty directory, and find a cluster.
+    fn can_start_anew(&self) -> bool {
+        self.config.is_ephemeral && !self.config.seeds.is_empty()
+    }
+
+    /// The view of a member whose cluster owns the head.
+    fn survivor(&self) -> Option<&View> {
+        let head = self.head.as_ref()?;
+        self.view
+            .as_ref()
+            .filter(|view| view.cluster == head.roster.cluster)
+    }
+
+    fn stance(&self) -> Stance {
+        let Some(facts) = self.facts() else {
+            return Stance::Content;
+        };
+        match (self.phase, self.survivor()) {
+            (Phase::Joining | Phase::Restoring, None) => facts.of_new_node(),
+            (Phase::Restoring | Phase::Copying, Some(view)) => facts.of_member(view, true),
+            (Phase::Probation | Phase::Serving, Some(view)) => {
+                facts.of_member(view, view.has_replacement)
+            }
+            _ => Stance::Content,
+        }
+    }
+
+    fn claim_wait(&self, needed: &Waits) -> Option<Wait> {
+        let facts = self.facts()?;
+        let left = facts.head.roster.time_left(needed);
+        if self.voided.is_some() && !left.is_zero() {
+            return Some(Wait::Split);
+        }
+        if let Some(lag) = facts.excessive_lag(needed, self.survivor(), self.worked_ms) {
+            return Some(Wait::Lag(lag));
+        }
+        if left.is_zero() {
+            return (self.phase != Phase::Joining).then_some(Wait::Load);
+        }
+        Some(Wait::Claim {
+            missing: needed.keys().cloned().collect(),
+            left: left.saturating_sub(self.claim.map_or(Duration::ZERO, |claim| claim.age)),
+        })
+    }
+
+    /// Decides on a head that was just read or written.
+    fn judge_head(&mut self) -> Vec<Action> {
+        let Some(head) = self.head.clone() else {
+            let creates = self
+                .view
+                .as_ref()
+                .is_some_and(|view| view.is_new && view.is_archiver);
+            return Vec::from_iter(creates.then_some(Action::Load(None)));
+        };
+        match (self.phase, self.view.clone()) {
+            (Phase::Joining, None) => self.press_claim(&head),
+            (Phase::Applying, _) => {
+                let has_waited =
+                    self.in_phase > self.config.times.loss + self.config.times.settling;
+                let fate = self.former().after_reading(&head, has_waited);
+                Vec::from_iter(fate.map(|fate| self.meet(fate)))
+            }
+            (Phase::Yielding, Some(view)) => self.await_verdict(&head, &view),
+            (phase, Some(view)) if phase.is_member() && view.cluster == head.roster.cluster => {
+                self.tend(&head, &view)
+            }
+            (phase, Some(view)) if phase.is_member() => self.face_other_cluster(&head, &view),
+            _ => Vec::new(),
+        }
+    }
+
+    /// Decides on the head of this member's own cluster.
+    fn tend(&mut self, head: &HeadView, view: &View) -> Vec<Action> {
+        let roster = &head.roster;
+        // A member that leaves drops out of the roster before it hears of that.
+        let may_be_removed = self.config.is_ephemeral && self.phase != Phase::Leaving;
+        if roster.verdict_on(&self.id).is_some()
+            || may_be_removed && roster.has_removed(&self.id, view.epoch)
+        {
+            return vec![self.give_way()];
+        }
+        let closed_start = roster.member(&self.id).and_then(|me| me.closed_start);
+        if closed_start == Some(self.start) {
+            return Vec::new();
+        }
+        let claim = roster.claim_on(&self.id);
+        if claim.is_some_and(|claim| self.yields_to(claim, roster, view)) {
+            self.enter(Phase::Yielding);
+            return vec![Action::Yield];
+        }
+        planted!(MinoritiesStaySilent if claim.is_some() && !view.loss.is_none() => return Vec::new());
+        let mut actions = if claim.is_some() || closed_start.is_some() {
+            vec![self.request(Action::Object)]
+        } else {
+            self.press_claim(head)
+        };
+        if head.is_verdict_pending {
+            actions.push(Action::ApplyVerdict);
+        } else {
+            actions.extend(self.load(head, view));
+        }
+        actions
+    }
+
+    /// Whether this member makes room for a new node instead of objecting. Processes that keep crashing would object
+    /// at each start, and a member with an old topology could never recover.
+    fn yields_to(&self, claim: &Claim, roster: &Roster, view: &View) -> bool {
+        let is_behind = view.epoch < roster.epoch && !view.loss.is_none();
+        let stands_in_way =
+            self.phase == Phase::Resuming || is_behind && self.phase != Phase::Leaving;
+        let is_live_claim = claim.by_new_node && self.lapsed != Some(claim.renewal);
+        stands_in_way && is_live_claim && self.can_start_anew() && !view.is_closing
+    }
+
+    fn load(&self, head: &HeadView, view: &View) -> Option<Action> {
+        let Some(loader) = &head.loader else {
+            return (view.is_loading && view.is_archiver).then_some(Action::Load(None));
+        };
+        if loader.id == self.id {
+            return Some(Action::Load(None));
+        }
+        // After this time, no write of the other loader is under way.
+        let lease = self.config.times.lease + self.config.timeout;
+        let has_stopped =
+            head.roster.has_closed(&loader.id) || self.loader.is_some_and(|seen| seen.age > lease);
+        (has_stopped && view.is_archiver).then_some(Action::Load(Some(loader.renewals)))
+    }
+
+    /// Decides on a head that belongs to another cluster than this member.
+    fn face_other_cluster(&mut self, head: &HeadView, view: &View) -> Vec<Action> {
+        let Some(facts) = self.facts() else {
+            return Vec::new();
+        };
+        let times = self.config.times;
+        if head.roster.predecessors.contains(&view.cluster) {
+            // A head alone proves nothing: somebody may have opened an old archive elsewhere.
+            let has_nothing_to_lose =
+                view.is_new || view.is_uploaded || self.lacking > times.silence;
+            let has_same_name = !self.config.seeds.is_empty() && facts.has_same_name();
+            planted!(HeadsProveSuccession => return vec![self.give_way()]);
+            if facts.has_survivor() || has_same_name && has_nothing_to_lose {
+                return vec![self.give_way()];
+            }
+            return vec![Action::Probe];
+        }
+        if self.phase != Phase::Restoring {
+            return Vec::new();
+        }
+        if self.can_start_anew() && (facts.has_survivor() || self.lacking > times.absence) {
+            return vec![self.meet(Fate::Erase(Proof::NeverServed))];
+        }
+        self.press_claim(head)
+    }
+
+    /// Makes or renews this node's claim, and acts on it once it has stood long enough.
+    fn press_claim(&mut self, head: &HeadView) -> Vec<Action> {
+        let is_new_node = self.survivor().is_none();
+        let Stance::Claims(needed) = self.stance() else {
+            if !is_new_node {
+                self.probe = None;
+            }
+            return Vec::from_iter(is_new_node.then_some(Action::Probe));
+        };
+        let mut actions = vec![Action::Probe];
+        let is_archiver = self.view.as_ref().is_some_and(|view| view.is_archiver);
+        if is_archiver && self.claim_wait(&needed) == Some(Wait::Load) {
+            actions.push(if is_new_node {
+                Action::TakeOver(needed.clone())
+            } else {
+                Action::Recover(needed.clone())
+            });
+        }
+        if let Some(renewal) = self.renewal(head, &needed) {
+            actions.push(self.request(Action::Claim(renewal)));
+        }
+        actions
+    }
+
+    /// The next renewal of the claim, if it is time for one.
+    fn renewal(&self, head: &HeadView, needed: &Waits) -> Option<Renewal> {
+        let times = self.config.times;
+        let roster = &head.roster;
+        let is_due = match self.claim {
+            // In a slow archive, a member that objects needs a longer pause to get its write in.
+            Some(claim) => {
+                claim.age
+                    >= times.renewal + 3 * self.latency.saturating_sub(times.renewal / URGENT_READS)
+            }
+            None if self.voided.is_some_and(|age| age < times.renewal) => false,
+            // Closed members need no claim, unless they keep starting again.
+            None if roster.time_left(needed).is_zero() => {
+                self.phase == Phase::Joining && self.in_phase >= times.absence
+            }
+            None => true,
+        };
+        is_due.then(|| Renewal {
+            cluster: roster.cluster,
+            missing: needed.keys().cloned().collect(),
+            by_new_node: !self.phase.was_ready(),
+            after: self.claim.map(|claim| claim.number),
+            waited: self
+                .claim
+                .map_or(Duration::ZERO, |claim| claim.age.min(2 * times.renewal)),
+        })
+    }
+
+    fn await_verdict(&mut self, head: &HeadView, view: &View) -> Vec<Action> {
+        let roster = &head.roster;
+        if roster.cluster != view.cluster || roster.has_removed(&self.id, view.epoch) {
+            return vec![self.give_way()];
+        }
+        let has_lapsed = self
+            .claim
+            .is_some_and(|claim| claim.age > self.config.times.absence);
+        if roster.claim_on(&self.id).is_none() || has_lapsed {
+            return vec![self.resume()];
+        }
+        Vec::from_iter((!view.is_uploaded).then_some(Action::Yield))
+    }
+
+    /// Serves again after yielding.
+    fn resume(&mut self) -> Action {
+        self.lapsed = self.claim.map(|claim| claim.number);
+        self.enter(Phase::Launching);
+        Action::Resume
+    }
+
+    /// Ends a membership that the cluster has ended.
+    fn give_way(&mut self) -> Action {
+        if self.config.is_ephemeral {
+            self.enter(Phase::Launching);
+            Action::Retire
+        } else {
+            self.enter(Phase::Stopped);
+            Action::Stop
+        }
+    }
+
+    /// The only place that orders a directory erased.
+    fn meet(&mut self, fate: Fate) -> Action {
+        match fate {
+            Fate::Erase(proof) => {
+                self.enter(Phase::Launching);
+                Action::Erase(proof)
+            }
+            Fate::SetAside(unsaved) => {
+                self.enter(Phase::SettingAside);
+                Action::SetAside(unsaved)
+            }
+        }
+    }
+}

@@ -1,0 +1,410 @@
+//! Goes on without dead members: after a claim, or at an operator's word. With an archive, the verdict is first one
+//! compare-and-swap of the head. It names the shards to load, and has the new era, so any survivor can finish it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::head::HeadWriter;
+use super::restore::{CHUNK_BYTES, Check, overtaken};
+use super::strong;
+use crate::NodeCore;
+use crate::administration::version_floor;
+use crate::ephemeral::notice;
+use ringkeep_archive::{Head, Mark, Restore};
+use ringkeep_base::dates::rfc3339;
+use ringkeep_base::ids::Time;
+use ringkeep_base::{Error, NodeNumber, Result};
+use ringkeep_life::Waits;
+use ringkeep_membership::chain::TopologyChange;
+use ringkeep_peers::{TopologySource, no_cluster};
+use ringkeep_ring::preference::Nodes;
+use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{Kind, Recovery, Topology};
+use ringkeep_wire::control::{decode_topology, encode_topology};
+
+/// The steps of a recovery, before any is taken. It displays itself for the operator and the log.
+#[derive(Debug)]
+pub(crate) struct Plan {
+    topology: Arc<Topology>,
+    recovery: Recovery,
+    /// The first topology of a new era, if the voters have no majority.
+    era: Option<Topology>,
+    /// The shards that may lack writes, each with its remaining owners.
+    lost: BTreeMap<ShardId, Nodes>,
+    /// The head, if the cluster has an archive.
+    head: Option<Arc<Head>>,
+    /// The ids of the dead. The head may know more of them than the topology.
+    dead: BTreeSet<String>,
+}
+
+impl NodeCore {
+    /// Whether this member's topology lacks the recovery that a head has decided on.
+    pub(crate) fn is_verdict_pending(&self, head: &Head) -> bool {
+        let Some(topology) = self
+            .topology
+            .current()
+            .filter(|own| own.cluster == head.roster.cluster)
+        else {
+            return false;
+        };
+        let has_era = head
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.era.is_some());
+        has_era && topology.epoch.era < head.roster.epoch.era
+            || !condemned(&topology, head).is_empty()
+    }
+}
+
+/// The members of a topology that a head has declared dead.
+fn condemned(topology: &Topology, head: &Head) -> BTreeSet<NodeNumber> {
+    let members = topology.members.values();
+    let dead = members.filter(|member| {
+        head.roster.verdict_on(&member.id).is_some() && !topology.is_removed(member.number)
+    });
+    dead.map(|member| member.number).collect()
+}
+
+impl HeadWriter {
+    /// Declares the members dead that do not answer, if the claim has given each its time.
+    pub(crate) async fn recover(&self, needed: &Waits) -> Result<()> {
+        let _turn = self.core.agreement.rebuilding.lock().await;
+        let plan = Plan::of_recovery(&self.core).await?;
+        let Some(head) = &plan.head else {
+            return Err(overtaken("it is no longer this cluster's"));
+        };
+        let mut waits = Waits::new();
+        for id in &plan.dead {
+            let is_decided = head.roster.verdict_on(id).map(|_| Duration::ZERO);
+            let time = needed.get(id).copied().or(is_decided);
+            waits.insert(
+                id.clone(),
+                time.ok_or_else(|| overtaken("further members are missing"))?,
+            );
+        }
+        if plan.era.is_none() && plan.lost.is_empty() || head.roster.epoch > plan.topology.epoch {
+            return Err(overtaken("the members have changed meanwhile"));
+        }
+        plan.carry_out(&self.core, &waits, Check::Segments).await
+    }
+
+    /// Changes the topology as the verdict in the head says.
+    pub(crate) async fn apply_verdict(&self) -> Result<()> {
+        let head = self.read_or_create().await?;
+        self.check_own(&head)?;
+        let topology = self.topology()?;
+        let Some(restore) = &head.restore else {
+            // Other members have finished the recovery.
+            let deadline = self.core.env.deadline(self.core.settings.timeout());
+            return self
+                .core
+                .topology
+                .refresh(head.roster.epoch, deadline)
+                .await;
+        };
+        if let Some(era) = &restore.era {
+            return self.core.agreement.begin_era(decode_topology(era)?).await;
+        }
+        let recovery = Recovery {
+            dead: condemned(&topology, &head),
+            loading: Some(restore.shards.clone()),
+            floor: restore.floor,
+        };
+        self.propose(TopologyChange::Recover(recovery)).await
+    }
+
+    /// The lost shards that need the archive, and those of an unfinished load.
+    async fn shards_to_load(
+        &self,
+        head: &Head,
+        topology: &Topology,
+        lost: &BTreeMap<ShardId, Nodes>,
+    ) -> Result<BTreeSet<ShardId>> {
+        let mut shards = BTreeSet::from_iter(strong::behind_archive(self, head, lost).await?);
+        for shard in lost.keys() {
+            // A cache that is not archived is emptied, because the survivor may have values that were replaced.
+            let is_cache = self.kind_of(topology, shard.bucket).is_none();
+            if is_cache || matches!(head.marks.get(shard), Some(Mark::Roots(_))) {
+                shards.insert(*shard);
+            }
+        }
+        shards.extend(head.restore.iter().flat_map(|restore| &restore.shards));
+        Ok(shards)
+    }
+
+    /// Reads these shards once.
+    async fn check_shards(&self, head: &Head, shards: &BTreeSet<ShardId>) -> Result<()> {
+        let mut head = head.clone();
+        head.marks.retain(|shard, _| shards.contains(shard));
+        let mut reader = self.archive.reader(&Arc::new(head), None, None);
+        while !reader.next(CHUNK_BYTES).await?.is_empty() {
+            self.core.archive_status.show(format!(
+                "{:.0} % of it are checked",
+                100.0 * reader.progress()
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Plan {
+    /// Plans to go on with the members that answer. Those with kept disks stay members, but lose their votes.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if there is nothing to do, and errors of the archive.
+    pub(crate) async fn of_recovery(core: &Arc<NodeCore>) -> Result<Self> {
+        let me = core.topology.number().ok_or_else(no_cluster)?;
+        let (mut topology, reports) = core.agreement.survey().await?;
+        let head = own_head(core, &topology).await?;
+        let mut reached = BTreeSet::from_iter(reports.into_keys());
+        let mut dead = head
+            .as_ref()
+            .map(|head| condemned(&topology, head))
+            .unwrap_or_default();
+        reached.retain(|node| !dead.contains(node));
+        let mut absent = BTreeSet::new();
+        for member in topology.members.values() {
+            if !reached.contains(&member.number) && !topology.is_removed(member.number) {
+                absent.insert(member.number);
+                dead.extend(member.ephemeral.then_some(member.number));
+            }
+        }
+        let mut needs_era = topology.loss(&absent).lacks_voters;
+        if let Some(head) = head
+            .as_ref()
+            .filter(|head| head.roster.epoch > topology.epoch)
+        {
+            topology = Arc::new(topology.with_later_buckets(
+                head.roster.epoch,
+                &head.buckets,
+                head.next_bucket,
+            ));
+            needs_era = true;
+        }
+        if !needs_era && dead.is_empty() {
+            // This fails with the reason why there is nothing to recover.
+            topology.with_era(me, &reached)?;
+        }
+        let mut plan = Self::new(core, topology, head, dead).await?;
+        if needs_era {
+            plan.era = Some(plan.topology.with_era_after(&plan.recovery, me, &reached)?);
+            // The new era does not have the members that only the head knows.
+            let listed = plan.head.iter().flat_map(|head| &head.roster.members);
+            let unknown =
+                listed.filter(|member| plan.topology.member_with_id(&member.id).is_none());
+            let unknown = unknown.filter(|_| {
+                plan.head
+                    .as_ref()
+                    .is_some_and(|head| head.roster.epoch >= plan.topology.epoch)
+            });
+            let unknown = Vec::from_iter(unknown.map(|member| member.id.clone()));
+            plan.dead.extend(unknown);
+        }
+        Ok(plan)
+    }
+
+    /// Plans to remove one member.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if it cannot be removed, and errors of the archive.
+    pub(crate) async fn of_removal(core: &Arc<NodeCore>, id: &str) -> Result<Self> {
+        let topology = core.topology.current().ok_or_else(no_cluster)?;
+        TopologyChange::Remove(id.to_owned()).check_new(&topology)?;
+        topology.next().with_removal(id)?;
+        let mut dead = BTreeSet::from_iter(topology.member_with_id(id).map(|member| member.number));
+        if topology.lost_shards(&dead).is_empty() {
+            return Self::new(core, topology, None, dead).await;
+        }
+        let head = own_head(core, &topology).await?;
+        if let Some(head) = &head {
+            // After the verdict, the member is out, so the voters must be able to follow.
+            let (_, reports) = core.agreement.survey().await?;
+            let absent = topology
+                .voters
+                .iter()
+                .copied()
+                .filter(|voter| !reports.contains_key(voter));
+            if topology.loss(&absent.collect()).lacks_voters || head.roster.epoch > topology.epoch {
+                return Err(overtaken(
+                    "no majority of the voters can be reached: run \"ringkeep recover\" first",
+                ));
+            }
+            dead.extend(condemned(&topology, head));
+        }
+        Self::new(core, topology, head, dead).await
+    }
+
+    async fn new(
+        core: &Arc<NodeCore>,
+        topology: Arc<Topology>,
+        head: Option<Arc<Head>>,
+        dead: BTreeSet<NodeNumber>,
+    ) -> Result<Self> {
+        let lost = topology.lost_shards(&dead);
+        let members = dead.iter().filter_map(|node| topology.members.get(node));
+        let ids = members.map(|member| member.id.clone()).collect();
+        let mut recovery = Recovery {
+            dead,
+            ..Recovery::default()
+        };
+        if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
+            recovery.loading = Some(writer.shards_to_load(head, &topology, &lost).await?);
+            // An earlier floor may have lifted the versions above the clocks.
+            let lifted_ms = head
+                .time
+                .max(topology.version_floor)
+                .max(core.hlc.read(core.env.reading()))
+                .unix_ms();
+            let lifted = Time::from_unix_ms(lifted_ms + 2 * core.settings.storage.clock_lease_ms);
+            recovery.floor = version_floor(&core.settings, &core.env, 0).max(lifted);
+        }
+        Ok(Self {
+            topology,
+            recovery,
+            era: None,
+            lost,
+            head,
+            dead: ids,
+        })
+    }
+
+    /// Carries the plan out at an operator's word.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if the cluster has changed meanwhile, and errors of the archive. If `maybe_applied` is set, the
+    /// recovery may have begun.
+    pub(crate) async fn force(&self, core: &Arc<NodeCore>) -> Result<()> {
+        let at_once = self.dead.iter().map(|id| (id.clone(), Duration::ZERO));
+        self.carry_out(core, &at_once.collect(), Check::Head).await
+    }
+
+    async fn carry_out(&self, core: &Arc<NodeCore>, needed: &Waits, check: Check) -> Result<()> {
+        if let (Some(writer), Some(seen), Some(shards)) =
+            (HeadWriter::of(core), &self.head, &self.recovery.loading)
+        {
+            if check == Check::Segments {
+                writer.check_shards(seen, shards).await?;
+            }
+            writer
+                .archive
+                .change(&|head| self.decide(&writer, seen, needed, head))
+                .await?;
+        }
+        if self.era.is_some() || !self.lost.is_empty() {
+            notice::warn(&format!("the cluster recovers: {self}"));
+        }
+        if let Some(era) = &self.era {
+            return core.agreement.begin_era(era.clone()).await;
+        }
+        let deadline = core.env.deadline(core.settings.timeout());
+        let change = TopologyChange::Recover(self.recovery.clone());
+        core.agreement.propose(&change, deadline).await.map(drop)
+    }
+
+    /// Writes the verdict into a head, if the plan that was made for `seen` still fits.
+    fn decide(
+        &self,
+        writer: &HeadWriter,
+        seen: &Head,
+        needed: &Waits,
+        head: &mut Head,
+    ) -> Result<()> {
+        let floor = |head: &Head| head.restore.as_ref().map(|restore| restore.floor);
+        if floor(head) == Some(self.recovery.floor) {
+            // An earlier attempt of this write has arrived.
+            return Ok(());
+        }
+        writer.check_own(head)?;
+        let is_same = floor(head) == floor(seen)
+            && head.roster.epoch <= self.topology.epoch
+            && writer.topology()?.epoch <= self.topology.epoch
+            && self
+                .lost
+                .keys()
+                .all(|shard| head.marks.get(shard) == seen.marks.get(shard));
+        let reach = head.reach();
+        let era = self.era.as_ref();
+        if !is_same || !head.roster.bury(needed, reach, era.map(|era| era.epoch)) {
+            return Err(overtaken(
+                "a missing member has written the archive, or the members have changed: try again",
+            ));
+        }
+        head.restore = Some(Restore {
+            floor: self.recovery.floor,
+            era: era.map(encode_topology),
+            shards: self.recovery.loading.clone().unwrap_or_default(),
+            after: None,
+            loader: writer.first_loader(),
+        });
+        writer.stamp(head)
+    }
+}
+
+/// The head, if this member has an archive that belongs to its cluster.
+async fn own_head(core: &Arc<NodeCore>, topology: &Topology) -> Result<Option<Arc<Head>>> {
+    let Some(archive) = core.archive_status.archive() else {
+        return Ok(None);
+    };
+    let head = archive.read_head().await.map_err(|error| {
+        let text = format!(
+            "the archive may have more data than the remaining members, but cannot be read: {}. To go on without it, \
+             restart this node without the setting archive",
+            error.message()
+        );
+        Error::new(error.kind(), text)
+    })?;
+    Ok(head.filter(|head| head.roster.cluster == topology.cluster))
+}
+
+impl fmt::Display for Plan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.dead.is_empty() {
+            f.write_str("nobody is declared dead")?;
+        } else {
+            write!(
+                f,
+                "declared dead: {}",
+                Vec::from_iter(self.dead.iter().map(String::as_str)).join(", ")
+            )?;
+        }
+        if self.era.is_some() {
+            f.write_str(". The members that answer become the voters")?;
+        }
+        let has_closed = |head: &&Arc<Head>| self.dead.iter().all(|id| head.roster.has_closed(id));
+        let is_uploaded = self.head.as_ref().filter(has_closed).is_some();
+        let mut buckets = BTreeMap::new();
+        for shard in self.lost.keys().filter(|_| !is_uploaded) {
+            *buckets.entry(shard.bucket).or_insert(0) += 1;
+        }
+        if buckets.is_empty() {
+            f.write_str(". No write is lost that a majority of its owners had")?;
+        }
+        for (id, shards) in buckets {
+            let bucket = &self.topology.buckets[&id];
+            let reach = self
+                .head
+                .as_ref()
+                .filter(|head| head.is_complete())
+                .map(|head| head.reach());
+            let since = match reach {
+                Some(_) if bucket.max_bytes.is_some() => "all values".to_owned(),
+                Some(reach) if bucket.kind == Kind::Strong => {
+                    format!("writes since {}", rfc3339(reach.strong_ms))
+                }
+                Some(reach) => format!("writes since {}", rfc3339(reach.eventual_ms)),
+                None => "all writes that the remaining members lack, of any age,".to_owned(),
+            };
+            write!(
+                f,
+                ". The bucket {:?} may lose {since} in {shards} partitions",
+                bucket.name
+            )?;
+        }
+        match self.recovery.loading.as_ref().map(BTreeSet::len) {
+            None | Some(0) => Ok(()),
+            Some(shards) => write!(f, ". {shards} shards are loaded from the archive"),
+        }
+    }
+}

@@ -1,0 +1,444 @@
+//! Loads shards from the archive: all of them into a new cluster, or those that have lost their majority into one that
+//! runs. The head names the member that loads, and its progress, so that any other can go on from there.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join};
+
+use super::head::HeadWriter;
+use super::loader::Loader;
+use super::{eventual, strong};
+use crate::NodeCore;
+use crate::administration::version_floor;
+use crate::ephemeral::notice;
+use ringkeep_archive::{Content, Head, Item, Restore};
+use ringkeep_base::dates::rfc3339;
+use ringkeep_base::ids::{Epoch, Time};
+use ringkeep_base::sync::Mutex;
+use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_commands::{Command, Outcome, Reply, pack};
+use ringkeep_eventual::repair::ArchivedRecord;
+use ringkeep_life::Waits;
+use ringkeep_membership::chain::TopologyChange;
+use ringkeep_peers::{TopologySource, TransactRequest};
+use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{BucketSettings, Inheritance, Kind, Topology};
+use ringkeep_storage::Batch;
+use ringkeep_wire::Request;
+use ringkeep_wire::control;
+
+/// The bytes that are loaded at a time.
+pub(super) const CHUNK_BYTES: usize = 2 << 20;
+/// The records that one transaction looks at after a load. A power of four.
+const DISCARDED_MAX: u64 = 256;
+
+/// How much of the archive is checked before members are declared dead.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Check {
+    /// All segments that will be loaded. Until the verdict, the members can still return with their data.
+    Segments,
+    /// Only the head, because an operator has decided.
+    Head,
+}
+
+pub(super) fn overtaken(text: &str) -> Error {
+    Error::new(ErrorKind::QuorumUnavailable, text.to_owned())
+}
+
+impl NodeCore {
+    /// Checks that a new cluster with this node's settings could continue with the data of another cluster's head.
+    pub(crate) fn check_inheritable(&self, head: &Head) -> Result<()> {
+        let topology = self.topology.current();
+        if topology
+            .as_ref()
+            .is_some_and(|own| !own.opening || own.cluster == head.roster.cluster)
+        {
+            return Ok(());
+        }
+        let name = &self.settings.cluster_name;
+        let partitions = topology
+            .as_ref()
+            .map_or(self.settings.partitions, |own| own.partitions);
+        let quoted = |name: &Option<String>| format!("{:?}", name.as_deref().unwrap_or_default());
+        let fault = if head.name != *name {
+            format!(
+                "it belongs to a cluster with the name {}, not {}: correct cluster_name, or give this cluster its own prefix",
+                quoted(&head.name),
+                quoted(name)
+            )
+        } else if !head.is_complete() {
+            "its cluster has ended before all data was uploaded: start that cluster with its disks. To go on without \
+             the data, use another prefix"
+                .to_owned()
+        } else if head.partitions != partitions {
+            format!(
+                "it has {} partitions, not {partitions}: set partitions={0}, and start all nodes on empty directories",
+                head.partitions
+            )
+        } else if topology.as_ref().is_some_and(|own| own.generation > 1) {
+            "it was replaced during the restore: start all nodes on empty directories".to_owned()
+        } else if let Some(topology) = topology {
+            return topology
+                .next()
+                .with_inheritance(&inheritance(head))
+                .map(drop);
+        } else {
+            return Ok(());
+        };
+        Err(Error::invalid(fault))
+    }
+}
+
+fn inheritance(head: &Head) -> Inheritance {
+    Inheritance {
+        origin: head.origin,
+        generation: head.generation,
+        buckets: head.buckets.clone(),
+        next_bucket: head.next_bucket,
+        version: head.version,
+        uses_redis: head.uses_redis,
+        restoring: head.unfinished_restore,
+        floor: head
+            .restore
+            .as_ref()
+            .map_or(Time(0), |restore| restore.floor),
+    }
+}
+
+impl HeadWriter {
+    /// Declares all members of the head dead, and makes it this new cluster's.
+    pub(crate) async fn take_over(&self, needed: &Waits, check: Check) -> Result<()> {
+        let core = &self.core;
+        let cluster = self.topology()?.cluster;
+        let seen = self.read_or_create().await?;
+        if seen.roster.cluster == cluster {
+            return Ok(());
+        }
+        core.check_inheritable(&seen)?;
+        if check == Check::Segments {
+            let progress = |done: f64| {
+                core.archive_status
+                    .show(format!("{:.0} % of it are checked", 100.0 * done))
+            };
+            self.archive.verify(Some(&seen), &progress).await?;
+        }
+        let succeed = |head: &mut Head| {
+            if head.roster.cluster != cluster {
+                let reach = head.reach();
+                if head.roster.cluster != seen.roster.cluster
+                    || !head.roster.succeed(cluster, needed, reach)
+                {
+                    return Err(overtaken("another cluster has written it"));
+                }
+                head.generation = head.generation.saturating_add(1);
+                head.restore = Some(Restore {
+                    floor: version_floor(&core.settings, &core.env, head.time.unix_ms()),
+                    shards: head.marks.keys().copied().collect(),
+                    loader: self.first_loader(),
+                    ..Restore::default()
+                });
+            }
+            self.stamp(head)
+        };
+        self.archive.change(&succeed).await.map(drop)
+    }
+
+    pub(super) fn first_loader(&self) -> ringkeep_life::Loader {
+        ringkeep_life::Loader {
+            id: self.core.identity.id.clone(),
+            renewals: 0,
+        }
+    }
+
+    /// Loads the shards that the head names, and lets them serve. It takes the place of another loader only if that is
+    /// still at the renewal `replaced`.
+    pub(crate) async fn load(&self, replaced: Option<u64>) -> Result<()> {
+        // In this order, because a recovery changes the head before the topology.
+        let topology = self.topology()?;
+        let head = self.read_or_create().await?;
+        self.check_own(&head)?;
+        if self.core.is_verdict_pending(&head) {
+            return Err(overtaken("the members have not agreed on the recovery yet"));
+        }
+        if let Some(restore) = &head.restore {
+            Load::new(self, &head, restore, replaced).run().await?;
+            if topology.opening {
+                log_restored(&head);
+            }
+        }
+        self.propose(TopologyChange::Open(topology.forced)).await
+    }
+
+    /// Lets the shards serve with what they have, because their data cannot be read. The archive then follows them.
+    pub(crate) async fn abandon_load(&self, forced: Epoch) -> Result<()> {
+        let abandon = |head: &mut Head| {
+            for shard in head
+                .restore
+                .take()
+                .iter()
+                .flat_map(|restore| &restore.shards)
+            {
+                head.marks.remove(shard);
+            }
+            Ok(())
+        };
+        // The head may be what is damaged. The archiver then reports that.
+        let _abandoned = self.change(&abandon).await;
+        self.propose(TopologyChange::Open(forced)).await
+    }
+
+    pub(super) async fn propose(&self, change: TopologyChange) -> Result<()> {
+        let core = &self.core;
+        let deadline = core.env.deadline(core.settings.timeout());
+        core.agreement.propose(&change, deadline).await.map(drop)
+    }
+}
+
+fn log_restored(head: &Head) {
+    let reach = head.reach();
+    let mut text = format!(
+        "the cluster was restored from its archive, as generation {}. It has all writes up to {}",
+        head.generation,
+        rfc3339(reach.strong_ms)
+    );
+    if head
+        .buckets
+        .iter()
+        .any(|bucket: &BucketSettings| bucket.kind == Kind::Eventual)
+    {
+        text += &format!(", in eventual buckets up to {}", rfc3339(reach.eventual_ms));
+    }
+    notice::warn(&text);
+}
+
+/// A load in progress.
+struct Load<'a> {
+    writer: &'a HeadWriter,
+    /// The head, with the marks of the shards to load.
+    head: Arc<Head>,
+    restore: &'a Restore,
+    replaced: Option<u64>,
+    loader: Arc<Loader>,
+    /// The last key that is loaded.
+    loaded: Mutex<Option<(ShardId, Bytes)>>,
+}
+
+impl<'a> Load<'a> {
+    fn new(
+        writer: &'a HeadWriter,
+        head: &Head,
+        restore: &'a Restore,
+        replaced: Option<u64>,
+    ) -> Self {
+        let mut head = head.clone();
+        head.marks.retain(|shard, _| restore.shards.contains(shard));
+        Self {
+            writer,
+            head: Arc::new(head),
+            restore,
+            replaced,
+            loader: Loader::new(&writer.core),
+            loaded: Mutex::new(restore.after.clone()),
+        }
+    }
+
+    async fn run(&self) -> Result<()> {
+        self.record_progress().await?;
+        let work = async {
+            let topology = self.writer.topology()?;
+            if topology.opening {
+                self.writer
+                    .propose(TopologyChange::Inherit(Box::new(inheritance(&self.head))))
+                    .await?;
+            }
+            self.load_keys(&topology).await?;
+            let mut marks = Vec::new();
+            if topology.opening {
+                marks = eventual::present_marks(self.writer, &self.head).await?;
+            } else {
+                self.discard_others(&topology).await?;
+            }
+            marks.extend(strong::present_marks(self.writer, &self.head).await?);
+            self.sync_disks().await?;
+            Ok(marks)
+        };
+        let marks = tokio::select! {
+            biased;
+            marks = work => marks?,
+            error = self.keep_recording() => return Err(error),
+        };
+        let finish = |head: &mut Head| {
+            self.own_restore(head)?;
+            head.marks.extend(marks.iter().cloned());
+            head.restore = None;
+            self.writer.stamp(head)
+        };
+        self.writer.archive.change(&finish).await.map(drop)
+    }
+
+    async fn load_keys(&self, topology: &Topology) -> Result<()> {
+        let after = self.loaded.lock().clone();
+        let mut reader = self.writer.archive.reader(&self.head, None, after);
+        let mut items = reader.next(CHUNK_BYTES).await?;
+        while let Some(last) = items.last() {
+            let last = (last.shard, Bytes::copy_from_slice(&last.key));
+            ((), items) = try_join(self.write(topology, items), reader.next(CHUNK_BYTES)).await?;
+            *self.loaded.lock() = Some(last);
+            let activity = format!(
+                "{:.0} % of {} shards are restored",
+                100.0 * reader.progress(),
+                self.head.marks.len()
+            );
+            self.writer.core.archive_status.show(activity);
+        }
+        Ok(())
+    }
+
+    /// Writes keys as new ones. But a cluster that runs merges eventual records with those of the survivors.
+    async fn write(&self, topology: &Topology, items: Vec<Item>) -> Result<()> {
+        let mut values = Vec::new();
+        let mut records: Vec<(ShardId, Vec<ArchivedRecord>)> = Vec::new();
+        for item in items {
+            let (Content::Record(record), false) = (&item.content, topology.opening) else {
+                values.push(item);
+                continue;
+            };
+            let archived = ArchivedRecord {
+                is_inherited: item.generation != Some(self.head.generation),
+                key: item.key,
+                record: record.clone(),
+            };
+            match records.last_mut() {
+                Some((shard, of_shard)) if *shard == item.shard => of_shard.push(archived),
+                _ => records.push((item.shard, vec![archived])),
+            }
+        }
+        for (shard, records) in &records {
+            self.loader.check_lease()?;
+            self.writer
+                .core
+                .serving()?
+                .eventual
+                .exchange
+                .load(*shard, records)
+                .await?;
+        }
+        self.loader
+            .store()
+            .load_archived(&self.head.buckets, values)
+            .await
+    }
+
+    /// Deletes the keys of the survivors' replicas that the archive lacks: later writes had deleted them.
+    async fn discard_others(&self, topology: &Topology) -> Result<()> {
+        let is_strong = |shard: &&ShardId| {
+            topology
+                .buckets
+                .get(&shard.bucket)
+                .is_some_and(|bucket| bucket.kind == Kind::Strong)
+        };
+        for shard in self.restore.shards.iter().filter(is_strong) {
+            let mut from = Some(Bytes::new());
+            let mut records_max = DISCARDED_MAX;
+            while let Some(key) = from.clone() {
+                match self.discard(*shard, key, records_max).await {
+                    Ok(next) => from = next,
+                    // The records are too large for one transaction.
+                    Err(error) if error.kind() == ErrorKind::InvalidArgument && records_max > 1 => {
+                        records_max /= 4
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the key at which to go on.
+    async fn discard(
+        &self,
+        shard: ShardId,
+        from: Bytes,
+        records_max: u64,
+    ) -> Result<Option<Bytes>> {
+        let core = &self.writer.core;
+        self.loader.check_lease()?;
+        let call = Command::Discard.call([from, pack([self.restore.floor.0, records_max])]);
+        let deadline = core.env.deadline(core.settings.timeout());
+        let request = TransactRequest::new(shard, [call], deadline, core.env.trace());
+        let Outcome::Done { replies, .. } = core.route(&request).await?.only()?.outcome else {
+            return Err(overtaken("a shard has got another leader"));
+        };
+        match replies.first() {
+            Some(Reply::Bulk(next)) => Ok(Some(next.clone())),
+            Some(Reply::Null) => Ok(None),
+            other => Err(Error::invalid(format!(
+                "old keys cannot be deleted: {other:?}"
+            ))),
+        }
+    }
+
+    /// The restore in a head, if it is still this one and this member may load it.
+    fn own_restore<'h>(&self, head: &'h mut Head) -> Result<&'h mut Restore> {
+        self.writer.check_own(head)?;
+        let id = &self.writer.core.identity.id;
+        let may_load = |restore: &&mut Restore| {
+            let is_loader =
+                restore.loader.id == *id || self.replaced == Some(restore.loader.renewals);
+            restore.floor == self.restore.floor && is_loader
+        };
+        head.restore
+            .as_mut()
+            .filter(may_load)
+            .ok_or_else(|| overtaken("another member loads it"))
+    }
+
+    /// Returns once the head cannot be written.
+    async fn keep_recording(&self) -> Error {
+        let core = &self.writer.core;
+        loop {
+            core.env
+                .sleep(self.writer.interval().min(core.life.config.times.renewal))
+                .await;
+            if let Err(error) = self.record_progress().await {
+                return error;
+            }
+        }
+    }
+
+    /// Writes the last loaded key into the head, and renews the loader's lease.
+    async fn record_progress(&self) -> Result<()> {
+        let core = &self.writer.core;
+        let after = self.loaded.lock().clone();
+        self.sync_disks().await?;
+        let lease = core.env.deadline(core.life.config.times.lease);
+        let record = |head: &mut Head| {
+            let restore = self.own_restore(head)?;
+            restore.after.clone_from(&after);
+            restore.loader.id.clone_from(&core.identity.id);
+            restore.loader.renewals += 1;
+            self.writer.stamp(head)
+        };
+        self.writer.archive.change(&record).await?;
+        self.loader.allow_until(lease);
+        Ok(())
+    }
+
+    /// Lets the loaded keys survive a power failure. A member that does not answer doubts its replicas after one.
+    async fn sync_disks(&self) -> Result<()> {
+        let core = &self.writer.core;
+        let topology = self.writer.topology()?;
+        let request =
+            Request::Control(control::encode(control::Kind::Persist(control::Persist {})));
+        let deadline = core.env.deadline(core.life.config.times.renewal);
+        let is_asked = |node: &_| {
+            Some(*node) != core.topology.number()
+                && core.peers.is_healthy(*node)
+                && !topology.is_removed(*node)
+        };
+        let others = topology.members.keys().copied().filter(is_asked);
+        join_all(others.map(|node| core.peers.call(node, request.clone(), deadline))).await;
+        core.engine.synced(core.engine.apply(Batch::new())?).await
+    }
+}

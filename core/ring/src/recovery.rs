@@ -1,0 +1,240 @@
+//! Going on without members that may have had the only copies of some writes. Their shards are loaded from the
+//! archive if that has more than the survivors. All other shards serve throughout.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::next_epoch::NextEpoch;
+use super::preference::Nodes;
+use super::shard::ShardId;
+use super::{BucketSettings, Kind, Topology, majority, voters};
+use ringkeep_base::ids::Time;
+use ringkeep_base::{BucketId, Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
+
+/// For how long a topology remembers that a shard was loaded. No request is repeated for so long.
+const REMEMBERED_MS: u64 = 3_600_000;
+
+/// The worst state among some shards after the loss of members.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub enum Cover {
+    /// The remaining owners have every acknowledged write.
+    #[default]
+    Majority,
+    /// An owner remains, but it may lack writes.
+    Survivor,
+    /// No owner remains.
+    Nobody,
+}
+
+/// The consequences of the loss of some members.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug)]
+pub struct Loss {
+    /// Whether the voters lack a majority.
+    pub lacks_voters: bool,
+    /// The state of the strong shards.
+    pub strong: Cover,
+    /// The state of the eventual shards.
+    pub eventual: Cover,
+}
+
+impl Loss {
+    /// Whether the cluster can remove the members without a recovery.
+    #[must_use]
+    pub fn is_none(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// The removal of dead members by force.
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Recovery {
+    /// The members.
+    pub dead: BTreeSet<NodeNumber>,
+    /// The shards that get their data from the archive. `None` without an archive.
+    pub loading: Option<BTreeSet<ShardId>>,
+    /// A time above all versions that the dead may have issued.
+    pub floor: Time,
+}
+
+impl Topology {
+    /// The shards whose writes may have been only on these members, each with its remaining owners. A cache without an
+    /// owner is not among them: it starts again empty.
+    #[must_use]
+    pub fn lost_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
+        let mut lost = BTreeMap::new();
+        for bucket in self.buckets.values() {
+            for partition in self.partitions_with(bucket.id, b"") {
+                let mut owners = self.replica_set(partition, bucket).present();
+                // This many owners include one of every majority.
+                let needed = owners.len() + 1 - majority(owners.len());
+                let is_affected = owners.iter().any(|owner| dead.contains(owner));
+                owners.retain(|owner| !dead.contains(owner) && !self.is_removed(*owner));
+                let starts_empty = bucket.max_bytes.is_some() && owners.is_empty();
+                planted!(CachesNeedRecovery => let starts_empty = false);
+                if is_affected && owners.len() < needed && !starts_empty {
+                    lost.insert(
+                        ShardId {
+                            partition,
+                            bucket: bucket.id,
+                        },
+                        owners,
+                    );
+                }
+            }
+        }
+        lost
+    }
+
+    /// The consequences if these members never answer again.
+    #[must_use]
+    pub fn loss(&self, missing: &BTreeSet<NodeNumber>) -> Loss {
+        let voters = self.voters.iter().filter(|voter| !missing.contains(voter));
+        let mut loss = Loss {
+            lacks_voters: voters.count() < majority(self.voters.len()),
+            ..Loss::default()
+        };
+        for (shard, owners) in self.lost_shards(missing) {
+            let cover = if owners.is_empty() {
+                Cover::Nobody
+            } else {
+                Cover::Survivor
+            };
+            match self.buckets[&shard.bucket].kind {
+                Kind::Strong => loss.strong = loss.strong.max(cover),
+                Kind::Eventual => loss.eventual = loss.eventual.max(cover),
+            }
+        }
+        loss
+    }
+
+    /// Whether a shard takes the keys of the archive: in a recovery, or because the whole cluster is new.
+    #[must_use]
+    pub fn is_loading(&self, shard: ShardId) -> bool {
+        self.opening || self.loading.contains(&shard)
+    }
+
+    /// Whether any shard takes the keys of the archive.
+    #[must_use]
+    pub fn is_loading_any(&self) -> bool {
+        self.opening || !self.loading.is_empty()
+    }
+
+    /// Refuses the requests of applications while a recovery loads a shard.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable`.
+    #[inline]
+    pub fn check_loaded(&self, partition: PartitionId, bucket: BucketId) -> Result<()> {
+        if !self.loading.contains(&ShardId { partition, bucket }) {
+            return Ok(());
+        }
+        let text = format!(
+            "partition {partition} has lost its owners, and is loaded from the archive: try again"
+        );
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
+    /// Like `check_loaded`, for all keys with a prefix.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable`.
+    pub fn check_range_loaded(&self, bucket: BucketId, prefix: &[u8]) -> Result<()> {
+        let mut partitions = self.partitions_with(bucket, prefix);
+        partitions.try_for_each(|partition| self.check_loaded(partition, bucket))
+    }
+
+    /// Catches up with an archive that a later epoch has written, whose members are gone. Call `with_era_after` next.
+    #[must_use]
+    pub fn with_later_buckets(
+        &self,
+        epoch: Epoch,
+        buckets: &[BucketSettings],
+        next_bucket: u32,
+    ) -> Self {
+        let mut later = self.clone();
+        later.epoch = epoch;
+        later.next_bucket = next_bucket.max(self.next_bucket);
+        later.sealed = true;
+        later.buckets.clear();
+        for archived in buckets {
+            let mut bucket = BucketSettings {
+                changed: epoch,
+                has_had_local_reads: archived.local_reads,
+                ..archived.clone()
+            };
+            // Owners change only by moves.
+            if let Some(known) = self.buckets.get(&archived.id) {
+                bucket.n = known.n.clone();
+                bucket.r = known.r;
+                bucket.w = known.w;
+                bucket.earlier = known.earlier.clone();
+                bucket.has_had_local_reads |= known.has_had_local_reads;
+            }
+            later.buckets.insert(bucket.id, bucket);
+        }
+        later
+    }
+
+    /// Returns the first epoch of a new era without the dead. `by` starts it, and only members in `reached` vote.
+    ///
+    /// # Errors
+    /// Those of `with_era` and `with_recovery`.
+    pub fn with_era_after(
+        &self,
+        recovery: &Recovery,
+        by: NodeNumber,
+        reached: &BTreeSet<NodeNumber>,
+    ) -> Result<Self> {
+        let mut next = NextEpoch(self.with_any_era(by, reached)?).with_recovery(recovery)?;
+        let mut remaining = next.remaining_members();
+        remaining.retain(|node, _| reached.contains(node));
+        next.voters = voters::choose(&next.voters, &remaining, &|_| true);
+        Ok(next.with_upgrade_wait_checked().with_newcomers_placed())
+    }
+}
+
+impl NextEpoch {
+    /// Returns the next epoch, in which the dead are removed, and their shards wait for the archive.
+    ///
+    /// # Errors
+    /// The same as for `with_removal`.
+    pub fn with_recovery(self, recovery: &Recovery) -> Result<Topology> {
+        let lost_before = self.lost.clone();
+        let mut next = NextEpoch(self.with_removals(&recovery.dead)?);
+        if !recovery.dead.is_empty() {
+            next.forced = next.epoch;
+        }
+        let Some(loading) = &recovery.loading else {
+            return Ok(next.0);
+        };
+        next.lost = lost_before;
+        next.version_floor = next.version_floor.max(recovery.floor);
+        if next.opening {
+            return Ok(next.0);
+        }
+        // Data may exist from now on.
+        next.sealed |= !loading.is_empty();
+        next.loading.extend(loading);
+        let floor_ms = recovery.floor.unix_ms();
+        next.loaded
+            .retain(|_, floor| floor.unix_ms().saturating_add(REMEMBERED_MS) > floor_ms);
+        for shard in next.loading.clone() {
+            next.loaded.insert(shard, recovery.floor);
+            // Requests must know that the shard is loading.
+            let epoch = next.epoch;
+            if let Some(changed) = next.changed.get_mut(usize::from(shard.partition.0)) {
+                *changed = epoch;
+            }
+        }
+        Ok(next.0)
+    }
+
+    /// Returns the next epoch, in which all shards serve.
+    #[must_use]
+    pub fn with_loading_ended(self) -> Topology {
+        Topology {
+            opening: false,
+            loading: BTreeSet::new(),
+            ..self.0
+        }
+    }
+}

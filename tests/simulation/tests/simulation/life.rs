@@ -1,0 +1,245 @@
+//! Who is declared dead, and what becomes of the writes of a member that was: splits, failed lookups, and outages of
+//! the bucket for some members.
+
+use ringkeep::{BucketSettings, Replicas, Settings};
+use ringkeep_simulation::deployment::Deployment;
+use ringkeep_simulation::journal::Load;
+
+use crate::archive::{ABSENCE, SECOND, allow_usual_loss, with_three};
+
+fn with_five(test: impl AsyncFnOnce(&Deployment)) {
+    Deployment::run_archived(1, 5, |settings| settings.partitions = 8, test);
+}
+
+fn ids(app: &Deployment) -> Vec<String> {
+    app.running()
+        .into_iter()
+        .map(|replica| app.node(replica).id())
+        .collect()
+}
+
+async fn notes(app: &Deployment, replica: u32) -> String {
+    app.node(replica).status().await.unwrap().notes.join("\n")
+}
+
+#[test]
+fn neither_side_of_a_split_is_declared_dead_while_it_reaches_the_archive() {
+    for side in [[0, 1], [3, 4]] {
+        with_five(async |app| {
+            let span = app.span().await;
+            let before = ids(app);
+            app.split_off(&side);
+            side.iter().for_each(|replica| app.list(*replica, false));
+            app.env.sleep(SECOND * 150).await;
+            let notes = notes(app, 2).await;
+            app.require(!notes.contains("ringkeep re"), "no advice to an operator")
+                .await;
+            app.network.heal_all();
+            side.iter().for_each(|replica| app.list(*replica, true));
+            app.settle_and_check("the split has healed").await;
+            app.require(
+                app.span().await == span && ids(app) == before,
+                "the same members",
+            )
+            .await;
+        });
+    }
+}
+
+#[test]
+fn two_survivors_that_are_split_do_not_both_recover() {
+    with_five(async |app| {
+        let span = app.span().await;
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1, 2]);
+        app.split_off(&[3]);
+        app.env.sleep(SECOND * 120).await;
+        app.require(app.head().await.roster.verdict.is_none(), "no verdict")
+            .await;
+        app.network.heal_all();
+        app.await_recovery(span).await;
+        app.settle_and_check("both have recovered together").await;
+    });
+}
+
+#[test]
+fn another_member_archives_if_the_archiver_lacks_the_bucket() {
+    with_three(async |app| {
+        app.cut_off_bucket(0, true);
+        app.env.sleep(SECOND * 90).await;
+        allow_usual_loss(app).await;
+        app.require(
+            notes(app, 1).await.contains("archive"),
+            "a note on the member",
+        )
+        .await;
+        app.lose(&[0, 1, 2]);
+        app.add_many(3).await;
+        app.await_generation(2).await;
+    });
+}
+
+#[test]
+fn the_only_owner_of_a_cache_is_lost_without_a_recovery() {
+    with_three(async |app| {
+        let cache = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(1))
+        };
+        app.oldest().create_bucket(cache).await.unwrap();
+        let replacement = async {
+            app.lose(&[2]);
+            app.add().await;
+            app.settle_and_check("the member is replaced").await;
+        };
+        tokio::select! {
+            biased;
+            _ = app.require_service_without(0, &[2]) => {}
+            () = replacement => {}
+        }
+        app.require(app.head().await.roster.verdict.is_none(), "no verdict")
+            .await;
+        for index in 0..16 {
+            app.oldest()
+                .bucket("cache")
+                .put(format!("page{index}"), "value")
+                .await
+                .unwrap();
+        }
+    });
+}
+
+#[test]
+fn a_failed_lookup_is_no_evidence_of_a_death() {
+    with_three(async |app| {
+        let before = ids(app);
+        for replica in 0..3 {
+            app.list(replica, false);
+        }
+        app.pause_switch(1).begin();
+        app.pause_switch(2).begin();
+        app.env.sleep(SECOND * 180).await;
+        for replica in 0..3 {
+            app.list(replica, true);
+            app.pause_switch(replica).end();
+        }
+        app.settle_and_check("the pause has ended").await;
+        app.require(ids(app) == before, "the same members").await;
+    });
+}
+
+#[test]
+fn dead_members_that_stay_listed_and_silent_do_not_block_a_restore_forever() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        let new = [app.create(), app.create(), app.create()];
+        for replica in 0..3 {
+            app.kill(replica);
+            app.isolate(replica, &new);
+        }
+        for replica in new {
+            app.start(replica).await;
+        }
+        app.env.sleep(SECOND * 60).await;
+        let ready = app.node(3).ready(Some(SECOND)).await.unwrap_err();
+        assert!(ready.message().contains("The wait ends at"), "{ready}");
+        let waited = app.await_generation(2).await;
+        app.require(
+            waited < SECOND * 600,
+            &format!("ten minutes in all: {waited:?}"),
+        )
+        .await;
+    });
+}
+
+#[test]
+fn the_time_in_which_nobody_ran_is_no_lag() {
+    with_three(async |app| {
+        let span = app.span().await;
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1, 2]);
+        app.env.sleep(SECOND * 900).await;
+        app.start(0).await;
+        app.await_recovery(span).await;
+    });
+}
+
+#[test]
+fn members_that_were_declared_dead_set_their_writes_aside() {
+    // They return to the bucket first, or to the other members.
+    for returns_to_bucket in [true, false] {
+        with_three(async |app| {
+            let span = app.span().await;
+            allow_usual_loss(app).await;
+            let began_ms = app.stopwatch.elapsed_ms();
+            app.split_off(&[1, 2]);
+            for replica in [1, 2] {
+                app.cut_off_bucket(replica, true);
+                app.list(replica, false);
+            }
+            app.await_recovery(span).await;
+            app.journal.set_load(Load::Idle);
+            app.env.sleep(ABSENCE).await;
+            let before = ids(app);
+            for replica in [1, 2] {
+                app.list(replica, true);
+                app.cut_off_bucket(replica, !returns_to_bucket);
+            }
+            if returns_to_bucket {
+                app.env.sleep(ABSENCE).await;
+            }
+            app.network.heal_all();
+            app.env.sleep(ABSENCE).await;
+            app.settle_and_check("they have joined again").await;
+            assert_eq!(ids(app)[0], before[0]);
+            assert_ne!(ids(app)[1], before[1]);
+            let saved = app.check_set_aside(began_ms..u64::MAX).await;
+            app.require(saved > 10, "their side has acknowledged writes")
+                .await;
+        });
+    }
+}
+
+#[test]
+fn a_removed_member_sets_aside_the_writes_that_only_it_has() {
+    let without_archive = |settings: &mut Settings| settings.archive = None;
+    Deployment::run_archived(1, 3, without_archive, async |app| {
+        let removed = app.node(2).id();
+        app.split_off(&[2]);
+        app.journal.set_load(Load::Everything);
+        app.env.sleep(SECOND * 100).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 30).await;
+        app.network.heal_all();
+        app.env.sleep(SECOND * 30).await;
+        app.settle().await;
+        assert_ne!(app.node(2).id(), removed);
+        let saved = app.check_set_aside(0..u64::MAX).await;
+        app.require(saved > 0, "it has acknowledged writes with w=1")
+            .await;
+        app.require(
+            notes(app, 0).await.contains("restore --merge"),
+            "a note on the writes",
+        )
+        .await;
+    });
+}
+
+#[test]
+fn wait_archived_fails_if_a_recovery_may_have_lost_the_writes() {
+    with_three(async |app| {
+        app.node(0)
+            .default_bucket()
+            .put("late", "value")
+            .await
+            .unwrap();
+        app.lose(&[1, 2]);
+        let error = app
+            .node(0)
+            .wait_archived(Some(SECOND * 120))
+            .await
+            .unwrap_err();
+        assert!(error.message().contains("may be lost"), "{error}");
+        app.node(0).wait_archived(None).await.unwrap();
+    });
+}
