@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use crate::{Config, HeadView, Presence, Probe, Reach, Roster, View, Wait, Waits};
+use crate::{Config, Founding, HeadView, Presence, Probe, Reach, Roster, View, Wait, Waits};
 use ringkeep_base::planted;
 use ringkeep_ring::Cover;
 
@@ -82,6 +82,17 @@ impl Facts<'_> {
         Stance::Claims(self.needed(ids, is_replacement))
     }
 
+    /// The members that a new node misses, if it may claim.
+    pub(crate) fn absent(&self) -> Waits {
+        let may_claim = self.has_same_name() && self.is_listed();
+        let ids = self.head.roster.members.iter().map(|member| &member.id);
+        let is_replacement = true;
+        self.needed(
+            ids.filter(|id| may_claim && self.presence(id) != Presence::Answers),
+            is_replacement,
+        )
+    }
+
     /// The stance of a member of the roster's cluster.
     pub(crate) fn of_member(&self, view: &View, has_replacement: bool) -> Stance {
         let roster = &self.head.roster;
@@ -153,22 +164,18 @@ impl Facts<'_> {
         strong.max(eventual)
     }
 
-    /// The addresses that founders need not wait for, once all members of the roster count as dead.
-    pub(crate) fn dead_addresses(&self) -> BTreeSet<String> {
+    /// The founders once all members of the roster count as dead.
+    pub(crate) fn founding_without_dead(&self) -> Founding {
         let mut addresses = BTreeSet::new();
-        for member in self
-            .head
-            .roster
-            .members
-            .iter()
-            .filter(|member| member.is_ephemeral)
-        {
+        for member in &self.head.roster.members {
             let presence = self.presence(&member.id);
-            planted!(FoundersAwaitTheSilent if presence == Presence::Silent => continue);
-            if presence != Presence::Replaced {
-                addresses.insert(member.address.clone());
+            planted!(FoundersAwaitTheSilent if presence == Presence::Silent => return Founding::WithAll);
+            match presence {
+                Presence::Replaced => {}
+                _ if member.is_ephemeral => drop(addresses.insert(member.address.clone())),
+                _ => return Founding::WithAll,
             }
         }
-        addresses
+        Founding::Without(addresses)
     }
 }

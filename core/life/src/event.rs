@@ -90,6 +90,8 @@ pub struct HeadView {
     pub reach: Reach,
     /// Set while a recovery is unfinished.
     pub loader: Option<Loader>,
+    /// Whether this node was the last member to write it.
+    pub is_own_write: bool,
     /// Whether this node's topology still has members that the verdict declares dead.
     pub is_verdict_pending: bool,
     /// Whether a new cluster with this node's settings could continue with the data.
@@ -118,6 +120,18 @@ pub struct Probe {
     pub lists_me: bool,
     /// The members, by their ids.
     pub members: BTreeMap<String, Presence>,
+}
+
+/// The nodes with which a new one may found a cluster.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Founding {
+    /// It may found none.
+    Barred,
+    /// It needs all that its seeds list.
+    WithAll,
+    /// The archive's cluster is dead. It passes over these addresses of its members, and all others that do not answer.
+    /// If that gives two new clusters, only one gets the archive.
+    Without(BTreeSet<String>),
 }
 
 /// Something that a node has found out.

@@ -22,7 +22,9 @@ mod roster;
 mod times;
 mod wait;
 
-pub use event::{Action, Config, Directory, Event, HeadView, Loader, Presence, Probe, View};
+pub use event::{
+    Action, Config, Directory, Event, Founding, HeadView, Loader, Presence, Probe, View,
+};
 pub use former::{Cause, Former};
 pub use life::Life;
 pub use phase::Phase;

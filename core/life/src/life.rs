@@ -1,13 +1,12 @@
 //! The state machine. Each step notes one event, and decides what follows from it.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::claims::{Facts, Stance};
 use crate::former::Fate;
 use crate::{
-    Action, Claim, Config, Directory, Event, Former, HeadView, Phase, Probe, Proof, Renewal,
-    Roster, View, Wait, Waits,
+    Action, Claim, Config, Directory, Event, Former, Founding, HeadView, Phase, Probe, Proof,
+    Renewal, Roster, View, Wait, Waits,
 };
 use ringkeep_base::planted;
 
@@ -59,7 +58,7 @@ pub struct Life {
     /// The last renewal of the claim, and of the loader's lease.
     claim: Option<Sighting>,
     loader: Option<Sighting>,
-    /// The time since a claim was last voided.
+    /// The time since another member has voided a claim, or has made one on this member.
     voided: Option<Duration>,
     /// The last renewal of a claim to which this member has yielded in vain.
     lapsed: Option<u64>,
@@ -182,25 +181,25 @@ impl Life {
         }
     }
 
-    /// The addresses that this node passes over when it founds a cluster. `None` if it may found none.
+    /// Whether this node may found a cluster, and with whom.
     #[must_use]
-    pub fn founding(&self) -> Option<BTreeSet<String>> {
+    pub fn founding(&self) -> Founding {
         if self.phase != Phase::Joining {
-            return None;
+            return Founding::Barred;
         }
         let Some(facts) = self.facts() else {
-            return Some(BTreeSet::new());
+            return Founding::WithAll;
         };
         // Members that have closed get time to start again with their directories.
         let has_waited = self.in_phase >= self.config.times.absence && self.probe.is_some();
         match self.stance() {
-            Stance::Waits(Wait::Survivors) => None,
+            Stance::Waits(Wait::Survivors) => Founding::Barred,
             Stance::Claims(needed)
                 if has_waited && facts.head.roster.time_left(&needed).is_zero() =>
             {
-                Some(facts.dead_addresses())
+                facts.founding_without_dead()
             }
-            _ => Some(BTreeSet::new()),
+            _ => Founding::WithAll,
         }
     }
 
@@ -364,9 +363,7 @@ impl Life {
         {
             actions.push(Action::Promote);
         }
-        if !view.missing.is_empty() {
-            actions.push(Action::RemoveSilent);
-        }
+        actions.push(Action::RemoveSilent);
         let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
         let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;
         if self.config.has_archive && is_lagging && self.has_majorities() {
@@ -402,7 +399,9 @@ impl Life {
         {
             return Some(urgent);
         }
-        (view.is_archiver || !view.is_head_watched || !view.missing.is_empty()).then_some(usual)
+        let relies_on_archiver =
+            !view.is_archiver && view.is_head_watched && view.missing.is_empty();
+        (!relies_on_archiver || self.is_cut_off()).then_some(usual)
     }
 
     /// Notes that a request for the head begins.
@@ -428,7 +427,12 @@ impl Life {
         };
         let claim = head.as_ref().and_then(|head| head.roster.claim.as_ref());
         let loader = head.as_ref().and_then(|head| head.loader.as_ref());
-        if self.claim.is_some() && claim.is_none() && loader.is_none() {
+        let is_own_write = head.as_ref().is_some_and(|head| head.is_own_write);
+        let was_voided =
+            self.claim.is_some() && claim.is_none() && loader.is_none() && !is_own_write;
+        let is_accused =
+            claim.is_some_and(|claim| !claim.by_new_node && claim.waited.contains_key(&self.id));
+        if was_voided || is_accused {
             self.voided = Some(Duration::ZERO);
         }
         self.claim = claim.map(|claim| sight(self.claim, claim.renewal));
@@ -608,11 +612,14 @@ impl Life {
     /// Makes or renews this node's claim, and acts on it once it has stood long enough.
     fn press_claim(&mut self, head: &HeadView) -> Vec<Action> {
         let is_new_node = self.survivor().is_none();
-        let Stance::Claims(needed) = self.stance() else {
-            if !is_new_node {
+        let needed = match self.stance() {
+            Stance::Claims(needed) => needed,
+            Stance::Waits(Wait::Survivors) => return self.claim_beside_survivors(head),
+            _ if is_new_node => return vec![Action::Probe],
+            _ => {
                 self.probe = None;
+                return Vec::new();
             }
-            return Vec::from_iter(is_new_node.then_some(Action::Probe));
         };
         let mut actions = vec![Action::Probe];
         let is_archiver = self.view.as_ref().is_some_and(|view| view.is_archiver);
@@ -629,11 +636,32 @@ impl Life {
         actions
     }
 
+    /// Names the members that do not answer, if the others do not admit this node. All may be crashing in turn, so that
+    /// one always answers. They then yield one by one.
+    fn claim_beside_survivors(&mut self, head: &HeadView) -> Vec<Action> {
+        let mut actions = vec![Action::Probe];
+        let absent = self.facts().map(|facts| facts.absent()).unwrap_or_default();
+        if self.in_phase >= self.config.times.absence
+            && !head.roster.time_left(&absent).is_zero()
+            && let Some(renewal) = self.renewal(head, &absent)
+        {
+            actions.push(self.request(Action::Claim(renewal)));
+        }
+        actions
+    }
+
     /// The next renewal of the claim, if it is time for one.
     fn renewal(&self, head: &HeadView, needed: &Waits) -> Option<Renewal> {
         let times = self.config.times;
         let roster = &head.roster;
+        let by_new_node = !self.phase.was_ready();
+        // Members that crash in turn each renew the claim, but only one by a new node makes them yield.
+        let is_weaker = roster
+            .claim
+            .as_ref()
+            .is_some_and(|claim| by_new_node && !claim.by_new_node);
         let is_due = match self.claim {
+            Some(_) if is_weaker => true,
             // In a slow archive, a member that objects needs a longer pause to get its write in.
             Some(claim) => {
                 claim.age
@@ -649,7 +677,7 @@ impl Life {
         is_due.then(|| Renewal {
             cluster: roster.cluster,
             missing: needed.keys().cloned().collect(),
-            by_new_node: !self.phase.was_ready(),
+            by_new_node,
             after: self.claim.map(|claim| claim.number),
             waited: self
                 .claim

@@ -4,15 +4,15 @@ use std::time::Duration;
 
 use ringkeep_base::Settings;
 
-/// The times of a node. The comments give their defaults.
+/// The times of a node. The comments give their defaults. `ring::turnover` has one more, for removals that lose
+/// nothing: `remove_after_ms`.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct Times {
     /// 5 s after its start, a node knows which members answer. Before, it may take a dead one for up.
     pub settling: Duration,
     /// A newcomer is promoted 10 s after it got ready. It also replaces a member that is silent for this long.
     pub probation: Duration,
-    /// A member is removed after 60 s of silence, if the others have all its data.
-    pub removal: Duration,
+
     /// A claimant renews its claim every 5 s. The archiver reads the head as often.
     pub renewal: Duration,
     /// A claim declares a member dead after 20 s, if its name no longer lists it, or its address has no such process.
@@ -36,7 +36,7 @@ impl Times {
         let times = Self {
             settling: Duration::from_secs(5),
             probation: Duration::from_millis(settings.probation_ms),
-            removal: Duration::from_millis(settings.remove_after_ms),
+
             renewal: scale / 9,
             absence: scale / 9 * 4,
             silence: scale / 9 * 120,

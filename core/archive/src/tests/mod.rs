@@ -204,7 +204,6 @@ fn record(node: u32, time: u64, payload: Payload) -> Bytes {
 
 /// A head in which no field has its default.
 pub(crate) fn full_head() -> Head {
-    
     use ringkeep_ring::shard::{Position, Term};
     use ringkeep_ring::{BucketSettings, Level, Replicas};
     let epoch = Epoch { era: 1, number: 2 };

@@ -47,6 +47,8 @@ struct Load {
     activity: String,
     failure: Option<Error>,
     read_failure: Option<Error>,
+    /// When the reads began to fail.
+    failing_since: Option<Instant>,
 }
 
 /// How far the archive is behind the cluster. `None` while it is incomplete, or if there is none.
@@ -123,7 +125,10 @@ impl ArchiveStatus {
 
     /// Notes why the head could not be read, or is of no use to this new cluster.
     pub(crate) fn note_read(&self, failure: Option<Error>) {
-        self.load.lock().read_failure = failure;
+        let mut load = self.load.lock();
+        let since = load.failing_since.unwrap_or_else(|| self.env.now());
+        load.failing_since = failure.as_ref().map(|_| since);
+        load.read_failure = failure;
     }
 
     /// Notes how a step of a recovery or a load has ended.
@@ -286,7 +291,8 @@ impl ArchiveStatus {
                 lag_ms / 1_000
             ),
             (Some(_), Some(_)) if heard.news.failure.is_none() => {
-                return self.mismatch().map(|error| error.message().to_owned());
+                let mismatch = self.mismatch().map(|error| error.message().to_owned());
+                return mismatch.or_else(|| self.own_problem());
             }
             (Some(_), Some(_)) => "fails".to_owned(),
             _ => "is not complete yet".to_owned(),
@@ -296,6 +302,16 @@ impl ArchiveStatus {
             None => "wait for it with \"ringkeep archive wait\" before you stop several nodes",
         };
         Some(format!("the archive {state}: {cause}"))
+    }
+
+    /// Says why this node cannot read the archive, which another one writes.
+    fn own_problem(&self) -> Option<String> {
+        let load = self.load.lock();
+        let failure = load.read_failure.as_ref()?.message();
+        let is_lasting = load.failing_since? + LAG_ALLOWANCE < self.env.now();
+        is_lasting.then(|| {
+            format!("this node cannot read the archive, so another one writes it: {failure}")
+        })
     }
 
     /// The error for an operation on a cluster that has not loaded its archive yet.

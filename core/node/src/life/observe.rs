@@ -57,6 +57,7 @@ impl NodeCore {
                 roster: head.roster.clone(),
                 reach: head.reach(),
                 loader: head.restore.as_ref().map(|restore| restore.loader.clone()),
+                is_own_write: head.writer.id == self.identity.id,
                 is_verdict_pending: self.is_verdict_pending(head),
                 is_inheritable: self.check_inheritable(head).is_ok(),
             })

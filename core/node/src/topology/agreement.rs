@@ -90,6 +90,13 @@ impl Agreement {
     ) -> Result<Arc<Topology>> {
         // One proposal at a time, so that equal ones need only one epoch. For example, each of a hundred
         // concurrent first writes proposes to seal the topology, which records that data may exist.
+        if self.proposing.try_lock().is_err()
+            && let Some(topology) = self.topology.current()
+            && matches!(change.apply(&topology), Ok(None))
+        {
+            // A founder learns of its cluster by joining, and the other proposal may need its vote.
+            return Ok(topology);
+        }
         let _turn = deadline.limit(self.proposing.lock()).await?;
         let mut outbid = Ballot::default();
         let mut maybe_applied = false;

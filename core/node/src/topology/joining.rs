@@ -20,7 +20,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
-use ringkeep_life::{Event, Life};
+use ringkeep_life::{Event, Founding, Life};
 use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
@@ -313,7 +313,7 @@ impl Joining {
         round: u32,
         outbid: &mut Ballot,
     ) -> Result<(), String> {
-        let dead = self.life.look(Life::founding);
+        let founding = self.life.look(Life::founding);
         let seeds = self.dial_seeds(lookup).await;
         if let Err(error) = self.peers.pool().check_one_cluster(&seeds) {
             self.is_misconfigured.store(true, Ordering::Relaxed);
@@ -328,17 +328,29 @@ impl Joining {
         if self.topology.current().is_some() {
             return Ok(());
         }
-        let Some(dead) = dead else {
-            self.paxos.see_addresses(0);
-            let cause = if self.is_applicant {
-                "it was a member before"
-            } else {
-                "the cluster of its archive still runs"
-            };
-            return Err(format!("{cause}, so it creates no cluster"));
+        let dead = match founding {
+            Founding::WithAll => BTreeSet::new(),
+            Founding::Without(mut dead) => {
+                dead.extend(
+                    self.others(lookup)
+                        .into_iter()
+                        .filter(|other| !seeds.contains(other)),
+                );
+                dead
+            }
+            Founding::Barred => {
+                self.paxos.see_addresses(0);
+                let cause = if self.is_applicant {
+                    "it was a member before"
+                } else {
+                    "the cluster of its archive still runs"
+                };
+                return Err(format!("{cause}, so it creates no cluster"));
+            }
         };
         let founded = self.found(lookup, &dead, round, outbid).await;
-        if self.settings.ephemeral && self.refusing.lock().values().any(|since| since.passed()) {
+        let has_refusals = self.refusing.lock().values().any(|since| since.passed());
+        if self.settings.ephemeral && has_refusals && self.life.look(Life::wait).is_none() {
             return founded.map_err(|missing| {
                 format!("{missing}. If the other replicas do not use Ringkeep yet, deploy once with RINGKEEP_WAIT=false")
             });

@@ -225,7 +225,14 @@ impl Paxos {
                 Ok(None) | Err(_) if is_unanimous => {
                     return Err(not_all(promises.len(), voters.len()));
                 }
-                Ok(None) | Err(_) => return Err(too_few(promises.len(), voters.len(), &reasons)),
+                Ok(None) | Err(_) => {
+                    return Err(too_few(
+                        promises.len(),
+                        voters.len(),
+                        &reasons,
+                        &self.settings,
+                    ));
+                }
             }
         }
         let mut proposer = Proposer::needing(ballot, quorum, value(founders)?);
@@ -247,7 +254,7 @@ impl Paxos {
                 self.accept_round(proposer, decree, voters, value, deadline)
                     .await
             }
-            _ => Err(too_few(0, voters.len(), &reasons)),
+            _ => Err(too_few(0, voters.len(), &reasons, &self.settings)),
         }
     }
 
@@ -294,7 +301,7 @@ impl Paxos {
                 Step::Wait | Step::Accept(_) => {}
             }
         }
-        Err(too_few(count, voters.len(), &reasons).maybe_applied_if(true))
+        Err(too_few(count, voters.len(), &reasons, &self.settings).maybe_applied_if(true))
     }
 
     /// Sends a message to every voter. The channel returns the replies as they arrive, and
@@ -454,10 +461,10 @@ fn not_all(answered: usize, founders: usize) -> Error {
     Error::new(ErrorKind::QuorumUnavailable, text)
 }
 
-fn too_few(answered: usize, voters: usize, reasons: &str) -> Error {
-    let text = format!(
-        "{answered} of {voters} voters agreed, a majority is needed{reasons}. Start the missing voters. If \
-        they are lost, run `ringkeep recover`"
-    );
+fn too_few(answered: usize, voters: usize, reasons: &str, settings: &Settings) -> Error {
+    let mut text = format!("{answered} of {voters} voters agreed, a majority is needed{reasons}");
+    if !settings.ephemeral || settings.archive.is_none() {
+        text += ". Start the missing voters. If they are lost, run `ringkeep recover`";
+    }
     Error::new(ErrorKind::QuorumUnavailable, text)
 }

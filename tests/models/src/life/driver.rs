@@ -1,6 +1,7 @@
 //! Carries out the actions of a state machine, as the driver of a node does, and checks the promises that they touch.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::Promise;
 use super::world::{Cluster, Disk, Process, ROUND, ROUND_MS, TIMES, World, Write, address};
@@ -9,6 +10,8 @@ use ringkeep_life::{
     Action, Cause, Event, Former, HeadView, Loader, Member, Phase, Presence, Probe, Proof, Renewal,
     Unsaved, Waits,
 };
+
+const REMOVE_AFTER: Duration = Duration::from_secs(30);
 
 impl World {
     pub(super) fn act(&mut self, machine: usize, action: Action) {
@@ -59,7 +62,7 @@ impl World {
             .is_some_and(|era| era.id == cluster.id && era.epoch > cluster.epoch)
     }
 
-    fn tell_head(&mut self, machine: usize, has_succeeded: bool) {
+    pub(super) fn tell_head(&mut self, machine: usize, has_succeeded: bool) {
         self.observe(machine);
         if !has_succeeded || !self.nodes[machine].has_bucket {
             return self.tell(machine, Event::HeadFailed);
@@ -68,6 +71,7 @@ impl World {
             roster: self.archive.roster.clone(),
             reach: self.archive.reach,
             loader: self.archive.loader.clone(),
+            is_own_write: self.archive.writer == machine,
             is_verdict_pending: self.is_verdict_pending(machine),
             is_inheritable: true,
         };
@@ -104,6 +108,7 @@ impl World {
         if node.life.phase() != Phase::Yielding {
             roster.note_write(&node.id, node.life.has_majorities());
         }
+        self.archive.writer = machine;
         true
     }
 
@@ -151,7 +156,7 @@ impl World {
         let mut members = self.cluster(machine).members;
         members.retain(|id, other| {
             let node = &self.nodes[*other];
-            peers.contains(other) || node.id == *id && node.away < TIMES.removal
+            peers.contains(other) || node.id == *id && node.away < REMOVE_AFTER
         });
         if members != self.cluster(machine).members {
             self.agree(machine, |cluster| cluster.members = members);

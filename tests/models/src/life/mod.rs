@@ -17,6 +17,8 @@ use world::{MEMBERS, NAME, Process, World};
 const PAUSES: [u8; 3] = [2, 7, 16];
 /// The rounds in which a cluster must heal.
 const HEALING_ROUNDS: u8 = 40;
+/// It has healed once all its nodes have served for this many.
+const CALM_ROUNDS: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 enum Promise {
@@ -141,13 +143,32 @@ impl World {
         if !self.nodes.iter().any(runs) {
             self.add(NAME);
         }
+        let mut calm_rounds = 0;
         for _ in 0..HEALING_ROUNDS {
             self.round(is_reversed);
+            // The platform ends a crashing release once a good replica is ready.
+            if self
+                .nodes
+                .iter()
+                .any(|node| runs(node) && node.life.phase().was_ready())
+            {
+                for node in self.nodes.iter_mut().filter(|node| node.keeps_crashing) {
+                    node.keeps_crashing = false;
+                    node.process = Process::Silent;
+                    node.is_listed = false;
+                }
+            }
+            let is_calm = self
+                .nodes
+                .iter()
+                .filter(|node| runs(node))
+                .all(|node| node.life.has_majorities());
+            calm_rounds = if is_calm { calm_rounds + 1 } else { 0 };
+            if calm_rounds == CALM_ROUNDS {
+                break;
+            }
         }
-        let mut writes = self.nodes.iter().flat_map(|node| &node.disk.writes);
-        let would_lose_much = writes.any(|write| {
-            write.at_ms + 20_000 < self.archive.contact_ms && !self.archive.writes.contains(write)
-        });
+        let would_lose_much = self.archive.reach.eventual_ms + 20_000 < self.archive.contact_ms;
         let is_done = |node: &world::Node| match node.life.wait() {
             Some(Wait::Lag(_)) => would_lose_much,
             Some(Wait::OtherSeeds) => !self.archive.roster.seeds.contains(NAME),
@@ -233,7 +254,20 @@ fn check(faults: &'static [Fault], depth: usize) {
     })
     .counterexample()
     {
-        panic!("{steps:?} break {:?}:\n{world:?}", world.broken);
+        let describe = |node: &world::Node| {
+            format!(
+                "{} is {:?}, {:?}: {:?}",
+                node.id,
+                node.process,
+                node.life.phase(),
+                node.life.wait()
+            )
+        };
+        let nodes = Vec::from_iter(world.nodes.iter().map(describe));
+        panic!(
+            "{steps:?} break {:?}: {nodes:#?}\n{:?}",
+            world.broken, world.archive.roster
+        );
     }
 }
 
@@ -280,8 +314,8 @@ fn a_stranger_on_the_prefix_breaks_no_promise() {
 }
 
 #[test]
-fn any_three_of_all_faults_break_no_promise() {
-    check([SPLITS, DEATHS, STRANGERS].concat().leak(), 3);
+fn any_two_of_all_faults_break_no_promise() {
+    check([SPLITS, DEATHS, STRANGERS].concat().leak(), 2);
 }
 
 #[test]

@@ -8,9 +8,10 @@ use std::time::Duration;
 use super::Promise;
 use ringkeep_base::{ClusterId, Epoch, NodeNumber};
 use ringkeep_life::{
-    Action, Config, Directory, Event, Former, Life, Loader, Phase, Reach, Roster, Times, View,
+    Action, Config, Directory, Event, Former, Founding, Life, Loader, Phase, Reach, Roster, Times,
+    View,
 };
-use ringkeep_ring::{BucketSettings, Kind,  Loss, Member, Replicas, Topology};
+use ringkeep_ring::{BucketSettings, Kind, Loss, Member, Replicas, Topology};
 
 pub(super) const ROUND: Duration = Duration::from_secs(5);
 pub(super) const ROUND_MS: u64 = 5_000;
@@ -18,7 +19,7 @@ pub(super) const ROUND_MS: u64 = 5_000;
 pub(super) const TIMES: Times = Times {
     settling: ROUND,
     probation: ROUND,
-    removal: Duration::from_secs(30),
+
     renewal: ROUND,
     absence: Duration::from_secs(20),
     silence: Duration::from_secs(60),
@@ -127,6 +128,8 @@ pub(super) struct Archive {
     pub(super) roster: Roster,
     pub(super) reach: Reach,
     pub(super) loader: Option<Loader>,
+    /// The machine of the last member that has written the head.
+    pub(super) writer: usize,
     /// The survivors of the last verdict.
     pub(super) era: Option<Cluster>,
     pub(super) writes: BTreeSet<Write>,
@@ -248,6 +251,10 @@ impl World {
             worked_ms: node.disk.worked_ms,
         };
         self.tell(machine, launched);
+        // A member reads the head before it serves.
+        if self.nodes[machine].life.phase() == Phase::Resuming {
+            self.tell_head(machine, true);
+        }
     }
 
     pub(super) fn tell(&mut self, machine: usize, event: Event) {
@@ -277,6 +284,10 @@ impl World {
             self.meet_others(machine);
         }
         for &machine in &order {
+            if self.is_joining(machine) {
+                // It does so five times in a round.
+                self.act(machine, Action::Probe);
+            }
             self.observe(machine);
             self.tell(machine, Event::Tick);
         }
@@ -486,11 +497,17 @@ impl World {
 
     /// A founder needs an answer from each listed address that it does not pass over.
     fn found(&mut self, machine: usize) {
-        let Some(passed) = self.nodes[machine].life.founding() else {
-            return;
-        };
         let mut founders = self.listed(machine);
-        founders.retain(|other| !passed.contains(&address(*other)));
+        let answers = |other: usize| {
+            self.nodes[other].process == Process::Runs && self.reaches(machine, other)
+        };
+        match self.nodes[machine].life.founding() {
+            Founding::Barred => return,
+            Founding::WithAll => {}
+            Founding::Without(dead) => {
+                founders.retain(|other| !dead.contains(&address(*other)) && answers(*other))
+            }
+        }
         let agrees = |other: &usize| self.is_joining(*other) && self.reaches(machine, *other);
         if !founders.contains(&machine) || !founders.iter().all(agrees) {
             return;
@@ -559,7 +576,9 @@ impl World {
 
     fn check_wait(&mut self, machine: usize) {
         let node = &self.nodes[machine];
-        let is_stuck = node.life.phase() == Phase::Serving && node.away > TIMES.absence;
+        let is_stuck = node.life.phase() == Phase::Serving
+            && node.away > TIMES.absence
+            && !self.has_majority(machine);
         let is_own = node
             .disk
             .cluster

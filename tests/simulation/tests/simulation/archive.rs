@@ -163,7 +163,7 @@ fn queues_expiry_and_settings_return_and_a_cache_is_empty() {
         old.bucket("cache").put("page", "value").await.unwrap();
         for name in [STRONG, EVENTUAL] {
             let bucket = old.bucket(name);
-            bucket.put("short", "value").ttl(SECOND * 30).await.unwrap();
+            bucket.put("short", "value").ttl(SECOND * 15).await.unwrap();
             bucket
                 .put("long", "value")
                 .ttl(SECOND * 3_600)

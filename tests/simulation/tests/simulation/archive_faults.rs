@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use ringkeep::{BucketSettings, Replicas, Secret, Settings};
 use ringkeep_archive::{Head, ObjectFaults};
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL, GRACE};
-use ringkeep_simulation::journal::Load;
+use ringkeep_simulation::journal::{Load, Reach};
 
 use crate::archive::{SECOND, allow_usual_loss, keep_disks, kill_all_and_restore, with_three};
 
@@ -394,20 +394,48 @@ fn a_later_loss_does_not_count_as_lag() {
 }
 
 #[test]
-fn a_survivor_with_much_newer_data_keeps_the_archive() {
+fn a_survivor_with_much_newer_data_than_the_archive_keeps_it() {
     with_three(async |app| {
+        let span = app.span().await;
         set_down(app, true);
         app.env.sleep(SECOND * 180).await;
+        let now_ms = app.stopwatch.elapsed_ms() - 1_000;
+        app.journal.allow_loss(
+            span,
+            Reach {
+                strong_ms: now_ms,
+                eventual_ms: now_ms,
+            },
+        );
         app.lose(&[1, 2]);
         app.env.sleep(SECOND * 10).await;
         set_down(app, false);
         app.add_other_set().await;
-        app.env.sleep(SECOND * 900).await;
-        let head = app.head().await;
-        let is_kept = head.generation == 1 && head.roster.verdict.is_none();
-        app.require(is_kept, "all wait for an operator").await;
-        require_note(app, 0, "ringkeep recover").await;
+        app.await_recovery(span).await;
     });
+}
+
+#[test]
+fn shards_without_an_owner_wait_for_an_operator_if_the_archive_is_far_behind() {
+    Deployment::run_archived(
+        1,
+        5,
+        |_| {},
+        async |app| {
+            set_down(app, true);
+            app.env.sleep(SECOND * 120).await;
+            let owners = app.node(0).ring().unwrap().remove(0);
+            let mut lost = app.running();
+            lost.retain(|replica| owners.contains(&app.node(*replica).id()));
+            app.lose(&lost);
+            app.env.sleep(SECOND * 10).await;
+            set_down(app, false);
+            app.env.sleep(SECOND * 120).await;
+            app.require(app.head().await.roster.verdict.is_none(), "no verdict")
+                .await;
+            require_note(app, app.running()[0], "ringkeep recover").await;
+        },
+    );
 }
 
 #[test]
@@ -568,7 +596,11 @@ fn two_of_three_listed_seeds_are_replaced_at_once() {
                 app.env.sleep(SECOND * 10).await;
                 app.start(0).await;
             }
-            let waited = app.await_recovery(span).await;
+            let waited = if returns_later {
+                app.await_generation(2).await
+            } else {
+                app.await_recovery(span).await
+            };
             let expectation = format!("no long wait: {waited:?}");
             app.require(waited < SECOND * 60, &expectation).await;
             app.settle_and_check("the survivor has joined").await;
@@ -635,9 +667,8 @@ fn a_key_that_was_deleted_while_the_archive_was_off_stays_deleted() {
 }
 
 #[test]
-fn members_that_return_with_their_disks_void_the_claim_of_a_new_replica() {
+fn members_that_return_under_the_claim_of_a_new_replica_yield_and_lose_nothing() {
     with_three(async |app| {
-        let span = app.span().await;
         for replica in 0..3 {
             app.kill(replica);
         }
@@ -647,9 +678,7 @@ fn members_that_return_with_their_disks_void_the_claim_of_a_new_replica() {
         for replica in 0..3 {
             app.start(replica).await;
         }
-        app.env.sleep(SECOND * 60).await;
-        app.settle_and_check("it has joined the others").await;
-        app.require(app.span().await == span, "nothing was restored")
-            .await;
+        app.await_generation(2).await;
+        app.settle_and_check("they have joined it").await;
     });
 }

@@ -69,7 +69,7 @@ fn another_member_archives_if_the_archiver_lacks_the_bucket() {
         app.env.sleep(SECOND * 90).await;
         allow_usual_loss(app).await;
         app.require(
-            notes(app, 1).await.contains("archive"),
+            notes(app, 0).await.contains("cannot read"),
             "a note on the member",
         )
         .await;
@@ -203,7 +203,7 @@ fn members_that_were_declared_dead_set_their_writes_aside() {
 #[test]
 fn a_removed_member_sets_aside_the_writes_that_only_it_has() {
     let without_archive = |settings: &mut Settings| settings.archive = None;
-    Deployment::run_archived(1, 3, without_archive, async |app| {
+    Deployment::run_archived(1, 4, without_archive, async |app| {
         let removed = app.node(2).id();
         app.split_off(&[2]);
         app.journal.set_load(Load::Everything);
