@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::envelope::HEAD;
+use crate::history::HISTORY;
 use crate::segment::SEGMENTS;
 use crate::{Archive, Condition, Object, Objects, Put};
 use ringkeep_base::env::BoxFuture;
@@ -75,8 +76,13 @@ impl Archive {
             let mut names = source.requests.list(SEGMENTS).await?;
             names.push(HEAD.to_owned());
             if !to.list_set_aside().await?.iter().any(|one| one == member) {
-                // An interrupted upload may have left a head without runs.
+                // An interrupted upload may have left objects with another data key.
                 target.requests.delete(HEAD).await?;
+                for directory in [HISTORY, SEGMENTS] {
+                    for name in target.requests.list(directory).await? {
+                        target.requests.delete(&name).await?;
+                    }
+                }
                 for name in &names {
                     let object = source.requests.get(name).await?;
                     let object =
@@ -85,6 +91,7 @@ impl Archive {
                 }
                 to.finish_set_aside(member).await?;
             }
+            names.extend(source.requests.list(HISTORY).await?);
             for name in &names {
                 source.requests.delete(name).await?;
             }

@@ -1,6 +1,6 @@
 //! Decides what becomes of the directory of a former member: whether the cluster has its writes, or which it may lack.
 
-use crate::{HeadView, Proof, Reach, Unsaved};
+use crate::{HeadView, Proof, Reach, Roster, Unsaved};
 use ringkeep_base::{ClusterId, Epoch};
 
 /// The state in which a member has ended.
@@ -37,30 +37,52 @@ pub(crate) enum Fate {
 }
 
 impl Former {
-    /// The fate once a cluster has admitted the node again.
+    /// The fate once a cluster has admitted the node again. `None` until that has loaded the archive.
     pub(crate) fn after_admission(
         &self,
         cluster: ClusterId,
         forced: Epoch,
         head: Option<&HeadView>,
-    ) -> Fate {
+    ) -> Option<Fate> {
+        let is_loading = head.is_some_and(|head| head.loader.is_some());
+        let fate = self.according_to(cluster, forced, head.map(|head| &head.roster));
+        (!is_loading).then_some(fate)
+    }
+
+    /// The writes to set aside if the node closes under this roster. Its directory may go with its machine.
+    #[must_use]
+    pub fn unsaved_at_close(&self, roster: &Roster) -> Option<Unsaved> {
+        let is_removed = roster.cluster == self.cluster && roster.has_removed(&self.id, self.epoch);
+        let is_out = is_removed || roster.predecessors.contains(&self.cluster);
+        match self.according_to(roster.cluster, roster.forced, Some(roster)) {
+            Fate::SetAside(unsaved) if is_out => Some(unsaved),
+            _ => None,
+        }
+    }
+
+    /// The fate if this cluster has gone on without the member.
+    fn according_to(&self, cluster: ClusterId, forced: Epoch, roster: Option<&Roster>) -> Fate {
+        if let Some(verdict) = roster.and_then(|roster| roster.verdict_on(&self.id)) {
+            return self.given(verdict.reach);
+        }
         let was_lossless = cluster == self.cluster && forced <= self.epoch;
         match self.cause {
-            Cause::Removed if was_lossless => Fate::Erase(Proof::TakenOver),
+            Cause::Removed | Cause::Uploaded if was_lossless => Fate::Erase(Proof::TakenOver),
             Cause::RemovedWithSoleCopies if was_lossless => Fate::SetAside(Unsaved {
                 strong_since_ms: None,
                 eventual_since_ms: Some(0),
             }),
-            _ => {
-                let verdict = head.and_then(|head| head.roster.verdict_on(&self.id));
-                self.given(verdict.map(|verdict| verdict.reach).unwrap_or_default())
-            }
+            _ => self.given(Reach::default()),
         }
     }
 
     /// The fate according to the head. `None` if the node should rather wait for its admission, which proves more.
     pub(crate) fn after_reading(&self, head: &HeadView, has_waited: bool) -> Option<Fate> {
         let roster = &head.roster;
+        if head.loader.is_some() {
+            // The load may fail.
+            return has_waited.then(|| self.given(Reach::default()));
+        }
         if let Some(verdict) = roster.verdict_on(&self.id) {
             return Some(self.given(verdict.reach));
         }
@@ -79,9 +101,9 @@ impl Former {
     fn given(&self, reach: Reach) -> Fate {
         let eventual_ms = match self.cause {
             Cause::HandedOver => return Fate::Erase(Proof::TakenOver),
-            Cause::Uploaded => return Fate::Erase(Proof::Archived),
+            Cause::Uploaded if reach != Reach::default() => return Fate::Erase(Proof::Archived),
             Cause::Removed => reach.eventual_ms,
-            Cause::RemovedWithSoleCopies => 0,
+            Cause::Uploaded | Cause::RemovedWithSoleCopies => 0,
         };
         Fate::SetAside(Unsaved {
             strong_since_ms: Some(reach.strong_ms),

@@ -140,7 +140,7 @@ impl Life {
                 let fate = self
                     .former()
                     .after_admission(cluster, forced, self.head.as_deref());
-                return vec![self.meet(fate)];
+                return Vec::from_iter(fate.map(|fate| self.meet(fate)));
             }
             Event::Saved(proof) if phase == Phase::SettingAside => {
                 return vec![self.meet(Fate::Erase(proof))];
@@ -277,7 +277,9 @@ impl Life {
             sighting.age += elapsed;
         }
         self.voided = self.voided.map(|age| age + elapsed);
-        self.voided.take_if(|age| *age > self.config.times.absence);
+        // In a split, that happens with each renewal.
+        self.voided
+            .take_if(|age| *age > 3 * self.config.times.renewal);
     }
 
     fn launch(&mut self, id: String, start: u64, directory: Directory, worked_ms: u64) {
@@ -308,6 +310,7 @@ impl Life {
         self.view = Some(view);
         if self.has_majorities() {
             self.worked_ms = now_ms;
+            self.voided = None;
         }
     }
 
@@ -428,8 +431,9 @@ impl Life {
         let claim = head.as_ref().and_then(|head| head.roster.claim.as_ref());
         let loader = head.as_ref().and_then(|head| head.loader.as_ref());
         let is_own_write = head.as_ref().is_some_and(|head| head.is_own_write);
-        let was_voided =
-            self.claim.is_some() && claim.is_none() && loader.is_none() && !is_own_write;
+        let verdict = |head: Option<&HeadView>| head.and_then(|head| head.roster.verdict.clone());
+        let is_decided = verdict(head.as_deref()) != verdict(self.head.as_deref());
+        let was_voided = self.claim.is_some() && claim.is_none() && !is_decided && !is_own_write;
         let is_accused =
             claim.is_some_and(|claim| !claim.by_new_node && claim.waited.contains_key(&self.id));
         if was_voided || is_accused {
@@ -541,7 +545,11 @@ impl Life {
             return Vec::new();
         }
         let claim = roster.claim_on(&self.id);
-        if claim.is_some_and(|claim| self.yields_to(claim, roster, view)) {
+        if roster
+            .claim
+            .as_ref()
+            .is_some_and(|claim| self.yields_to(claim, roster, view))
+        {
             self.enter(Phase::Yielding);
             return vec![Action::Yield];
         }
@@ -563,8 +571,16 @@ impl Life {
     /// at each start, and a member with an old topology could never recover.
     fn yields_to(&self, claim: &Claim, roster: &Roster, view: &View) -> bool {
         let is_behind = view.epoch < roster.epoch && !view.loss.is_none();
-        let stands_in_way =
-            self.phase == Phase::Resuming || is_behind && self.phase != Phase::Leaving;
+        let is_named = claim.waited.contains_key(&self.id);
+        let are_others_gone = claim
+            .waited
+            .values()
+            .all(|waited| *waited >= self.config.times.absence);
+        let stands_in_way = match self.phase {
+            Phase::Resuming if is_named => true,
+            Phase::Leaving => false,
+            _ => is_behind && (is_named || are_others_gone),
+        };
         let is_live_claim = claim.by_new_node && self.lapsed != Some(claim.renewal);
         stands_in_way && is_live_claim && self.can_start_anew() && !view.is_closing
     }
@@ -642,7 +658,7 @@ impl Life {
         let mut actions = vec![Action::Probe];
         let absent = self.facts().map(|facts| facts.absent()).unwrap_or_default();
         if self.in_phase >= self.config.times.absence
-            && !head.roster.time_left(&absent).is_zero()
+            && !absent.is_empty()
             && let Some(renewal) = self.renewal(head, &absent)
         {
             actions.push(self.request(Action::Claim(renewal)));
@@ -693,7 +709,7 @@ impl Life {
         let has_lapsed = self
             .claim
             .is_some_and(|claim| claim.age > self.config.times.absence);
-        if roster.claim_on(&self.id).is_none() || has_lapsed {
+        if roster.claim.is_none() || has_lapsed {
             return vec![self.resume()];
         }
         Vec::from_iter((!view.is_uploaded).then_some(Action::Yield))

@@ -330,9 +330,12 @@ impl<'a> MovePlanner<'a> {
                 };
                 !self.topology.is_removed(**owner) && !lacking.contains(&partition)
             };
-            // A cache without an owner starts again empty.
-            let starts_empty = bucket.max_bytes.is_some()
-                && owners.iter().all(|owner| !self.reports.contains_key(owner));
+            let answering = owners
+                .iter()
+                .filter(|owner| self.reports.contains_key(owner))
+                .count();
+            let starts_empty = bucket.max_bytes.is_some() && answering == 0
+                || bucket.can_restart() && answering < needed;
             owners.contains(&node)
                 && !starts_empty
                 && owners.iter().filter(has_data).count() < needed

@@ -172,7 +172,7 @@ impl NextEpoch {
             let target = place(&next.placement, &others, next.partitions);
             next.aim(&target);
         }
-        next.with_removal(&removed.id)
+        Ok(NextEpoch(next.with_removal(&removed.id)?).with_caches_restarted())
     }
 
     pub(super) fn promote(&mut self, newcomers: &BTreeSet<NodeNumber>) {

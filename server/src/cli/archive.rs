@@ -13,7 +13,7 @@ use tokio::runtime::{Builder, Handle};
 
 use super::arguments::ClientOptions;
 use super::outcome::Outcome;
-use super::output::{Output, Progress, printable};
+use super::output::{Output, Progress, complain, printable};
 use super::{connect, duration, tasks};
 
 #[derive(Args, Debug)]
@@ -104,12 +104,14 @@ async fn list(place: &Place, out: Output) -> Outcome {
     let spans = archive.history().await?;
     let mut set_aside = Vec::new();
     for member in archive.list_set_aside().await? {
-        let history = archive.set_aside_by(&member).history().await?;
-        set_aside.extend(
-            history
-                .into_iter()
-                .map(|span| (set_aside_url(&place.url, &member), span)),
-        );
+        let url = set_aside_url(&place.url, &member);
+        match archive.set_aside_by(&member).history().await {
+            Ok(mut history) => set_aside.extend(history.pop().map(|span| (url, span))),
+            Err(error) => complain(&printable(&format!(
+                "{url} cannot be read: {}",
+                error.message()
+            ))),
+        }
     }
     if out.json {
         let mut all: Vec<_> = spans.iter().map(|span| span_json(span, None)).collect();

@@ -138,20 +138,32 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
 
 /// Shows what the removal of a member would do, or else a recovery. On a terminal, it then asks whether to go on.
 async fn confirm(client: &Client, node_id: Option<String>, force: bool, yes: bool) -> Outcome {
-    let task = client
-        .start_task(AdminOperation::PlanRemoval { node_id, force })
-        .await?;
-    task.wait(None).await?;
-    complain(&format!("Plan: {}.", printable(&task.report().detail)));
-    if yes || !io::stdin().is_terminal() {
-        return Ok(());
-    }
-    complain("Go on? [y/N]");
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    match answer.trim().to_lowercase().as_str() {
-        "y" | "yes" => Ok(()),
-        _ => Err(Error::invalid("nothing was changed").into()),
+    let make_plan = async || {
+        let node_id = node_id.clone();
+        let task = client
+            .start_task(AdminOperation::PlanRemoval { node_id, force })
+            .await?;
+        task.wait(None).await.map(|()| task.report().detail)
+    };
+    // The first sentence names the dead. The times in the others move on.
+    let dead = |plan: &str| plan.split(". ").next().map(str::to_owned);
+    let mut plan = make_plan().await?;
+    loop {
+        complain(&format!("Plan: {}.", printable(&plan)));
+        if yes || !io::stdin().is_terminal() {
+            return Ok(());
+        }
+        complain("Go on? [y/N]");
+        let mut answer = String::new();
+        io::stdin().read_line(&mut answer)?;
+        if !matches!(answer.trim().to_lowercase().as_str(), "y" | "yes") {
+            return Err(Error::invalid("nothing was changed").into());
+        }
+        let confirmed = std::mem::replace(&mut plan, make_plan().await?);
+        if dead(&plan) == dead(&confirmed) {
+            return Ok(());
+        }
+        complain("The cluster has changed meanwhile.");
     }
 }
 

@@ -103,7 +103,9 @@ impl Tasks {
             },
         );
         drop(table);
+        let guard = EndsOnDrop(progress.clone());
         env.spawn(async move {
+            let _guard = guard;
             let work = work(progress.clone());
             let outcome = stop.run_until_cancelled(work).await;
             let canceled = || Err(Error::new(ErrorKind::Canceled, "the task was canceled"));
@@ -193,6 +195,21 @@ fn check_limit(table: &mut BTreeMap<u64, TaskEntry>, env: &Env, kind: &str) -> R
         return Err(Error::new(ErrorKind::Overloaded, text));
     }
     Ok(())
+}
+
+/// Ends a task whose node stops. A handle outlives that node if the member joins again.
+struct EndsOnDrop(Progress);
+
+impl Drop for EndsOnDrop {
+    fn drop(&mut self) {
+        let Self(progress) = self;
+        if progress.0.look(|report| report.outcome.is_none()) {
+            progress.end(Err(Error::new(
+                ErrorKind::Closed,
+                "the node of the task has stopped",
+            )));
+        }
+    }
 }
 
 #[cfg(test)]

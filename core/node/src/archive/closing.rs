@@ -115,10 +115,15 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
 
 async fn attempt(writer: &HeadWriter) -> Result<()> {
     let head = writer.read_or_create().await?;
-    writer.check_own(&head)?;
-    if writer.is_removed(&head) {
+    let cluster = writer.topology()?.cluster;
+    let is_removed = head.roster.cluster == cluster && writer.is_removed(&head);
+    let is_succeeded =
+        head.roster.predecessors.contains(&cluster) && writer.core.life.config.is_ephemeral;
+    if is_removed || is_succeeded {
+        // `Incarnations` sets its writes aside.
         return Ok(());
     }
+    writer.check_own(&head)?;
     writer.core.archive_status.check_directories()?;
     writer.raise_own_watermark(&head).await;
     let identity = &writer.core.identity;

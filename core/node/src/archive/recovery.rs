@@ -35,6 +35,10 @@ pub(crate) struct Plan {
     lost: BTreeMap<ShardId, Nodes>,
     /// The head, if the cluster has an archive.
     head: Option<Arc<Head>>,
+    /// Whether the archive is known to be damaged.
+    is_damaged: bool,
+    /// The other members that do not answer, and stay members.
+    absent: BTreeSet<NodeNumber>,
     /// The ids of the dead. The head may know more of them than the topology.
     dead: BTreeSet<String>,
 }
@@ -245,6 +249,8 @@ impl Plan {
         let lost = topology.lost_shards(&dead);
         let members = dead.iter().filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
+        let mut absent = BTreeSet::from_iter(core.topology.missed().into_keys());
+        absent.retain(|node| !dead.contains(node) && !topology.is_gone(*node));
         let mut recovery = Recovery {
             dead,
             ..Recovery::default()
@@ -266,6 +272,8 @@ impl Plan {
             era: None,
             lost,
             head,
+            is_damaged: core.archive_status.damage().is_some(),
+            absent,
             dead: ids,
         })
     }
@@ -370,24 +378,37 @@ impl fmt::Display for Plan {
             )?;
         }
         if self.era.is_some() {
-            f.write_str(". The members that answer become the voters")?;
+            f.write_str(". The members that answer become the voters. Changes that they have missed are undone, such as a new \
+                 bucket with its data")?;
         }
         let has_closed = |head: &&Arc<Head>| self.dead.iter().all(|id| head.roster.has_closed(id));
-        let is_uploaded = self.head.as_ref().filter(has_closed).is_some();
+        let head = self
+            .head
+            .as_ref()
+            .filter(|head| head.is_complete() && !self.is_damaged);
+        let is_uploaded = head.filter(has_closed).is_some() && self.absent.is_empty();
+        let at_risk = self
+            .topology
+            .lost_shards(&(&self.recovery.dead | &self.absent));
         let mut buckets = BTreeMap::new();
-        for shard in self.lost.keys().filter(|_| !is_uploaded) {
+        for shard in at_risk
+            .keys()
+            .filter(|_| !is_uploaded && !self.dead.is_empty())
+        {
             *buckets.entry(shard.bucket).or_insert(0) += 1;
         }
-        if buckets.is_empty() {
+        if self.is_damaged {
+            f.write_str(". The archive is damaged")?;
+        }
+        if buckets.is_empty() && self.era.is_none() {
             f.write_str(". No write is lost that a majority of its owners had")?;
+        }
+        if !buckets.is_empty() && !self.absent.is_empty() {
+            f.write_str(". Further members do not answer, and count as lost here")?;
         }
         for (id, shards) in buckets {
             let bucket = &self.topology.buckets[&id];
-            let reach = self
-                .head
-                .as_ref()
-                .filter(|head| head.is_complete())
-                .map(|head| head.reach());
+            let reach = head.map(|head| head.reach());
             let since = match reach {
                 Some(_) if bucket.max_bytes.is_some() => "all values".to_owned(),
                 Some(reach) if bucket.kind == Kind::Strong => {

@@ -19,7 +19,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_commands::{Command, Outcome, Reply, pack};
 use ringkeep_eventual::repair::ArchivedRecord;
-use ringkeep_life::Waits;
+use ringkeep_life::{Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, TransactRequest};
 use ringkeep_ring::shard::ShardId;
@@ -180,6 +180,10 @@ impl HeadWriter {
                 .flat_map(|restore| &restore.shards)
             {
                 head.marks.remove(shard);
+            }
+            // The dead may have the only copies now.
+            if let Some(verdict) = &mut head.roster.verdict {
+                verdict.reach = Reach::default();
             }
             Ok(())
         };

@@ -143,7 +143,7 @@ impl Departures {
         let text =
             format!("this node closes without having handed over {owned} partitions: {reason}");
         if self.settings.archive.is_some() {
-            notice::warn(&format!("{text}. It uploads them to the archive instead"));
+            notice::warn(&format!("{text}. It saves them in the archive instead"));
         } else {
             notice::error(&format!(
                 "{text}. Their data is lost if most of their owners lose their directories"

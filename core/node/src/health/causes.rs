@@ -136,7 +136,13 @@ pub(super) fn quorum_note(topology: &Topology, partitions_available: u32) -> Str
 /// Says that partitions have to move, and names a dead member that they wait for.
 pub(super) fn moves_note(topology: &Topology, members: &[MemberInfo]) -> String {
     let is_awaited = |member: &&MemberInfo| {
-        member.state == "down" && topology.awaits_copies_by(NodeNumber(member.number))
+        let number = NodeNumber(member.number);
+        // An ephemeral member is removed without an operator.
+        let keeps_disk = topology
+            .members
+            .get(&number)
+            .is_some_and(|listed| !listed.ephemeral);
+        member.state == "down" && keeps_disk && topology.awaits_copies_by(number)
     };
     let moving = topology.moving();
     match members.iter().find(is_awaited) {

@@ -133,7 +133,11 @@ impl Health {
             .iter()
             .all(|member| matches!(member.state.as_str(), "up" | "leaving"));
         let mut notes = self.problem_notes(&members);
-        notes.extend(shortage_note(&topology, &reachable, &self.context.settings));
+        notes.extend(self.set_aside_notes(&topology));
+        // A lost majority has its own note, and further replicas would not end it.
+        if available {
+            notes.extend(shortage_note(&topology, &reachable, &self.context.settings));
+        }
         let moving = topology.moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {
             (true, true) => "healthy",
@@ -179,7 +183,7 @@ impl Health {
         notes.extend(self.collection_notes(&topology));
         notes.extend(pair_note(&topology));
         notes.extend(probation_notes(&topology));
-        notes.extend(self.set_aside_notes(&topology));
+
         notes.extend(handover_note(
             self.arrival.handover_time(),
             &self.context.settings,

@@ -176,7 +176,7 @@ fn tell_head(core: &NodeCore, read: Result<Option<Arc<Head>>>) {
 fn overtaken() -> Error {
     Error::invalid(
         "the cluster has gone on without this node, or another one has taken over its archive, so this node's data is \
-         out of date: start it on an empty directory. To keep its data instead, give it another archive",
+         out of date: start it on an empty directory. With ephemeral and seeds, it sets its writes aside first",
     )
 }
 

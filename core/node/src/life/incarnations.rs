@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use super::{driver, marks};
 use crate::NodeCore;
+use crate::ephemeral::notice;
 use crate::features::capabilities;
 use crate::lifecycle::{Host, LeaveUntil, start};
 use ringkeep_base::env::{BoxFuture, Deadline};
@@ -130,9 +131,7 @@ impl Incarnations {
     pub(super) async fn relaunch(&self, action: &Action) {
         let before = self.current();
         if *action == Action::Retire && !before.gate.is_closed() && !before.topology.has_left() {
-            crate::ephemeral::notice::warn(
-                "this node was removed from the cluster: it joins again as a new member",
-            );
+            notice::warn("this node was removed from the cluster: it joins again as a new member");
         }
         before.gate.suspend();
         // A node that closes has the turn, and its driver must go on.
@@ -209,6 +208,19 @@ impl Incarnations {
 
     /// Notes in the directory how its member has ended.
     fn mark_former(&self, before: &NodeCore) -> Result<Former> {
+        let former = self.former(before)?;
+        let mut batch = Batch::new();
+        marks::put_former(&mut batch, former.cause);
+        // If the disk refuses it, the cluster tells the next process again.
+        let _stored = self.disk().apply(batch);
+        Ok(former)
+    }
+
+    /// Describes the member of the directory, as if it ended now.
+    fn former(&self, before: &NodeCore) -> Result<Former> {
+        if let Incarnation::Applicant(former) = &before.incarnation {
+            return Ok(former.clone());
+        }
         let disk = self.disk();
         let capabilities = capabilities(&self.host.env);
         let noted = marks::former(disk.as_ref(), capabilities)?;
@@ -224,11 +236,41 @@ impl Incarnations {
         } else {
             Cause::RemovedWithSoleCopies
         };
-        let mut batch = Batch::new();
-        marks::put_former(&mut batch, cause);
-        // If the disk refuses it, the cluster tells the next process again.
-        let _stored = disk.apply(batch);
         marks::describe_former(disk.as_ref(), capabilities, cause)
+    }
+
+    /// Sets the writes of a member aside that closes after the cluster has gone on without it.
+    async fn save_at_close(&self, closed: &NodeCore, deadline: Deadline) -> Result<()> {
+        let set_aside = &self.host.set_aside;
+        let saving = async {
+            let head = closed
+                .archive_status
+                .archive()
+                .and_then(|archive| archive.known_head());
+            let Some(head) = head else {
+                return Ok(());
+            };
+            let former = self.former(closed)?;
+            if let Some(unsaved) = former.unsaved_at_close(&head.roster) {
+                set_aside
+                    .save(self.disk().as_ref(), &former.id, unsaved)
+                    .await?;
+            }
+            Ok(())
+        };
+        let saved = deadline
+            .limit(Box::pin(saving))
+            .await
+            .and_then(|saved| saved);
+        if let Err(error) = &saved {
+            notice::error(&format!(
+                "this node closes without having set aside writes that the cluster may lack: {}. Keep its directory",
+                error.message()
+            ));
+        } else if let Some(note) = set_aside.note() {
+            notice::error(&format!("this node closes, but {note}"));
+        }
+        saved
     }
 
     /// The only place that deletes a directory.
@@ -253,7 +295,17 @@ impl Incarnations {
         // Runs outside the environment, which it stops. It also continues if the caller gives up.
         let ending = handle.spawn(async move {
             let _turn = self.turn.lock().await;
-            let ended = self.current().shut_down(timeout, leaves).await;
+            let deadline = self.host.env.deadline(timeout);
+            let is_last = leaves.is_some();
+            let core = self.current();
+            let mut ended = Arc::clone(&core).shut_down(timeout, leaves).await;
+            if is_last && !self.host.env.stopped() {
+                let limit = self
+                    .host
+                    .env
+                    .deadline(deadline.remaining().max(timeout / 4));
+                ended = ended.and(self.save_at_close(&core, limit).await);
+            }
             self.host.env.stop();
             let disk = Arc::clone(&self.disk.lock());
             ended.and(disk.close())

@@ -2,6 +2,7 @@
 //! the archive, or else into the data directory. `ringkeep restore` loads them from both places.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -39,6 +40,8 @@ pub(crate) struct SetAside {
     objects: Option<Arc<dyn Objects>>,
     /// The former members whose writes are in the folder.
     kept: Mutex<Vec<String>>,
+    /// The last member whose writes are saved. A node that closes may ask while its driver does.
+    saved: tokio::sync::Mutex<Option<String>>,
 }
 
 /// The shards with writes that the cluster may lack. Each is saved as a whole, because queues and collections consist
@@ -94,6 +97,7 @@ impl SetAside {
             folder: std::path::absolute(&folder).unwrap_or(folder),
             objects,
             kept: Mutex::default(),
+            saved: tokio::sync::Mutex::default(),
         })
     }
 
@@ -107,6 +111,10 @@ impl SetAside {
         member: &str,
         unsaved: Unsaved,
     ) -> Result<Proof> {
+        let mut saved = self.saved.lock().await;
+        if saved.as_deref() == Some(member) {
+            return Ok(Proof::SetAside);
+        }
         let capabilities = crate::features::capabilities(&self.env);
         let Some(topology) = &NodeTopology::stored(engine, capabilities)? else {
             return Ok(Proof::NeverServed);
@@ -127,6 +135,7 @@ impl SetAside {
             finding.describe(topology),
             set_aside_url(&url, member)
         ));
+        *saved = Some(member.to_owned());
         Ok(Proof::SetAside)
     }
 
@@ -174,15 +183,15 @@ impl SetAside {
                 continue;
             };
             // The clock that dated a write may have been behind.
-            let since =
-                Time::from_unix_ms(since_ms.saturating_sub(self.settings.limits.clock_skew_ms));
+            let earliest_ms = since_ms.saturating_sub(self.settings.limits.clock_skew_ms);
+            let doubtful = Time::from_unix_ms(earliest_ms)..Time::from_unix_ms(since_ms);
             for partition in directory.topology.partitions_with(bucket.id, b"") {
                 let shard = ShardId {
                     partition,
                     bucket: bucket.id,
                 };
                 finding
-                    .examine(directory, shard, bucket.kind, since)
+                    .examine(directory, shard, bucket.kind, &doubtful)
                     .await?;
             }
         }
@@ -295,14 +304,15 @@ impl SetAside {
 }
 
 impl Finding {
-    /// Adds a shard if it was written after a time.
+    /// Adds a shard if it was written in or after a time. Only the later writes are counted.
     async fn examine(
         &mut self,
         directory: &Directory<'_>,
         shard: ShardId,
         kind: Kind,
-        since: Time,
+        doubtful: &Range<Time>,
     ) -> Result<()> {
+        let since = doubtful.start;
         let Some(mut pages) = directory.pages(shard, kind, since)? else {
             return Ok(());
         };
@@ -312,10 +322,12 @@ impl Finding {
         }
         while let Some(page) = pages.next().await? {
             for Stored { written, .. } in page.iter().filter(|stored| stored.written > since) {
-                let (first, last) = self.times.unwrap_or((*written, *written));
-                self.times = Some((first.min(*written), last.max(*written)));
-                self.keys += 1;
                 self.shards.insert(shard, kind);
+                if !doubtful.contains(written) {
+                    let (first, last) = self.times.unwrap_or((*written, *written));
+                    self.times = Some((first.min(*written), last.max(*written)));
+                    self.keys += 1;
+                }
             }
         }
         Ok(())
@@ -335,7 +347,7 @@ impl Finding {
                 rfc3339(first.unix_ms()),
                 rfc3339(last.unix_ms())
             ),
-            None => format!("its last deletes in the buckets {names}"),
+            None => format!("its last changes in the buckets {names}"),
         }
     }
 }

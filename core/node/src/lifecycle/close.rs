@@ -132,6 +132,10 @@ impl Shutdown {
         for engine in engines(&self.context.serving) {
             engine.close();
         }
+        if self.context.settings.ephemeral {
+            // `Incarnations` has the disk, and may still have to set writes aside.
+            return archived;
+        }
         self.context.engine.close().and(archived)
     }
 

@@ -365,7 +365,8 @@ impl Handshakes {
         };
         if topology.is_removed(number) || topology.is_former(number) {
             let reason = format!(
-                "n{number} has left the cluster or was removed; start it on an empty directory, as a new node"
+                "n{number} has left the cluster or was removed; start it on an empty directory, as a new node. If it \
+                 was removed by force, keep the old one: with ephemeral and seeds, it sets its writes aside"
             );
             return Err(Rejection {
                 metric: "hello_departed",

@@ -113,6 +113,8 @@ async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()
         };
         match waited {
             Err(error) if error.retryable() => *obstacle = Some(error),
+            // The member joins again.
+            Err(error) if error.kind() == ErrorKind::Closed && !store.env().stopped() => {}
             Err(error) => return Err(error),
             Ok(()) => break,
         }

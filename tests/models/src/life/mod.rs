@@ -56,6 +56,8 @@ enum Fault {
     RefuseEventualUploads,
     /// The cluster runs a release without the archive.
     TurnArchiveOff,
+    /// The majority agrees on a new epoch.
+    CreateBucket,
     Add,
     /// A node of another deployment has the same prefix.
     AddStranger,
@@ -115,6 +117,11 @@ impl World {
                     .iter()
                     .all(|node| node.life.has_majorities());
             }
+            Fault::CreateBucket => {
+                if let Some(machine) = (0..MEMBERS).find(|machine| self.has_majority(*machine)) {
+                    self.agree(machine, |_| {});
+                }
+            }
             Fault::Add => self.add(NAME),
             Fault::AddStranger => self.add("stranger"),
             Fault::Heal => self.heal(),
@@ -140,7 +147,8 @@ impl World {
         let runs = |node: &world::Node| {
             node.name == NAME && node.process == Process::Runs && !node.keeps_crashing
         };
-        if !self.nodes.iter().any(runs) {
+        let is_stale = |node: &world::Node| node.life.wait() == Some(Wait::NewNodes);
+        if !self.nodes.iter().any(|node| runs(node) && !is_stale(node)) {
             self.add(NAME);
         }
         let mut calm_rounds = 0;
@@ -311,6 +319,19 @@ fn deaths_restarts_and_crash_loops_break_no_promise() {
 #[test]
 fn a_stranger_on_the_prefix_breaks_no_promise() {
     check(STRANGERS, 3);
+}
+
+#[test]
+fn a_survivor_that_has_missed_an_epoch_breaks_no_promise() {
+    check(
+        &[
+            Fault::Isolate(FIRST),
+            Fault::CreateBucket,
+            Fault::Lose(TWO),
+            Fault::Add,
+        ],
+        4,
+    );
 }
 
 #[test]

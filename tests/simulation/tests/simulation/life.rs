@@ -3,7 +3,7 @@
 
 use ringkeep::{BucketSettings, Replicas, Settings};
 use ringkeep_simulation::deployment::Deployment;
-use ringkeep_simulation::journal::Load;
+use ringkeep_simulation::journal::{Load, Reach};
 
 use crate::archive::{ABSENCE, SECOND, allow_usual_loss, with_three};
 
@@ -241,5 +241,101 @@ fn wait_archived_fails_if_a_recovery_may_have_lost_the_writes() {
             .unwrap_err();
         assert!(error.message().contains("may be lost"), "{error}");
         app.node(0).wait_archived(None).await.unwrap();
+    });
+}
+
+#[test]
+fn a_survivor_that_has_missed_an_epoch_yields_to_new_replicas() {
+    with_three(async |app| {
+        app.split_off(&[0]);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        app.node(1).create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 15).await;
+        let reach = Reach {
+            strong_ms: app.stopwatch.elapsed_ms() - 10_000,
+            eventual_ms: 0,
+        };
+        app.journal.allow_loss(app.span().await, reach);
+        app.lose(&[1, 2]);
+        app.add_many(2).await;
+        let waited = app.await_generation(2).await;
+        app.require(waited < SECOND * 120, &format!("no long wait: {waited:?}"))
+            .await;
+        app.settle_and_check("the survivor has joined").await;
+    });
+}
+
+#[test]
+fn a_cache_that_has_lost_most_owners_starts_empty_without_a_recovery() {
+    let tune = |settings: &mut Settings| settings.n = 5;
+    Deployment::run(1, tune, async |app| {
+        app.grow_by(5).await;
+        let cache = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(3))
+        };
+        app.oldest().create_bucket(cache).await.unwrap();
+        let cache = app.oldest().bucket("cache");
+        cache.put("page", "value").await.unwrap();
+        let owners = cache.owners().unwrap().remove(0);
+        let mut lost = app.running();
+        lost.retain(|replica| *replica > 0 && owners.contains(&app.node(*replica).id()));
+        app.lose(&lost[..2]);
+        app.grow_by(2).await;
+        assert_eq!(cache.get("page").await.unwrap(), None);
+        for index in 0..32 {
+            cache.put(format!("page{index}"), "value").await.unwrap();
+        }
+        app.check(0).await;
+    });
+}
+
+#[test]
+fn members_that_close_after_they_were_declared_dead_set_their_writes_aside() {
+    with_three(async |app| {
+        let span = app.span().await;
+        allow_usual_loss(app).await;
+        let began_ms = app.stopwatch.elapsed_ms();
+        app.split_off(&[1, 2]);
+        for replica in [1, 2] {
+            app.cut_off_bucket(replica, true);
+            app.list(replica, false);
+        }
+        app.await_recovery(span).await;
+        app.cut_off_bucket(1, false);
+        app.cut_off_bucket(2, false);
+        app.stop(&[1, 2]).await;
+        let saved = app.check_set_aside(began_ms..u64::MAX).await;
+        app.require(saved > 10, "their side has acknowledged writes")
+            .await;
+    });
+}
+
+#[test]
+fn members_set_their_uploads_aside_if_the_cluster_could_not_load_them() {
+    with_three(async |app| {
+        app.split_off(&[0]);
+        app.env.sleep(SECOND * 8).await;
+        app.journal.set_load(Load::Idle);
+        app.stop(&[1, 2]).await;
+        for name in app
+            .objects
+            .contents()
+            .keys()
+            .filter(|name| name.starts_with("segments/"))
+        {
+            app.objects.remove(name);
+        }
+        for _ in 0..2 {
+            app.node(0).recover().await.unwrap();
+            app.env.sleep(SECOND * 10).await;
+        }
+        app.network.heal_all();
+        app.start(1).await;
+        app.start(2).await;
+        app.env.sleep(ABSENCE).await;
+        app.settle().await;
+        let saved = app.check_set_aside(0..u64::MAX).await;
+        app.require(saved > 0, "only they had some writes").await;
     });
 }
