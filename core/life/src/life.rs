@@ -6,7 +6,7 @@ use crate::claims::{Facts, Stance};
 use crate::former::Fate;
 use crate::{
     Action, Claim, Config, Directory, Event, Former, Founding, HeadView, Phase, Probe, Proof,
-    Renewal, Roster, View, Wait, Waits,
+    Renewal, Roster, Times, View, Wait, Waits,
 };
 use ringkeep_base::planted;
 
@@ -125,10 +125,10 @@ impl Life {
                 return vec![Action::NoteReady];
             }
             Event::LeaveBegan if phase.successors().contains(&Phase::Leaving) => {
-                self.enter(Phase::Leaving)
+                self.enter(Phase::Leaving);
             }
             Event::HandedOver if phase == Phase::Leaving && self.config.is_ephemeral => {
-                self.enter(Phase::Left)
+                self.enter(Phase::Left);
             }
             Event::HandedOver if phase == Phase::Leaving => self.enter(Phase::Stopped),
             Event::Removed
@@ -577,7 +577,7 @@ impl Life {
             .values()
             .all(|waited| *waited >= self.config.times.absence);
         let stands_in_way = match self.phase {
-            Phase::Resuming if is_named => true,
+            Phase::Resuming if is_named && self.lapsed.is_none() => true,
             Phase::Leaving => false,
             _ => is_behind && (is_named || are_others_gone),
         };
@@ -709,7 +709,12 @@ impl Life {
         let has_lapsed = self
             .claim
             .is_some_and(|claim| claim.age > self.config.times.absence);
-        if roster.claim.is_none() || has_lapsed {
+        // This process does not crash, and the verdict waits for another member. Its return may give a majority.
+        let Times {
+            absence, renewal, ..
+        } = self.config.times;
+        let is_in_vain = view.epoch >= roster.epoch && self.in_phase > absence + renewal;
+        if roster.claim.is_none() || has_lapsed || is_in_vain {
             return vec![self.resume()];
         }
         Vec::from_iter((!view.is_uploaded).then_some(Action::Yield))

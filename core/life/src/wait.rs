@@ -83,7 +83,7 @@ impl fmt::Display for Wait {
             Self::Survivors => f.write_str("the running members of the archive's cluster to admit it"),
             Self::Archive => f.write_str("an answer of the archive"),
             Self::Load => f.write_str("the data that is loaded from the archive"),
-            Self::Verdict => f.write_str("a new replica to take over, because the other members are missing"),
+            Self::Verdict => f.write_str("a new replica to take over, because members were missing when this one started"),
         }
     }
 }

@@ -101,15 +101,16 @@ impl Topology {
             ..Loss::default()
         };
         for (shard, owners) in self.lost_shards(missing) {
-            if self.buckets[&shard.bucket].can_restart() {
+            let bucket = self.buckets.get(&shard.bucket);
+            let Some(bucket) = bucket.filter(|bucket| !bucket.can_restart()) else {
                 continue;
-            }
+            };
             let cover = if owners.is_empty() {
                 Cover::Nobody
             } else {
                 Cover::Survivor
             };
-            match self.buckets[&shard.bucket].kind {
+            match bucket.kind {
                 Kind::Strong => loss.strong = loss.strong.max(cover),
                 Kind::Eventual => loss.eventual = loss.eventual.max(cover),
             }
@@ -249,7 +250,10 @@ impl NextEpoch {
             .filter(|node| self.is_removed(*node));
         let lost = self.lost_shards(&removed.collect());
         for id in BTreeSet::from_iter(lost.keys().map(|shard| shard.bucket)) {
-            if self.buckets[&id].can_restart()
+            if self
+                .buckets
+                .get(&id)
+                .is_some_and(BucketSettings::can_restart)
                 && let Some(following) = self.next_bucket.checked_add(1)
                 && let Some(mut cache) = self.buckets.remove(&id)
             {

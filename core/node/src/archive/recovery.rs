@@ -127,10 +127,13 @@ impl HeadWriter {
         lost: &BTreeMap<ShardId, Nodes>,
     ) -> Result<BTreeSet<ShardId>> {
         let mut shards = BTreeSet::from_iter(strong::behind_archive(self, head, lost).await?);
-        for shard in lost.keys() {
+        for (shard, owners) in lost {
             // A cache that is not archived is emptied, because the survivor may have values that were replaced.
             let is_cache = self.kind_of(topology, shard.bucket).is_none();
-            if is_cache || matches!(head.marks.get(shard), Some(Mark::Roots(_))) {
+            if is_cache
+                || owners.is_empty()
+                || matches!(head.marks.get(shard), Some(Mark::Roots(_)))
+            {
                 shards.insert(*shard);
             }
         }

@@ -119,7 +119,7 @@ impl HeadWriter {
         if check == Check::Segments {
             let progress = |done: f64| {
                 core.archive_status
-                    .show(format!("{:.0} % of it are checked", 100.0 * done))
+                    .show(format!("{:.0} % of it are checked", 100.0 * done));
             };
             self.archive.verify(Some(&seen), &progress).await?;
         }
@@ -256,6 +256,7 @@ impl<'a> Load<'a> {
                     .propose(TopologyChange::Inherit(Box::new(inheritance(&self.head))))
                     .await?;
             }
+            self.await_owners().await?;
             self.load_keys(&topology).await?;
             let mut marks = Vec::new();
             if topology.opening {
@@ -279,6 +280,24 @@ impl<'a> Load<'a> {
             self.writer.stamp(head)
         };
         self.writer.archive.change(&finish).await.map(drop)
+    }
+
+    /// Waits until each shard has an owner that lives. A move to its next owner may still be given up, with all that
+    /// was written there.
+    async fn await_owners(&self) -> Result<()> {
+        loop {
+            let topology = self.writer.topology()?;
+            let is_ownerless = |shard: &ShardId| {
+                let bucket = topology.buckets.get(&shard.bucket);
+                let owners =
+                    bucket.map(|bucket| topology.replica_set(shard.partition, bucket).present());
+                owners.is_some_and(|owners| owners.iter().all(|owner| topology.is_removed(*owner)))
+            };
+            if !self.restore.shards.iter().any(is_ownerless) {
+                return Ok(());
+            }
+            self.writer.core.topology.newer_than(topology.epoch).await;
+        }
     }
 
     async fn load_keys(&self, topology: &Topology) -> Result<()> {
@@ -350,7 +369,7 @@ impl<'a> Load<'a> {
                     Ok(next) => from = next,
                     // The records are too large for one transaction.
                     Err(error) if error.kind() == ErrorKind::InvalidArgument && records_max > 1 => {
-                        records_max /= 4
+                        records_max /= 4;
                     }
                     Err(error) => return Err(error),
                 }

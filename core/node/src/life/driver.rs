@@ -192,7 +192,7 @@ impl Running {
         self.tasks.push(Box::pin(async move {
             match action {
                 Action::ReadHead | Action::Object | Action::Claim(_) => {
-                    request_head(&core, action).await
+                    request_head(&core, action).await;
                 }
                 Action::SetAside(unsaved) => set_aside(&incarnations, &core, unsaved).await,
                 Action::Yield => core.yield_place().await,

@@ -248,6 +248,15 @@ impl Agreement {
                     without replace"
             )));
         }
+        let mut absent = BTreeSet::from_iter(self.topology.missed().into_keys());
+        absent.insert(number);
+        if self.settings.archive.is_some() && !topology.lost_shards(&absent).is_empty() {
+            let text = format!(
+                "the archive may have writes that only {id} and other missing members had: run \
+                \"ringkeep remove {id} --force\", which loads them, and join without replace"
+            );
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         Ok(())
     }
 

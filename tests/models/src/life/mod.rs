@@ -88,7 +88,7 @@ struct Lives {
 impl World {
     fn suffer(&mut self, fault: Fault) {
         let mut each = |(first, end): Machines, change: &dyn Fn(&mut world::Node)| {
-            self.nodes[first..end].iter_mut().for_each(change)
+            self.nodes[first..end].iter_mut().for_each(change);
         };
         match fault {
             Fault::Lose(some) => {

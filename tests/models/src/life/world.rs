@@ -505,7 +505,7 @@ impl World {
             Founding::Barred => return,
             Founding::WithAll => {}
             Founding::Without(dead) => {
-                founders.retain(|other| !dead.contains(&address(*other)) && answers(*other))
+                founders.retain(|other| !dead.contains(&address(*other)) && answers(*other));
             }
         }
         let agrees = |other: &usize| self.is_joining(*other) && self.reaches(machine, *other);

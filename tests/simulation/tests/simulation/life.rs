@@ -5,7 +5,7 @@ use ringkeep::{BucketSettings, Replicas, Settings};
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::{Load, Reach};
 
-use crate::archive::{ABSENCE, SECOND, allow_usual_loss, with_three};
+use crate::archive::{ABSENCE, SECOND, allow_usual_loss, keep_disks, with_three};
 
 fn with_five(test: impl AsyncFnOnce(&Deployment)) {
     Deployment::run_archived(1, 5, |settings| settings.partitions = 8, test);
@@ -337,5 +337,84 @@ fn members_set_their_uploads_aside_if_the_cluster_could_not_load_them() {
         app.settle().await;
         let saved = app.check_set_aside(0..u64::MAX).await;
         app.require(saved > 0, "only they had some writes").await;
+    });
+}
+
+#[test]
+fn shards_without_an_owner_keep_their_loaded_keys_while_a_replacement_joins() {
+    Deployment::run_archived(
+        1,
+        3,
+        |settings| settings.partitions = 32,
+        async |app| {
+            let buckets = [
+                BucketSettings::named("one", Replicas::Count(1)),
+                BucketSettings::eventual("other", Replicas::Count(1)),
+            ];
+            for bucket in &buckets {
+                app.oldest().create_bucket(bucket.clone()).await.unwrap();
+                for index in 0..128 {
+                    app.oldest()
+                        .bucket(&bucket.name)
+                        .put(format!("{index}"), "value")
+                        .await
+                        .unwrap();
+                }
+            }
+            for lost in [2, 0] {
+                let span = app.span().await;
+                app.oldest().wait_archived(None).await.unwrap();
+                allow_usual_loss(app).await;
+                app.lose(&[lost]);
+                app.add().await;
+                app.await_recovery(span).await;
+                app.settle().await;
+                for bucket in &buckets {
+                    for index in 0..128 {
+                        let found = app
+                            .oldest()
+                            .bucket(&bucket.name)
+                            .get(format!("{index}"))
+                            .await;
+                        assert!(
+                            matches!(found, Ok(Some(_))),
+                            "{} {index}: {found:?}",
+                            bucket.name
+                        );
+                    }
+                }
+            }
+        },
+    );
+}
+
+#[test]
+fn a_member_that_has_yielded_in_vain_restores_the_majority() {
+    with_three(async |app| {
+        let span = app.span().await;
+        let new = app.create();
+        app.isolate(2, &[0, 1, new]);
+        app.kill(2);
+        app.kill(1);
+        app.start(new).await;
+        app.env.sleep(SECOND * 60).await;
+        app.start(1).await;
+        app.env.sleep(SECOND * 45).await;
+        app.check_journal(0, "the member is back").await;
+        app.require(app.span().await == span, "no recovery").await;
+    });
+}
+
+#[test]
+fn a_replacement_is_refused_if_the_archive_may_have_more() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let bucket = BucketSettings::named("one", Replicas::Count(1));
+        app.oldest().create_bucket(bucket).await.unwrap();
+        let lost = app.node(2).id();
+        app.lose(&[2]);
+        app.configure(|settings| settings.replace = Some(lost));
+        let new = app.add().await;
+        let error = app.node(new).ready(Some(SECOND * 30)).await.unwrap_err();
+        assert!(error.message().contains("--force"), "{error}");
     });
 }
