@@ -418,3 +418,27 @@ fn a_replacement_is_refused_if_the_archive_may_have_more() {
         assert!(error.message().contains("--force"), "{error}");
     });
 }
+
+#[test]
+fn all_owners_of_a_partition_are_lost_and_replaced() {
+    for seed in 1..=3 {
+        Deployment::run_archived(
+            seed,
+            6,
+            |settings| settings.partitions = 16,
+            async |app| {
+                let span = app.span().await;
+                let owners = app.node(0).ring().unwrap().remove(0);
+                let mut lost = app.running();
+                lost.retain(|replica| owners.contains(&app.node(*replica).id()));
+                allow_usual_loss(app).await;
+                app.lose(&lost);
+                app.add_many(3).await;
+                let waited = app.await_recovery(span).await;
+                app.require(waited < SECOND * 60, &format!("no long wait: {waited:?}"))
+                    .await;
+                app.settle_and_check("the replacements have joined").await;
+            },
+        );
+    }
+}
