@@ -262,8 +262,8 @@ export interface Settings {
   /** How far back in time the archive reaches. It stores all changes of this time, about three times. */
   archive_keep_ms?: number | undefined
   /**
-   * How long a cluster that has not closed must leave its archive unchanged before a new one takes it over. A shorter
-   * time restarts sooner after a kill of all replicas, but may replace a cluster that only pauses.
+   * Scales the waits before missing members are declared dead: 4/9 of it with evidence that their processes are gone,
+   * and 40/3 of it without. A shorter time recovers sooner, but may replace members that only pause.
    */
   archive_silence_ms?: number | undefined
   /** Archives the values of buckets that evict, too. Otherwise they come back empty. */

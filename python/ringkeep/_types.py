@@ -277,9 +277,9 @@ class Settings(TypedDict, total=False):
       sixth time. A shorter time loses less if all replicas are killed, and costs more requests.
     - `archive_keep_ms`: How far back in time the archive reaches. It stores all changes of this time, about
       three times.
-    - `archive_silence_ms`: How long a cluster that has not closed must leave its archive unchanged before a new
-      one takes it over. A shorter time restarts sooner after a kill of all replicas, but may replace a cluster
-      that only pauses.
+    - `archive_silence_ms`: Scales the waits before missing members are declared dead: 4/9 of it with evidence
+      that their processes are gone, and 40/3 of it without. A shorter time recovers sooner, but may replace
+      members that only pause.
     - `archive_caches`: Archives the values of buckets that evict, too. Otherwise they come back empty.
     - `finish_upgrade_after_ms`: How long all members must run a new release before the cluster uses its
       formats. Until then, the release can be rolled back. 0 waits for `ringkeep finish-upgrade`. Give all

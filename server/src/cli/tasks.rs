@@ -137,7 +137,13 @@ pub(super) async fn leave(client: Client, out: Output, leave: Leave) -> Outcome 
 }
 
 /// Shows what the removal of a member would do, or else a recovery. On a terminal, it then asks whether to go on.
-async fn confirm(client: &Client, node_id: Option<String>, force: bool, yes: bool) -> Outcome {
+async fn confirm(
+    client: &Client,
+    out: Output,
+    node_id: Option<String>,
+    force: bool,
+    yes: bool,
+) -> Outcome {
     let make_plan = async || {
         let node_id = node_id.clone();
         let task = client
@@ -149,7 +155,11 @@ async fn confirm(client: &Client, node_id: Option<String>, force: bool, yes: boo
     let dead = |plan: &str| plan.split(". ").next().map(str::to_owned);
     let mut plan = make_plan().await?;
     loop {
-        complain(&format!("Plan: {}.", printable(&plan)));
+        if out.json {
+            complain(&json!({ "plan": plan }).to_string());
+        } else {
+            complain(&format!("Plan: {}.", printable(&plan)));
+        }
         if yes || !io::stdin().is_terminal() {
             return Ok(());
         }
@@ -170,7 +180,7 @@ async fn confirm(client: &Client, node_id: Option<String>, force: bool, yes: boo
 /// Removes a dead member.
 pub(super) async fn remove(client: &Client, out: Output, remove: &Remove) -> Outcome {
     let Remove { member, force, yes } = remove;
-    confirm(client, Some(member.id.clone()), *force, *yes).await?;
+    confirm(client, out, Some(member.id.clone()), *force, *yes).await?;
     let task = client.remove(&member.id, *force).await?;
     follow(task, out, member.client.timeout).await
 }
@@ -178,7 +188,7 @@ pub(super) async fn remove(client: &Client, out: Output, remove: &Remove) -> Out
 /// Rebuilds the voters, and removes the ephemeral members that are lost.
 pub(super) async fn recover(client: &Client, out: Output, yes: bool) -> Outcome {
     let force = false;
-    confirm(client, None, force, yes).await?;
+    confirm(client, out, None, force, yes).await?;
     client.recover().await?;
     done(
         out,

@@ -302,3 +302,49 @@ fn a_wrong_secret_and_a_damaged_segment_are_refused_before_anything_changes() {
     assert!(!other.run(&["buckets", "list"]).ok().contains("orders"));
     other.until_healthy(1);
 }
+
+#[test]
+fn the_writes_that_a_dead_member_has_set_aside_are_listed_and_restored() {
+    let site = Site::new();
+    let variables = [
+        ("RINGKEEP_EPHEMERAL", "true"),
+        ("RINGKEEP_PROBATION_MS", "0"),
+        ("RINGKEEP_PARTITIONS", "4"),
+        // No upload comes between the write and the kill.
+        ("RINGKEEP_ARCHIVE_INTERVAL_MS", "3600000"),
+        ("RINGKEEP_ARCHIVE_SILENCE_MS", "10800000"),
+    ];
+    let variables = [&site.variables()[..2], &variables].concat();
+    let start = |name: &str, arguments: &[&str]| {
+        let path = site.directory.path().join(name);
+        Serving::start_in(
+            &[&["--path", path.to_str().unwrap()], arguments].concat(),
+            &variables,
+        )
+    };
+    let survivor = start("a", &["--create"]);
+    let seeds = ["--seeds", survivor.address.as_str()];
+    let lost = [start("b", &seeds), start("c", &seeds)];
+    survivor.until_healthy(3);
+    survivor.run(&["put", "k", "v"]).ok();
+    let ids = lost.map(|node| node.id.clone());
+
+    let recovered = survivor.run(&["recover", "--yes"]);
+    assert_eq!(recovered.code, 0, "{recovered:?}");
+    contains(
+        &recovered.err,
+        &["declared dead", &ids[0], &ids[1], "\"default\" may lose"],
+    );
+    let _returned = [start("b", &seeds), start("c", &seeds)];
+    survivor.until_healthy(3);
+    let spans = site.run(None, &["archive", "list", "--json"]).json();
+    let mut urls = spans
+        .as_array()
+        .unwrap()
+        .iter()
+        .filter_map(|span| span["set_aside"].as_str());
+    let url = urls.next().unwrap();
+    survivor.run(&["delete", "k"]).ok();
+    site.run(Some(&survivor), &["restore", "--merge", url]).ok();
+    assert_eq!(get(&survivor, "default", "k"), "v");
+}

@@ -42,6 +42,7 @@ impl Administration {
         // An ephemeral node leaves as it does when it closes, because all others may be doing the same.
         let is_ephemeral = id == self.id && self.settings.ephemeral;
         if !is_ephemeral {
+            let _closing = (id == self.id).then(|| self.topology.standing.announce_closing());
             let after = self
                 .agreement
                 .propose_new(&TopologyChange::Leave(id.clone()), deadline)

@@ -129,6 +129,13 @@ impl NodeTopology {
             }
             return Ok(());
         }
+        // A member with nothing to hand over leaves in one epoch.
+        if self.standing.is_closing()
+            && next.epoch.number == before.epoch.number + 1
+            && !next.is_removed(me)
+        {
+            self.standing.begin_leave();
+        }
         if self.standing.is_leaving() && !next.is_removed(me) && next.forced <= before.epoch {
             marks::put_former(batch, Cause::HandedOver);
             return Ok(());
