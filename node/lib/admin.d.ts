@@ -10,7 +10,7 @@ export interface Member {
   state: 'joining' | 'up' | 'suspect' | 'down' | 'leaving'
   /** The phase of its life, such as `probation` or `serving`. Empty until it is known. */
   phase: string
-  /** What it waits for, and until when. Empty if nothing. */
+  /** Its present wait, and the end of that. Empty if there is none. */
   waitsFor: string
   /** Share of the default bucket's replicas that the member owns, from 0 to 1. */
   owns: number

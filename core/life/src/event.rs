@@ -84,7 +84,7 @@ pub struct Loader {
 /// The facts of a head.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct HeadView {
-    /// Who owns the archive.
+    /// The owner of the archive.
     pub roster: Roster,
     /// How far it reaches.
     pub reach: Reach,
@@ -98,7 +98,7 @@ pub struct HeadView {
     pub is_inheritable: bool,
 }
 
-/// What is known about the address of a member.
+/// The state of the address of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Presence {
     /// The member answers.

@@ -158,7 +158,7 @@ impl Life {
         self.phase
     }
 
-    /// What the node waits for, apart from other members' work.
+    /// The present wait of the node, apart from other members' work.
     #[must_use]
     pub fn wait(&self) -> Option<Wait> {
         let view = self.view.as_ref();

@@ -7,7 +7,7 @@ use std::time::Duration;
 /// The most ids in a text.
 const IDS_MAX: usize = 4;
 
-/// What a node waits for.
+/// A thing for which a node waits.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wait {
     /// The end of its probation.

@@ -59,7 +59,7 @@ pub struct GossipState {
 pub struct LifeReport {
     /// The name of the phase.
     pub phase: String,
-    /// What it waits for, and until when. Empty if nothing.
+    /// Its present wait, and the end of that. Empty if there is none.
     pub waits_for: String,
     /// Names the writes that it has set aside on its disk. Empty if there are none.
     pub set_aside: String,

@@ -94,7 +94,7 @@ impl SharedLife {
         self.look(Life::phase)
     }
 
-    /// What the node waits for, and until when.
+    /// The present wait of the node, and its end.
     pub(crate) fn waits_for(&self) -> Option<String> {
         let mut state = self.state.lock();
         let wait = state.life.wait()?;

@@ -50,7 +50,7 @@ messages! {
         state: String,
         /// Its phase, such as `copying`, `probation` or `serving`. Empty until the member has reported it.
         phase: String,
-        /// What it waits for, and until when. Empty if nothing.
+        /// Its present wait, and the end of that. Empty if there is none.
         waits_for: String,
         /// Share of the default bucket's replicas that the member owns, from 0 to 1.
         owns: f64,

@@ -1,4 +1,4 @@
-//! Who is declared dead, and what becomes of the writes of a member that was: splits, failed lookups, and outages of
+//! Verdicts on missing members, and the writes of those that are declared dead: splits, failed lookups, and outages of
 //! the bucket for some members.
 
 use ringkeep::{BucketSettings, Replicas, Settings};
