@@ -713,7 +713,11 @@ impl Life {
         let Times {
             absence, renewal, ..
         } = self.config.times;
-        let is_in_vain = view.epoch >= roster.epoch && self.in_phase > absence + renewal;
+        let runs = |member: &crate::Member| {
+            member.closed_start.is_none() && roster.claim_on(&member.id).is_none()
+        };
+        let can_catch_up = view.epoch >= roster.epoch || roster.members.iter().any(runs);
+        let is_in_vain = can_catch_up && self.in_phase > absence + renewal;
         if roster.claim.is_none() || has_lapsed || is_in_vain {
             return vec![self.resume()];
         }

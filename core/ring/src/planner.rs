@@ -330,12 +330,9 @@ impl<'a> MovePlanner<'a> {
                 };
                 !self.topology.is_removed(**owner) && !lacking.contains(&partition)
             };
-            let answering = owners
-                .iter()
-                .filter(|owner| self.reports.contains_key(owner))
-                .count();
-            let starts_empty = bucket.max_bytes.is_some() && answering == 0
-                || bucket.can_restart() && answering < needed;
+            // A cache without an owner starts again empty.
+            let starts_empty = bucket.max_bytes.is_some()
+                && owners.iter().all(|owner| !self.reports.contains_key(owner));
             owners.contains(&node)
                 && !starts_empty
                 && owners.iter().filter(has_data).count() < needed

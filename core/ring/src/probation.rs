@@ -172,7 +172,7 @@ impl NextEpoch {
             let target = place(&next.placement, &others, next.partitions);
             next.aim(&target);
         }
-        Ok(NextEpoch(next.with_removal(&removed.id)?).with_caches_restarted())
+        next.with_removal(&removed.id)
     }
 
     pub(super) fn promote(&mut self, newcomers: &BTreeSet<NodeNumber>) {

@@ -55,14 +55,6 @@ pub struct Recovery {
     pub floor: Time,
 }
 
-impl BucketSettings {
-    /// Whether this is a cache that starts again empty if it loses a majority. The default bucket keeps its number.
-    pub(super) fn can_restart(&self) -> bool {
-        planted!(CachesNeedRecovery => return false);
-        self.max_bytes.is_some() && self.id != BucketId(0)
-    }
-}
-
 impl Topology {
     /// The shards whose writes may have been only on these members, each with its remaining owners. A cache without an
     /// owner is not among them: it starts again empty.
@@ -101,8 +93,7 @@ impl Topology {
             ..Loss::default()
         };
         for (shard, owners) in self.lost_shards(missing) {
-            let bucket = self.buckets.get(&shard.bucket);
-            let Some(bucket) = bucket.filter(|bucket| !bucket.can_restart()) else {
+            let Some(bucket) = self.buckets.get(&shard.bucket) else {
                 continue;
             };
             let cover = if owners.is_empty() {
@@ -216,7 +207,7 @@ impl NextEpoch {
             next.forced = next.epoch;
         }
         let Some(loading) = &recovery.loading else {
-            return Ok(next.with_caches_restarted());
+            return Ok(next.0);
         };
         next.lost = lost_before;
         next.version_floor = next.version_floor.max(recovery.floor);
@@ -238,32 +229,6 @@ impl NextEpoch {
             }
         }
         Ok(next.0)
-    }
-
-    /// Gives each cache a new number of which a shard has lost most owners. It then starts empty, because the remaining
-    /// owner may have values that were replaced.
-    pub(super) fn with_caches_restarted(mut self) -> Topology {
-        let removed = self
-            .members
-            .keys()
-            .copied()
-            .filter(|node| self.is_removed(*node));
-        let lost = self.lost_shards(&removed.collect());
-        for id in BTreeSet::from_iter(lost.keys().map(|shard| shard.bucket)) {
-            if self
-                .buckets
-                .get(&id)
-                .is_some_and(BucketSettings::can_restart)
-                && let Some(following) = self.next_bucket.checked_add(1)
-                && let Some(mut cache) = self.buckets.remove(&id)
-            {
-                cache.id = BucketId(self.next_bucket);
-                cache.changed = self.epoch;
-                self.next_bucket = following;
-                self.buckets.insert(cache.id, cache);
-            }
-        }
-        self.0
     }
 
     /// Returns the next epoch, in which all shards serve.

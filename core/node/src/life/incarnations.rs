@@ -243,14 +243,22 @@ impl Incarnations {
     async fn save_at_close(&self, closed: &NodeCore, deadline: Deadline) -> Result<()> {
         let set_aside = &self.host.set_aside;
         let saving = async {
-            let head = closed
-                .archive_status
-                .archive()
-                .and_then(|archive| archive.known_head());
-            let Some(head) = head else {
+            let Some(archive) = closed.archive_status.archive() else {
                 return Ok(());
             };
             let former = self.former(closed)?;
+            // A member has just read the head for its last upload. One that a peer has turned away may have an old one.
+            let head = match self.host.life.phase() {
+                Phase::Launching | Phase::Applying | Phase::SettingAside
+                    if former.cause != Cause::HandedOver =>
+                {
+                    archive.read_head().await?
+                }
+                _ => archive.known_head(),
+            };
+            let Some(head) = head else {
+                return Ok(());
+            };
             if let Some(unsaved) = former.unsaved_at_close(&head.roster) {
                 set_aside
                     .save(self.disk().as_ref(), &former.id, unsaved)

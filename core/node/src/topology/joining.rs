@@ -189,7 +189,7 @@ impl Joining {
 
     fn log_obstacle(&self, usual_wait: Deadline) {
         if !self.settings.ephemeral {
-            if !self.missing.lock().is_empty() {
+            if !self.missing.lock().is_empty() || self.settings.replace.is_some() {
                 tracing::warn!("{}", self.obstacle());
             }
         } else if usual_wait.passed() || self.is_misconfigured.load(Ordering::Relaxed) {

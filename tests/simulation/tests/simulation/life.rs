@@ -266,49 +266,59 @@ fn a_survivor_that_has_missed_an_epoch_yields_to_new_replicas() {
 }
 
 #[test]
-fn a_cache_that_has_lost_most_owners_starts_empty_without_a_recovery() {
-    let tune = |settings: &mut Settings| settings.n = 5;
-    Deployment::run(1, tune, async |app| {
-        app.grow_by(5).await;
-        let cache = BucketSettings {
-            max_bytes: Some(64 << 20),
-            ..BucketSettings::named("cache", Replicas::Count(3))
-        };
-        app.oldest().create_bucket(cache).await.unwrap();
-        let cache = app.oldest().bucket("cache");
-        cache.put("page", "value").await.unwrap();
-        let owners = cache.owners().unwrap().remove(0);
-        let mut lost = app.running();
-        lost.retain(|replica| *replica > 0 && owners.contains(&app.node(*replica).id()));
-        app.lose(&lost[..2]);
-        app.grow_by(2).await;
-        assert_eq!(cache.get("page").await.unwrap(), None);
-        for index in 0..32 {
-            cache.put(format!("page{index}"), "value").await.unwrap();
-        }
-        app.check(0).await;
-    });
+fn only_the_shards_of_a_cache_that_have_lost_their_majority_are_emptied() {
+    Deployment::run_archived(
+        1,
+        5,
+        |settings| settings.partitions = 16,
+        async |app| {
+            let span = app.span().await;
+            let cache = BucketSettings {
+                max_bytes: Some(64 << 20),
+                ..BucketSettings::named("cache", Replicas::Count(3))
+            };
+            app.oldest().create_bucket(cache).await.unwrap();
+            let cache = app.oldest().bucket("cache");
+            for index in 0..64 {
+                cache.put(format!("page{index}"), "value").await.unwrap();
+            }
+            allow_usual_loss(app).await;
+            app.lose(&[3, 4]);
+            app.await_recovery(span).await;
+            let mut kept = 0;
+            for index in 0..64 {
+                kept += usize::from(cache.get(format!("page{index}")).await.unwrap().is_some());
+            }
+            assert!((1..64).contains(&kept), "{kept}");
+        },
+    );
 }
 
 #[test]
 fn members_that_close_after_they_were_declared_dead_set_their_writes_aside() {
-    with_three(async |app| {
-        let span = app.span().await;
-        allow_usual_loss(app).await;
-        let began_ms = app.stopwatch.elapsed_ms();
-        app.split_off(&[1, 2]);
-        for replica in [1, 2] {
-            app.cut_off_bucket(replica, true);
-            app.list(replica, false);
-        }
-        app.await_recovery(span).await;
-        app.cut_off_bucket(1, false);
-        app.cut_off_bucket(2, false);
-        app.stop(&[1, 2]).await;
-        let saved = app.check_set_aside(began_ms..u64::MAX).await;
-        app.require(saved > 10, "their side has acknowledged writes")
-            .await;
-    });
+    // They hear of it from the head, or from the survivor.
+    for meets_survivor in [false, true] {
+        with_three(async |app| {
+            let span = app.span().await;
+            allow_usual_loss(app).await;
+            let began_ms = app.stopwatch.elapsed_ms();
+            app.split_off(&[1, 2]);
+            for replica in [1, 2] {
+                app.cut_off_bucket(replica, true);
+                app.list(replica, false);
+            }
+            app.await_recovery(span).await;
+            if meets_survivor {
+                app.network.heal_all();
+            }
+            app.cut_off_bucket(1, false);
+            app.cut_off_bucket(2, false);
+            app.stop(&[1, 2]).await;
+            let saved = app.check_set_aside(began_ms..u64::MAX).await;
+            app.require(saved > 10, "their side has acknowledged writes")
+                .await;
+        });
+    }
 }
 
 #[test]
@@ -441,4 +451,25 @@ fn all_owners_of_a_partition_are_lost_and_replaced() {
             },
         );
     }
+}
+
+#[test]
+fn a_member_that_has_missed_an_epoch_serves_again_if_others_have_it() {
+    with_five(async |app| {
+        let span = app.span().await;
+        let ring = app.node(0).ring().unwrap();
+        let mut lost = app.running();
+        lost.retain(|replica| ring[0][..2].contains(&app.node(*replica).id()));
+        app.split_off(&lost[..1]);
+        let new = app.create();
+        app.isolate(lost[0], &[new]);
+        app.kill(lost[0]);
+        app.kill(lost[1]);
+        app.start(new).await;
+        app.env.sleep(SECOND * 30).await;
+        app.start(lost[1]).await;
+        app.env.sleep(SECOND * 60).await;
+        app.check_journal(new, "the member is back").await;
+        app.require(app.span().await == span, "no recovery").await;
+    });
 }
