@@ -44,7 +44,7 @@ pub struct GossipState {
     pub recovering: BTreeSet<PartitionId>,
     /// Its problems. Each one says what to do.
     pub problems: Vec<String>,
-    /// Where it is in its life.
+    /// The phase of its life.
     pub life: LifeReport,
     /// The neighbours that it suspects, or all suspects if it may be cut off.
     pub suspects: BTreeSet<NodeNumber>,
