@@ -1,7 +1,7 @@
 """Measures what the archive costs three ephemeral members: archive.py PROGRAM [MEGABYTES [ROW...]].
 
-The rows are speed, lag, bytes, restore, uploads and memory. They run in this order. A client sends 1,000 puts a
-second, except during a restore, the copy that it is compared with, and the idle time. No value can be compressed.
+The rows are speed, lag, bytes, restore, recovery, uploads and memory. They run in this order. A client sends 1,000
+puts a second, except during a restore, the copy that it is compared with, and the idle time. No value can be compressed.
 The archive is a directory, or a new prefix below the URL in BENCH_ARCHIVE. Fails if a result misses its limit.
 """
 
@@ -124,8 +124,10 @@ class Cluster:
         return ringkeep.connect(self.uri(), secret=SECRET, timeout=60)
 
     def start(self, count):
+        self.start_at([free_address() for _ in range(count)])
+
+    def start_at(self, addresses):
         """Starts members, which found a cluster if none runs."""
-        addresses = [free_address() for _ in range(count)]
         seeds = [member.address for member in self.members] or addresses
         self.members += [Member(self, address, seeds) for address in addresses]
         for member in self.members:
@@ -147,6 +149,17 @@ class Cluster:
             shutil.rmtree(member.path)
         self.former += stopping
         self.members = self.members[count:]
+
+    def kill(self):
+        """Kills all members, and deletes their disks."""
+        for member in self.members:
+            member.observe()
+            member.process.kill()
+        for member in self.members:
+            member.process.wait()
+            shutil.rmtree(member.path)
+        self.former += self.members
+        self.members = []
 
     def replace_oldest(self):
         self.start(1)
@@ -331,6 +344,20 @@ def restore(cluster):
     yield f"time / copy: {ratio:.2f} ({seconds:.1f} s / {copy_seconds:.1f} s; {downloads:.0f} downloads)", ratio <= 1.5
 
 
+def recovery(cluster):
+    """The time from the start of new members until a write succeeds. The limits are those for 20 MB."""
+    addresses = [free_address() for _ in range(3)]
+    for name, end, limit in (("a clean stop", lambda: cluster.stop(3), 5), ("a kill of all", cluster.kill, 30)):
+        cluster.settle()
+        end()
+        began = time.monotonic()
+        cluster.start_at(addresses)
+        with cluster.connect() as db:
+            db.put("load:0", b"")
+        seconds = time.monotonic() - began
+        yield f"first write after {name}: {seconds:.1f} s", seconds <= limit or MEGABYTES > 20
+
+
 def uploads(cluster):
     """Counts merges, too, if one happens meanwhile."""
 
@@ -361,7 +388,15 @@ def memory(cluster):
         yield f"peak {name} / memory_bytes of {MEMORY_BYTES >> 20} MiB: {peak / MEMORY_BYTES:.2f}", peak <= MEMORY_BYTES
 
 
-ROWS = {"speed": speed, "lag": lag, "bytes": uploaded_bytes, "restore": restore, "uploads": uploads, "memory": memory}
+ROWS = {
+    "speed": speed,
+    "lag": lag,
+    "bytes": uploaded_bytes,
+    "restore": restore,
+    "recovery": recovery,
+    "uploads": uploads,
+    "memory": memory,
+}
 
 
 def main():

@@ -8,7 +8,7 @@ export interface Member {
   address: string
   location: string
   state: 'joining' | 'up' | 'suspect' | 'down' | 'leaving'
-  /** The phase of its life, such as `probation` or `serving`. Empty until it is known. */
+  /** The phase of its life, such as `probation` or `serving`. Empty if it is down or unheard. */
   phase: string
   /** Its present wait, and the end of that. Empty if there is none. */
   waitsFor: string

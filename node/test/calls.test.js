@@ -404,6 +404,7 @@ test('metrics_and_status_are_plain_objects', async () => {
   const status = await db.cluster.status()
   assert.deepEqual(status.members.map(({ id }) => id), [db.id])
   assert.equal(typeof status.members[0].hintsPending, 'number')
+  assert.deepEqual([status.members[0].phase, status.members[0].waitsFor], ['serving', ''])
   assert.equal((await db.cluster.ring()).length, status.partitions)
   const [bucket] = await db.cluster.buckets()
   assert.equal(bucket.name, 'default')

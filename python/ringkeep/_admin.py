@@ -25,7 +25,7 @@ class Member:
     """A cluster member.
 
     - `owns`: share of the default bucket's replicas that the member owns, from 0 to 1.
-    - `phase`: the phase of its life, such as "probation" or "serving". Empty until it is known.
+    - `phase`: the phase of its life, such as "probation" or "serving". Empty if it is down or unheard.
     - `waits_for`: what it waits for, and until when. Empty if nothing.
     - `version`: release that the member runs. Empty until it is known.
     """

@@ -94,7 +94,7 @@ def test_an_ephemeral_node_leaves_when_its_process_ends(node: ringkeep.Node, sta
     assert len(node.cluster.status().members) == 2
     replica.communicate("\n", TIMEOUT)
     assert replica.returncode == 0
-    assert len(node.cluster.status().members) == 1
+    assert [(member.phase, member.waits_for) for member in node.cluster.status().members] == [("serving", "")]
 
 
 class LoopWithoutReaders(asyncio.SelectorEventLoop):

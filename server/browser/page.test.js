@@ -249,6 +249,8 @@ test('a member that is killed turns red', async () => {
   process.kill(Number(VICTIM), 'SIGKILL')
   await reads('h1', 'n3 is down; every key can be read and written')
   await page.locator('tr[data-member="3"] .chip[data-state="down"]').waitFor()
+  assert.match(await page.locator('tr[data-member="2"] th').innerText(), /\bserving\b/)
+  assert.doesNotMatch(await page.locator('tr[data-member="3"] th').innerText(), /\bserving\b/)
   await page.locator(`${arc}[data-state="down"]`).first().waitFor()
   const red = await colour('tr[data-member="3"] .chip', 'color')
   assert.notStrictEqual(before, red)

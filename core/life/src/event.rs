@@ -50,6 +50,8 @@ pub struct View {
     pub is_new: bool,
     /// Whether shards wait for their data from the archive.
     pub is_loading: bool,
+    /// Whether it owns shards of caches that have lost their majority.
+    pub has_stale_caches: bool,
     /// Whether the member is on probation.
     pub is_on_probation: bool,
     /// Whether it is about to close.
@@ -176,6 +178,8 @@ pub enum Event {
         cluster: ClusterId,
         /// See [`Roster::forced`].
         forced: Epoch,
+        /// The ids of the members that it has not removed.
+        members: BTreeSet<String>,
     },
     /// The result of [`Action::SetAside`].
     Saved(Proof),
@@ -214,6 +218,8 @@ pub enum Action {
     Promote,
     /// Propose to remove silent members, if that loses nothing.
     RemoveSilent,
+    /// Empty the shards of caches that have lost their majority, and let them serve again.
+    EmptyCaches,
     /// Stop serving, upload all replicas, and record in the roster that this member has closed.
     Yield,
     /// Launch again as the same member.

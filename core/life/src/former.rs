@@ -1,5 +1,7 @@
 //! Decides what becomes of the directory of a former member: whether the cluster has its writes, or which it may lack.
 
+use std::collections::BTreeSet;
+
 use crate::{HeadView, Proof, Reach, Roster, Unsaved};
 use ringkeep_base::{ClusterId, Epoch};
 
@@ -42,8 +44,13 @@ impl Former {
         &self,
         cluster: ClusterId,
         forced: Epoch,
+        members: &BTreeSet<String>,
         head: Option<&HeadView>,
     ) -> Option<Fate> {
+        if members.contains(&self.id) {
+            // Another era has removed it. These members have not taken over its partitions.
+            return Some(self.given(Reach::default()));
+        }
         let is_loading = head.is_some_and(|head| head.loader.is_some());
         let fate = self.according_to(cluster, forced, head.map(|head| &head.roster));
         (!is_loading).then_some(fate)

@@ -136,10 +136,15 @@ impl Life {
             {
                 return vec![self.give_way()];
             }
-            Event::Admitted { cluster, forced } if phase == Phase::Applying => {
+            Event::Admitted {
+                cluster,
+                forced,
+                members,
+            } if phase == Phase::Applying => {
+                let head = self.head.as_deref();
                 let fate = self
                     .former()
-                    .after_admission(cluster, forced, self.head.as_deref());
+                    .after_admission(cluster, forced, &members, head);
                 return Vec::from_iter(fate.map(|fate| self.meet(fate)));
             }
             Event::Saved(proof) if phase == Phase::SettingAside => {
@@ -351,7 +356,7 @@ impl Life {
         if self.is_read_due() {
             actions.push(self.request(Action::ReadHead));
         }
-        let Some(view) = self.view.as_ref().filter(|_| self.phase.is_member()) else {
+        let Some(view) = self.member_view() else {
             return actions;
         };
         match self.phase {
@@ -367,6 +372,9 @@ impl Life {
             actions.push(Action::Promote);
         }
         actions.push(Action::RemoveSilent);
+        if view.has_stale_caches {
+            actions.push(Action::EmptyCaches);
+        }
         let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
         let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;
         if self.config.has_archive && is_lagging && self.has_majorities() {
@@ -376,7 +384,7 @@ impl Life {
     }
 
     fn is_read_due(&self) -> bool {
-        let Some(interval) = self.read_interval().filter(|_| self.config.has_archive) else {
+        let Some(interval) = self.read_interval() else {
             return false;
         };
         match self.access {
@@ -388,6 +396,9 @@ impl Life {
 
     /// `None` if the node can rely on the archiver.
     fn read_interval(&self) -> Option<Duration> {
+        if !self.config.has_archive {
+            return None;
+        }
         let usual = self.config.times.renewal;
         let urgent = usual / URGENT_READS;
         if matches!(
@@ -396,7 +407,7 @@ impl Life {
         ) {
             return Some(urgent);
         }
-        let view = self.view.as_ref().filter(|_| self.phase.is_member())?;
+        let view = self.member_view()?;
         planted!(OnlyTheArchiverWatches if !view.is_archiver && !view.is_new => return None);
         if !view.loss.is_none() || view.is_loading || self.claim.is_some() || self.loader.is_some()
         {
@@ -462,6 +473,15 @@ impl Life {
     /// Whether the node can begin again with an empty directory, and find a cluster.
     fn can_start_anew(&self) -> bool {
         self.config.is_ephemeral && !self.config.seeds.is_empty()
+    }
+
+    /// `None` unless the node takes part in a cluster.
+    fn member_view(&self) -> Option<&View> {
+        if self.phase.is_member() {
+            self.view.as_ref()
+        } else {
+            None
+        }
     }
 
     /// The view of a member whose cluster owns the head.
@@ -678,11 +698,7 @@ impl Life {
             .is_some_and(|claim| by_new_node && !claim.by_new_node);
         let is_due = match self.claim {
             Some(_) if is_weaker => true,
-            // In a slow archive, a member that objects needs a longer pause to get its write in.
-            Some(claim) => {
-                claim.age
-                    >= times.renewal + 3 * self.latency.saturating_sub(times.renewal / URGENT_READS)
-            }
+            Some(claim) => claim.age >= self.renewal_pause(),
             None if self.voided.is_some_and(|age| age < times.renewal) => false,
             // Closed members need no claim, unless they keep starting again.
             None if roster.time_left(needed).is_zero() => {
@@ -699,6 +715,15 @@ impl Life {
                 .claim
                 .map_or(Duration::ZERO, |claim| claim.age.min(2 * times.renewal)),
         })
+    }
+
+    fn renewal_pause(&self) -> Duration {
+        let usual = self.config.times.renewal;
+        let urgent = usual / URGENT_READS;
+        // A process may end soon after its start. Its time counts only once it is in the head.
+        let pause = if self.uptime < usual { urgent } else { usual };
+        // In a slow archive, a member that objects needs longer to get its write in.
+        pause + 3 * self.latency.saturating_sub(urgent)
     }
 
     fn await_verdict(&mut self, head: &HeadView, view: &View) -> Vec<Action> {

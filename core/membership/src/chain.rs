@@ -11,6 +11,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
 use ringkeep_base::versions::Capabilities;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::turnover::Turnover;
 use ringkeep_ring::{
     BucketChanges, BucketSettings, Departure, Inheritance, Location, Member, MoveStep, Recovery,
@@ -57,6 +58,8 @@ pub enum TopologyChange {
     Open(Epoch),
     /// Removes dead members, and lets their shards wait for the archive.
     Recover(Recovery),
+    /// Lets these shards of caches serve again, because they are empty.
+    Emptied(BTreeSet<ShardId>),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which versions and features the member with this id supports.
@@ -161,12 +164,13 @@ impl TopologyChange {
             Self::Restoring(backup, floor) => {
                 Ok(Some(topology.next().with_restoring(*backup, *floor)))
             }
-            // A generation above 1 shows that the cluster has inherited already.
-            Self::Inherit(_) if !topology.opening || topology.generation > 1 => Ok(None),
+            Self::Inherit(_) if !topology.may_inherit() => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
             Self::Open(forced) if *forced != topology.forced => Ok(None),
             Self::Open(_) if !topology.is_loading_any() => Ok(None),
             Self::Open(_) => Ok(Some(topology.next().with_loading_ended())),
+            Self::Emptied(shards) if topology.emptying.is_disjoint(shards) => Ok(None),
+            Self::Emptied(shards) => Ok(Some(topology.next().with_emptied(shards))),
             Self::Recover(recovery) => {
                 let mut recovery = recovery.clone();
                 recovery.dead.retain(|node| {

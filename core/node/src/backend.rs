@@ -59,11 +59,8 @@ impl NodeCore {
 
 impl Backend for NodeCore {
     fn topology(&self) -> Option<Arc<Topology>> {
-        if self.serving.get().is_some() && !self.topology.is_opening() {
-            self.topology.newest()
-        } else {
-            None
-        }
+        self.serving.get()?;
+        self.topology.served()
     }
 
     fn read_now(

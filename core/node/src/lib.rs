@@ -305,11 +305,9 @@ impl NodeCore {
 
     /// Refuses the requests of applications until the cluster has loaded its archive.
     fn check_opened(&self) -> Result<()> {
-        if self.topology.is_opening() {
-            let obstacle = self.archive_status.load_obstacle();
-            return Err(Error::new(ErrorKind::QuorumUnavailable, obstacle.message()));
-        }
-        Ok(())
+        let retryable =
+            |obstacle: Error| Error::new(ErrorKind::QuorumUnavailable, obstacle.message());
+        self.topology.check_opened().map_err(retryable)
     }
 
     fn serving(&self) -> Result<&Serving> {

@@ -107,6 +107,7 @@ impl NextEpoch {
         next.buckets
             .remove(&bucket)
             .ok_or_else(|| no_such_bucket(bucket))?;
+        next.emptying.retain(|shard| shard.bucket != bucket);
         // Cancel moves that only this bucket needed.
         next.take_over();
         Ok(next.0)

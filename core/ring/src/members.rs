@@ -71,6 +71,7 @@ impl NextEpoch {
         let relocates = next.relocating.remove(&old).is_some();
         let departs = next.departing.insert(old, Departure::Removed).is_some() || relocates;
         next.excuse(old);
+        next.empty_caches_of(&BTreeSet::from([old]));
         next.forced = next.epoch;
         next.choose_voters();
         if departs {
@@ -155,6 +156,7 @@ impl NextEpoch {
         };
         let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();
         next.lost.extend(lost);
+        next.empty_caches_of(dead);
         next.replan();
         Ok(next.0)
     }
@@ -394,6 +396,12 @@ impl Topology {
     #[must_use]
     pub fn is_former(&self, node: NodeNumber) -> bool {
         node.0 < self.next_node && !self.members.contains_key(&node)
+    }
+
+    /// Whether any member has left or was removed.
+    #[must_use]
+    pub fn has_former_members(&self) -> bool {
+        self.next_node as usize > self.members.len() + 1 || !self.departing.is_empty()
     }
 
     /// Whether this member has left or was removed.

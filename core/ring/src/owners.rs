@@ -152,7 +152,9 @@ impl Topology {
         self.target.as_ref().unwrap_or(&self.placement)
     }
 
-    pub(super) fn is_joint(&self, partition: PartitionId) -> bool {
+    /// Whether a partition has present and next owners.
+    #[must_use]
+    pub fn is_joint(&self, partition: PartitionId) -> bool {
         self.moves.get(&partition) == Some(&Stage::Joint)
     }
 }

@@ -330,9 +330,11 @@ impl<'a> MovePlanner<'a> {
                 };
                 !self.topology.is_removed(**owner) && !lacking.contains(&partition)
             };
-            // A cache without an owner starts again empty.
-            let starts_empty = bucket.max_bytes.is_some()
-                && owners.iter().all(|owner| !self.reports.contains_key(owner));
+            // A cache that has lost its majority starts again empty.
+            let answering = owners
+                .iter()
+                .filter(|owner| **owner != node && self.reports.contains_key(owner));
+            let starts_empty = bucket.max_bytes.is_some() && answering.count() < needed;
             owners.contains(&node)
                 && !starts_empty
                 && owners.iter().filter(has_data).count() < needed

@@ -56,32 +56,57 @@ pub struct Recovery {
 }
 
 impl Topology {
-    /// The shards whose writes may have been only on these members, each with its remaining owners. A cache without an
-    /// owner is not among them: it starts again empty.
+    /// The shards whose writes may have been only on these members, each with its remaining owners. Caches are not
+    /// among them: they start again empty.
     #[must_use]
     pub fn lost_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
+        planted!(CachesNeedRecovery => return self.without_majority(dead, |_| true));
+        self.without_majority(dead, |bucket| bucket.max_bytes.is_none())
+    }
+
+    /// Like `lost_shards`, for the caches.
+    #[must_use]
+    pub fn lost_cache_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
+        self.without_majority(dead, |bucket| bucket.max_bytes.is_some())
+    }
+
+    fn without_majority(
+        &self,
+        dead: &BTreeSet<NodeNumber>,
+        is_meant: fn(&BucketSettings) -> bool,
+    ) -> BTreeMap<ShardId, Nodes> {
         let mut lost = BTreeMap::new();
-        for bucket in self.buckets.values() {
+        for bucket in self.buckets.values().filter(|bucket| is_meant(bucket)) {
             for partition in self.partitions_with(bucket.id, b"") {
                 let mut owners = self.replica_set(partition, bucket).present();
                 // This many owners include one of every majority.
                 let needed = owners.len() + 1 - majority(owners.len());
                 let is_affected = owners.iter().any(|owner| dead.contains(owner));
                 owners.retain(|owner| !dead.contains(owner) && !self.is_removed(*owner));
-                let starts_empty = bucket.max_bytes.is_some() && owners.is_empty();
-                planted!(CachesNeedRecovery => let starts_empty = false);
-                if is_affected && owners.len() < needed && !starts_empty {
-                    lost.insert(
-                        ShardId {
-                            partition,
-                            bucket: bucket.id,
-                        },
-                        owners,
-                    );
+                if is_affected && owners.len() < needed {
+                    let bucket = bucket.id;
+                    lost.insert(ShardId { partition, bucket }, owners);
                 }
             }
         }
         lost
+    }
+
+    /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
+    #[must_use]
+    pub fn may_have_lost(&self, before: &Self, shard: ShardId) -> bool {
+        if self.cluster != before.cluster {
+            return true;
+        }
+        if self.forced == before.forced {
+            return false;
+        }
+        let Some(bucket) = before.buckets.get(&shard.bucket) else {
+            return false;
+        };
+        let owners = before.replica_set(shard.partition, bucket).present();
+        let gone = owners.iter().filter(|owner| self.is_gone(**owner));
+        gone.count() >= majority(owners.len())
     }
 
     /// The consequences if these members never answer again.
@@ -109,10 +134,22 @@ impl Topology {
         loss
     }
 
-    /// Whether a shard takes the keys of the archive: in a recovery, or because the whole cluster is new.
+    /// Whether a shard takes the keys of the archive, or is emptied. In a new cluster, all shards do the former.
     #[must_use]
     pub fn is_loading(&self, shard: ShardId) -> bool {
-        self.opening || self.loading.contains(&shard)
+        self.opening || self.loading.contains(&shard) || self.emptying.contains(&shard)
+    }
+
+    /// Whether a shard takes restored keys: from the archive, or in an operator's restore.
+    #[must_use]
+    pub fn is_restoring(&self, shard: ShardId) -> bool {
+        self.restoring.is_some() || self.is_loading(shard)
+    }
+
+    /// Whether this new cluster has still to take the buckets of its archive.
+    #[must_use]
+    pub fn may_inherit(&self) -> bool {
+        self.opening && self.generation <= 1
     }
 
     /// Whether any shard takes the keys of the archive.
@@ -121,17 +158,18 @@ impl Topology {
         self.opening || !self.loading.is_empty()
     }
 
-    /// Refuses the requests of applications while a recovery loads a shard.
+    /// Refuses the requests of applications while a shard is loaded or emptied after a loss.
     ///
     /// # Errors
     /// `QuorumUnavailable`.
     #[inline]
     pub fn check_loaded(&self, partition: PartitionId, bucket: BucketId) -> Result<()> {
-        if !self.loading.contains(&ShardId { partition, bucket }) {
+        let shard = ShardId { partition, bucket };
+        if !self.loading.contains(&shard) && !self.emptying.contains(&shard) {
             return Ok(());
         }
         let text = format!(
-            "partition {partition} has lost its owners, and is loaded from the archive: try again"
+            "partition {partition} has lost most of its owners, and is being restored: try again"
         );
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
     }
@@ -231,7 +269,25 @@ impl NextEpoch {
         Ok(next.0)
     }
 
-    /// Returns the next epoch, in which all shards serve.
+    /// Notes which shards of caches must be emptied, because their remaining owners may have replaced values.
+    pub(super) fn empty_caches_of(&mut self, dead: &BTreeSet<NodeNumber>) {
+        for (shard, owners) in self.lost_cache_shards(dead) {
+            if self.sealed && !owners.is_empty() {
+                self.emptying.insert(shard);
+            } else {
+                self.emptying.remove(&shard);
+            }
+        }
+    }
+
+    /// Returns the next epoch, in which these shards of caches serve again.
+    #[must_use]
+    pub fn with_emptied(mut self, shards: &BTreeSet<ShardId>) -> Topology {
+        self.emptying.retain(|shard| !shards.contains(shard));
+        self.0
+    }
+
+    /// Returns the next epoch, in which the loaded shards serve.
     #[must_use]
     pub fn with_loading_ended(self) -> Topology {
         Topology {

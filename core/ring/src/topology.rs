@@ -153,6 +153,8 @@ pub struct Topology {
     pub opening: bool,
     /// The shards that a recovery loads from the archive. They serve no application until then.
     pub loading: BTreeSet<ShardId>,
+    /// The shards of caches that have lost their majority. They serve again once their owners have emptied them.
+    pub emptying: BTreeSet<ShardId>,
     /// The shards of recent recoveries, each with a time above its earlier versions. They do not know the outcomes of
     /// requests from before it.
     pub loaded: BTreeMap<ShardId, Time>,
@@ -253,6 +255,7 @@ impl Topology {
             restoring: None,
             opening: false,
             loading: BTreeSet::new(),
+            emptying: BTreeSet::new(),
             loaded: BTreeMap::new(),
             forced: Epoch::default(),
             origin: cluster,

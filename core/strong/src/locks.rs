@@ -83,12 +83,10 @@ impl Checkpoints {
     /// Stores the remaining time of the locks whose checkpoint is due at this uptime, and deletes those that
     /// have ended. Failed checkpoints are repeated later.
     pub(crate) async fn store_due(&self, leader: &Arc<Leader>, uptime_ms: u64) {
-        if self.replicas.is_opening() {
-            return;
-        }
         let ids: Vec<ShardId> = self.with_locks.lock().iter().copied().collect();
         let due: Vec<_> = ids
             .into_iter()
+            .filter(|id| !self.replicas.is_loading(*id))
             .map(|id| (id, self.take_due_locks(id, uptime_ms)))
             .collect();
         let due = stream::iter(due.into_iter().filter(|(_, calls)| !calls.is_empty()));

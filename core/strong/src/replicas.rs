@@ -254,13 +254,12 @@ impl LocalReplicas {
         self.has_archive.load(Ordering::Relaxed) && (self.archives_caches || !is_cache())
     }
 
-    /// Whether the cluster has still to load its archive. Only requests may change records until then, so that the
-    /// archive is a copy of the loaded shards.
-    pub(crate) fn is_opening(&self) -> bool {
+    /// Whether a shard is being restored. Only the load may change its records, so that the archive is a copy of it.
+    pub(crate) fn is_loading(&self, id: ShardId) -> bool {
         self.deps
             .source
             .current()
-            .is_some_and(|topology| topology.opening)
+            .is_some_and(|topology| topology.is_loading(id))
     }
 
     /// Deletes a replica that this node no longer owns, or whose bucket was dropped.

@@ -124,9 +124,6 @@ impl Sweeper {
     /// # Errors
     /// Errors from the storage engine, and of deletions that were not committed. Their entries are due again later.
     pub(crate) async fn sweep(&self) -> Result<()> {
-        if self.replicas.is_opening() {
-            return Ok(());
-        }
         // An error ends the purge. Its entries then stay until they are due.
         let _purged = self.purge().await;
         for _ in 0..PAGES {
@@ -226,6 +223,9 @@ impl Sweeper {
         let Some(leading) = &state.leading else {
             return false;
         };
+        if self.replicas.is_loading(id) {
+            return false;
+        }
         let policy = self.replicas.expiry_policy(leading.elected_ms);
         // An anchor that gets here is due: `next_check_ms` has filtered out those with a later time.
         if policy.has_expired(record) || anchor_due_ms(key, &record.value).is_some() {

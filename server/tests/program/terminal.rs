@@ -136,3 +136,18 @@ fn a_command_that_holds_a_lock_gets_ctrl_c_once() {
     terminal.press(&["C-c"]);
     terminal.see(&["caught"]);
 }
+
+#[test]
+#[ignore = "needs tmux"]
+fn recover_shows_its_plan_and_asks() {
+    let first = Serving::start(&["--create"]);
+    let others = [0, 1].map(|_| Serving::start(&["--seeds", &first.address]));
+    first.until_healthy(3);
+    drop(others);
+    for (answer, outcome) in [("n", "nothing was changed"), ("y", "recover done")] {
+        let terminal = Terminal::start(&["recover"], &first.address);
+        terminal.see(&["Plan: nobody is declared dead", "Go on? [y/N]"]);
+        terminal.press(&[answer, "Enter"]);
+        terminal.see(&[outcome]);
+    }
+}

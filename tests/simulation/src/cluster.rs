@@ -295,7 +295,7 @@ impl Cluster {
             )),
             transport: self.0.network.transport(&host(number)),
             objects: None,
-            set_aside: None,
+            set_aside: Some(ringkeep_archive::MemoryObjects::new(&env, 0)),
         };
         let opened = pause_switch.hold(Node::open_with(parts)).await;
         let mut running = machine.running.lock();

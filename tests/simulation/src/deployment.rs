@@ -94,6 +94,7 @@ impl Deployment {
             ..Settings::default()
         };
         tune(&mut settings);
+        crate::notices::begin();
         crate::world::block_on(async {
             let env = Env::new(
                 tokio::runtime::Handle::current(),

@@ -112,8 +112,8 @@ struct Notes {
     /// The name of a key has its index.
     keys: Vec<Key>,
     turns: BTreeMap<Wheel, Vec<Turn>>,
-    /// The greatest fence of each generation.
-    fences: BTreeMap<u32, u64>,
+    /// The greatest fence of each generation, between two of its recoveries.
+    fences: BTreeMap<(u32, Epoch), u64>,
     /// The spans that may lose their last writes.
     losses: BTreeMap<Span, Reach>,
     /// The broken promises.
@@ -362,10 +362,13 @@ impl Journal {
         let ttl = Duration::from_secs(2);
         let lock = bucket.lock("lock").ttl(ttl).wait(ttl / 10).await?;
         let fence = lock.fence().number();
-        if let Some(generation) = store.topology().map(|topology| topology.generation) {
+        if let Some(generation) = store
+            .topology()
+            .map(|topology| (topology.generation, topology.forced))
+        {
             if earlier.range(..=generation).any(|(_, old)| *old >= fence) {
                 self.report(&format!(
-                    "generation {generation} gave the fence {fence} after {earlier:?}"
+                    "generation {generation:?} gave the fence {fence} after {earlier:?}"
                 ));
             }
             let mut notes = self.notes.lock();

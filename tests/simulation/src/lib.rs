@@ -20,6 +20,7 @@ pub mod history;
 pub mod journal;
 pub mod liveness;
 pub mod next_release;
+pub mod notices;
 pub mod observed;
 mod operator;
 mod plan;

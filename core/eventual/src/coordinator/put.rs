@@ -312,7 +312,12 @@ impl Coordinator {
             expires,
             basis,
             floor: request.floor,
-            is_restoring: replicas.topology.opening || replicas.topology.restoring.is_some(),
+            is_restoring: replicas
+                .topology
+                .is_restoring(ringkeep_ring::shard::ShardId {
+                    partition: replicas.partition,
+                    bucket: request.bucket,
+                }),
         }
     }
 

@@ -210,8 +210,7 @@ impl Administration {
 
     /// Waits until the cluster has loaded its archive, which replaces all buckets.
     async fn await_opening(&self, deadline: Deadline) -> Result<()> {
-        while self.topology.is_opening() {
-            let obstacle = self.archive_status.load_obstacle();
+        while let Err(obstacle) = self.topology.check_opened() {
             // Gives up just before the deadline, so that the caller gets the reason instead of a timeout.
             if !obstacle.retryable() || deadline.remaining() <= 2 * OPENING_INTERVAL {
                 return Err(obstacle);

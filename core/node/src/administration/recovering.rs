@@ -25,12 +25,7 @@ impl Administration {
     pub(super) async fn plan_recovery(&self) -> Result<Remedy> {
         let core = self.core()?;
         let topology = self.topology.current().ok_or_else(no_cluster)?;
-        if let Some(archive) = self.archive_status.archive()
-            && topology.opening
-            && let Some(head) = archive.read_head().await?
-            && head.roster.cluster != topology.cluster
-        {
-            core.check_inheritable(&head)?;
+        if let Some(head) = core.head_to_take_over().await? {
             return Ok(Remedy::TakeOver(head));
         }
         let obstacle = self.archive_status.load_obstacle();

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{try_join3, try_join4};
+use futures_util::future::{try_join, try_join3};
 use tokio::time::Instant;
 
 use super::head::HeadWriter;
+use super::poll::Trust;
 use super::status::{EVENTUAL_INTERVALS, is_permanent};
 use super::upload::Upload;
 use super::{eventual, strong};
@@ -138,6 +139,7 @@ struct Archiver {
     writer: HeadWriter,
     core: Arc<NodeCore>,
     progress: Watched<Progress>,
+    trust: Watched<Trust>,
 }
 
 impl Archiver {
@@ -177,6 +179,7 @@ impl Archiver {
             writer: writer.clone(),
             core: Arc::clone(&writer.core),
             progress: Watched::new(progress),
+            trust: Watched::new(Trust::NOBODY),
         }
     }
 
@@ -260,11 +263,7 @@ impl Archiver {
 
     async fn work(&self) {
         // A new cluster loads the archive first.
-        while let Ok(topology) = self.writer.topology()
-            && topology.opening
-        {
-            self.core.topology.newer_than(topology.epoch).await;
-        }
+        self.core.topology.opened().await;
         let mut backoff = BACKOFF;
         loop {
             let opened = self.open().await;
@@ -358,25 +357,38 @@ impl Archiver {
         }
     }
 
-    /// Uploads and merges, once it is certain that the cluster does not run on old disk images.
+    /// Uploads the shards of trusted owners. All else waits until the cluster is known not to run on old disk images.
     async fn archive_data(&self) -> Result<()> {
+        self.trust.replace(Trust::NOBODY);
+        let upkeep = async {
+            self.await_voters().await?;
+            try_join(self.repeat_raises(), self.keep_up()).await
+        };
+        let duties = try_join3(
+            upkeep,
+            self.repeat_passes(Kind::Strong),
+            self.repeat_passes(Kind::Eventual),
+        );
+        duties.await.map(drop)
+    }
+
+    /// Waits until a majority of the voters has current directories. One side of a split may only have single members.
+    async fn await_voters(&self) -> Result<()> {
         let mut backoff = BACKOFF;
         loop {
             let head = self.writer.archive.known_head().ok_or_else(vanished)?;
             let checked = self.writer.check_voters(&head).await;
             self.note(Duty::Voters, &checked);
+            self.trust.replace(match &checked {
+                Ok(()) => Trust::All,
+                Err(error) if is_permanent(error) => Trust::NOBODY,
+                Err(_) => Trust::Only(self.writer.current_members(&head).await?),
+            });
             if checked.is_ok() {
-                break;
+                return Ok(());
             }
             self.recover(Duty::Voters, &mut backoff).await?;
         }
-        let duties = try_join4(
-            self.repeat_raises(),
-            self.repeat_passes(Kind::Strong),
-            self.repeat_passes(Kind::Eventual),
-            self.keep_up(),
-        );
-        duties.await.map(drop)
     }
 
     async fn repeat_raises(&self) -> Result<()> {
@@ -395,6 +407,9 @@ impl Archiver {
         };
         let demands = &self.core.archive_status.demands;
         loop {
+            self.trust
+                .wait(|trust| (*trust != Trust::NOBODY).then_some(()))
+                .await;
             let demand = demands.get();
             let epoch = self.writer.topology()?.epoch;
             let mut next_tick = self.core.env.deadline(self.writer.interval());
@@ -428,10 +443,23 @@ impl Archiver {
         let began_ms = self.core.env.unix_ms();
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
+        let caught_up = self
+            .core
+            .topology
+            .catch_up_or_refuse(base.roster.epoch)
+            .await;
+        let trust = self.trust.get();
         let mut upload = Upload::new(&self.writer, Arc::clone(&base));
         match kind {
-            Kind::Strong => strong::add_committed(&self.writer, &mut upload).await?,
-            Kind::Eventual => eventual::add_acknowledged(&self.writer, &mut upload).await?,
+            Kind::Strong => strong::add_committed(&self.writer, &mut upload, &trust).await?,
+            Kind::Eventual => eventual::add_acknowledged(&self.writer, &mut upload, &trust).await?,
+        }
+        if caught_up.is_err() {
+            // The other side of a split has gone on. It may have buckets that this one does not know.
+            if upload.has_changes() {
+                upload.commit(&|_| Ok(())).await?;
+            }
+            return caught_up;
         }
         let before = self.progress.change(|progress| *progress.of(kind));
         let topology = self.writer.topology()?;

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 
 use super::head::HeadWriter;
-use super::poll::{Owners, Poll, shards_of, too_few_owners};
+use super::poll::{Owners, Poll, Trust, shards_of, too_few_owners};
 use super::upload::Upload;
 use ringkeep_archive::{Change, Content, Head, Mark};
 use ringkeep_base::{NodeNumber, Result};
@@ -282,11 +282,15 @@ impl Cursor {
 }
 
 /// Adds the changes of all eventual shards, as a majority of their owners has them.
-pub(super) async fn add_acknowledged(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+pub(super) async fn add_acknowledged(
+    writer: &HeadWriter,
+    upload: &mut Upload<'_>,
+    trust: &Trust,
+) -> Result<()> {
     let marks = ArchiveMarks::Eventual(marks(&upload.base));
-    let poll = Poll::run(writer, &marks, upload.base.roster.epoch).await?;
+    let poll = Poll::among(writer, &marks, trust).await?;
     for shard in poll.shards(writer, Kind::Eventual) {
-        if upload.skips_loading(&poll.topology, shard) {
+        if upload.skips(&poll.topology, shard) {
             continue;
         }
         let owners = poll.owners(shard);

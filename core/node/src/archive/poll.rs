@@ -1,7 +1,7 @@
 //! Asks all members which of their replicas differ from the marks. A majority of a shard's owners has each
 //! acknowledged write. So if a majority has nothing new, the shard is unchanged, and needs no leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +22,17 @@ const REPEATS_MAX: usize = 3;
 pub(super) struct Poll {
     pub(super) topology: Arc<Topology>,
     pub(super) answers: BTreeMap<NodeNumber, PolledArchive>,
+}
+
+/// The members whose answers count. The others may run on old disk images.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(super) enum Trust {
+    Only(BTreeSet<NodeNumber>),
+    All,
+}
+
+impl Trust {
+    pub(super) const NOBODY: Self = Self::Only(BTreeSet::new());
 }
 
 /// The answers of a shard's owners.
@@ -54,6 +65,19 @@ impl Poll {
             }
         }
         Self::once(writer, marks).await
+    }
+
+    /// Like `run`, for a pass. Its topology may be older than the head.
+    pub(super) async fn among(
+        writer: &HeadWriter,
+        marks: &ArchiveMarks,
+        trust: &Trust,
+    ) -> Result<Self> {
+        let mut poll = Self::run(writer, marks, Epoch::default()).await?;
+        if let Trust::Only(trusted) = trust {
+            poll.answers.retain(|node, _| trusted.contains(node));
+        }
+        Ok(poll)
     }
 
     async fn once(writer: &HeadWriter, marks: &ArchiveMarks) -> Result<Self> {

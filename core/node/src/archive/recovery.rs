@@ -123,17 +123,11 @@ impl HeadWriter {
     async fn shards_to_load(
         &self,
         head: &Head,
-        topology: &Topology,
         lost: &BTreeMap<ShardId, Nodes>,
     ) -> Result<BTreeSet<ShardId>> {
         let mut shards = BTreeSet::from_iter(strong::behind_archive(self, head, lost).await?);
         for (shard, owners) in lost {
-            // A cache that is not archived is emptied, because the survivor may have values that were replaced.
-            let is_cache = self.kind_of(topology, shard.bucket).is_none();
-            if is_cache
-                || owners.is_empty()
-                || matches!(head.marks.get(shard), Some(Mark::Roots(_)))
-            {
+            if owners.is_empty() || matches!(head.marks.get(shard), Some(Mark::Roots(_))) {
                 shards.insert(*shard);
             }
         }
@@ -197,19 +191,21 @@ impl Plan {
         let mut plan = Self::new(core, topology, head, dead).await?;
         if needs_era {
             plan.era = Some(plan.topology.with_era_after(&plan.recovery, me, &reached)?);
-            // The new era does not have the members that only the head knows.
-            let listed = plan.head.iter().flat_map(|head| &head.roster.members);
-            let unknown =
-                listed.filter(|member| plan.topology.member_with_id(&member.id).is_none());
-            let unknown = unknown.filter(|_| {
-                plan.head
-                    .as_ref()
-                    .is_some_and(|head| head.roster.epoch >= plan.topology.epoch)
-            });
-            let unknown = Vec::from_iter(unknown.map(|member| member.id.clone()));
-            plan.dead.extend(unknown);
+            plan.bury_unknown_members();
         }
         Ok(plan)
+    }
+
+    /// A new era does not have the members that only the head knows.
+    fn bury_unknown_members(&mut self) {
+        let Some(Head { roster, .. }) = self.head.as_deref() else {
+            return;
+        };
+        if roster.epoch >= self.topology.epoch {
+            let ids = roster.members.iter().map(|member| member.id.clone());
+            self.dead
+                .extend(ids.filter(|id| self.topology.member_with_id(id).is_none()));
+        }
     }
 
     /// Plans to remove one member.
@@ -259,7 +255,7 @@ impl Plan {
             ..Recovery::default()
         };
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
-            recovery.loading = Some(writer.shards_to_load(head, &topology, &lost).await?);
+            recovery.loading = Some(writer.shards_to_load(head, &lost).await?);
             // An earlier floor may have lifted the versions above the clocks.
             let lifted_ms = head
                 .time
@@ -394,11 +390,10 @@ impl fmt::Display for Plan {
             .topology
             .lost_shards(&(&self.recovery.dead | &self.absent));
         let mut buckets = BTreeMap::new();
-        for shard in at_risk
-            .keys()
-            .filter(|_| !is_uploaded && !self.dead.is_empty())
-        {
-            *buckets.entry(shard.bucket).or_insert(0) += 1;
+        if !is_uploaded && !self.dead.is_empty() {
+            for shard in at_risk.keys() {
+                *buckets.entry(shard.bucket).or_insert(0) += 1;
+            }
         }
         if self.is_damaged {
             f.write_str(". The archive is damaged")?;
@@ -413,7 +408,6 @@ impl fmt::Display for Plan {
             let bucket = &self.topology.buckets[&id];
             let reach = head.map(|head| head.reach());
             let since = match reach {
-                Some(_) if bucket.max_bytes.is_some() => "all values".to_owned(),
                 Some(reach) if bucket.kind == Kind::Strong => {
                     format!("writes since {}", rfc3339(reach.strong_ms))
                 }
@@ -425,6 +419,10 @@ impl fmt::Display for Plan {
                 ". The bucket {:?} may lose {since} in {shards} partitions",
                 bucket.name
             )?;
+        }
+        let caches = self.topology.lost_cache_shards(&self.recovery.dead).len();
+        if caches > 0 {
+            write!(f, ". {caches} shards of caches start empty")?;
         }
         match self.recovery.loading.as_ref().map(BTreeSet::len) {
             None | Some(0) => Ok(()),

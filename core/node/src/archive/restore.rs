@@ -17,11 +17,11 @@ use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, ErrorKind, Result};
-use ringkeep_commands::{Command, Outcome, Reply, pack};
+
 use ringkeep_eventual::repair::ArchivedRecord;
 use ringkeep_life::{Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
-use ringkeep_peers::{TopologySource, TransactRequest};
+use ringkeep_peers::TopologySource;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Inheritance, Kind, Topology};
 use ringkeep_storage::Batch;
@@ -30,8 +30,6 @@ use ringkeep_wire::control;
 
 /// The bytes that are loaded at a time.
 pub(super) const CHUNK_BYTES: usize = 2 << 20;
-/// The records that one transaction looks at after a load. A power of four.
-const DISCARDED_MAX: u64 = 256;
 
 /// How much of the archive is checked before members are declared dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +45,25 @@ pub(super) fn overtaken(text: &str) -> Error {
 }
 
 impl NodeCore {
+    /// The head of another cluster, if this one is new and waits for it.
+    ///
+    /// # Errors
+    /// Those of the archive and of `check_inheritable`.
+    pub(crate) async fn head_to_take_over(&self) -> Result<Option<Arc<Head>>> {
+        let own = self.topology.current().filter(|own| own.opening);
+        let (Some(own), Some(archive)) = (own, self.archive_status.archive()) else {
+            return Ok(None);
+        };
+        let head = archive
+            .read_head()
+            .await?
+            .filter(|head| head.roster.cluster != own.cluster);
+        if let Some(head) = &head {
+            self.check_inheritable(head)?;
+        }
+        Ok(head)
+    }
+
     /// Checks that a new cluster with this node's settings could continue with the data of another cluster's head.
     pub(crate) fn check_inheritable(&self, head: &Head) -> Result<()> {
         let topology = self.topology.current();
@@ -361,45 +378,14 @@ impl<'a> Load<'a> {
                 .get(&shard.bucket)
                 .is_some_and(|bucket| bucket.kind == Kind::Strong)
         };
+        let check = || self.loader.check_lease();
         for shard in self.restore.shards.iter().filter(is_strong) {
-            let mut from = Some(Bytes::new());
-            let mut records_max = DISCARDED_MAX;
-            while let Some(key) = from.clone() {
-                match self.discard(*shard, key, records_max).await {
-                    Ok(next) => from = next,
-                    // The records are too large for one transaction.
-                    Err(error) if error.kind() == ErrorKind::InvalidArgument && records_max > 1 => {
-                        records_max /= 4;
-                    }
-                    Err(error) => return Err(error),
-                }
-            }
+            self.writer
+                .core
+                .discard(*shard, self.restore.floor, &check)
+                .await?;
         }
         Ok(())
-    }
-
-    /// Returns the key at which to go on.
-    async fn discard(
-        &self,
-        shard: ShardId,
-        from: Bytes,
-        records_max: u64,
-    ) -> Result<Option<Bytes>> {
-        let core = &self.writer.core;
-        self.loader.check_lease()?;
-        let call = Command::Discard.call([from, pack([self.restore.floor.0, records_max])]);
-        let deadline = core.env.deadline(core.settings.timeout());
-        let request = TransactRequest::new(shard, [call], deadline, core.env.trace());
-        let Outcome::Done { replies, .. } = core.route(&request).await?.only()?.outcome else {
-            return Err(overtaken("a shard has got another leader"));
-        };
-        match replies.first() {
-            Some(Reply::Bulk(next)) => Ok(Some(next.clone())),
-            Some(Reply::Null) => Ok(None),
-            other => Err(Error::invalid(format!(
-                "old keys cannot be deleted: {other:?}"
-            ))),
-        }
     }
 
     /// The restore in a head, if it is still this one and this member may load it.

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 
 use super::head::HeadWriter;
-use super::poll::{Poll, shards_of, too_few_owners};
+use super::poll::{Poll, Trust, shards_of, too_few_owners};
 use super::upload::Upload;
 use ringkeep_archive::{Change, Content, Head, Mark};
 use ringkeep_base::ids::{Epoch, Time};
@@ -56,12 +56,16 @@ fn mark_of(head: &Head, shard: ShardId) -> Position {
 }
 
 /// Adds the changes of all strong shards, as their leaders have them.
-pub(super) async fn add_committed(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+pub(super) async fn add_committed(
+    writer: &HeadWriter,
+    upload: &mut Upload<'_>,
+    trust: &Trust,
+) -> Result<()> {
     let marks = ArchiveMarks::Strong(marks(&upload.base));
-    let poll = Poll::run(writer, &marks, upload.base.roster.epoch).await?;
+    let poll = Poll::among(writer, &marks, trust).await?;
     let mut changed = Vec::new();
     for shard in poll.shards(writer, Kind::Strong) {
-        if upload.skips_loading(&poll.topology, shard) {
+        if upload.skips(&poll.topology, shard) {
             continue;
         }
         let owners = poll.owners(shard);

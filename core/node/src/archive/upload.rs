@@ -76,14 +76,18 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Leaves a shard out if it is being loaded from the archive. Returns whether it did.
-    pub(super) fn skips_loading(&mut self, topology: &Topology, shard: ShardId) -> bool {
-        let is_loading = self.base.is_loading(shard) || topology.is_loading(shard);
-        if is_loading {
-            let text = format!("partition {} is being loaded from it", shard.partition);
-            self.leave_out(shard, Error::new(ErrorKind::QuorumUnavailable, text));
-        }
-        is_loading
+    /// Leaves a shard out if its owners may have less than the archive. Returns whether it did.
+    pub(super) fn skips(&mut self, topology: &Topology, shard: ShardId) -> bool {
+        let reason = if self.base.is_loading(shard) || topology.is_loading(shard) {
+            "is being loaded from it"
+        } else if topology.epoch < self.base.roster.epoch && topology.is_joint(shard.partition) {
+            "may have other owners by now"
+        } else {
+            return false;
+        };
+        let text = format!("partition {} {reason}", shard.partition);
+        self.leave_out(shard, Error::new(ErrorKind::QuorumUnavailable, text));
+        true
     }
 
     /// Notes that a shard is missing. The others are still committed.

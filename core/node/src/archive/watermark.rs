@@ -1,7 +1,7 @@
 //! Keeps directories from old disk images away from the archive. Each member stores a **watermark**: a time that rises
 //! while its cluster archives. The head records them, so a directory with a lower one is older than the archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
@@ -130,6 +130,22 @@ impl HeadWriter {
             old_ids.join(" and ")
         );
         Err(Error::invalid(text).with_detail(Detail::OldDirectory))
+    }
+
+    /// The members of a head that answer, and whose directories are as new as that head.
+    pub(super) async fn current_members(&self, head: &Head) -> Result<BTreeSet<NodeNumber>> {
+        let topology = self.topology()?;
+        let members = Vec::from_iter(topology.members.keys().copied());
+        let ask = AskWatermark {
+            created_ms: head.created_ms,
+            raises: false,
+        };
+        let mut watermarks = self.ask_watermarks(&members, ask).await;
+        watermarks.retain(|node, watermark_ms| {
+            let id = &topology.members[node].id;
+            head.roster.member(id).is_some() && !is_old(head, id, *watermark_ms)
+        });
+        Ok(watermarks.into_keys().collect())
     }
 
     /// Raises the watermarks of all members. The next write of the head records them.

@@ -37,7 +37,8 @@ pub(super) fn partitions_available(
                 bucket: *bucket,
             })
         };
-        if topology.is_loading_any() && topology.buckets.keys().any(is_loading) {
+        let has_idle_shards = topology.is_loading_any() || !topology.emptying.is_empty();
+        if has_idle_shards && topology.buckets.keys().any(is_loading) {
             return false;
         }
         distinct_buckets.iter().all(|bucket| {

@@ -15,8 +15,8 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_base::versions::RELEASE;
 use ringkeep_base::{CollectMap, Error, ErrorKind, NodeNumber, Result};
 use ringkeep_life::Phase;
-use ringkeep_membership::Members;
 use ringkeep_membership::state::LifeReport;
+use ringkeep_membership::{MemberState, Members};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::{BucketSettings, Departure, Kind, Topology, majority};
 use ringkeep_store::{MemberInfo, Readiness, Status};
@@ -288,10 +288,16 @@ impl Health {
             return self.problems.life();
         }
         let read = |members: &mut Members| members.state(number).map(|state| state.life.clone());
-        self.topology
+        let mut report = self
+            .topology
             .with_members(read)
             .flatten()
-            .unwrap_or_default()
+            .unwrap_or_default();
+        if self.topology.member_state(number) == MemberState::Down {
+            report.phase.clear();
+            report.waits_for.clear();
+        }
+        report
     }
 
     /// The line with which the log says what this node waits for. `Joining` logs the wait for a cluster.
@@ -460,10 +466,7 @@ impl Health {
             let obstacle = self.membership_obstacle();
             return Err(Error::new(ErrorKind::QuorumUnavailable, obstacle));
         }
-        if self.topology.is_opening() {
-            return Err(self.context.archive_status.load_obstacle());
-        }
-        Ok(())
+        self.topology.check_opened()
     }
 
     /// See `Node::check_ready`.
@@ -504,9 +507,10 @@ impl Health {
     /// The same as for `check_ready`.
     pub(crate) async fn check_started(&self, readiness: Readiness) -> Result<()> {
         if readiness == Readiness::Once {
-            if self.topology.is_opening() || !self.context.settings.ephemeral {
+            if !self.context.settings.ephemeral {
                 return self.check_opened();
             }
+            self.topology.check_opened()?;
             return self.arrival.check_was_ready();
         }
         self.check_ready()?;

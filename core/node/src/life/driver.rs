@@ -88,8 +88,7 @@ pub(super) async fn run(incarnations: Arc<Incarnations>) {
 /// Uploads the writes that a node has set aside in its directory, or notices that an operator has deleted them.
 pub(super) async fn tend_kept(incarnations: Arc<Incarnations>) {
     let host = &incarnations.host;
-    // An earlier process may have left some.
-    let mut may_have_some = true;
+    let mut may_have_some = host.set_aside.may_have_inherited();
     loop {
         if may_have_some || host.set_aside.note().is_some() {
             may_have_some = host.set_aside.upload_kept().await.unwrap_or(true);
@@ -233,6 +232,7 @@ async fn act(core: &Arc<NodeCore>, action: Action) {
         }
         Action::Promote => core.arrival.end_probation().await,
         Action::RemoveSilent => core.departures.remove_silent().await,
+        Action::EmptyCaches => drop(core.empty_caches().await),
         _ => {
             let Some(writer) = HeadWriter::of(core) else {
                 return;
@@ -281,25 +281,15 @@ async fn set_aside(incarnations: &Incarnations, core: &NodeCore, unsaved: Unsave
         return;
     };
     let host = &incarnations.host;
-    let mut logged = String::new();
     loop {
-        match host
+        let disk = incarnations.disk();
+        if let Ok(proof) = host
             .set_aside
-            .save(incarnations.disk().as_ref(), &former.id, unsaved)
+            .save(disk.as_ref(), &former.id, unsaved)
             .await
         {
-            Ok(proof) => {
-                host.life.tell(Event::Saved(proof));
-                return;
-            }
-            Err(error) if error.message() == logged => {}
-            Err(error) => {
-                error.message().clone_into(&mut logged);
-                notice::error(&format!(
-                    "this node cannot join again, because it cannot set aside writes that the cluster may lack: \
-                     {logged}. It keeps its directory, and tries again"
-                ));
-            }
+            host.life.tell(Event::Saved(proof));
+            return;
         }
         host.env.sleep(LONG_RETRY_PAUSE).await;
     }

@@ -88,7 +88,7 @@ impl Incarnations {
         if settings.listen.is_some() || life.config.has_archive {
             env.spawn(driver::run(Arc::clone(&incarnations)));
         }
-        if life.config.is_ephemeral {
+        if settings.listen.is_some() {
             env.spawn(driver::tend_kept(Arc::clone(&incarnations)));
         }
         Ok(incarnations)
@@ -239,7 +239,7 @@ impl Incarnations {
         marks::describe_former(disk.as_ref(), capabilities, cause)
     }
 
-    /// Sets the writes of a member aside that closes after the cluster has gone on without it.
+    /// Sets the writes of a closed member aside, if the cluster has gone on without it, or will do so without them.
     async fn save_at_close(&self, closed: &NodeCore, deadline: Deadline) -> Result<()> {
         let set_aside = &self.host.set_aside;
         let saving = async {
@@ -259,7 +259,8 @@ impl Incarnations {
             let Some(head) = head else {
                 return Ok(());
             };
-            if let Some(unsaved) = former.unsaved_at_close(&head.roster) {
+            let unsaved = former.unsaved_at_close(&head.roster);
+            if let Some(unsaved) = unsaved.or_else(|| closed.sole_writes(&head.roster)) {
                 set_aside
                     .save(self.disk().as_ref(), &former.id, unsaved)
                     .await?;

@@ -4,8 +4,10 @@
 //! - `driver` is the one loop that looks at the node, and runs the actions. `observe` gathers the facts.
 //! - `Incarnations` lets a former member begin again behind the same handle. Only it erases a directory.
 //! - `SetAside` first saves the writes that the cluster may lack.
+//! - `discard` deletes the keys that the survivors of a loss may hold wrongly.
 //! - `marks` are the notes in the directory from which the next process goes on.
 
+mod discard;
 mod driver;
 mod incarnations;
 pub(crate) mod marks;

@@ -12,8 +12,9 @@ use crate::topology::LOOKUP_TIMEOUT;
 use ringkeep_archive::Head;
 use ringkeep_base::error::Detail;
 use ringkeep_base::{ErrorKind, NodeNumber};
-use ringkeep_life::{Event, HeadView, Member, Presence, Probe, Roster, View};
+use ringkeep_life::{Event, HeadView, Life, Member, Presence, Probe, Roster, Unsaved, View};
 use ringkeep_peers::TopologySource;
+use ringkeep_ring::Cover;
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, Kind};
 
@@ -30,6 +31,7 @@ impl NodeCore {
             epoch: topology.epoch,
             is_new: topology.opening,
             is_loading: topology.is_loading_any(),
+            has_stale_caches: !self.stale_caches(&topology).is_empty(),
             is_on_probation: me.on_probation,
             is_closing: self.topology.standing.is_closing() || self.gate.is_closed(),
             missing: missing.map(|member| member.id.clone()).collect(),
@@ -62,6 +64,23 @@ impl NodeCore {
                 is_inheritable: self.check_inheritable(head).is_ok(),
             })
         }))
+    }
+
+    /// The writes with less than a majority that this member has accepted before it closed. The members that it has
+    /// missed may run, and would not load them from the archive.
+    pub(super) fn sole_writes(&self, roster: &Roster) -> Option<Unsaved> {
+        let topology = self.topology.current()?;
+        let mut missed = self.shutdown.missed_at_close();
+        missed.retain(|node| {
+            let member = topology.members.get(node);
+            member.is_some_and(|member| !roster.has_closed(&member.id))
+        });
+        let was_cut_off = topology.loss(&missed).eventual != Cover::Majority;
+        let has_some = self.serving().ok()?.eventual.may_have_sole_copies();
+        (was_cut_off && has_some).then(|| Unsaved {
+            strong_since_ms: None,
+            eventual_since_ms: Some(self.life.look(Life::worked_ms)),
+        })
     }
 
     /// Looks up the seeds, and dials the members of a roster that they list. Other addresses may belong to strangers by now.

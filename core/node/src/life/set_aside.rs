@@ -1,4 +1,4 @@
-//! Saves the writes of a former member that its cluster may lack, so that its directory can be erased. They go beside
+//! Saves the writes of a member that its cluster may lack, so that its directory can do without them. They go beside
 //! the archive, or else into the data directory. `ringkeep restore` loads them from both places.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,18 +16,21 @@ use ringkeep_archive::{
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::Time;
 use ringkeep_base::sync::Mutex;
-use ringkeep_base::{Env, Error, Result, Settings};
+use ringkeep_base::{BucketId, Env, Error, ErrorKind, Result, Settings};
 use ringkeep_causality::encoding;
 use ringkeep_eventual::replica::StoredCopies;
 use ringkeep_life::{Proof, Unsaved};
 use ringkeep_platform::files;
 use ringkeep_ring::shard::{Position, ShardId};
-use ringkeep_ring::{Kind, Topology};
+use ringkeep_ring::{BucketSettings, Kind, Topology};
 use ringkeep_storage::Engine;
 use ringkeep_strong::ShardSnapshot;
 
 /// The folder in the data directory.
 const FOLDER: &str = "unsaved";
+
+/// For each bucket, the time of the first write that the cluster may lack, in Unix milliseconds.
+type Since<'a> = &'a (dyn Fn(&BucketSettings) -> Option<u64> + Sync);
 
 /// The places to which a node sets writes aside.
 #[derive(Debug)]
@@ -40,8 +43,8 @@ pub(crate) struct SetAside {
     objects: Option<Arc<dyn Objects>>,
     /// The former members whose writes are in the folder.
     kept: Mutex<Vec<String>>,
-    /// The last member whose writes are saved. A node that closes may ask while its driver does.
-    saved: tokio::sync::Mutex<Option<String>>,
+    /// The member and the outcome of the last attempt. A node that closes may ask while its driver does.
+    last: tokio::sync::Mutex<Option<(String, Result<(), String>)>>,
 }
 
 /// The shards with writes that the cluster may lack. Each is saved as a whole, because queues and collections consist
@@ -72,7 +75,7 @@ enum Pages<'a> {
     },
 }
 
-/// A directory that no member uses.
+/// The stored data of a member.
 struct Directory<'a> {
     engine: &'a dyn Engine,
     copies: StoredCopies<'a>,
@@ -97,7 +100,7 @@ impl SetAside {
             folder: std::path::absolute(&folder).unwrap_or(folder),
             objects,
             kept: Mutex::default(),
-            saved: tokio::sync::Mutex::default(),
+            last: tokio::sync::Mutex::default(),
         })
     }
 
@@ -111,10 +114,67 @@ impl SetAside {
         member: &str,
         unsaved: Unsaved,
     ) -> Result<Proof> {
-        let mut saved = self.saved.lock().await;
-        if saved.as_deref() == Some(member) {
+        self.save_since(engine, member, &|bucket| match bucket.kind {
+            Kind::Strong => unsaved.strong_since_ms,
+            Kind::Eventual => unsaved.eventual_since_ms,
+        })
+        .await
+    }
+
+    /// Like `save`, for whole buckets that the cluster lacks. It goes on if the caller gives up.
+    pub(crate) async fn save_buckets(
+        self: &Arc<Self>,
+        engine: &Arc<dyn Engine>,
+        name: String,
+        buckets: BTreeSet<BucketId>,
+    ) -> Result<()> {
+        let set_aside = Arc::clone(self);
+        let engine = Arc::clone(engine);
+        let (sender, saved) = tokio::sync::oneshot::channel();
+        self.env.spawn(async move {
+            let since = |bucket: &BucketSettings| buckets.contains(&bucket.id).then_some(0);
+            let _heard = sender.send(set_aside.save_since(engine.as_ref(), &name, &since).await);
+        });
+        let closed = |_| Error::new(ErrorKind::Closed, "the store was closed");
+        saved.await.map_err(closed)?.map(drop)
+    }
+
+    /// Logs each new failure.
+    async fn save_since(
+        &self,
+        engine: &dyn Engine,
+        member: &str,
+        since: Since<'_>,
+    ) -> Result<Proof> {
+        let mut last = self.last.lock().await;
+        if matches!(&*last, Some((name, Ok(()))) if name == member) {
             return Ok(Proof::SetAside);
         }
+        let saved = self.save_once(engine, member, since).await;
+        let outcome = saved
+            .as_ref()
+            .map(drop)
+            .map_err(|error| error.message().to_owned());
+        let outcome = Some((member.to_owned(), outcome));
+        if let Err(error) = &saved
+            && *last != outcome
+        {
+            notice::error(&format!(
+                "this node cannot set aside writes that the cluster may lack: {}. It takes no part in the cluster \
+                 until it has. Keep its directory",
+                error.message()
+            ));
+        }
+        *last = outcome;
+        saved
+    }
+
+    async fn save_once(
+        &self,
+        engine: &dyn Engine,
+        member: &str,
+        since: Since<'_>,
+    ) -> Result<Proof> {
         let capabilities = crate::features::capabilities(&self.env);
         let Some(topology) = &NodeTopology::stored(engine, capabilities)? else {
             return Ok(Proof::NeverServed);
@@ -124,19 +184,24 @@ impl SetAside {
             copies: StoredCopies::load(engine, topology.partitions)?,
             topology,
         };
-        let finding = self.find(&directory, unsaved).await?;
+        let finding = self.find(&directory, since).await?;
         if finding.shards.is_empty() {
             return Ok(Proof::SetAside);
         }
         let url = self.write_somewhere(&directory, &finding, member).await?;
         notice::error(&format!(
-            "{member} is no longer a member, and the cluster may lack {}. They are set aside. To add the keys that are \
+            "{member} has set aside {}, because the cluster may lack them. To add the keys that are \
              missing, run: ringkeep restore --merge '{}'",
             finding.describe(topology),
             set_aside_url(&url, member)
         ));
-        *saved = Some(member.to_owned());
+
         Ok(Proof::SetAside)
+    }
+
+    /// Whether an earlier process may have left writes in the folder.
+    pub(crate) fn may_have_inherited(&self) -> bool {
+        self.objects.is_some() || self.settings.path.is_some() && self.folder.exists()
     }
 
     /// Looks for writes in the folder, and moves them beside the archive. Returns whether some remain.
@@ -171,15 +236,11 @@ impl SetAside {
         ))
     }
 
-    async fn find(&self, directory: &Directory<'_>, unsaved: Unsaved) -> Result<Finding> {
+    async fn find(&self, directory: &Directory<'_>, since: Since<'_>) -> Result<Finding> {
         let mut finding = Finding::default();
         for bucket in directory.topology.buckets.values() {
-            let since_ms = match bucket.kind {
-                _ if bucket.max_bytes.is_some() && !self.settings.archive_caches => None,
-                Kind::Strong => unsaved.strong_since_ms,
-                Kind::Eventual => unsaved.eventual_since_ms,
-            };
-            let Some(since_ms) = since_ms else {
+            let is_kept = bucket.max_bytes.is_none() || self.settings.archive_caches;
+            let (Some(since_ms), true) = (since(bucket), is_kept) else {
                 continue;
             };
             // The clock that dated a write may have been behind.

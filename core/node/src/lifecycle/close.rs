@@ -1,6 +1,7 @@
 //! Closes a node: waits for the operations in progress, then for clients to receive their responses, then stops
 //! all tasks and closes the disk.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use crate::NodeCore;
 use crate::archive::CLOSING_TIME;
 use crate::ephemeral::Departures;
 use crate::topology::NodeTopology;
+use ringkeep_base::NodeNumber;
 use ringkeep_base::env::{BoxFuture, poll_once};
 use ringkeep_base::error::Result;
 use ringkeep_base::sync::Mutex;
@@ -60,6 +62,8 @@ pub(crate) struct Shutdown {
     departures: Arc<Departures>,
     /// The listeners through which clients and other members connect.
     listeners: Mutex<Vec<Serving>>,
+    /// The members that did not answer when this one stopped serving.
+    missed: Mutex<BTreeSet<NodeNumber>>,
 }
 
 impl Shutdown {
@@ -75,12 +79,17 @@ impl Shutdown {
             gate: Arc::clone(gate),
             departures: Arc::clone(departures),
             listeners: Mutex::default(),
+            missed: Mutex::default(),
         }
     }
 
     /// Keeps a port open until the node closes.
     pub(crate) fn keep(&self, listener: Serving) {
         self.listeners.lock().push(listener);
+    }
+
+    pub(crate) fn missed_at_close(&self) -> BTreeSet<NodeNumber> {
+        self.missed.lock().clone()
     }
 
     /// Shuts down. Operations in progress have until `timeout`. Then their connections close and they fail.
@@ -108,6 +117,7 @@ impl Shutdown {
         }
         let limit = deadline.min(self.context.env.deadline(DRAIN_TIMEOUT / 2));
         let _fetched = limit.limit(self.context.sessions.drained()).await;
+        *self.missed.lock() = self.topology.missed().into_keys().collect();
         self.gate.close();
         self.context.events.end();
         self.context.sessions.close();

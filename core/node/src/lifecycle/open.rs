@@ -582,7 +582,9 @@ impl NodeCore {
         loop {
             self.throttle.set_urgent(before.has_handover());
             let topology = self.topology.newer_than(before.epoch).await;
-            if topology.forced != before.forced || topology.loading != before.loading {
+            let was_restored =
+                topology.loading != before.loading || topology.emptying != before.emptying;
+            if topology.forced != before.forced || was_restored {
                 for bucket in topology.buckets.keys() {
                     self.sessions.changed_unnamed(*bucket);
                 }

@@ -8,8 +8,10 @@ use std::time::Duration;
 
 use super::routing::Unstored;
 use super::standing::Standing;
+use crate::archive::ArchiveStatus;
 use crate::ephemeral::notice;
 use crate::health::NodeClock;
+use crate::life::SetAside;
 use crate::lifecycle::{NodeContext, Serving, engines};
 use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
@@ -52,6 +54,8 @@ pub(crate) struct NodeTopology {
     pub(super) id: String,
     pub(crate) standing: Standing,
     pub(super) engine: Arc<dyn Engine>,
+    pub(super) set_aside: Arc<SetAside>,
+    archive_status: Arc<ArchiveStatus>,
     pub(super) peers: Arc<Peers>,
     events: Arc<Events>,
     rejections: Arc<Rejections>,
@@ -126,6 +130,8 @@ impl NodeTopology {
             id: context.identity.id.clone(),
             standing: Standing::load(context.engine.as_ref(), &context.life, context.env.now()),
             engine: Arc::clone(&context.engine),
+            set_aside: Arc::clone(&context.set_aside),
+            archive_status: Arc::clone(&context.archive_status),
             peers: Arc::clone(&context.peers),
             events: Arc::clone(&context.events),
             rejections: Arc::clone(&context.rejections),
@@ -177,6 +183,7 @@ impl NodeTopology {
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch)?;
+        self.save_undone_buckets(&topology).await?;
         let stored = async {
             if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
                 for engine in engines(&serving) {
@@ -276,6 +283,35 @@ impl NodeTopology {
     /// Whether the cluster has still to load its archive.
     pub(crate) fn is_opening(&self) -> bool {
         self.is_opening.load(Ordering::Acquire)
+    }
+
+    /// Refuses the requests of applications until the cluster has loaded its archive.
+    ///
+    /// # Errors
+    /// The reason why it has not.
+    pub(crate) fn check_opened(&self) -> Result<()> {
+        if self.is_opening() {
+            return Err(self.archive_status.load_obstacle());
+        }
+        Ok(())
+    }
+
+    /// Waits until it has.
+    pub(crate) async fn opened(&self) {
+        let has_opened =
+            |current: &Option<Arc<Topology>>| current.as_ref().is_some_and(|known| !known.opening);
+        self.current
+            .wait(|current| has_opened(current).then_some(()))
+            .await;
+    }
+
+    /// The topology by which this node serves applications. `None` while it serves none.
+    pub(crate) fn served(&self) -> Option<Arc<Topology>> {
+        if self.is_opening() {
+            None
+        } else {
+            self.newest()
+        }
     }
 
     pub(crate) fn sealed(&self) -> bool {

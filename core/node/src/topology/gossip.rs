@@ -28,6 +28,9 @@ use ringkeep_ring::{Topology, majority};
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Hello, Request, Response, Role};
 
+/// How often a member dials the addresses of its seeds that belong to no member.
+const STRANGERS_INTERVAL: Duration = Duration::from_secs(10);
+
 /// Exchanges states with other members.
 pub(crate) struct Gossip {
     env: Env,
@@ -108,7 +111,12 @@ impl Gossip {
     /// Gossips until this node closes.
     pub(crate) async fn run(self: Arc<Self>) {
         let interval = self.interval();
+        let mut strangers_due = self.env.deadline(STRANGERS_INTERVAL);
         while !self.gate.is_closed() && !self.topology.standing.has_left() {
+            if strangers_due.passed() {
+                self.ask_strangers();
+                strangers_due = self.env.deadline(STRANGERS_INTERVAL);
+            }
             let neighbours = self
                 .topology
                 .with_members(|members| members.neighbours().clone());
@@ -214,6 +222,53 @@ impl Gossip {
             if let Some(seed) = usize::try_from(at).ok().and_then(|at| seeds.get(at)) {
                 self.gossip_at(seed, false);
             }
+        }
+    }
+
+    /// Asks the nodes under the seeds that are no members whether they have gone on without this one. A member that
+    /// was removed during a split may have begun a later era with `recover`. Nobody else would dial it again.
+    fn ask_strangers(self: &Arc<Self>) {
+        if !self
+            .topology
+            .current()
+            .is_some_and(|topology| topology.has_former_members())
+        {
+            return;
+        }
+        for seed in self.settings.seeds.clone() {
+            let gossip = Arc::clone(self);
+            self.env.spawn(async move {
+                let mut strangers = gossip.peers.pool().expand(&seed).await;
+                let mut members = gossip.topology.known_peers();
+                members.retain(|member| gossip.has_member(member.number));
+                strangers.retain(|address| members.iter().all(|member| member.address != *address));
+                join_all(strangers.iter().map(|address| gossip.ask_stranger(address))).await;
+            });
+        }
+    }
+
+    fn has_member(&self, node: NodeNumber) -> bool {
+        self.topology
+            .current()
+            .is_some_and(|topology| !topology.is_gone(node))
+    }
+
+    async fn ask_stranger(&self, address: &str) {
+        let deadline = self.env.deadline(self.settings.timeout());
+        match self.peers.pool().connection(address, deadline).await {
+            // Only a new handshake says anything.
+            Ok(connection)
+                if !connection
+                    .hello()
+                    .number
+                    .is_some_and(|node| self.has_member(node)) =>
+            {
+                connection.close()
+            }
+            Err(error) if matches!(error.detail(), Detail::FormerMember) => {
+                self.gate.depart(&error)
+            }
+            _ => {}
         }
     }
 

@@ -240,6 +240,15 @@ impl Handshakes {
             return Err(Error::invalid(reason));
         }
         let has_departed = self.judge_membership(number).is_err();
+        let is_later_era = self
+            .topology
+            .current()
+            .is_some_and(|topology| topology.epoch.era < theirs.epoch.era);
+        if has_departed && is_later_era {
+            // An operator has run `recover` there. If both sides gave way, nobody would be left.
+            self.problems.meet_foreign(theirs.address.clone());
+            return Err(Error::new(ErrorKind::QuorumUnavailable, reason));
+        }
         let detail = if has_departed {
             Detail::FormerMember
         } else {

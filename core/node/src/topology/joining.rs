@@ -1,6 +1,7 @@
 //! Joins a cluster through a seed, or founds one with the other nodes that the seeds name. After a restart,
 //! tells the cluster what has changed.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -314,7 +315,11 @@ impl Joining {
         outbid: &mut Ballot,
     ) -> Result<(), String> {
         let founding = self.life.look(Life::founding);
-        let seeds = self.dial_seeds(lookup).await;
+        let mut seeds = self.dial_seeds(lookup).await;
+        // The members of an earlier era are about to give way.
+        seeds.sort_by_key(|seed| {
+            Reverse(self.peers.pool().hello(seed).map(|hello| hello.epoch.era))
+        });
         if let Err(error) = self.peers.pool().check_one_cluster(&seeds) {
             self.is_misconfigured.store(true, Ordering::Relaxed);
             return Err(error.message().to_owned());
@@ -579,9 +584,12 @@ impl Joining {
             Kind::JoinReply(reply) if self.is_applicant => {
                 // An applicant has no disk. The next incarnation takes over its id, and becomes the member.
                 let _first = self.admitted.set(());
+                let mut members = Vec::from_iter(reply.topology.members.values());
+                members.retain(|member| !reply.topology.is_removed(member.number));
                 self.life.tell(Event::Admitted {
                     cluster: reply.topology.cluster,
                     forced: reply.topology.forced,
+                    members: members.iter().map(|member| member.id.clone()).collect(),
                 });
                 Ok(())
             }

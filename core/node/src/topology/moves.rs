@@ -14,6 +14,7 @@ use ringkeep_base::Backoff;
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber, PartitionId};
+use ringkeep_membership::MemberState;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::MovePlanner;
@@ -102,8 +103,9 @@ impl Moves {
         let mut awaited = Awaited::default();
         let mut backoff = BACKOFF;
         while !self.gate.is_closed() {
-            let topology = self.topology.current();
-            let Some(topology) = topology.filter(|_| !self.topology.standing.has_left()) else {
+            let (Some(topology), false) =
+                (self.topology.current(), self.topology.standing.has_left())
+            else {
                 self.env.sleep(IDLE_POLL_INTERVAL).await;
                 continue;
             };
@@ -116,7 +118,7 @@ impl Moves {
             let turn = self.turn(&topology);
             if turn == Some(0)
                 && topology
-                    .with_seats_taken(&|node| self.peers.is_healthy(node))
+                    .with_seats_taken(&|node| self.is_up(node))
                     .is_some()
             {
                 self.fill_seats(&topology).await;
@@ -193,13 +195,18 @@ impl Moves {
             .await;
     }
 
+    /// A member that this process has never heard may be one whose vote `recover` has taken.
+    fn is_up(&self, node: NodeNumber) -> bool {
+        self.peers.is_healthy(node) && self.topology.member_state(node) == MemberState::Up
+    }
+
     /// Adds voters to empty seats once enough members are up.
     async fn fill_seats(&self, topology: &Topology) {
         let up = topology
             .members
             .keys()
             .copied()
-            .filter(|node| self.peers.is_healthy(*node))
+            .filter(|node| self.is_up(*node))
             .collect();
         let deadline = self.env.deadline(self.timeout);
         // Without a majority the voters stay the same. The next poll tries again.

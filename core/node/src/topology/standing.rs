@@ -156,6 +156,25 @@ impl NodeTopology {
             .clone())
     }
 
+    /// Sets the buckets aside that a new era lacks, because this node had them from epochs that the era has undone.
+    ///
+    /// # Errors
+    /// Those of `SetAside`. This node must not take the topology then, because its engines would drop the buckets.
+    pub(super) async fn save_undone_buckets(&self, next: &Topology) -> Result<()> {
+        let Some(before) = self.current().filter(|before| next.gave_up(before)) else {
+            return Ok(());
+        };
+        let mut undone = BTreeSet::from_iter(before.buckets.keys().copied());
+        undone.retain(|bucket| !next.buckets.contains_key(bucket));
+        if undone.is_empty() {
+            return Ok(());
+        }
+        let name = format!("{}-{}", self.id, before.epoch.number);
+        self.set_aside
+            .save_buckets(&self.engine, name, undone)
+            .await
+    }
+
     /// Whether this node has taken a topology without itself, which it does only at the end of its handover.
     pub(crate) fn has_left(&self) -> bool {
         let is_gone = |me| self.current().is_some_and(|topology| topology.is_gone(me));

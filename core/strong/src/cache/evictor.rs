@@ -179,12 +179,7 @@ impl Evictor {
                 .get(&bucket.id)
                 .map_or(0, |inflow| inflow.bytes);
             self.hands.entry(bucket.id).or_default();
-            // While the archive is loaded, a cache counts as empty. The passes go on, because writers wait for them.
-            let cache = if topology.opening {
-                Cache::default()
-            } else {
-                self.measure(bucket, topology)?
-            };
+            let cache = self.measure(bucket, topology)?;
             caches.push((bucket, inflow, cache));
         }
         self.caches().bytes.store(
@@ -248,6 +243,10 @@ impl Evictor {
                 partition,
                 bucket: bucket.id,
             };
+            // A shard that is being restored counts as empty. The passes go on, because writers wait for them.
+            if topology.is_loading(id) {
+                continue;
+            }
             let Some((generation, leads)) = replicas.peek(id)? else {
                 continue;
             };

@@ -126,7 +126,7 @@ impl Leader {
         };
         let topology = run.topology;
         let is_loading = topology.is_loading(shard.id);
-        let is_restoring = topology.restoring.is_some() || is_loading;
+        let is_restoring = topology.is_restoring(shard.id);
         // A request that arrives late would replace what the application has written since.
         let is_late = |call: &Call| match call.command {
             Command::Restore => !is_restoring,

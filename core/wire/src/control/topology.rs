@@ -47,6 +47,7 @@ extensible! {
         restoring,
         opening,
         loading: (SHARDS_MAX, ()),
+        emptying: (SHARDS_MAX, ()),
         loaded: (SHARDS_MAX, (), ()),
         forced,
         origin,

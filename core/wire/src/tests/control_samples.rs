@@ -153,6 +153,11 @@ pub(super) fn topology() -> Topology {
             bucket: BucketId(2),
         }]
         .into(),
+        emptying: [ShardId {
+            partition: PartitionId(2),
+            bucket: BucketId(1),
+        }]
+        .into(),
         loaded: [(
             ShardId {
                 partition: PartitionId(0),

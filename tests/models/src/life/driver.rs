@@ -94,7 +94,7 @@ impl World {
                 id: id.clone(),
                 address: address(*other),
                 is_ephemeral: true,
-                closed_start: closed_start.filter(|_| !has_returned),
+                closed_start: if has_returned { None } else { closed_start },
                 watermark_ms: 0,
             }
         };
@@ -254,11 +254,8 @@ impl World {
     }
 
     fn apply_verdict(&mut self, machine: usize) {
-        if let Some(era) = self
-            .archive
-            .era
-            .clone()
-            .filter(|_| self.is_verdict_pending(machine))
+        if self.is_verdict_pending(machine)
+            && let Some(era) = self.archive.era.clone()
             && era.members.contains_key(&self.nodes[machine].id)
         {
             self.nodes[machine].disk.cluster = Some(era);

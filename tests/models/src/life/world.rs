@@ -330,12 +330,8 @@ impl World {
 
     /// The machines of the members that answer this one, with itself.
     pub(super) fn peers(&self, machine: usize) -> Vec<usize> {
-        let Some(cluster) = self.nodes[machine]
-            .disk
-            .cluster
-            .as_ref()
-            .filter(|_| self.nodes[machine].serves())
-        else {
+        let node = &self.nodes[machine];
+        let (Some(cluster), true) = (&node.disk.cluster, node.serves()) else {
             return Vec::new();
         };
         let answers = |(id, other): &(&String, &usize)| {
@@ -385,11 +381,9 @@ impl World {
 
     pub(super) fn view(&self, machine: usize) -> Option<View> {
         let node = &self.nodes[machine];
-        let cluster = node
-            .disk
-            .cluster
-            .as_ref()
-            .filter(|_| node.disk.former.is_none())?;
+        let (Some(cluster), None) = (&node.disk.cluster, &node.disk.former) else {
+            return None;
+        };
         let peers = self.peers(machine);
         let missing = cluster
             .members
@@ -444,9 +438,18 @@ impl World {
                 let Cluster {
                     id: cluster,
                     forced,
+                    members,
                     ..
                 } = self.nodes[host].disk.cluster.clone().unwrap();
-                self.tell(machine, Event::Admitted { cluster, forced });
+                let members = members.into_keys().collect();
+                self.tell(
+                    machine,
+                    Event::Admitted {
+                        cluster,
+                        forced,
+                        members,
+                    },
+                );
             }
             (Phase::Joining, Some(host)) if self.is_joining(machine) => self.join(machine, host),
             (Phase::Joining, None) if self.is_joining(machine) => self.found(machine),
@@ -458,11 +461,9 @@ impl World {
     fn gossip(&mut self, machine: usize) {
         let mut newest = self.nodes[machine].disk.cluster.clone().unwrap();
         for (other, node) in self.nodes.iter().enumerate() {
-            if let Some(theirs) = node
-                .disk
-                .cluster
-                .as_ref()
-                .filter(|_| node.serves() && self.reaches(machine, other))
+            if node.serves()
+                && self.reaches(machine, other)
+                && let Some(theirs) = &node.disk.cluster
                 && theirs.id == newest.id
                 && theirs.epoch > newest.epoch
             {

@@ -232,7 +232,7 @@ impl Deployment {
         self.require(count == 0, &text).await;
     }
 
-    /// Checks that each key that was put in this time is served, or has been set aside. Returns the number of the latter.
+    /// Checks that each key that was put in this time is served, or has been set aside and logged. Returns the number of the latter.
     pub async fn check_set_aside(&self, acked_ms: Range<u64>) -> usize {
         let missing = self.journal.missing(self.oldest().store(), acked_ms).await;
         let missing = missing.expect("the keys can be read");
@@ -246,12 +246,19 @@ impl Deployment {
         missing.len()
     }
 
+    /// Only those whose place an error in the log has named.
     async fn keys_set_aside(&self) -> ringkeep::Result<BTreeSet<Bytes>> {
         let secret = Secret::new(SECRET);
         let mut keys = BTreeSet::new();
         for objects in [&self.objects, &self.set_aside] {
             let place = Archive::new(self.env.clone(), objects.handle(), Some(&secret), 1 << 20);
             for member in place.list_set_aside().await? {
+                let names_it = |line: &String| {
+                    line.starts_with("ERROR") && line.contains(&format!("set-aside/{member}"))
+                };
+                if !crate::notices::lines().iter().any(names_it) {
+                    continue;
+                }
                 let archive = place.set_aside_by(&member);
                 let mut reader = archive.reader(&archive.point(None).await?.head, None, None);
                 let items = reader.next(usize::MAX).await?;

@@ -24,6 +24,7 @@ enum Step {
     CloseAll,
     KillAll,
     LoseMajority,
+    LoseContact,
 }
 
 const DEPLOYMENTS: [Step; 3] = [Step::Roll, Step::BadRelease, Step::LoseMachine];
@@ -35,7 +36,12 @@ const FAULTS: [Step; 5] = [
     Step::CutOffBucket,
     Step::AddRival,
 ];
-const DISASTERS: [Step; 3] = [Step::CloseAll, Step::KillAll, Step::LoseMajority];
+const DISASTERS: [Step; 4] = [
+    Step::CloseAll,
+    Step::KillAll,
+    Step::LoseMajority,
+    Step::LoseContact,
+];
 
 fn index_below(app: &Deployment, bound: usize) -> usize {
     usize::try_from(app.env.random_below(bound as u64)).unwrap()
@@ -125,6 +131,35 @@ async fn disturb(app: &Deployment, step: Step) {
     app.require(app.span().await == span, "no recovery").await;
 }
 
+/// Cuts all replicas but one off from it, from the bucket and from the name, until they are declared dead. Each write
+/// that they acknowledge meanwhile must be served or set aside.
+async fn lose_contact(app: &Deployment) {
+    let span = app.span().await;
+    app.allow_loss_of_lag().await;
+    let began_ms = app.stopwatch.elapsed_ms();
+    let mut hit = app.running();
+    hit.remove(index_below(app, hit.len()));
+    app.split_off(&hit);
+    for replica in &hit {
+        app.cut_off_bucket(*replica, true);
+        app.list(*replica, false);
+    }
+    app.await_recovery(span).await;
+    app.env
+        .sleep(Duration::from_millis(app.env.random_below(60_000)))
+        .await;
+    for replica in &hit {
+        app.cut_off_bucket(*replica, false);
+        app.list(*replica, true);
+    }
+    app.network.heal_all();
+    app.env.sleep(SECOND * 30).await;
+    app.settle().await;
+    app.objects.set_faults(ObjectFaults::default());
+    app.check_set_aside(began_ms..app.stopwatch.elapsed_ms() - 5_000)
+        .await;
+}
+
 async fn take(app: &Deployment, step: Step) {
     let replicas = app.running().len();
     let span = app.span().await;
@@ -137,6 +172,7 @@ async fn take(app: &Deployment, step: Step) {
         Step::Split | Step::Pause | Step::FailLookups | Step::CutOffBucket | Step::AddRival => {
             return disturb(app, step).await;
         }
+        Step::LoseContact => return lose_contact(app).await,
         Step::CloseAll => close_all(app).await,
         Step::KillAll => kill_all_but(app, 0).await,
         Step::LoseMajority => kill_all_but(app, 1).await,

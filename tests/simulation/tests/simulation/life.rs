@@ -1,9 +1,11 @@
 //! Verdicts on missing members, and the writes of those that are declared dead: splits, failed lookups, and outages of
 //! the bucket for some members.
 
-use ringkeep::{BucketSettings, Replicas, Settings};
+use futures_util::future::join_all;
+use ringkeep::{BucketChanges, BucketSettings, Replicas, Settings};
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::{Load, Reach};
+use ringkeep_simulation::notices;
 
 use crate::archive::{ABSENCE, SECOND, allow_usual_loss, keep_disks, with_three};
 
@@ -267,31 +269,63 @@ fn a_survivor_that_has_missed_an_epoch_yields_to_new_replicas() {
 
 #[test]
 fn only_the_shards_of_a_cache_that_have_lost_their_majority_are_emptied() {
-    Deployment::run_archived(
-        1,
-        5,
-        |settings| settings.partitions = 16,
-        async |app| {
-            let span = app.span().await;
+    for has_archive in [true, false] {
+        let tune = |settings: &mut Settings| {
+            settings.partitions = 16;
+            settings.archive.take_if(|_| !has_archive);
+        };
+        Deployment::run_archived(1, 5, tune, async |app| {
+            let node = app.oldest();
+            for bucket in node.buckets().unwrap() {
+                let everywhere = BucketChanges {
+                    n: Some(Replicas::Count(5)),
+                    ..BucketChanges::default()
+                };
+                node.alter_bucket(&bucket.name, everywhere).await.unwrap();
+            }
             let cache = BucketSettings {
                 max_bytes: Some(64 << 20),
                 ..BucketSettings::named("cache", Replicas::Count(3))
             };
-            app.oldest().create_bucket(cache).await.unwrap();
-            let cache = app.oldest().bucket("cache");
-            for index in 0..64 {
-                cache.put(format!("page{index}"), "value").await.unwrap();
+            node.create_bucket(cache).await.unwrap();
+            app.settle().await;
+            let keys = Vec::from_iter((0..64).map(|index| format!("page{index}")));
+            for key in &keys {
+                node.bucket("cache").put(key.clone(), "old").await.unwrap();
             }
-            allow_usual_loss(app).await;
+            // The survivors miss some of these writes.
+            app.split_off(&[3, 4]);
+            let replace = async |key: &String| {
+                let sides = [0, 3].map(|replica| app.node(replica).bucket("cache"));
+                join_all(
+                    sides
+                        .iter()
+                        .map(|side| side.put(key.clone(), "new").into_future()),
+                )
+                .await
+            };
+            app.env.sleep(SECOND * 5).await;
+            let written = join_all(keys.iter().map(replace)).await;
+            assert!(
+                written.iter().all(|sides| sides.iter().any(Result::is_ok)),
+                "{written:?}"
+            );
             app.lose(&[3, 4]);
-            app.await_recovery(span).await;
+            app.add_many(2).await;
+            app.settle_and_check("the members are replaced").await;
             let mut kept = 0;
-            for index in 0..64 {
-                kept += usize::from(cache.get(format!("page{index}")).await.unwrap().is_some());
+            for key in keys {
+                let found = node.bucket("cache").get(key).await.unwrap();
+                assert!(
+                    found.as_ref().is_none_or(|value| value == "new"),
+                    "{found:?}"
+                );
+                kept += usize::from(found.is_some());
             }
             assert!((1..64).contains(&kept), "{kept}");
-        },
-    );
+            assert_eq!(node.topology().unwrap().forced.number, 0, "no recovery");
+        });
+    }
 }
 
 #[test]
@@ -471,5 +505,161 @@ fn a_member_that_has_missed_an_epoch_serves_again_if_others_have_it() {
         app.env.sleep(SECOND * 60).await;
         app.check_journal(new, "the member is back").await;
         app.require(app.span().await == span, "no recovery").await;
+    });
+}
+
+#[test]
+fn the_later_era_prevails_if_both_sides_of_a_split_have_removed_each_other() {
+    let without_archive = |settings: &mut Settings| settings.archive = None;
+    Deployment::run_archived(1, 4, without_archive, async |app| {
+        let recovered = app.node(0).id();
+        app.split_off(&[0]);
+        app.env.sleep(SECOND * 100).await;
+        app.node(0).recover().await.unwrap();
+        app.env.sleep(SECOND * 30).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 10).await;
+        app.network.heal_all();
+        app.env.sleep(SECOND * 40).await;
+        app.settle().await;
+        let status = app.node(0).status().await.unwrap();
+        app.require(
+            status.members.len() == 4 && app.node(0).id() == recovered,
+            "one cluster",
+        )
+        .await;
+        let saved = app.check_set_aside(0..u64::MAX).await;
+        app.require(saved > 10, "the other side has acknowledged writes")
+            .await;
+    });
+}
+
+#[test]
+fn both_sides_of_a_split_archive_their_shards() {
+    for changes_epoch in [false, true] {
+        with_five(async |app| {
+            let span = app.span().await;
+            app.split_off(&[3, 4]);
+            if changes_epoch {
+                let late = BucketSettings::named("late", Replicas::Count(3));
+                app.node(0).create_bucket(late).await.unwrap();
+            }
+            app.env.sleep(SECOND * 150).await;
+            let now_ms = app.stopwatch.elapsed_ms();
+            let reach = Reach {
+                strong_ms: now_ms - 15_000,
+                eventual_ms: now_ms - 45_000,
+            };
+            app.journal.allow_loss(span, reach);
+            app.lose(&app.running());
+            app.add_many(3).await;
+            app.await_generation(2).await;
+        });
+    }
+}
+
+#[test]
+fn kept_disks_set_aside_the_buckets_that_a_recovery_has_undone() {
+    let tune = |settings: &mut Settings| {
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.split_off(&[0]);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        app.node(1).create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 5).await;
+        app.node(1)
+            .bucket("late")
+            .put("key", "value")
+            .await
+            .unwrap();
+        app.kill(1);
+        app.kill(2);
+        app.network.heal_all();
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 20).await;
+        app.settle_and_check("they have returned").await;
+        let names_it = |line: &&String| line.contains("1 keys in the buckets \"late\"");
+        assert_eq!(notices::lines().iter().filter(names_it).count(), 2);
+        assert!(notes(app, 0).await.contains("restore --merge"));
+    });
+}
+
+#[test]
+fn a_restart_after_recover_gives_the_dead_no_votes() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let dead = app.node(2).id();
+        app.split_off(&[0]);
+        app.lose(&[1, 2]);
+        app.node(0).recover().await.unwrap();
+        app.kill(0);
+        app.env.sleep(SECOND).await;
+        app.start(0).await;
+        app.env.sleep(SECOND * 10).await;
+        assert_eq!(app.node(0).topology().unwrap().voters.len(), 1);
+        app.node(0).remove(&dead, true).await.unwrap();
+    });
+}
+
+#[test]
+fn a_member_that_closes_while_it_is_cut_off_sets_aside_the_writes_that_only_it_has() {
+    with_three(async |app| {
+        let began_ms = app.stopwatch.elapsed_ms();
+        app.split_off(&[2]);
+        app.journal.set_load(Load::Everything);
+        app.env.sleep(SECOND * 60).await;
+        app.stop(&[2]).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 10).await;
+        let saved = app.check_set_aside(began_ms..u64::MAX).await;
+        app.require(saved > 0, "it has acknowledged writes with w=1")
+            .await;
+    });
+}
+
+#[test]
+fn a_lock_is_lost_as_soon_as_its_holder_hears_of_a_recovery() {
+    with_three(async |app| {
+        let span = app.span().await;
+        allow_usual_loss(app).await;
+        app.split_off(&[1, 2]);
+        for replica in [1, 2] {
+            app.cut_off_bucket(replica, true);
+            app.list(replica, false);
+        }
+        app.env.sleep(SECOND * 5).await;
+        let take = |replica| {
+            app.node(replica)
+                .default_bucket()
+                .lock("long")
+                .ttl(SECOND * 900)
+        };
+        let first = take(1).await.unwrap();
+        app.await_recovery(span).await;
+        let second = take(0).await.unwrap();
+        app.network.heal_all();
+        app.env.sleep(SECOND * 5).await;
+        assert!(first.check().is_err() && second.check().is_ok());
+    });
+}
+
+#[test]
+fn new_replicas_that_keep_being_killed_still_finish_their_claim() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1, 2]);
+        let new = [app.create(), app.create(), app.create()];
+        for _ in 0..14 {
+            for replica in new {
+                app.start(replica).await;
+            }
+            app.env.sleep(SECOND * 4).await;
+            new.iter().for_each(|replica| app.kill(*replica));
+            app.env.sleep(SECOND * 5).await;
+        }
+        assert_eq!(app.head().await.generation, 2);
     });
 }

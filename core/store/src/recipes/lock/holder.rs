@@ -16,11 +16,12 @@ use crate::strong::{no_reply, numbers, transact};
 use crate::version::Version;
 use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
-use ringkeep_base::ids::ClusterId;
+
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Backoff, inner};
 use ringkeep_commands::{self as commands, Call, Command, Ending, Expiry, LOCK_MARK, pack};
 use ringkeep_peers::{Caller, Naming, TransactRequest};
+use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
 
 /// Pauses between attempts while the cluster cannot be reached.
@@ -31,9 +32,9 @@ const TIMEOUT_MIN: Duration = Duration::from_secs(1);
 const BACKGROUND_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 /// How often a closing store looks whether its work has ended.
 const DRAIN_INTERVAL: Duration = Duration::from_millis(10);
-/// How often a holder looks whether its store has another cluster.
+/// How often a holder looks whether its cluster has recovered from a loss.
 const CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
-const UNCONFIRMED: &str = "the cluster was restored from its archive, which may lack it";
+const UNCONFIRMED: &str = "the cluster has gone on without members that had it";
 const FOREIGN: &str = "another value was stored under its key";
 
 type GoesOn<'a> = &'a (dyn Fn(Option<&Bytes>) -> bool + Sync);
@@ -74,8 +75,8 @@ struct Holder {
 struct Progress {
     /// Whether the next attempt may take a place in the line.
     waits: bool,
-    /// The cluster that has last stored the lock.
-    cluster: Option<ClusterId>,
+    /// The topology under which the lock was last stored, and its shard.
+    stored: Option<(Arc<Topology>, ShardId)>,
     /// Whether the background task runs.
     is_maintained: bool,
     /// The id of the claimed job, and its replies until the worker gets them.
@@ -261,7 +262,7 @@ impl Guard {
     }
 
     pub(crate) fn check(&self) -> Result<()> {
-        if self.0.is_of_former_cluster() {
+        if self.0.may_be_forgotten() {
             self.0.life.lock().lose(UNCONFIRMED, self.0.env().uptime());
         }
         let text = match (self.0.status(), self.0.subject) {
@@ -353,13 +354,13 @@ impl Holder {
         self.progress.lock().is_running
     }
 
-    /// Whether the store has a new cluster, which has not renewed the lock yet.
-    fn is_of_former_cluster(&self) -> bool {
-        let Some(topology) = self.bucket.store.driver.topology() else {
+    /// Whether a recovery may have lost the lock. A node that is no longer a member cannot tell.
+    fn may_be_forgotten(&self) -> bool {
+        let Some((before, shard)) = self.progress.lock().stored.clone() else {
             return false;
         };
-        let stored_in = self.progress.lock().cluster;
-        stored_in.is_some_and(|cluster| cluster != topology.cluster)
+        let topology = self.bucket.store.driver.topology();
+        topology.is_none_or(|now| now.may_have_lost(&before, shard))
     }
 
     /// Stops the holder without a release.
@@ -480,7 +481,7 @@ impl Holder {
                 Next::Wait(pause) => {
                     let pause = env.deadline(pause.min(CLUSTER_INTERVAL));
                     let _passed = pause.limit(self.ended.notified()).await;
-                    if self.is_of_former_cluster() {
+                    if self.may_be_forgotten() {
                         self.life.lock().renew_now(env.uptime());
                     }
                 }
@@ -637,7 +638,7 @@ impl Holder {
             _ => {}
         }
         if matches!(request, Request::Take | Request::Renew(_)) {
-            self.progress.lock().cluster = Some(resolved.cluster());
+            self.progress.lock().stored = Some((Arc::clone(&resolved.topology), shard));
         }
         if *request == Request::Take {
             self.waiter.place(shard, &commands::Reply::Null)?;

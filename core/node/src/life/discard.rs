@@ -1,0 +1,104 @@
+//! Deletes the keys that the survivors of a loss may hold wrongly, because later writes had deleted or replaced them.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use crate::NodeCore;
+use crate::ephemeral::notice;
+use ringkeep_base::ids::Time;
+use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_commands::{Command, Outcome, Reply, pack};
+use ringkeep_membership::chain::TopologyChange;
+use ringkeep_peers::{TransactRequest, current};
+use ringkeep_ring::Topology;
+use ringkeep_ring::shard::ShardId;
+
+/// The records that one transaction looks at. A power of four.
+const RECORDS_MAX: u64 = 256;
+
+impl NodeCore {
+    /// The shards of caches that this member owns, and has to empty.
+    pub(super) fn stale_caches(&self, topology: &Topology) -> BTreeSet<ShardId> {
+        let is_owned = |shard: &ShardId| {
+            let bucket = topology.buckets.get(&shard.bucket);
+            let mine = bucket.zip(self.topology.number());
+            mine.is_some_and(|(bucket, me)| topology.leaders(shard.partition, bucket).contains(&me))
+        };
+        topology.emptying.iter().copied().filter(is_owned).collect()
+    }
+
+    /// Empties those shards, and lets them serve again.
+    pub(super) async fn empty_caches(&self) -> Result<()> {
+        let mut emptied = BTreeSet::new();
+        let mut failure = Ok(());
+        for shard in self.stale_caches(&*current(self.topology.as_ref())?) {
+            match self.discard(shard, Time(u64::MAX), &|| Ok(())).await {
+                Ok(()) => drop(emptied.insert(shard)),
+                Err(error) => failure = Err(error),
+            }
+        }
+        let count = emptied.len();
+        if count > 0 {
+            let deadline = self.env.deadline(self.settings.timeout());
+            self.agreement
+                .propose(&TopologyChange::Emptied(emptied), deadline)
+                .await?;
+            notice::warn(&format!(
+                "{count} shards of caches have lost most of their owners, and start empty"
+            ));
+        }
+        failure
+    }
+
+    /// Deletes the records of a strong shard up to a version. `check` runs before each transaction.
+    pub(crate) async fn discard(
+        &self,
+        shard: ShardId,
+        until: Time,
+        check: &(dyn Fn() -> Result<()> + Sync),
+    ) -> Result<()> {
+        let mut from = Some(Bytes::new());
+        let mut records_max = RECORDS_MAX;
+        while let Some(key) = from.clone() {
+            check()?;
+            match self
+                .discard_page(shard, key, pack([until.0, records_max]))
+                .await
+            {
+                Ok(next) => from = next,
+                // The records are too large for one transaction.
+                Err(error) if error.kind() == ErrorKind::InvalidArgument && records_max > 1 => {
+                    records_max /= 4;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the key at which to go on.
+    async fn discard_page(
+        &self,
+        shard: ShardId,
+        from: Bytes,
+        limits: Bytes,
+    ) -> Result<Option<Bytes>> {
+        let call = Command::Discard.call([from, limits]);
+        let deadline = self.env.deadline(self.settings.timeout());
+        let request = TransactRequest::new(shard, [call], deadline, self.env.trace());
+        let Outcome::Done { replies, .. } = self.route(&request).await?.only()?.outcome else {
+            return Err(Error::new(
+                ErrorKind::QuorumUnavailable,
+                "a shard has got another leader",
+            ));
+        };
+        match replies.first() {
+            Some(Reply::Bulk(next)) => Ok(Some(next.clone())),
+            Some(Reply::Null) => Ok(None),
+            other => Err(Error::invalid(format!(
+                "old keys cannot be deleted: {other:?}"
+            ))),
+        }
+    }
+}
