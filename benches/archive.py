@@ -413,7 +413,7 @@ def main():
             cluster.wait_for_merges()
             for name in sorted(set(chosen), key=list(ROWS).index):
                 for text, is_met in ROWS[name](cluster):
-                    print(f"{name:<8}{text}{'' if is_met else '  MISSED'}", flush=True)
+                    print(f"{name:<9}{text}{'' if is_met else '  MISSED'}", flush=True)
                     misses += not is_met
     return 1 if misses else 0
 

@@ -75,6 +75,8 @@ pub struct Head {
     pub created_ms: u64,
     /// The cluster that may write the archive, and its members.
     pub roster: Roster,
+    /// The encoded topology from which the roster has its members. A survivor that has missed it takes it from here.
+    pub topology: Bytes,
     /// The cluster of generation 1.
     pub origin: ClusterId,
     /// The setting `cluster_name`.

@@ -39,6 +39,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     out.number(head.next_bucket);
     out.number(head.uses_redis);
     out.optional(head.unfinished_restore);
+    out.bytes(&head.topology);
     out.optional(head.strong_ms);
     out.optional(head.eventual_ms);
     out.count(head.marks.len());
@@ -75,6 +76,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         next_bucket: input.number()?,
         uses_redis: input.flag()?,
         unfinished_restore: input.optional()?,
+        topology: input.bytes()?,
         strong_ms: input.optional()?,
         eventual_ms: input.optional()?,
         marks: BTreeMap::from_iter(input.list(|input| Ok((input.shard()?, mark(input)?)))?),

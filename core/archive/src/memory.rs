@@ -61,6 +61,8 @@ pub struct MemoryObjects {
     env: Env,
     bucket: Arc<Mutex<Bucket>>,
     is_cut_off: AtomicBool,
+    /// The further time that each request of this handle takes.
+    delay: Mutex<Duration>,
 }
 
 #[derive(Default, Debug)]
@@ -93,6 +95,7 @@ impl MemoryObjects {
             env: env.clone(),
             bucket: Arc::new(Mutex::new(bucket)),
             is_cut_off: AtomicBool::new(false),
+            delay: Mutex::default(),
         })
     }
 
@@ -103,12 +106,18 @@ impl MemoryObjects {
             env: self.env.clone(),
             bucket: Arc::clone(&self.bucket),
             is_cut_off: AtomicBool::new(false),
+            delay: Mutex::default(),
         })
     }
 
     /// Lets the requests of this handle fail, or work again.
     pub fn set_cut_off(&self, is_cut_off: bool) {
         self.is_cut_off.store(is_cut_off, Ordering::Relaxed);
+    }
+
+    /// Delays each request of this handle before it arrives.
+    pub fn set_delay(&self, delay: Duration) {
+        *self.delay.lock() = delay;
     }
 
     /// Sets the faults for all handles.
@@ -163,7 +172,7 @@ impl MemoryObjects {
     }
 
     async fn travel(&self) -> Result<()> {
-        let delay = self.bucket().delay();
+        let delay = self.bucket().delay() + *self.delay.lock();
         if !delay.is_zero() {
             self.env.sleep(delay).await;
         }

@@ -100,10 +100,16 @@ impl Facts<'_> {
         if view.loss.is_none() || view.is_closing || view.missing.iter().any(keeps_disk) {
             return Stance::Content;
         }
-        if view.epoch < roster.epoch {
-            return Stance::Waits(Wait::NewNodes);
+        // A member that has missed epochs takes them from the head once this claim has stood. It may then miss further ones.
+        let is_behind = view.epoch < roster.epoch;
+        let mut missing = Vec::from_iter(&view.missing);
+        missing.retain(|id| !is_behind || roster.member(id).is_some());
+        // A survivor that was slow for a moment would void the whole claim.
+        missing.retain(|id| self.presence(id) != Presence::Answers);
+        if missing.is_empty() && !is_behind {
+            return Stance::Waits(Wait::Split);
         }
-        Stance::Claims(self.needed(view.missing.iter(), has_replacement))
+        Stance::Claims(self.needed(missing.into_iter(), has_replacement))
     }
 
     /// The time that each member gets to object. It is short only with evidence that its process is gone.

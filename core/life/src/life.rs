@@ -6,7 +6,7 @@ use crate::claims::{Facts, Stance};
 use crate::former::Fate;
 use crate::{
     Action, Claim, Config, Directory, Event, Former, Founding, HeadView, Phase, Probe, Proof,
-    Renewal, Roster, Times, View, Wait, Waits,
+    Renewal, Times, View, Wait, Waits,
 };
 use ringkeep_base::planted;
 
@@ -60,8 +60,8 @@ pub struct Life {
     loader: Option<Sighting>,
     /// The time since another member has voided a claim, or has made one on this member.
     voided: Option<Duration>,
-    /// The last renewal of a claim to which this member has yielded in vain.
-    lapsed: Option<u64>,
+    /// Whether this process has yielded to a claim in vain.
+    has_yielded: bool,
 }
 
 impl Life {
@@ -86,7 +86,7 @@ impl Life {
             claim: None,
             loader: None,
             voided: None,
-            lapsed: None,
+            has_yielded: false,
         }
     }
 
@@ -117,7 +117,12 @@ impl Life {
                 // The missing members may have had no chance to object.
                 self.claim = None;
             }
-            Event::Probed(probe) => self.probe = Some(probe),
+            Event::Probed(probe) => {
+                self.probe = Some(probe);
+                if self.has_met_successor() {
+                    return vec![self.give_way()];
+                }
+            }
             Event::Confirmed | Event::Ready if phase == Phase::Resuming => self.take_place(),
             Event::Ready if phase == Phase::Copying => {
                 self.directory = Directory::Ready;
@@ -282,9 +287,7 @@ impl Life {
             sighting.age += elapsed;
         }
         self.voided = self.voided.map(|age| age + elapsed);
-        // In a split, that happens with each renewal.
-        self.voided
-            .take_if(|age| *age > 3 * self.config.times.renewal);
+        self.voided.take_if(|age| *age > self.config.times.loss);
     }
 
     fn launch(&mut self, id: String, start: u64, directory: Directory, worked_ms: u64) {
@@ -298,7 +301,7 @@ impl Life {
             start,
             directory,
             worked_ms,
-            lapsed: self.lapsed,
+            has_yielded: self.has_yielded,
             // They keep a node from founding the same needless cluster again.
             head: self.head.take(),
             probe: self.probe.take(),
@@ -509,10 +512,13 @@ impl Life {
     fn claim_wait(&self, needed: &Waits) -> Option<Wait> {
         let facts = self.facts()?;
         let left = facts.head.roster.time_left(needed);
-        if self.voided.is_some() && !left.is_zero() {
+        let lag = facts.excessive_lag(needed, self.survivor(), self.worked_ms);
+        // In a split, each claim is voided soon. An operator must not be called while that may still happen.
+        let is_recent = |age: Duration| lag.is_some() || age < 2 * self.config.times.renewal;
+        if self.voided.is_some_and(is_recent) && !left.is_zero() {
             return Some(Wait::Split);
         }
-        if let Some(lag) = facts.excessive_lag(needed, self.survivor(), self.worked_ms) {
+        if let Some(lag) = lag {
             return Some(Wait::Lag(lag));
         }
         if left.is_zero() {
@@ -565,11 +571,7 @@ impl Life {
             return Vec::new();
         }
         let claim = roster.claim_on(&self.id);
-        if roster
-            .claim
-            .as_ref()
-            .is_some_and(|claim| self.yields_to(claim, roster, view))
-        {
+        if claim.is_some_and(|claim| self.yields_to(claim, view)) {
             self.enter(Phase::Yielding);
             return vec![Action::Yield];
         }
@@ -588,21 +590,10 @@ impl Life {
     }
 
     /// Whether this member makes room for a new node instead of objecting. Processes that keep crashing would object
-    /// at each start, and a member with an old topology could never recover.
-    fn yields_to(&self, claim: &Claim, roster: &Roster, view: &View) -> bool {
-        let is_behind = view.epoch < roster.epoch && !view.loss.is_none();
-        let is_named = claim.waited.contains_key(&self.id);
-        let are_others_gone = claim
-            .waited
-            .values()
-            .all(|waited| *waited >= self.config.times.absence);
-        let stands_in_way = match self.phase {
-            Phase::Resuming if is_named && self.lapsed.is_none() => true,
-            Phase::Leaving => false,
-            _ => is_behind && (is_named || are_others_gone),
-        };
-        let is_live_claim = claim.by_new_node && self.lapsed != Some(claim.renewal);
-        stands_in_way && is_live_claim && self.can_start_anew() && !view.is_closing
+    /// at each start.
+    fn yields_to(&self, claim: &Claim, view: &View) -> bool {
+        let has_just_started = self.phase == Phase::Resuming && !self.has_yielded;
+        has_just_started && claim.by_new_node && self.can_start_anew() && !view.is_closing
     }
 
     fn load(&self, head: &HeadView, view: &View) -> Option<Action> {
@@ -619,6 +610,14 @@ impl Life {
         (has_stopped && view.is_archiver).then_some(Action::Load(Some(loader.renewals)))
     }
 
+    /// Whether a member of a cluster that has taken over this one's archive answers under this node's seeds.
+    fn has_met_successor(&self) -> bool {
+        let (Some(view), Some(facts)) = (self.member_view(), self.facts()) else {
+            return false;
+        };
+        facts.head.roster.predecessors.contains(&view.cluster) && facts.has_survivor()
+    }
+
     /// Decides on a head that belongs to another cluster than this member.
     fn face_other_cluster(&mut self, head: &HeadView, view: &View) -> Vec<Action> {
         let Some(facts) = self.facts() else {
@@ -631,7 +630,7 @@ impl Life {
                 view.is_new || view.is_uploaded || self.lacking > times.silence;
             let has_same_name = !self.config.seeds.is_empty() && facts.has_same_name();
             planted!(HeadsProveSuccession => return vec![self.give_way()]);
-            if facts.has_survivor() || has_same_name && has_nothing_to_lose {
+            if self.has_met_successor() || has_same_name && has_nothing_to_lose {
                 return vec![self.give_way()];
             }
             return vec![Action::Probe];
@@ -698,7 +697,7 @@ impl Life {
             .is_some_and(|claim| by_new_node && !claim.by_new_node);
         let is_due = match self.claim {
             Some(_) if is_weaker => true,
-            Some(claim) => claim.age >= self.renewal_pause(),
+            Some(claim) => claim.age >= self.renewal_pause(roster.time_left(needed)),
             None if self.voided.is_some_and(|age| age < times.renewal) => false,
             // Closed members need no claim, unless they keep starting again.
             None if roster.time_left(needed).is_zero() => {
@@ -717,12 +716,18 @@ impl Life {
         })
     }
 
-    fn renewal_pause(&self) -> Duration {
+    /// Each renewal spoils an objection that is under way. So the pauses are long enough for a member with a slow archive.
+    fn renewal_pause(&self, time_left: Duration) -> Duration {
         let usual = self.config.times.renewal;
         let urgent = usual / URGENT_READS;
-        // A process may end soon after its start. Its time counts only once it is in the head.
-        let pause = if self.uptime < usual { urgent } else { usual };
-        // In a slow archive, a member that objects needs longer to get its write in.
+        let pause = if self.uptime < usual {
+            // A process may end soon after its start. Its time counts only once it is in the head.
+            urgent
+        } else if time_left.is_zero() {
+            usual
+        } else {
+            time_left.clamp(urgent, 2 * usual)
+        };
         pause + 3 * self.latency.saturating_sub(urgent)
     }
 
@@ -738,11 +743,7 @@ impl Life {
         let Times {
             absence, renewal, ..
         } = self.config.times;
-        let runs = |member: &crate::Member| {
-            member.closed_start.is_none() && roster.claim_on(&member.id).is_none()
-        };
-        let can_catch_up = view.epoch >= roster.epoch || roster.members.iter().any(runs);
-        let is_in_vain = can_catch_up && self.in_phase > absence + renewal;
+        let is_in_vain = self.in_phase > absence + renewal;
         if roster.claim.is_none() || has_lapsed || is_in_vain {
             return vec![self.resume()];
         }
@@ -751,7 +752,7 @@ impl Life {
 
     /// Serves again after yielding.
     fn resume(&mut self) -> Action {
-        self.lapsed = self.claim.map(|claim| claim.number);
+        self.has_yielded = self.claim.is_some();
         self.enter(Phase::Launching);
         Action::Resume
     }

@@ -13,7 +13,7 @@ pub struct Times {
     /// A newcomer is promoted 10 s after it got ready. It also replaces a member that is silent for this long.
     pub probation: Duration,
 
-    /// A claimant renews its claim every 5 s. The archiver reads the head as often.
+    /// The archiver reads the head every 5 s. A claimant renews its claim after at most twice that.
     pub renewal: Duration,
     /// A claim declares a member dead after 20 s, if its name no longer lists it, or its address has no such process.
     pub absence: Duration,

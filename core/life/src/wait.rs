@@ -25,8 +25,6 @@ pub enum Wait {
     Lag(Duration),
     /// An operator, because the archive belongs to a cluster with other seeds.
     OtherSeeds,
-    /// New nodes, because its own topology is older than the archive.
-    NewNodes,
     /// Its admission, or a recovery, by members that still run.
     Survivors,
     /// An answer of the archive.
@@ -79,7 +77,6 @@ impl fmt::Display for Wait {
                 "the archive, whose cluster has other seeds and has not closed. Give each cluster its own archive. If \
                  that cluster is gone for good, run \"ringkeep recover\"",
             ),
-            Self::NewNodes => f.write_str("the missing members or their replacements, because its own data is out of date"),
             Self::Survivors => f.write_str("the running members of the archive's cluster to admit it"),
             Self::Archive => f.write_str("an answer of the archive"),
             Self::Load => f.write_str("the data that is loaded from the archive"),

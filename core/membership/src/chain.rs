@@ -56,6 +56,8 @@ pub enum TopologyChange {
     Inherit(Box<Inheritance>),
     /// Lets all shards serve, because they are loaded from the archive. Only valid while the topology has this `forced`.
     Open(Epoch),
+    /// Like `Open`, although their data could not be loaded.
+    AbandonLoad(Epoch),
     /// Removes dead members, and lets their shards wait for the archive.
     Recover(Recovery),
     /// Lets these shards of caches serve again, because they are empty.
@@ -166,8 +168,11 @@ impl TopologyChange {
             }
             Self::Inherit(_) if !topology.may_inherit() => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),
-            Self::Open(forced) if *forced != topology.forced => Ok(None),
-            Self::Open(_) if !topology.is_loading_any() => Ok(None),
+            Self::Open(forced) | Self::AbandonLoad(forced) if *forced != topology.forced => {
+                Ok(None)
+            }
+            Self::Open(_) | Self::AbandonLoad(_) if !topology.is_loading_any() => Ok(None),
+            Self::AbandonLoad(_) => Ok(Some(topology.next().with_loading_abandoned())),
             Self::Open(_) => Ok(Some(topology.next().with_loading_ended())),
             Self::Emptied(shards) if topology.emptying.is_disjoint(shards) => Ok(None),
             Self::Emptied(shards) => Ok(Some(topology.next().with_emptied(shards))),

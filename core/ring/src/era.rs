@@ -66,7 +66,10 @@ impl Topology {
             .unwrap_or(u32::MAX)
             .saturating_mul(PASSED_OVER);
         let next_node = self.next_node.checked_add(passed);
-        let next_bucket = self.next_bucket.checked_add(passed);
+        // The numbers of the archive's buckets must not look dropped.
+        let next_bucket = self
+            .next_bucket
+            .checked_add(if self.may_inherit() { 0 } else { passed });
         let (Some(next_node), Some(next_bucket)) = (next_node, next_bucket) else {
             return Err(Error::invalid(
                 "every number of a node or bucket has been used",

@@ -398,12 +398,6 @@ impl Topology {
         node.0 < self.next_node && !self.members.contains_key(&node)
     }
 
-    /// Whether any member has left or was removed.
-    #[must_use]
-    pub fn has_former_members(&self) -> bool {
-        self.next_node as usize > self.members.len() + 1 || !self.departing.is_empty()
-    }
-
     /// Whether this member has left or was removed.
     #[must_use]
     pub fn is_gone(&self, node: NodeNumber) -> bool {

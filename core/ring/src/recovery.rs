@@ -8,7 +8,7 @@ use super::preference::Nodes;
 use super::shard::ShardId;
 use super::{BucketSettings, Kind, Topology, majority, voters};
 use ringkeep_base::ids::Time;
-use ringkeep_base::{BucketId, Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
+use ringkeep_base::{BucketId, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
 
 /// For how long a topology remembers that a shard was loaded. No request is repeated for so long.
 const REMEMBERED_MS: u64 = 3_600_000;
@@ -92,6 +92,29 @@ impl Topology {
         lost
     }
 
+    /// The shards that a member has under a topology which this era has given up, and whose bucket or owners differ here.
+    #[must_use]
+    pub fn undone_shards(&self, before: &Self, id: &str) -> BTreeSet<ShardId> {
+        let mut undone = BTreeSet::new();
+        let (Some(member), true) = (before.member_with_id(id), self.gave_up(before)) else {
+            return undone;
+        };
+        for bucket in before.buckets.values() {
+            for partition in before.partitions_with(bucket.id, b"") {
+                let owners = BTreeSet::from_iter(before.owners(partition, bucket));
+                let now = self
+                    .buckets
+                    .get(&bucket.id)
+                    .map(|now| self.owners(partition, now));
+                if owners.contains(&member.number) && now.map(BTreeSet::from_iter) != Some(owners) {
+                    let bucket = bucket.id;
+                    undone.insert(ShardId { partition, bucket });
+                }
+            }
+        }
+        undone
+    }
+
     /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
     #[must_use]
     pub fn may_have_lost(&self, before: &Self, shard: ShardId) -> bool {
@@ -132,6 +155,15 @@ impl Topology {
             }
         }
         loss
+    }
+
+    /// Whether all present owners of a shard are removed.
+    #[must_use]
+    pub fn is_ownerless(&self, shard: ShardId) -> bool {
+        self.buckets.get(&shard.bucket).is_some_and(|bucket| {
+            let owners = self.replica_set(shard.partition, bucket).present();
+            owners.iter().all(|owner| self.is_removed(*owner))
+        })
     }
 
     /// Whether a shard takes the keys of the archive, or is emptied. In a new cluster, all shards do the former.
@@ -181,38 +213,6 @@ impl Topology {
     pub fn check_range_loaded(&self, bucket: BucketId, prefix: &[u8]) -> Result<()> {
         let mut partitions = self.partitions_with(bucket, prefix);
         partitions.try_for_each(|partition| self.check_loaded(partition, bucket))
-    }
-
-    /// Catches up with an archive that a later epoch has written, whose members are gone. Call `with_era_after` next.
-    #[must_use]
-    pub fn with_later_buckets(
-        &self,
-        epoch: Epoch,
-        buckets: &[BucketSettings],
-        next_bucket: u32,
-    ) -> Self {
-        let mut later = self.clone();
-        later.epoch = epoch;
-        later.next_bucket = next_bucket.max(self.next_bucket);
-        later.sealed = true;
-        later.buckets.clear();
-        for archived in buckets {
-            let mut bucket = BucketSettings {
-                changed: epoch,
-                has_had_local_reads: archived.local_reads,
-                ..archived.clone()
-            };
-            // Owners change only by moves.
-            if let Some(known) = self.buckets.get(&archived.id) {
-                bucket.n = known.n.clone();
-                bucket.r = known.r;
-                bucket.w = known.w;
-                bucket.earlier = known.earlier.clone();
-                bucket.has_had_local_reads |= known.has_had_local_reads;
-            }
-            later.buckets.insert(bucket.id, bucket);
-        }
-        later
     }
 
     /// Returns the first epoch of a new era without the dead. `by` starts it, and only members in `reached` vote.
@@ -285,6 +285,14 @@ impl NextEpoch {
     pub fn with_emptied(mut self, shards: &BTreeSet<ShardId>) -> Topology {
         self.emptying.retain(|shard| !shards.contains(shard));
         self.0
+    }
+
+    /// Returns the next epoch, in which the shards that were to be loaded serve, and count as lost.
+    #[must_use]
+    pub fn with_loading_abandoned(mut self) -> Topology {
+        let partitions = Vec::from_iter(self.loading.iter().map(|shard| shard.partition));
+        self.lost.extend(partitions);
+        self.with_loading_ended()
     }
 
     /// Returns the next epoch, in which the loaded shards serve.

@@ -130,6 +130,10 @@ impl Moves {
             // A majority already knows the new topology, so the first leader will use it, too.
             return Ok(());
         }
+        if topology.is_ownerless(id) {
+            // The next owners already elect the leader. One with half a copy can do so only before the move ends.
+            return self.leader.barrier(id, topology, deadline).await.map(drop);
+        }
         if !survey.is_joint {
             // This elects a leader, or lets it promote its learners once they have caught up.
             self.leader.barrier(id, topology, deadline).await?;

@@ -27,7 +27,8 @@ pub(crate) struct Electorate {
 
 impl Electorate {
     pub(crate) fn of(id: ShardId, topology: &Topology, bucket: &BucketSettings) -> Self {
-        let replicas = topology.replica_set(id.partition, bucket).present().len();
+        let present = topology.replica_set(id.partition, bucket).present();
+        let replicas = present.len();
         let owners = topology.leaders(id.partition, bucket);
         // Both of two owners have each committed batch, so one of them can elect itself if the other's
         // data is damaged.
@@ -46,7 +47,7 @@ impl Electorate {
             epoch,
             needed,
             is_moving,
-            has_lost: owners.len() < replicas,
+            has_lost: present.iter().any(|owner| topology.is_removed(*owner)),
             owners,
         }
     }

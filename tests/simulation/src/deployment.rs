@@ -249,6 +249,11 @@ impl Deployment {
         self.with(replica, |one| one.objects.set_cut_off(is_cut_off));
     }
 
+    /// Delays each request of a replica to the bucket.
+    pub fn slow_down_bucket(&self, replica: u32, delay: Duration) {
+        self.with(replica, |one| one.objects.set_delay(delay));
+    }
+
     /// Cuts some replicas off from all others that run.
     pub fn split_off(&self, side: &[u32]) {
         let mut others = self.running();

@@ -254,6 +254,7 @@ pub(crate) fn full_head() -> Head {
         next_bucket: 14,
         uses_redis: true,
         unfinished_restore: Some(u64::MAX),
+        topology: "encoded".into(),
         marks: [(shard(0), Mark::Position(position)), (shard(1), mark())].into(),
         ..complete()
     }

@@ -179,11 +179,18 @@ impl Administration {
     ) -> Result<()> {
         while !self.gate.is_closed() {
             let topology = self.topology.current().ok_or_else(no_cluster)?;
-            if !topology.members.contains_key(&number) {
+            if topology.members.contains_key(&number) {
+                report_progress(progress, &topology, number, total, "taken over");
+            } else if topology.is_loading_any() {
+                let obstacle = self.archive_status.load_obstacle();
+                if !obstacle.retryable() {
+                    return Err(obstacle.maybe_applied_if(true));
+                }
+                progress.set(share(total, total + 1), obstacle.message());
+            } else {
                 progress.set(1.0, format!("all {total} partitions are taken over"));
                 return Ok(());
             }
-            report_progress(progress, &topology, number, total, "taken over");
             self.env.sleep(POLL_INTERVAL).await;
         }
         Err(Error::new(

@@ -11,6 +11,7 @@ use ringkeep_base::{BucketId, Error, ErrorKind, Result};
 use ringkeep_life::{Life, Member, Phase, Renewal, Roster};
 use ringkeep_peers::current;
 use ringkeep_ring::{Kind, Topology};
+use ringkeep_wire::control::{Peer, decode_topology, encode_topology};
 
 /// A change of the head. It may run several times.
 pub(super) type HeadChange<'a> = &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync);
@@ -60,6 +61,28 @@ impl HeadWriter {
             ));
         }
         self.check_directory(head)
+    }
+
+    /// Takes the topology of a head, if this member has missed it. Its own may name owners that have given their data away.
+    pub(super) async fn catch_up_with(&self, head: &Head) -> Result<()> {
+        if !self.core.topology.is_behind(head.roster.epoch) {
+            return Ok(());
+        }
+        self.check_own(head)?;
+        let later = decode_topology(&head.topology)?;
+        let mut peers = Vec::new();
+        for member in &head.roster.members {
+            peers.extend(later.member_with_id(&member.id).map(|known| Peer {
+                number: known.number,
+                address: member.address.clone(),
+                start: 0,
+            }));
+        }
+        self.core.topology.learn(later).await?;
+        for peer in &peers {
+            self.core.topology.take_peer(peer);
+        }
+        Ok(())
     }
 
     /// Creates the archive for this cluster, unless it exists. Returns its head.
@@ -184,6 +207,9 @@ impl HeadWriter {
         let awaits_buckets = topology.opening && head.restore.is_some();
         if topology.epoch >= head.roster.epoch && !awaits_buckets {
             self.stamp_buckets(head, &topology);
+        }
+        if topology.epoch >= head.roster.epoch {
+            head.topology = encode_topology(&topology);
         }
         let members = self.members(head, &topology);
         head.roster

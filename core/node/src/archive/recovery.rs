@@ -16,7 +16,7 @@ use ringkeep_archive::{Head, Mark, Restore};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{Error, NodeNumber, Result};
-use ringkeep_life::Waits;
+use ringkeep_life::{Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_ring::preference::Nodes;
@@ -35,11 +35,13 @@ pub(crate) struct Plan {
     lost: BTreeMap<ShardId, Nodes>,
     /// The head, if the cluster has an archive.
     head: Option<Arc<Head>>,
+    /// How far the archive reaches, if it is complete.
+    reach: Option<Reach>,
     /// Whether the archive is known to be damaged.
     is_damaged: bool,
     /// The other members that do not answer, and stay members.
     absent: BTreeSet<NodeNumber>,
-    /// The ids of the dead. The head may know more of them than the topology.
+    /// The ids of the dead.
     dead: BTreeSet<String>,
 }
 
@@ -75,6 +77,12 @@ impl HeadWriter {
     /// Declares the members dead that do not answer, if the claim has given each its time.
     pub(crate) async fn recover(&self, needed: &Waits) -> Result<()> {
         let _turn = self.core.agreement.rebuilding.lock().await;
+        if let Some(head) = self.archive.known_head()
+            && self.core.topology.is_behind(head.roster.epoch)
+        {
+            // The claim and the loss are then judged again.
+            return self.catch_up_with(&head).await;
+        }
         let plan = Plan::of_recovery(&self.core).await?;
         let Some(head) = &plan.head else {
             return Err(overtaken("it is no longer this cluster's"));
@@ -88,7 +96,7 @@ impl HeadWriter {
                 time.ok_or_else(|| overtaken("further members are missing"))?,
             );
         }
-        if plan.era.is_none() && plan.lost.is_empty() || head.roster.epoch > plan.topology.epoch {
+        if plan.era.is_none() && plan.lost.is_empty() {
             return Err(overtaken("the members have changed meanwhile"));
         }
         plan.carry_out(&self.core, &waits, Check::Segments).await
@@ -101,12 +109,7 @@ impl HeadWriter {
         let topology = self.topology()?;
         let Some(restore) = &head.restore else {
             // Other members have finished the recovery.
-            let deadline = self.core.env.deadline(self.core.settings.timeout());
-            return self
-                .core
-                .topology
-                .refresh(head.roster.epoch, deadline)
-                .await;
+            return self.catch_up_with(&head).await;
         };
         if let Some(era) = &restore.era {
             return self.core.agreement.begin_era(decode_topology(era)?).await;
@@ -157,8 +160,8 @@ impl Plan {
     /// `InvalidArgument` if there is nothing to do, and errors of the archive.
     pub(crate) async fn of_recovery(core: &Arc<NodeCore>) -> Result<Self> {
         let me = core.topology.number().ok_or_else(no_cluster)?;
-        let (mut topology, reports) = core.agreement.survey().await?;
-        let head = own_head(core, &topology).await?;
+        let head = own_head(core).await?;
+        let (topology, reports) = core.agreement.survey().await?;
         let mut reached = BTreeSet::from_iter(reports.into_keys());
         let mut dead = head
             .as_ref()
@@ -172,18 +175,7 @@ impl Plan {
                 dead.extend(member.ephemeral.then_some(member.number));
             }
         }
-        let mut needs_era = topology.loss(&absent).lacks_voters;
-        if let Some(head) = head
-            .as_ref()
-            .filter(|head| head.roster.epoch > topology.epoch)
-        {
-            topology = Arc::new(topology.with_later_buckets(
-                head.roster.epoch,
-                &head.buckets,
-                head.next_bucket,
-            ));
-            needs_era = true;
-        }
+        let needs_era = topology.loss(&absent).lacks_voters;
         if !needs_era && dead.is_empty() {
             // This fails with the reason why there is nothing to recover.
             topology.with_era(me, &reached)?;
@@ -191,21 +183,8 @@ impl Plan {
         let mut plan = Self::new(core, topology, head, dead).await?;
         if needs_era {
             plan.era = Some(plan.topology.with_era_after(&plan.recovery, me, &reached)?);
-            plan.bury_unknown_members();
         }
         Ok(plan)
-    }
-
-    /// A new era does not have the members that only the head knows.
-    fn bury_unknown_members(&mut self) {
-        let Some(Head { roster, .. }) = self.head.as_deref() else {
-            return;
-        };
-        if roster.epoch >= self.topology.epoch {
-            let ids = roster.members.iter().map(|member| member.id.clone());
-            self.dead
-                .extend(ids.filter(|id| self.topology.member_with_id(id).is_none()));
-        }
     }
 
     /// Plans to remove one member.
@@ -220,7 +199,8 @@ impl Plan {
         if topology.lost_shards(&dead).is_empty() {
             return Self::new(core, topology, None, dead).await;
         }
-        let head = own_head(core, &topology).await?;
+        let head = own_head(core).await?;
+        let topology = core.topology.current().ok_or_else(no_cluster)?;
         if let Some(head) = &head {
             // After the verdict, the member is out, so the voters must be able to follow.
             let (_, reports) = core.agreement.survey().await?;
@@ -229,7 +209,7 @@ impl Plan {
                 .iter()
                 .copied()
                 .filter(|voter| !reports.contains_key(voter));
-            if topology.loss(&absent.collect()).lacks_voters || head.roster.epoch > topology.epoch {
+            if topology.loss(&absent.collect()).lacks_voters {
                 return Err(overtaken(
                     "no majority of the voters can be reached: run \"ringkeep recover\" first",
                 ));
@@ -265,7 +245,12 @@ impl Plan {
             let lifted = Time::from_unix_ms(lifted_ms + 2 * core.settings.storage.clock_lease_ms);
             recovery.floor = version_floor(&core.settings, &core.env, 0).max(lifted);
         }
+        let reach = match &head {
+            Some(head) => head.reach(),
+            None => core.archive_status.reach(),
+        };
         Ok(Self {
+            reach: (reach.strong_ms > 0 && reach.eventual_ms > 0).then_some(reach),
             topology,
             recovery,
             era: None,
@@ -349,12 +334,12 @@ impl Plan {
     }
 }
 
-/// The head, if this member has an archive that belongs to its cluster.
-async fn own_head(core: &Arc<NodeCore>, topology: &Topology) -> Result<Option<Arc<Head>>> {
-    let Some(archive) = core.archive_status.archive() else {
+/// The head, if this member has an archive that belongs to its cluster. The member then has its topology.
+async fn own_head(core: &Arc<NodeCore>) -> Result<Option<Arc<Head>>> {
+    let Some(writer) = HeadWriter::of(core) else {
         return Ok(None);
     };
-    let head = archive.read_head().await.map_err(|error| {
+    let head = writer.archive.read_head().await.map_err(|error| {
         let text = format!(
             "the archive may have more data than the remaining members, but cannot be read: {}. To go on without it, \
              restart this node without the setting archive",
@@ -362,7 +347,15 @@ async fn own_head(core: &Arc<NodeCore>, topology: &Topology) -> Result<Option<Ar
         );
         Error::new(error.kind(), text)
     })?;
-    Ok(head.filter(|head| head.roster.cluster == topology.cluster))
+    let cluster = writer.topology()?.cluster;
+    let Some(head) = head.filter(|head| head.roster.cluster == cluster) else {
+        return Ok(None);
+    };
+    writer.catch_up_with(&head).await?;
+    if core.topology.is_behind(head.roster.epoch) {
+        return Err(overtaken("another recovery is under way: try again"));
+    }
+    Ok(Some(head))
 }
 
 impl fmt::Display for Plan {
@@ -378,7 +371,7 @@ impl fmt::Display for Plan {
         }
         if self.era.is_some() {
             f.write_str(". The members that answer become the voters. Changes that they have missed are undone, such as a new \
-                 bucket with its data")?;
+                 bucket or a move of partitions, with their data")?;
         }
         let has_closed = |head: &&Arc<Head>| self.dead.iter().all(|id| head.roster.has_closed(id));
         let head = self
@@ -389,6 +382,7 @@ impl fmt::Display for Plan {
         let at_risk = self
             .topology
             .lost_shards(&(&self.recovery.dead | &self.absent));
+        let reach = if self.is_damaged { None } else { self.reach };
         let mut buckets = BTreeMap::new();
         if !is_uploaded && !self.dead.is_empty() {
             for shard in at_risk.keys() {
@@ -406,7 +400,6 @@ impl fmt::Display for Plan {
         }
         for (id, shards) in buckets {
             let bucket = &self.topology.buckets[&id];
-            let reach = head.map(|head| head.reach());
             let since = match reach {
                 Some(reach) if bucket.kind == Kind::Strong => {
                     format!("writes since {}", rfc3339(reach.strong_ms))

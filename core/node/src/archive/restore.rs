@@ -179,6 +179,11 @@ impl HeadWriter {
             return Err(overtaken("the members have not agreed on the recovery yet"));
         }
         if let Some(restore) = &head.restore {
+            let has_given_up =
+                topology.version_floor >= restore.floor && !topology.is_loading_any();
+            if has_given_up && !restore.shards.is_empty() {
+                return self.forget_load(restore.floor).await;
+            }
             Load::new(self, &head, restore, replaced).run().await?;
             if topology.opening {
                 log_restored(&head);
@@ -187,26 +192,31 @@ impl HeadWriter {
         self.propose(TopologyChange::Open(topology.forced)).await
     }
 
-    /// Lets the shards serve with what they have, because their data cannot be read. The archive then follows them.
+    /// Lets the shards serve with what they have, because their data cannot be read. `load` then tells the head.
     pub(crate) async fn abandon_load(&self, forced: Epoch) -> Result<()> {
-        let abandon = |head: &mut Head| {
-            for shard in head
-                .restore
-                .take()
-                .iter()
-                .flat_map(|restore| &restore.shards)
-            {
-                head.marks.remove(shard);
-            }
+        self.propose(TopologyChange::AbandonLoad(forced)).await?;
+        notice::error(
+            "the load from the archive was given up, so its shards may lack writes of any age: try \
+             \"ringkeep restore --merge\" with an earlier point",
+        );
+        Ok(())
+    }
+
+    /// Lets the archive follow the shards whose load was given up.
+    async fn forget_load(&self, floor: Time) -> Result<()> {
+        let forget = |head: &mut Head| {
+            let Some(restore) = head.restore.take_if(|restore| restore.floor == floor) else {
+                return Ok(());
+            };
+            head.marks
+                .retain(|shard, _| !restore.shards.contains(shard));
             // The dead may have the only copies now.
             if let Some(verdict) = &mut head.roster.verdict {
                 verdict.reach = Reach::default();
             }
             Ok(())
         };
-        // The head may be what is damaged. The archiver then reports that.
-        let _abandoned = self.change(&abandon).await;
-        self.propose(TopologyChange::Open(forced)).await
+        self.change(&forget).await.map(drop)
     }
 
     pub(super) async fn propose(&self, change: TopologyChange) -> Result<()> {
@@ -304,13 +314,12 @@ impl<'a> Load<'a> {
     async fn await_owners(&self) -> Result<()> {
         loop {
             let topology = self.writer.topology()?;
-            let is_ownerless = |shard: &ShardId| {
-                let bucket = topology.buckets.get(&shard.bucket);
-                let owners =
-                    bucket.map(|bucket| topology.replica_set(shard.partition, bucket).present());
-                owners.is_some_and(|owners| owners.iter().all(|owner| topology.is_removed(*owner)))
-            };
-            if !self.restore.shards.iter().any(is_ownerless) {
+            if !self
+                .restore
+                .shards
+                .iter()
+                .any(|shard| topology.is_ownerless(*shard))
+            {
                 return Ok(());
             }
             self.writer.core.topology.newer_than(topology.epoch).await;

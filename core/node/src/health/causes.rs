@@ -1,5 +1,7 @@
 //! The notes of a status about members that do not answer: the cause, and the command that ends it.
 
+use std::collections::BTreeSet;
+
 use ringkeep_base::CollectMap;
 use ringkeep_base::NodeNumber;
 use ringkeep_base::settings::Settings;
@@ -62,6 +64,10 @@ pub(super) fn absence_notes(
     let are_newcomers = absent
         .iter()
         .all(|member| topology.is_on_probation(number(member)));
+    let missing = BTreeSet::from_iter(absent.iter().map(|member| number(member)));
+    let lacks_only_caches = absent.iter().all(is_ephemeral)
+        && topology.loss(&missing).is_none()
+        && !topology.lost_cache_shards(&missing).is_empty();
     let consequence = match topology.partitions - partitions_available {
         0 if has_voters || are_newcomers => None,
         0 => Some(format!(
@@ -71,6 +77,10 @@ pub(super) fn absence_notes(
         lacking if are_newcomers => Some(format!(
             "{lacking} of {} partitions wait for new members that do not answer: wait until they have returned \
             to their owners",
+            topology.partitions
+        )),
+        lacking if lacks_only_caches => Some(format!(
+            "caches lack a quorum in {lacking} of {} partitions: these start empty once the missing members are removed",
             topology.partitions
         )),
         lacking => Some(format!(
@@ -107,7 +117,7 @@ pub(super) fn absence_notes(
             }
         } else if !proven.iter().any(|other| other.number == number(member)) {
             "it is removed soon, unless it returns".to_owned()
-        } else if live < members_min(settings) {
+        } else if live < members_min(settings) && !lacks_only_caches {
             "it stays a member until a new replica takes its place. Start one".to_owned()
         } else {
             format!(

@@ -19,11 +19,14 @@ pub(super) fn shortage_note(
         .filter(|member| reachable.contains(&member.number))
         .count();
     let needed = members_min(settings);
-    (is_ephemeral(settings) && live < needed).then(|| {
-        format!(
-            "only {live} of {needed} members have the data: start more replicas, or lower expect"
-        )
-    })
+    let has_newcomers = reachable.iter().any(|node| topology.is_on_probation(*node));
+    let remedy = if has_newcomers {
+        "new ones are taking their places"
+    } else {
+        "start more replicas, or lower expect"
+    };
+    (is_ephemeral(settings) && live < needed)
+        .then(|| format!("only {live} of {needed} members have the data: {remedy}"))
 }
 
 pub(super) fn probation_notes(topology: &Topology) -> Vec<String> {

@@ -11,6 +11,7 @@ use super::{Incarnation, Incarnations, marks};
 use crate::NodeCore;
 use crate::archive::{Check, HeadWriter, is_permanent};
 use crate::ephemeral::notice;
+use crate::topology::REMOVED_REMEDY;
 use ringkeep_archive::Head;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, Result};
@@ -173,10 +174,9 @@ fn tell_head(core: &NodeCore, read: Result<Option<Arc<Head>>>) {
 }
 
 fn overtaken() -> Error {
-    Error::invalid(
-        "the cluster has gone on without this node, or another one has taken over its archive, so this node's data is \
-         out of date: start it on an empty directory. With ephemeral and seeds, it sets its writes aside first",
-    )
+    Error::invalid(format!(
+        "the cluster has gone on without this node, or another one has taken over its archive: {REMOVED_REMEDY}"
+    ))
 }
 
 impl Running {

@@ -11,6 +11,7 @@ use crate::NodeCore;
 use crate::ephemeral::notice;
 use crate::features::capabilities;
 use crate::lifecycle::{Host, LeaveUntil, start};
+use crate::topology::REMOVED_REMEDY;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::sync::Mutex;
@@ -65,10 +66,9 @@ impl Incarnations {
         {
             (no_disk(&host)?, Incarnation::Applicant(former))
         } else {
-            return Err(Error::invalid(
-                "the node of this directory has left the cluster or was removed: start it on an empty \
-                    directory, as a new node. With ephemeral and seeds, it does that by itself",
-            ));
+            return Err(Error::invalid(format!(
+                "the node of this directory has left the cluster or was removed: {REMOVED_REMEDY}"
+            )));
         };
         let core = start(&host, host.settings.clone(), engine, listener, incarnation).await?;
         let incarnations = Arc::new(Self {

@@ -14,9 +14,9 @@ use ringkeep_archive::{
     Archive, Change, Content, Head, Mark, Objects, RunWriter, open_objects, set_aside_url,
 };
 use ringkeep_base::dates::rfc3339;
-use ringkeep_base::ids::Time;
+use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::sync::Mutex;
-use ringkeep_base::{BucketId, Env, Error, ErrorKind, Result, Settings};
+use ringkeep_base::{Env, Error, ErrorKind, Result, Settings};
 use ringkeep_causality::encoding;
 use ringkeep_eventual::replica::StoredCopies;
 use ringkeep_life::{Proof, Unsaved};
@@ -29,8 +29,8 @@ use ringkeep_strong::ShardSnapshot;
 /// The folder in the data directory.
 const FOLDER: &str = "unsaved";
 
-/// For each bucket, the time of the first write that the cluster may lack, in Unix milliseconds.
-type Since<'a> = &'a (dyn Fn(&BucketSettings) -> Option<u64> + Sync);
+/// For each shard, the time of the first write that the cluster may lack, in Unix milliseconds.
+type Since<'a> = &'a (dyn Fn(ShardId, Kind) -> Option<u64> + Sync);
 
 /// The places to which a node sets writes aside.
 #[derive(Debug)]
@@ -41,10 +41,20 @@ pub(crate) struct SetAside {
     folder: PathBuf,
     /// Takes the place of the folder in the simulation.
     objects: Option<Arc<dyn Objects>>,
-    /// The former members whose writes are in the folder.
+    /// The names of the writes in the folder.
     kept: Mutex<Vec<String>>,
-    /// The member and the outcome of the last attempt. A node that closes may ask while its driver does.
-    last: tokio::sync::Mutex<Option<(String, Result<(), String>)>>,
+    /// A node that closes may ask while its driver does.
+    last: tokio::sync::Mutex<Option<Attempt>>,
+}
+
+/// The attempts to save one state of a directory.
+#[derive(Debug)]
+struct Attempt {
+    member: String,
+    epoch: Epoch,
+    /// The name of the place. It has the time, because a member can set writes aside more than once.
+    name: String,
+    outcome: Result<(), String>,
 }
 
 /// The shards with writes that the cluster may lack. Each is saved as a whole, because queues and collections consist
@@ -114,26 +124,26 @@ impl SetAside {
         member: &str,
         unsaved: Unsaved,
     ) -> Result<Proof> {
-        self.save_since(engine, member, &|bucket| match bucket.kind {
+        self.save_since(engine, member, &|_, kind| match kind {
             Kind::Strong => unsaved.strong_since_ms,
             Kind::Eventual => unsaved.eventual_since_ms,
         })
         .await
     }
 
-    /// Like `save`, for whole buckets that the cluster lacks. It goes on if the caller gives up.
-    pub(crate) async fn save_buckets(
+    /// Like `save`, for whole shards of a member that goes on. It goes on if the caller gives up.
+    pub(crate) async fn save_shards(
         self: &Arc<Self>,
         engine: &Arc<dyn Engine>,
-        name: String,
-        buckets: BTreeSet<BucketId>,
+        member: String,
+        shards: BTreeSet<ShardId>,
     ) -> Result<()> {
         let set_aside = Arc::clone(self);
         let engine = Arc::clone(engine);
         let (sender, saved) = tokio::sync::oneshot::channel();
         self.env.spawn(async move {
-            let since = |bucket: &BucketSettings| buckets.contains(&bucket.id).then_some(0);
-            let _heard = sender.send(set_aside.save_since(engine.as_ref(), &name, &since).await);
+            let since = |shard, _| shards.contains(&shard).then_some(0);
+            let _heard = sender.send(set_aside.save_since(engine.as_ref(), &member, &since).await);
         });
         let closed = |_| Error::new(ErrorKind::Closed, "the store was closed");
         saved.await.map_err(closed)?.map(drop)
@@ -147,38 +157,46 @@ impl SetAside {
         since: Since<'_>,
     ) -> Result<Proof> {
         let mut last = self.last.lock().await;
-        if matches!(&*last, Some((name, Ok(()))) if name == member) {
+        let capabilities = crate::features::capabilities(&self.env);
+        let topology = NodeTopology::stored(engine, capabilities).transpose();
+        let Some(topology) = topology else {
+            return Ok(Proof::NeverServed);
+        };
+        let epoch = topology
+            .as_ref()
+            .map(|known| known.epoch)
+            .unwrap_or_default();
+        last.take_if(|attempt| attempt.member != member || attempt.epoch != epoch);
+        let attempt = last.get_or_insert_with(|| Attempt {
+            member: member.to_owned(),
+            epoch,
+            name: format!("{member}-{}", self.env.unix_ms()),
+            outcome: Err(String::new()),
+        });
+        if attempt.outcome.is_ok() {
             return Ok(Proof::SetAside);
         }
-        let saved = self.save_once(engine, member, since).await;
-        let outcome = saved
-            .as_ref()
-            .map(drop)
-            .map_err(|error| error.message().to_owned());
-        let outcome = Some((member.to_owned(), outcome));
-        if let Err(error) = &saved
-            && *last != outcome
+        let saved = async { self.save_once(engine, &topology?, attempt, since).await }.await;
+        let outcome = saved.clone().map_err(|error| error.message().to_owned());
+        if let Err(reason) = &outcome
+            && attempt.outcome != outcome
         {
             notice::error(&format!(
-                "this node cannot set aside writes that the cluster may lack: {}. It takes no part in the cluster \
-                 until it has. Keep its directory",
-                error.message()
+                "this node cannot set aside writes that the cluster may lack: {reason}. It takes no part in the \
+                 cluster until it has. Keep its directory"
             ));
         }
-        *last = outcome;
-        saved
+        attempt.outcome = outcome;
+        saved.map(|()| Proof::SetAside)
     }
 
     async fn save_once(
         &self,
         engine: &dyn Engine,
-        member: &str,
+        topology: &Topology,
+        attempt: &Attempt,
         since: Since<'_>,
-    ) -> Result<Proof> {
-        let capabilities = crate::features::capabilities(&self.env);
-        let Some(topology) = &NodeTopology::stored(engine, capabilities)? else {
-            return Ok(Proof::NeverServed);
-        };
+    ) -> Result<()> {
         let directory = Directory {
             engine,
             copies: StoredCopies::load(engine, topology.partitions)?,
@@ -186,17 +204,17 @@ impl SetAside {
         };
         let finding = self.find(&directory, since).await?;
         if finding.shards.is_empty() {
-            return Ok(Proof::SetAside);
+            return Ok(());
         }
-        let url = self.write_somewhere(&directory, &finding, member).await?;
+        let Attempt { member, name, .. } = attempt;
+        let url = self.write_somewhere(&directory, &finding, name).await?;
         notice::error(&format!(
-            "{member} has set aside {}, because the cluster may lack them. To add the keys that are \
-             missing, run: ringkeep restore --merge '{}'",
+            "{member} has set aside {}, because the cluster may lack them. To add the keys that are missing, run: \
+             ringkeep restore --merge '{}'",
             finding.describe(topology),
-            set_aside_url(&url, member)
+            set_aside_url(&url, name)
         ));
-
-        Ok(Proof::SetAside)
+        Ok(())
     }
 
     /// Whether an earlier process may have left writes in the folder.
@@ -210,52 +228,61 @@ impl SetAside {
     /// If the folder cannot be read, or the archive cannot be written.
     pub(crate) async fn upload_kept(&self) -> Result<bool> {
         let local = self.local()?;
-        let members = local.list_set_aside().await?;
-        self.kept.lock().clone_from(&members);
+        let names = local.list_set_aside().await?;
+        self.kept.lock().clone_from(&names);
         let (Some(archive), Some(url)) = (&self.archive, &self.settings.archive) else {
-            return Ok(!members.is_empty());
+            return Ok(!names.is_empty());
         };
-        for member in &members {
-            local.move_set_aside(member, archive).await?;
-            self.kept.lock().retain(|kept| kept != member);
-            let url = set_aside_url(url, member);
-            notice::warn(&format!(
-                "the writes that {member} has set aside have moved to {url}"
-            ));
+        for name in &names {
+            local.move_set_aside(name, archive).await?;
+            self.kept.lock().retain(|kept| kept != name);
+            let url = set_aside_url(url, name);
+            notice::warn(&format!("writes that were set aside have moved to {url}"));
         }
         Ok(false)
     }
 
     /// Names the writes in the folder, for the status.
     pub(crate) fn note(&self) -> Option<String> {
-        let url = set_aside_url(&self.local_url(), self.kept.lock().first()?);
+        let kept = self.kept.lock();
+        let url = set_aside_url(&self.local_url(), kept.first()?);
+        let others = match kept.len() - 1 {
+            0 => String::new(),
+            count => format!(", and likewise the {count} other folders beside that one"),
+        };
         Some(format!(
             "it has set aside writes that the cluster may lack. Load them on its machine with \
-             \"ringkeep restore --merge {url}\", then delete {}",
+             \"ringkeep restore --merge {url}\"{others}. Then delete {}",
             self.folder.display()
         ))
     }
 
     async fn find(&self, directory: &Directory<'_>, since: Since<'_>) -> Result<Finding> {
         let mut finding = Finding::default();
-        for bucket in directory.topology.buckets.values() {
-            let is_kept = bucket.max_bytes.is_none() || self.settings.archive_caches;
-            let (Some(since_ms), true) = (since(bucket), is_kept) else {
-                continue;
-            };
-            // The clock that dated a write may have been behind.
-            let earliest_ms = since_ms.saturating_sub(self.settings.limits.clock_skew_ms);
-            let doubtful = Time::from_unix_ms(earliest_ms)..Time::from_unix_ms(since_ms);
+        let is_kept =
+            |bucket: &&BucketSettings| bucket.max_bytes.is_none() || self.settings.archive_caches;
+        for bucket in directory.topology.buckets.values().filter(is_kept) {
             for partition in directory.topology.partitions_with(bucket.id, b"") {
                 let shard = ShardId {
                     partition,
                     bucket: bucket.id,
                 };
+                let Some(since_ms) = since(shard, bucket.kind) else {
+                    continue;
+                };
+                // The clock that dated a write may have been behind.
+                let earliest_ms = since_ms.saturating_sub(self.settings.limits.clock_skew_ms);
+                let doubtful = Time::from_unix_ms(earliest_ms)..Time::from_unix_ms(since_ms);
                 finding
                     .examine(directory, shard, bucket.kind, &doubtful)
                     .await?;
             }
         }
+        // After a recovery, versions are ahead of the clocks.
+        let now = Time::from_unix_ms(self.env.unix_ms());
+        finding.times = finding
+            .times
+            .map(|(first, last)| (first.min(now), last.min(now)));
         Ok(finding)
     }
 
@@ -264,13 +291,10 @@ impl SetAside {
         &self,
         directory: &Directory<'_>,
         finding: &Finding,
-        member: &str,
+        name: &str,
     ) -> Result<String> {
         if let (Some(archive), Some(url)) = (&self.archive, &self.settings.archive)
-            && self
-                .write(archive, directory, finding, member)
-                .await
-                .is_ok()
+            && self.write(archive, directory, finding, name).await.is_ok()
         {
             return Ok(url.clone());
         }
@@ -278,9 +302,9 @@ impl SetAside {
             files::create_private_directory(&self.folder)
                 .map_err(|error| Error::io(self.folder.display(), error))?;
         }
-        self.write(&*self.local()?, directory, finding, member)
+        self.write(&*self.local()?, directory, finding, name)
             .await?;
-        self.kept.lock().push(member.to_owned());
+        self.kept.lock().push(name.to_owned());
         Ok(self.local_url())
     }
 
@@ -289,10 +313,10 @@ impl SetAside {
         place: &Archive,
         directory: &Directory<'_>,
         finding: &Finding,
-        member: &str,
+        name: &str,
     ) -> Result<()> {
         let topology = directory.topology;
-        let archive = place.set_aside_by(member);
+        let archive = place.set_aside_by(name);
         let head = Head {
             version: topology.version,
             created_ms: self.env.unix_ms(),
@@ -328,7 +352,7 @@ impl SetAside {
             Ok(())
         };
         archive.change(&complete).await?;
-        place.finish_set_aside(member).await
+        place.finish_set_aside(name).await
     }
 
     /// Opens the folder. An operator may have deleted it since the last time.
@@ -386,7 +410,13 @@ impl Finding {
                 self.shards.insert(shard, kind);
                 if !doubtful.contains(written) {
                     let (first, last) = self.times.unwrap_or((*written, *written));
-                    self.times = Some((first.min(*written), last.max(*written)));
+                    // A version may be later than its write, but the write is not earlier than the archive's reach.
+                    let earliest = if doubtful.end == Time(0) {
+                        *written
+                    } else {
+                        doubtful.end
+                    };
+                    self.times = Some((first.min(earliest), last.max(*written)));
                     self.keys += 1;
                 }
             }
@@ -403,7 +433,7 @@ impl Finding {
         let names = Vec::from_iter(names).join(", ");
         match self.times {
             Some((first, last)) => format!(
-                "its writes to {} keys in the buckets {names}, from {} to {}",
+                "its writes to at most {} keys in the buckets {names}, between {} and {}",
                 self.keys,
                 rfc3339(first.unix_ms()),
                 rfc3339(last.unix_ms())

@@ -250,10 +250,10 @@ impl Agreement {
         }
         let mut absent = BTreeSet::from_iter(self.topology.missed().into_keys());
         absent.insert(number);
-        if self.settings.archive.is_some() && !topology.lost_shards(&absent).is_empty() {
+        if !topology.lost_shards(&absent).is_empty() {
             let text = format!(
-                "the archive may have writes that only {id} and other missing members had: run \
-                \"ringkeep remove {id} --force\", which loads them, and join without replace"
+                "some writes may have been only on {id} and other missing members: start them again. Or run \
+                \"ringkeep remove {id} --force\", which shows the loss and uses the archive, and join without replace"
             );
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }

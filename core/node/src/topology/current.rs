@@ -183,7 +183,7 @@ impl NodeTopology {
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch)?;
-        self.save_undone_buckets(&topology).await?;
+        self.save_undone_shards(&topology).await?;
         let stored = async {
             if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
                 for engine in engines(&serving) {

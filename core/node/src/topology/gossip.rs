@@ -226,15 +226,9 @@ impl Gossip {
     }
 
     /// Asks the nodes under the seeds that are no members whether they have gone on without this one. A member that
-    /// was removed during a split may have begun a later era with `recover`. Nobody else would dial it again.
+    /// was removed during a split may have begun a later era with `recover`, or a new cluster may have replaced this
+    /// one. Nobody else would dial them.
     fn ask_strangers(self: &Arc<Self>) {
-        if !self
-            .topology
-            .current()
-            .is_some_and(|topology| topology.has_former_members())
-        {
-            return;
-        }
         for seed in self.settings.seeds.clone() {
             let gossip = Arc::clone(self);
             self.env.spawn(async move {
@@ -267,6 +261,9 @@ impl Gossip {
             }
             Err(error) if matches!(error.detail(), Detail::FormerMember) => {
                 self.gate.depart(&error)
+            }
+            Err(error) if matches!(error.detail(), Detail::ForeignCluster) => {
+                self.problems.meet_foreign(address.to_owned())
             }
             _ => {}
         }

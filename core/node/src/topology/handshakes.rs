@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::NodeTopology;
+use super::{NodeTopology, REMOVED_REMEDY};
 use crate::health::ProblemMonitor;
 use crate::lifecycle::{Identity, NodeContext};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -373,10 +373,7 @@ impl Handshakes {
             return Ok(());
         };
         if topology.is_removed(number) || topology.is_former(number) {
-            let reason = format!(
-                "n{number} has left the cluster or was removed; start it on an empty directory, as a new node. If it \
-                 was removed by force, keep the old one: with ephemeral and seeds, it sets its writes aside"
-            );
+            let reason = format!("n{number} has left the cluster or was removed; {REMOVED_REMEDY}");
             return Err(Rejection {
                 metric: "hello_departed",
                 reason,

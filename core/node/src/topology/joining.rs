@@ -127,7 +127,8 @@ impl Joining {
             format!("{missing}; ")
         };
         format!(
-            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}. {advice}"
+            "this node does not belong to a cluster yet: {missing}no seed has accepted it{reasons}. Its phase is {}. {advice}",
+            self.life.phase().name()
         )
     }
 

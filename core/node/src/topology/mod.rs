@@ -34,4 +34,5 @@ pub(crate) use paxos::{AcceptorState, Paxos};
 pub(crate) use routing::Routing;
 pub(crate) use seeds::own_address;
 
+pub(crate) use standing::REMOVED_REMEDY;
 pub(crate) use upgrade::{UpgradeTimer, upgrade_note};

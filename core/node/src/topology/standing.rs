@@ -24,6 +24,10 @@ use ringkeep_storage::{Batch, Engine};
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
+/// The advice to a member with a kept disk that the cluster no longer has.
+pub(crate) const REMOVED_REMEDY: &str = "start it on an empty directory, as a new node. If it was removed by force, \
+    the old one may have the only copy of some writes: first start that once with ephemeral and seeds, which sets them aside";
+
 #[derive(Debug)]
 pub(crate) struct Standing {
     pub(super) life: Arc<SharedLife>,
@@ -147,8 +151,7 @@ impl NodeTopology {
             let _stored = self.engine.apply(batch);
         }
         self.standing.life.wake();
-        let text =
-            "this node was removed from the cluster: start it on an empty directory, as a new node";
+        let text = format!("this node was removed from the cluster: {REMOVED_REMEDY}");
         Err(self
             .standing
             .removal
@@ -156,22 +159,21 @@ impl NodeTopology {
             .clone())
     }
 
-    /// Sets the buckets aside that a new era lacks, because this node had them from epochs that the era has undone.
+    /// Sets the shards aside that this node has had from epochs which a new era has undone: their bucket is gone, or they
+    /// are back with other owners.
     ///
     /// # Errors
-    /// Those of `SetAside`. This node must not take the topology then, because its engines would drop the buckets.
-    pub(super) async fn save_undone_buckets(&self, next: &Topology) -> Result<()> {
-        let Some(before) = self.current().filter(|before| next.gave_up(before)) else {
+    /// Those of `SetAside`. This node must not take the topology then, because its engines would drop those shards.
+    pub(super) async fn save_undone_shards(&self, next: &Topology) -> Result<()> {
+        let Some(before) = self.current() else {
             return Ok(());
         };
-        let mut undone = BTreeSet::from_iter(before.buckets.keys().copied());
-        undone.retain(|bucket| !next.buckets.contains_key(bucket));
+        let undone = next.undone_shards(&before, &self.id);
         if undone.is_empty() {
             return Ok(());
         }
-        let name = format!("{}-{}", self.id, before.epoch.number);
         self.set_aside
-            .save_buckets(&self.engine, name, undone)
+            .save_shards(&self.engine, self.id.clone(), undone)
             .await
     }
 

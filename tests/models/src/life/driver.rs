@@ -98,6 +98,9 @@ impl World {
                 watermark_ms: 0,
             }
         };
+        if cluster.epoch >= roster.epoch {
+            self.archive.topology.clone_from(&cluster);
+        }
         roster.describe(
             cluster.epoch,
             cluster.forced,
@@ -166,6 +169,11 @@ impl World {
     fn recover(&mut self, machine: usize, needed: &Waits) {
         let peers = self.peers(machine);
         let mut era = self.cluster(machine);
+        let later = &self.archive.topology;
+        if later.id == era.id && later.epoch > era.epoch {
+            self.nodes[machine].disk.cluster = Some(later.clone());
+            return;
+        }
         let roster = &self.archive.roster;
         let is_current = roster.cluster == era.id && roster.epoch <= era.epoch;
         let is_named = era

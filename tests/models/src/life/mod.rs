@@ -147,8 +147,8 @@ impl World {
         let runs = |node: &world::Node| {
             node.name == NAME && node.process == Process::Runs && !node.keeps_crashing
         };
-        let is_stale = |node: &world::Node| node.life.wait() == Some(Wait::NewNodes);
-        if !self.nodes.iter().any(|node| runs(node) && !is_stale(node)) {
+
+        if !self.nodes.iter().any(runs) {
             self.add(NAME);
         }
         let mut calm_rounds = 0;

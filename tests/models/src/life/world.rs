@@ -130,6 +130,8 @@ pub(super) struct Archive {
     pub(super) loader: Option<Loader>,
     /// The machine of the last member that has written the head.
     pub(super) writer: usize,
+    /// The topology from which the roster has its members.
+    pub(super) topology: Cluster,
     /// The survivors of the last verdict.
     pub(super) era: Option<Cluster>,
     pub(super) writes: BTreeSet<Write>,

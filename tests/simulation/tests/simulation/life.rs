@@ -1,11 +1,14 @@
 //! Verdicts on missing members, and the writes of those that are declared dead: splits, failed lookups, and outages of
 //! the bucket for some members.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use ringkeep::{BucketChanges, BucketSettings, Replicas, Settings};
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::{Load, Reach};
 use ringkeep_simulation::notices;
+use ringkeep_wire::LinkQuality;
 
 use crate::archive::{ABSENCE, SECOND, allow_usual_loss, keep_disks, with_three};
 
@@ -247,23 +250,30 @@ fn wait_archived_fails_if_a_recovery_may_have_lost_the_writes() {
 }
 
 #[test]
-fn a_survivor_that_has_missed_an_epoch_yields_to_new_replicas() {
-    with_three(async |app| {
-        app.split_off(&[0]);
+fn survivors_that_have_missed_epochs_recover_in_place() {
+    with_five(async |app| {
+        let span = app.span().await;
+        app.split_off(&[3, 4]);
         let late = BucketSettings::named("late", Replicas::Count(3));
-        app.node(1).create_bucket(late).await.unwrap();
-        app.env.sleep(SECOND * 15).await;
+        app.node(0).create_bucket(late).await.unwrap();
+        let new = app.create();
+        app.isolate(new, &[3, 4]);
+        app.start(new).await;
+        app.env.sleep(SECOND * 20).await;
         let reach = Reach {
             strong_ms: app.stopwatch.elapsed_ms() - 10_000,
             eventual_ms: 0,
         };
-        app.journal.allow_loss(app.span().await, reach);
-        app.lose(&[1, 2]);
-        app.add_many(2).await;
-        let waited = app.await_generation(2).await;
-        app.require(waited < SECOND * 120, &format!("no long wait: {waited:?}"))
+        app.journal.allow_loss(span, reach);
+        app.lose(&[0, 1, 2, new]);
+        let waited = app.await_recovery(span).await;
+        app.require(waited < SECOND * 60, &format!("no long wait: {waited:?}"))
             .await;
-        app.settle_and_check("the survivor has joined").await;
+        app.node(3)
+            .bucket("late")
+            .put("key", "value")
+            .await
+            .unwrap();
     });
 }
 
@@ -374,6 +384,8 @@ fn members_set_their_uploads_aside_if_the_cluster_could_not_load_them() {
             app.node(0).recover().await.unwrap();
             app.env.sleep(SECOND * 10).await;
         }
+        assert!(notes(app, 0).await.contains("lost all replicas"));
+        assert!(app.head().await.restore.is_none());
         app.network.heal_all();
         app.start(1).await;
         app.start(2).await;
@@ -661,5 +673,190 @@ fn new_replicas_that_keep_being_killed_still_finish_their_claim() {
             app.env.sleep(SECOND * 5).await;
         }
         assert_eq!(app.head().await.generation, 2);
+    });
+}
+
+#[test]
+fn a_cache_starts_empty_even_if_no_replacement_comes() {
+    with_three(async |app| {
+        let cache = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(1))
+        };
+        app.oldest().create_bucket(cache).await.unwrap();
+        app.lose(&[2]);
+        app.env.sleep(SECOND * 40).await;
+        for index in 0..16 {
+            app.oldest()
+                .bucket("cache")
+                .put(format!("page{index}"), "value")
+                .await
+                .unwrap();
+        }
+        let advises =
+            |line: &String| line.starts_with("ERROR") || line.contains("ringkeep recover");
+        assert!(!notices::lines().iter().any(advises));
+    });
+}
+
+#[test]
+fn a_kept_disk_that_has_missed_moves_recovers_from_the_archive() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        app.kill(0);
+        app.add_many(2).await;
+        app.env.sleep(SECOND * 120).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 45).await;
+        app.lose(&app.running());
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        for member in app.node(0).status().await.unwrap().members.iter().skip(1) {
+            app.node(0).remove(&member.id, true).await.unwrap();
+        }
+        app.env.sleep(SECOND * 20).await;
+        app.check_journal(0, "the archive is loaded").await;
+    });
+}
+
+#[test]
+fn kept_disks_set_aside_the_shards_whose_moves_a_recovery_has_undone() {
+    let tune = |settings: &mut Settings| {
+        settings.partitions = 32;
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        let one = BucketSettings::named("one", Replicas::Count(1));
+        app.oldest().create_bucket(one).await.unwrap();
+        for index in 0..32 {
+            app.oldest()
+                .bucket("one")
+                .put(format!("{index}"), "value")
+                .await
+                .unwrap();
+        }
+        app.kill(0);
+        let shrink = app
+            .node(1)
+            .alter_member(&app.node(1).id(), Some(0.01), None);
+        shrink.await.unwrap();
+        app.env.sleep(SECOND * 60).await;
+        app.lose(&[1, 2]);
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 20).await;
+        let names_it = |line: &String| line.starts_with("ERROR") && line.contains("\"one\"");
+        assert!(notices::lines().iter().any(names_it));
+    });
+}
+
+#[test]
+fn members_with_a_slow_archive_still_object() {
+    for delay_ms in [1_000, 2_000] {
+        with_three(async |app| {
+            app.split_off(&[0]);
+            for replica in [1, 2] {
+                app.slow_down_bucket(replica, Duration::from_millis(delay_ms));
+                app.list(replica, false);
+            }
+            app.env.sleep(SECOND * 180).await;
+            app.require(app.head().await.roster.verdict.is_none(), "no verdict")
+                .await;
+        });
+    }
+}
+
+#[test]
+fn a_new_cluster_recovers_before_it_has_the_buckets_of_its_archive() {
+    with_three(async |app| {
+        app.stop(&[0, 1, 2]).await;
+        let new = [app.create(), app.create(), app.create()];
+        for replica in new {
+            app.slow_down_bucket(replica, SECOND);
+            app.start(replica).await;
+        }
+        app.await_head("the takeover", &|head| head.generation == 2)
+            .await;
+        app.lose(&new[..2]);
+        app.slow_down_bucket(new[2], Duration::ZERO);
+        app.add_many(2).await;
+        app.await_generation(2).await;
+    });
+}
+
+#[test]
+fn paused_members_stop_serving_as_soon_as_they_meet_their_successors() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        for replica in 0..3 {
+            app.pause_switch(replica).begin();
+            app.list(replica, false);
+        }
+        app.add_many(3).await;
+        app.await_head("the load", &|head| {
+            head.generation == 2 && head.restore.is_none()
+        })
+        .await;
+        for replica in 0..3 {
+            app.pause_switch(replica).end();
+        }
+        app.env.sleep(SECOND).await;
+        for replica in 0..3 {
+            let topology = app.node(replica).topology();
+            assert!(topology.is_none_or(|topology| topology.generation == 2));
+        }
+    });
+}
+
+#[test]
+fn a_replaced_cluster_without_its_archive_is_reported_by_both() {
+    with_three(async |app| {
+        app.journal.set_load(Load::Idle);
+        let new = [app.create(), app.create(), app.create()];
+        for replica in 0..3 {
+            app.cut_off_bucket(replica, true);
+            app.list(replica, false);
+        }
+        for replica in new {
+            app.start(replica).await;
+        }
+        app.await_head("the takeover", &|head| head.generation == 2)
+            .await;
+        (0..3).for_each(|replica| app.list(replica, true));
+        app.env.sleep(SECOND * 70).await;
+        for replica in [0, new[0]] {
+            app.require(
+                notes(app, replica).await.contains("another cluster"),
+                "a note",
+            )
+            .await;
+        }
+    });
+}
+
+#[test]
+fn a_replacement_with_half_a_copy_recovers_alone() {
+    with_three(async |app| {
+        app.add_ballast(48 << 20).await;
+        app.oldest().wait_archived(None).await.unwrap();
+        let span = app.span().await;
+        app.network.set_usual(LinkQuality {
+            delay_per_mb: SECOND,
+            ..LinkQuality::default()
+        });
+        app.kill(2);
+        app.wipe(2);
+        app.env.sleep(SECOND).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 13).await;
+        let topology = app.node(2).topology().unwrap();
+        assert!(topology.is_moving() && topology.proven_members().len() == 3);
+        app.allow_loss_of_lag().await;
+        app.lose(&[0, 1]);
+        app.network.set_usual(LinkQuality::default());
+        app.add_many(2).await;
+        app.await_recovery(span).await;
     });
 }
