@@ -226,6 +226,8 @@ impl Topology {
         reached: &BTreeSet<NodeNumber>,
     ) -> Result<Self> {
         let mut next = NextEpoch(self.with_any_era(by, reached)?).with_recovery(recovery)?;
+        // The era lacks the members that have joined in the epochs which it undoes.
+        next.forced = next.epoch;
         let mut remaining = next.remaining_members();
         remaining.retain(|node, _| reached.contains(node));
         next.voters = voters::choose(&next.voters, &remaining, &|_| true);

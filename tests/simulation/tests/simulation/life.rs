@@ -860,3 +860,29 @@ fn a_replacement_with_half_a_copy_recovers_alone() {
         app.await_recovery(span).await;
     });
 }
+
+#[test]
+fn members_that_a_new_era_does_not_know_set_their_writes_aside() {
+    let tune = |settings: &mut Settings| {
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.kill(0);
+        app.add_many(2).await;
+        app.env.sleep(SECOND * 120).await;
+        app.journal.set_load(Load::Idle);
+        app.lose(&app.running());
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.configure(|settings| settings.ephemeral = true);
+        app.start(3).await;
+        app.start(4).await;
+        app.env.sleep(SECOND * 60).await;
+        let saved = app.check_set_aside(0..u64::MAX).await;
+        app.require(saved > 0, "the undone moves have taken writes along")
+            .await;
+    });
+}
