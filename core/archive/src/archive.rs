@@ -162,6 +162,17 @@ impl Archive {
         })
     }
 
+    /// Tests the conditional writes of the server, unless that has been done. Otherwise the first change has to.
+    ///
+    /// # Errors
+    /// The same as for `create`.
+    pub fn prepare_changes(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut conditions = self.conditions.lock().await;
+            self.probe_once(&mut conditions).await.map(drop)
+        })
+    }
+
     /// Begins a run for a head of this archive.
     #[must_use]
     pub fn writer(self: &Arc<Self>, head: &Head) -> RunWriter {

@@ -94,25 +94,43 @@ impl Topology {
 
     /// The shards that a member has under a topology which this era has given up, and whose bucket or owners differ here.
     #[must_use]
-    pub fn undone_shards(&self, before: &Self, id: &str) -> BTreeSet<ShardId> {
-        let mut undone = BTreeSet::new();
-        let (Some(member), true) = (before.member_with_id(id), self.gave_up(before)) else {
-            return undone;
-        };
-        for bucket in before.buckets.values() {
-            for partition in before.partitions_with(bucket.id, b"") {
-                let owners = BTreeSet::from_iter(before.owners(partition, bucket));
-                let now = self
-                    .buckets
-                    .get(&bucket.id)
-                    .map(|now| self.owners(partition, now));
-                if owners.contains(&member.number) && now.map(BTreeSet::from_iter) != Some(owners) {
+    pub fn undone_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
+        if !self.gave_up(before) {
+            return BTreeSet::new();
+        }
+        let mut shards = before.shards_of(member);
+        shards.retain(|shard| self.owners_of(*shard) != before.owners_of(*shard));
+        shards
+    }
+
+    /// The shards that a member has under an earlier topology, and that have only other owners here.
+    #[must_use]
+    pub fn moved_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
+        let mut shards = before.shards_of(member);
+        shards.retain(|shard| {
+            self.owners_of(*shard)
+                .is_some_and(|owners| !owners.contains(&member))
+        });
+        shards
+    }
+
+    fn shards_of(&self, member: NodeNumber) -> BTreeSet<ShardId> {
+        let mut shards = BTreeSet::new();
+        for bucket in self.buckets.values() {
+            for partition in self.partitions_with(bucket.id, b"") {
+                if self.owners(partition, bucket).contains(&member) {
                     let bucket = bucket.id;
-                    undone.insert(ShardId { partition, bucket });
+                    shards.insert(ShardId { partition, bucket });
                 }
             }
         }
-        undone
+        shards
+    }
+
+    /// `None` if the bucket is gone.
+    fn owners_of(&self, shard: ShardId) -> Option<BTreeSet<NodeNumber>> {
+        let bucket = self.buckets.get(&shard.bucket)?;
+        Some(BTreeSet::from_iter(self.owners(shard.partition, bucket)))
     }
 
     /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
@@ -271,14 +289,11 @@ impl NextEpoch {
         Ok(next.0)
     }
 
-    /// Notes which shards of caches must be emptied, because their remaining owners may have replaced values.
+    /// Notes which shards of caches must be emptied, because their remaining or next owners may have replaced values.
     pub(super) fn empty_caches_of(&mut self, dead: &BTreeSet<NodeNumber>) {
-        for (shard, owners) in self.lost_cache_shards(dead) {
-            if self.sealed && !owners.is_empty() {
-                self.emptying.insert(shard);
-            } else {
-                self.emptying.remove(&shard);
-            }
+        if self.sealed {
+            let lost = self.lost_cache_shards(dead);
+            self.emptying.extend(lost.into_keys());
         }
     }
 

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::moves::Reports;
 use super::planner::DEAD_AFTER;
-use super::shard::ShardId;
+
 use super::{COPIES_MIN, Member, MovePlanner, Topology, majority};
 use ringkeep_base::{Epoch, NodeNumber, Settings};
 
@@ -118,7 +118,7 @@ impl<'a> TurnoverPlanner<'a> {
             if member.on_probation || self.topology.departing.contains_key(&member.number) {
                 return self.may_remove(member, self.patience());
             }
-            (has_enough || self.blocks_cache(member))
+            has_enough
                 && self.may_remove(member, Duration::from_millis(self.settings.remove_after_ms))
         };
         let removed = self.topology.members.values().find(is_due)?;
@@ -160,26 +160,6 @@ impl<'a> TurnoverPlanner<'a> {
                 .reports
                 .get(&node)
                 .is_some_and(|report| !report.closing)
-    }
-
-    /// Whether shards of a cache cannot serve until this silent member is removed.
-    fn blocks_cache(&self, member: &Member) -> bool {
-        let silent = self
-            .topology
-            .members
-            .values()
-            .filter(|other| self.is_silent(other));
-        let silent = BTreeSet::from_iter(silent.map(|other| other.number));
-        let is_owner = |shard: &ShardId| {
-            let bucket = &self.topology.buckets[&shard.bucket];
-            self.topology
-                .owners(shard.partition, bucket)
-                .contains(&member.number)
-        };
-        self.topology
-            .lost_cache_shards(&silent)
-            .keys()
-            .any(is_owner)
     }
 
     /// Counts the proven members that answer and stay.

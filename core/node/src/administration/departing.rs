@@ -183,9 +183,7 @@ impl Administration {
                 report_progress(progress, &topology, number, total, "taken over");
             } else if topology.is_loading_any() {
                 let obstacle = self.archive_status.load_obstacle();
-                if !obstacle.retryable() {
-                    return Err(obstacle.maybe_applied_if(true));
-                }
+
                 progress.set(share(total, total + 1), obstacle.message());
             } else {
                 progress.set(1.0, format!("all {total} partitions are taken over"));

@@ -149,7 +149,10 @@ impl Archiver {
         if core.gate.joined().await.is_err() {
             return;
         }
-
+        // This takes many requests, for which an objection has no time.
+        let archive = Arc::clone(&writer.archive);
+        core.env
+            .spawn(async move { drop(archive.prepare_changes().await) });
         while !core.gate.is_closed() {
             if !core.is_archiver() {
                 core.env.sleep(TURN_INTERVAL).await;
@@ -443,6 +446,7 @@ impl Archiver {
         let began_ms = self.core.env.unix_ms();
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
+        let base = self.writer.without_abandoned_load(base).await?;
         let caught_up = self
             .core
             .topology

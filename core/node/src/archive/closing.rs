@@ -125,6 +125,7 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
     }
     writer.check_own(&head)?;
     writer.core.archive_status.check_directories()?;
+    let head = writer.without_abandoned_load(head).await?;
     writer.raise_own_watermark(&head).await;
     let identity = &writer.core.identity;
     let close = |head: &mut Head| {

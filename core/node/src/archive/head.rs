@@ -65,6 +65,7 @@ impl HeadWriter {
 
     /// Takes the topology of a head, if this member has missed it. Its own may name owners that have given their data away.
     pub(super) async fn catch_up_with(&self, head: &Head) -> Result<()> {
+        self.core.topology.catch_up(head.roster.epoch).await;
         if !self.core.topology.is_behind(head.roster.epoch) {
             return Ok(());
         }
@@ -77,6 +78,13 @@ impl HeadWriter {
                 address: member.address.clone(),
                 start: 0,
             }));
+        }
+        // No member that knows of these moves answers, so the next owners may be dead.
+        if later
+            .member_with_id(&self.core.identity.id)
+            .is_some_and(|me| !later.is_removed(me.number))
+        {
+            self.core.topology.save_moved_shards(&later).await?;
         }
         self.core.topology.learn(later).await?;
         for peer in &peers {

@@ -355,7 +355,7 @@ async fn own_head(core: &Arc<NodeCore>) -> Result<Option<Arc<Head>>> {
     if core.topology.is_behind(head.roster.epoch) {
         return Err(overtaken("another recovery is under way: try again"));
     }
-    Ok(Some(head))
+    writer.without_abandoned_load(head).await.map(Some)
 }
 
 impl fmt::Display for Plan {

@@ -175,15 +175,11 @@ impl HeadWriter {
         let topology = self.topology()?;
         let head = self.read_or_create().await?;
         self.check_own(&head)?;
+        let head = self.without_abandoned_load(head).await?;
         if self.core.is_verdict_pending(&head) {
             return Err(overtaken("the members have not agreed on the recovery yet"));
         }
         if let Some(restore) = &head.restore {
-            let has_given_up =
-                topology.version_floor >= restore.floor && !topology.is_loading_any();
-            if has_given_up && !restore.shards.is_empty() {
-                return self.forget_load(restore.floor).await;
-            }
             Load::new(self, &head, restore, replaced).run().await?;
             if topology.opening {
                 log_restored(&head);
@@ -192,7 +188,7 @@ impl HeadWriter {
         self.propose(TopologyChange::Open(topology.forced)).await
     }
 
-    /// Lets the shards serve with what they have, because their data cannot be read. `load` then tells the head.
+    /// Lets the shards serve with what they have, because their data cannot be read. The head may be unreachable, too.
     pub(crate) async fn abandon_load(&self, forced: Epoch) -> Result<()> {
         self.propose(TopologyChange::AbandonLoad(forced)).await?;
         notice::error(
@@ -202,10 +198,18 @@ impl HeadWriter {
         Ok(())
     }
 
-    /// Lets the archive follow the shards whose load was given up.
-    async fn forget_load(&self, floor: Time) -> Result<()> {
+    /// Removes a load from this cluster's head if the topology has given it up. The archive then follows those shards.
+    pub(super) async fn without_abandoned_load(&self, head: Arc<Head>) -> Result<Arc<Head>> {
+        let topology = self.topology()?;
+        let is_abandoned = |restore: &Restore| {
+            let has_begun = topology.version_floor >= restore.floor && !restore.shards.is_empty();
+            has_begun && !topology.is_loading_any()
+        };
+        if !head.restore.as_ref().is_some_and(is_abandoned) {
+            return Ok(head);
+        }
         let forget = |head: &mut Head| {
-            let Some(restore) = head.restore.take_if(|restore| restore.floor == floor) else {
+            let Some(restore) = head.restore.take_if(|restore| is_abandoned(restore)) else {
                 return Ok(());
             };
             head.marks
@@ -216,7 +220,7 @@ impl HeadWriter {
             }
             Ok(())
         };
-        self.change(&forget).await.map(drop)
+        self.change(&forget).await
     }
 
     pub(super) async fn propose(&self, change: TopologyChange) -> Result<()> {

@@ -80,7 +80,7 @@ pub(super) fn absence_notes(
             topology.partitions
         )),
         lacking if lacks_only_caches => Some(format!(
-            "caches lack a quorum in {lacking} of {} partitions: these start empty once the missing members are removed",
+            "caches lack a quorum in {lacking} of {} partitions: these start empty once the missing members are replaced or removed",
             topology.partitions
         )),
         lacking => Some(format!(
@@ -117,7 +117,7 @@ pub(super) fn absence_notes(
             }
         } else if !proven.iter().any(|other| other.number == number(member)) {
             "it is removed soon, unless it returns".to_owned()
-        } else if live < members_min(settings) && !lacks_only_caches {
+        } else if live < members_min(settings) {
             "it stays a member until a new replica takes its place. Start one".to_owned()
         } else {
             format!(

@@ -264,8 +264,8 @@ impl ProblemMonitor {
         }
         if let Some(address) = self.foreign_address() {
             let text = format!(
-                "the node at {address} belongs to another cluster, but was expected in this one: restart one \
-                of the two on an empty directory, with seeds of the other's cluster"
+                "the node at {address} belongs to another cluster, but was expected in this one: back up both \
+                clusters. Then restart the nodes of the one that you give up on empty directories, with seeds of the other"
             );
             found.insert(ProblemKind::TwoClusters, text);
         }

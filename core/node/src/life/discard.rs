@@ -23,7 +23,12 @@ impl NodeCore {
         let is_owned = |shard: &ShardId| {
             let bucket = topology.buckets.get(&shard.bucket);
             let mine = bucket.zip(self.topology.number());
-            mine.is_some_and(|(bucket, me)| topology.leaders(shard.partition, bucket).contains(&me))
+            mine.is_some_and(|(bucket, me)| {
+                topology
+                    .replica_set(shard.partition, bucket)
+                    .present()
+                    .contains(&me)
+            })
         };
         topology.emptying.iter().copied().filter(is_owned).collect()
     }

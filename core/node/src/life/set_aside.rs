@@ -29,8 +29,25 @@ use ringkeep_strong::ShardSnapshot;
 /// The folder in the data directory.
 const FOLDER: &str = "unsaved";
 
-/// For each shard, the time of the first write that the cluster may lack, in Unix milliseconds.
-type Since<'a> = &'a (dyn Fn(ShardId, Kind) -> Option<u64> + Sync);
+/// The writes to save.
+#[derive(Clone, PartialEq, Eq, Debug)]
+enum Selection {
+    /// Those of a member that has ended.
+    Since(Unsaved),
+    /// Whole shards of a member that goes on.
+    Shards(BTreeSet<ShardId>),
+}
+
+impl Selection {
+    /// The time of the first write to a shard that the cluster may lack, in Unix milliseconds.
+    fn since_ms(&self, shard: ShardId, kind: Kind) -> Option<u64> {
+        match (self, kind) {
+            (Self::Since(unsaved), Kind::Strong) => unsaved.strong_since_ms,
+            (Self::Since(unsaved), Kind::Eventual) => unsaved.eventual_since_ms,
+            (Self::Shards(shards), _) => shards.contains(&shard).then_some(0),
+        }
+    }
+}
 
 /// The places to which a node sets writes aside.
 #[derive(Debug)]
@@ -52,6 +69,7 @@ pub(crate) struct SetAside {
 struct Attempt {
     member: String,
     epoch: Epoch,
+    selection: Selection,
     /// The name of the place. It has the time, because a member can set writes aside more than once.
     name: String,
     outcome: Result<(), String>,
@@ -124,11 +142,8 @@ impl SetAside {
         member: &str,
         unsaved: Unsaved,
     ) -> Result<Proof> {
-        self.save_since(engine, member, &|_, kind| match kind {
-            Kind::Strong => unsaved.strong_since_ms,
-            Kind::Eventual => unsaved.eventual_since_ms,
-        })
-        .await
+        self.save_selection(engine, member, Selection::Since(unsaved))
+            .await
     }
 
     /// Like `save`, for whole shards of a member that goes on. It goes on if the caller gives up.
@@ -142,19 +157,20 @@ impl SetAside {
         let engine = Arc::clone(engine);
         let (sender, saved) = tokio::sync::oneshot::channel();
         self.env.spawn(async move {
-            let since = |shard, _| shards.contains(&shard).then_some(0);
-            let _heard = sender.send(set_aside.save_since(engine.as_ref(), &member, &since).await);
+            let saving =
+                set_aside.save_selection(engine.as_ref(), &member, Selection::Shards(shards));
+            let _heard = sender.send(saving.await);
         });
         let closed = |_| Error::new(ErrorKind::Closed, "the store was closed");
         saved.await.map_err(closed)?.map(drop)
     }
 
     /// Logs each new failure.
-    async fn save_since(
+    async fn save_selection(
         &self,
         engine: &dyn Engine,
         member: &str,
-        since: Since<'_>,
+        selection: Selection,
     ) -> Result<Proof> {
         let mut last = self.last.lock().await;
         let capabilities = crate::features::capabilities(&self.env);
@@ -166,17 +182,20 @@ impl SetAside {
             .as_ref()
             .map(|known| known.epoch)
             .unwrap_or_default();
-        last.take_if(|attempt| attempt.member != member || attempt.epoch != epoch);
+        last.take_if(|attempt| {
+            attempt.member != member || attempt.epoch != epoch || attempt.selection != selection
+        });
         let attempt = last.get_or_insert_with(|| Attempt {
             member: member.to_owned(),
             epoch,
+            selection,
             name: format!("{member}-{}", self.env.unix_ms()),
             outcome: Err(String::new()),
         });
         if attempt.outcome.is_ok() {
             return Ok(Proof::SetAside);
         }
-        let saved = async { self.save_once(engine, &topology?, attempt, since).await }.await;
+        let saved = async { self.save_once(engine, &topology?, attempt).await }.await;
         let outcome = saved.clone().map_err(|error| error.message().to_owned());
         if let Err(reason) = &outcome
             && attempt.outcome != outcome
@@ -195,14 +214,13 @@ impl SetAside {
         engine: &dyn Engine,
         topology: &Topology,
         attempt: &Attempt,
-        since: Since<'_>,
     ) -> Result<()> {
         let directory = Directory {
             engine,
             copies: StoredCopies::load(engine, topology.partitions)?,
             topology,
         };
-        let finding = self.find(&directory, since).await?;
+        let finding = self.find(&directory, &attempt.selection).await?;
         if finding.shards.is_empty() {
             return Ok(());
         }
@@ -257,7 +275,7 @@ impl SetAside {
         ))
     }
 
-    async fn find(&self, directory: &Directory<'_>, since: Since<'_>) -> Result<Finding> {
+    async fn find(&self, directory: &Directory<'_>, selection: &Selection) -> Result<Finding> {
         let mut finding = Finding::default();
         let is_kept =
             |bucket: &&BucketSettings| bucket.max_bytes.is_none() || self.settings.archive_caches;
@@ -267,7 +285,7 @@ impl SetAside {
                     partition,
                     bucket: bucket.id,
                 };
-                let Some(since_ms) = since(shard, bucket.kind) else {
+                let Some(since_ms) = selection.since_ms(shard, bucket.kind) else {
                     continue;
                 };
                 // The clock that dated a write may have been behind.

@@ -59,6 +59,10 @@ impl ShutdownGate {
         if self.closed.load(Ordering::Acquire) {
             return Err(self.reason());
         }
+        if self.topology.standing.is_saving() {
+            let text = "this node sets writes aside that a recovery has undone: try again";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         Ok(guard)
     }
 

@@ -211,6 +211,7 @@ impl NodeTopology {
         self.is_opening.fetch_or(is_opening, Ordering::AcqRel);
         let before = self.current.replace(Some(Arc::new(topology)));
         self.is_opening.store(is_opening, Ordering::Release);
+        self.standing.is_saving.store(false, Ordering::Release);
         self.unstored.set(
             self.unstored
                 .get()

@@ -250,21 +250,23 @@ impl Gossip {
     async fn ask_stranger(&self, address: &str) {
         let deadline = self.env.deadline(self.settings.timeout());
         match self.peers.pool().connection(address, deadline).await {
-            // Only a new handshake says anything.
-            Ok(connection)
-                if !connection
-                    .hello()
-                    .number
-                    .is_some_and(|node| self.has_member(node)) =>
-            {
-                connection.close()
+            Ok(connection) => {
+                // Only a new handshake says anything.
+                let number = connection.hello().number;
+                if !number.is_some_and(|node| self.has_member(node)) {
+                    connection.close();
+                }
             }
-            Err(error) if matches!(error.detail(), Detail::FormerMember) => {
-                self.gate.depart(&error)
-            }
-            Err(error) if matches!(error.detail(), Detail::ForeignCluster) => {
-                self.problems.meet_foreign(address.to_owned())
-            }
+            Err(error) => self.note_refusal(address.to_owned(), &error),
+        }
+    }
+
+    /// Acts on the reason why the node at an address of a seed has refused this one.
+    fn note_refusal(&self, address: String, error: &Error) {
+        match error.detail() {
+            Detail::ForeignCluster => self.problems.meet_foreign(address),
+            // All members that this node knew may be gone.
+            Detail::FormerMember => self.gate.depart(error),
             _ => {}
         }
     }
@@ -356,15 +358,8 @@ impl Gossip {
         };
         match reply {
             Ok(Kind::GossipReply(reply)) => self.take_reply(None, reply, sent),
-            // When this node started, the seed could not be reached, or had no cluster yet.
-            Err(error) if matches!(error.detail(), Detail::ForeignCluster) => {
-                self.problems.meet_foreign(address);
-            }
-            // All members that this node knew may be gone.
-            Err(error) if matches!(error.detail(), Detail::FormerMember) => {
-                self.gate.depart(&error);
-            }
-            _ => {}
+            Ok(_) => {}
+            Err(error) => self.note_refusal(address, &error),
         }
     }
 

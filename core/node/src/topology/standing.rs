@@ -2,7 +2,7 @@
 //! what it must note on disk before it follows a new topology.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::sync::Mutex;
 use ringkeep_life::{Cause, Event, Phase};
 use ringkeep_peers::TopologySource;
+use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Departure, Loss, Topology};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
@@ -24,6 +25,8 @@ use ringkeep_storage::{Batch, Engine};
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
+/// The time that requests which have begun get to reach this node's replicas.
+const REQUESTS_UNDER_WAY: Duration = Duration::from_millis(500);
 /// The advice to a member with a kept disk that the cluster no longer has.
 pub(crate) const REMOVED_REMEDY: &str = "start it on an empty directory, as a new node. If it was removed by force, \
     the old one may have the only copy of some writes: first start that once with ephemeral and seeds, which sets them aside";
@@ -33,6 +36,8 @@ pub(crate) struct Standing {
     pub(super) life: Arc<SharedLife>,
     /// The number of callers that want this node to leave now.
     closing: AtomicUsize,
+    /// Set from the start of `save_undone_shards` until the next topology is current.
+    pub(super) is_saving: AtomicBool,
     /// Set once a topology has removed this node.
     removal: OnceLock<Error>,
     /// The last result of `NodeTopology::loss`, with its arguments.
@@ -78,6 +83,7 @@ impl Standing {
         Self {
             life: Arc::clone(life),
             closing: AtomicUsize::new(0),
+            is_saving: AtomicBool::new(false),
             removal: OnceLock::new(),
             loss: Mutex::default(),
             missed: Mutex::new(missed),
@@ -91,6 +97,11 @@ impl Standing {
 
     pub(crate) fn is_closing(&self) -> bool {
         self.closing.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether this node sets shards aside before it takes a new era.
+    pub(crate) fn is_saving(&self) -> bool {
+        self.is_saving.load(Ordering::Acquire)
     }
 
     pub(crate) fn begin_leave(&self) {
@@ -159,22 +170,48 @@ impl NodeTopology {
             .clone())
     }
 
-    /// Sets the shards aside that this node has had from epochs which a new era has undone: their bucket is gone, or they
-    /// are back with other owners.
+    /// Sets the shards aside whose bucket or move a new era has undone. This node coordinates no further requests until it
+    /// has that era: each acknowledged write is on its coordinator, and must be there before it saves.
     ///
     /// # Errors
     /// Those of `SetAside`. This node must not take the topology then, because its engines would drop those shards.
     pub(super) async fn save_undone_shards(&self, next: &Topology) -> Result<()> {
-        let Some(before) = self.current() else {
+        let shards = self.select_shards(next, Topology::undone_shards);
+        if shards.is_empty() {
             return Ok(());
-        };
-        let undone = next.undone_shards(&before, &self.id);
-        if undone.is_empty() {
+        }
+        self.standing.is_saving.store(true, Ordering::Release);
+        self.env.sleep(REQUESTS_UNDER_WAY).await;
+        self.set_aside
+            .save_shards(&self.engine, self.id.clone(), shards)
+            .await
+    }
+
+    /// Sets the shards aside that have only other owners in a later topology.
+    ///
+    /// # Errors
+    /// The same as for `save_undone_shards`.
+    pub(crate) async fn save_moved_shards(&self, later: &Topology) -> Result<()> {
+        let shards = self.select_shards(later, Topology::moved_shards);
+        if shards.is_empty() {
             return Ok(());
         }
         self.set_aside
-            .save_shards(&self.engine, self.id.clone(), undone)
+            .save_shards(&self.engine, self.id.clone(), shards)
             .await
+    }
+
+    fn select_shards(
+        &self,
+        next: &Topology,
+        select: fn(&Topology, &Topology, NodeNumber) -> BTreeSet<ShardId>,
+    ) -> BTreeSet<ShardId> {
+        let Some(before) = self.current() else {
+            return BTreeSet::new();
+        };
+        let me = before.member_with_id(&self.id);
+        me.map(|me| select(next, &before, me.number))
+            .unwrap_or_default()
     }
 
     /// Whether this node has taken a topology without itself, which it does only at the end of its handover.

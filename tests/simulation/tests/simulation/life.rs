@@ -677,7 +677,7 @@ fn new_replicas_that_keep_being_killed_still_finish_their_claim() {
 }
 
 #[test]
-fn a_cache_starts_empty_even_if_no_replacement_comes() {
+fn a_cache_waits_for_a_replacement_instead_of_shrinking_a_cluster_of_three() {
     with_three(async |app| {
         let cache = BucketSettings {
             max_bytes: Some(64 << 20),
@@ -685,7 +685,14 @@ fn a_cache_starts_empty_even_if_no_replacement_comes() {
         };
         app.oldest().create_bucket(cache).await.unwrap();
         app.lose(&[2]);
-        app.env.sleep(SECOND * 40).await;
+        app.env.sleep(SECOND * 60).await;
+        let notes = notes(app, 0).await;
+        assert!(
+            notes.contains("caches lack a quorum") && notes.contains("Start one"),
+            "{notes}"
+        );
+        app.add().await;
+        app.settle().await;
         for index in 0..16 {
             app.oldest()
                 .bucket("cache")
@@ -715,6 +722,12 @@ fn a_kept_disk_that_has_missed_moves_recovers_from_the_archive() {
         }
         app.env.sleep(SECOND * 20).await;
         app.check_journal(0, "the archive is loaded").await;
+        assert!(
+            notices::lines()
+                .iter()
+                .any(|line| line.contains("has set aside")),
+            "its copies of moved shards"
+        );
     });
 }
 
@@ -840,6 +853,16 @@ fn a_replaced_cluster_without_its_archive_is_reported_by_both() {
 fn a_replacement_with_half_a_copy_recovers_alone() {
     with_three(async |app| {
         app.add_ballast(48 << 20).await;
+        let cache = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(3))
+        };
+        app.oldest().create_bucket(cache).await.unwrap();
+        app.oldest()
+            .bucket("cache")
+            .put("page", "old")
+            .await
+            .unwrap();
         app.oldest().wait_archived(None).await.unwrap();
         let span = app.span().await;
         app.network.set_usual(LinkQuality {
@@ -858,6 +881,7 @@ fn a_replacement_with_half_a_copy_recovers_alone() {
         app.network.set_usual(LinkQuality::default());
         app.add_many(2).await;
         app.await_recovery(span).await;
+        assert_eq!(app.node(2).bucket("cache").get("page").await.unwrap(), None);
     });
 }
 
@@ -870,6 +894,7 @@ fn members_that_a_new_era_does_not_know_set_their_writes_aside() {
     Deployment::run_archived(1, 3, tune, async |app| {
         app.kill(0);
         app.add_many(2).await;
+        let unknown = [app.node(3).id(), app.node(4).id()];
         app.env.sleep(SECOND * 120).await;
         app.journal.set_load(Load::Idle);
         app.lose(&app.running());
@@ -881,8 +906,10 @@ fn members_that_a_new_era_does_not_know_set_their_writes_aside() {
         app.start(3).await;
         app.start(4).await;
         app.env.sleep(SECOND * 60).await;
-        let saved = app.check_set_aside(0..u64::MAX).await;
-        app.require(saved > 0, "the undone moves have taken writes along")
-            .await;
+        app.check_set_aside(0..u64::MAX).await;
+        let log = notices::lines().join("\n");
+        for id in unknown {
+            assert!(log.contains(&format!("{id} has set aside")), "{id}");
+        }
     });
 }
