@@ -19,6 +19,7 @@ mod gateways;
 mod health;
 mod life;
 mod lifecycle;
+mod notice;
 mod requests;
 mod topology;
 

@@ -18,7 +18,7 @@ use crate::replica::Hints;
 use ringkeep_base::Env;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::ids::{Epoch, NodeNumber, Time};
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::Peers;
 use ringkeep_ring::preference::Nodes;
@@ -74,6 +74,8 @@ pub(super) struct CallState<T, C> {
     replies: Replies<T>,
     /// The latest epoch that a member reported when it refused.
     newest_epoch: Epoch,
+    /// The latest clock of a member that refused the record as too old.
+    newest_clock: Time,
     /// The error of a member whose reply exceeded the memory that was reserved for it. If the call fails, it reports this
     /// error, so that the port repeats the request with more.
     no_room: Option<Error>,
@@ -99,6 +101,7 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
             tally,
             replies,
             newest_epoch,
+            newest_clock: Time::default(),
             no_room: None,
             finish: Some(sender),
             permit: None,
@@ -133,7 +136,13 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     fn take(self: &Arc<Self>, node: NodeNumber, reply: Result<Response>) {
         let (error, reported) = match reply.and_then(Response::into_result).map(self.accept) {
             Ok(Ok(reply)) => return self.answered(node, reply),
-            Ok(Err(other)) => (refusal(&other), reported_epoch(&other)),
+            Ok(Err(other)) => {
+                if let Response::StaleRecord { now } = other {
+                    let mut state = self.state.lock();
+                    state.newest_clock = state.newest_clock.max(now);
+                }
+                (refusal(&other), reported_epoch(&other))
+            }
             Err(error) => (error, Epoch::default()),
         };
         self.add_hint(node);
@@ -195,6 +204,11 @@ impl<T: Send + 'static, C: Count> QuorumCall<T, C> {
     /// The latest epoch that a member reported when it refused.
     pub(super) fn newest_epoch(&self) -> Epoch {
         self.state.lock().newest_epoch
+    }
+
+    /// The latest clock of a member that refused the record as too old, or zero.
+    pub(super) fn newest_clock(&self) -> Time {
+        self.state.lock().newest_clock
     }
 }
 

@@ -16,10 +16,10 @@ use super::{Coordinator, KeyReplicas};
 use crate::replica::{Basis, CopyId, CopyRole, Mint, Minted, PendingFetch, Refusal};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::Epoch;
+use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::planted;
 use ringkeep_base::settings::Durability;
-use ringkeep_causality::Payload;
+use ringkeep_causality::{Payload, encoding};
 use ringkeep_peers::{Caller, WriteRequest, Written};
 use ringkeep_ring::Resolver;
 use ringkeep_storage::Lsn;
@@ -70,8 +70,17 @@ impl Drop for DrainOnDrop<'_> {
 /// The request to the other owners, and the channel for its result.
 type Sent = (Arc<QuorumCall<()>>, oneshot::Receiver<Result<Replies<()>>>);
 
-/// The nodes that have stored a write. An error comes with the latest epoch that a replica reported.
-type Ended = Result<Replies<()>, (Error, Epoch)>;
+/// The nodes that have stored a write.
+type Ended = Result<Replies<()>, Failure>;
+
+/// The error of a write, with the hints of the replicas at how another attempt may succeed.
+struct Failure {
+    error: Error,
+    /// The latest epoch that a replica reported.
+    epoch: Epoch,
+    /// The latest clock of a replica that refused the record as too old, or zero.
+    clock: Time,
+}
 
 impl Coordinator {
     /// Coordinates a write. This node must be an owner, or a fallback for a sloppy write. This future is
@@ -223,29 +232,36 @@ impl Coordinator {
         Ok((replicas, requirement))
     }
 
-    /// Completes a write that was not confirmed at once: repeats it as long as the partition's owners change.
-    /// Confirmations from an earlier stage may be void, this node's own included.
+    /// Completes a write that was not confirmed at once: repeats it as long as the partition's owners change, or their
+    /// clocks jump. Confirmations from an earlier stage may be void, this node's own included.
     async fn retry_replication(
         &self,
         mut replicas: KeyReplicas,
         mut ended: Ended,
-        minted: Minted,
+        mut minted: Minted,
         request: &WriteRequest,
     ) -> Result<Written> {
         loop {
-            let reported = match ended {
+            let (epoch, clock) = match ended {
                 Ok(stored) if !self.owners_changed(&replicas) => {
                     if !self.is_undamaged_since(&minted) {
                         self.store_again(replicas.copy, &minted, request).await?;
                     }
                     return Ok(self.written(minted, &replicas, &stored));
                 }
-                Ok(_) => Epoch::default(),
-                Err((_, reported)) => reported,
+                Ok(_) => (Epoch::default(), Time::default()),
+                Err(Failure { epoch, clock, .. }) => (epoch, clock),
             };
-            let again = self.catch_up(&replicas, reported, request.deadline).await;
-            if !again && let Err((error, _)) = ended {
-                return Err(error);
+            let has_moved = self.catch_up(&replicas, epoch, request.deadline).await;
+            let is_renewed = clock > minted.captured
+                && self
+                    .read_again(&mut minted, clock, replicas.copy, request)
+                    .await;
+            if !has_moved
+                && !is_renewed
+                && let Err(failure) = ended
+            {
+                return Err(failure.error);
             }
             if request.deadline.passed() {
                 let text = "the deadline passed while the owners were changing: try again";
@@ -265,6 +281,29 @@ impl Coordinator {
             );
             ended = self.finish(sent, &minted, request).await;
         }
+    }
+
+    /// Reads the record of a write again, and stamps it for a replica whose clock is at `heard`. A recovery lifts the
+    /// clocks one after the other, by more than the lifetime of a record. Returns whether the record still has the write.
+    async fn read_again(
+        &self,
+        minted: &mut Minted,
+        heard: Time,
+        copy: CopyId,
+        request: &WriteRequest,
+    ) -> bool {
+        let replica = &self.context.replica;
+        replica.prefetch(copy, request.bucket, &request.key).await;
+        let captured = replica.clock.capture(heard);
+        let Ok(Some(record)) = replica.read(copy, request.bucket, &request.key) else {
+            return false;
+        };
+        if !encoding::decode(&record).is_ok_and(|read| read.clock.covers(minted.dot)) {
+            return false;
+        }
+        minted.record = record;
+        minted.captured = captured;
+        true
     }
 
     fn written(&self, minted: Minted, replicas: &KeyReplicas, stored: &Replies<()>) -> Written {
@@ -359,7 +398,12 @@ impl Coordinator {
 
     /// Waits until the level is met.
     async fn finish(&self, sent: Option<Sent>, minted: &Minted, request: &WriteRequest) -> Ended {
-        let plain = |error: Error| (error.maybe_applied_if(true), Epoch::default());
+        // This node has stored the write, so it may take effect.
+        let plain = |error: Error| Failure {
+            error: error.maybe_applied_if(true),
+            epoch: Epoch::default(),
+            clock: Time::default(),
+        };
         let Some((call, result)) = sent else {
             self.acknowledged(minted.lsn, request.deadline)
                 .await
@@ -374,8 +418,11 @@ impl Coordinator {
         };
         match ended {
             Ok(Ok(Ok(stored))) => Ok(stored),
-            // This node has stored the write, so it may take effect.
-            Ok(Ok(Err(error))) => Err((error.maybe_applied_if(true), call.newest_epoch())),
+            Ok(Ok(Err(error))) => Err(Failure {
+                epoch: call.newest_epoch(),
+                clock: call.newest_clock(),
+                ..plain(error)
+            }),
             // The call was dropped without a result, or the deadline has passed.
             Ok(Err(_)) | Err(_) => Err(plain(call.timeout())),
         }

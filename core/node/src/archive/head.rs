@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::NodeCore;
-use crate::ephemeral::notice;
+use crate::notice;
 use ringkeep_archive::{Archive, Head, Mark, Writer};
 use ringkeep_base::{BucketId, Error, ErrorKind, Result};
 use ringkeep_life::{Life, Member, Phase, Renewal, Roster};

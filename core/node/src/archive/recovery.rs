@@ -11,7 +11,7 @@ use super::restore::{CHUNK_BYTES, Check, overtaken};
 use super::strong;
 use crate::NodeCore;
 use crate::administration::version_floor;
-use crate::ephemeral::notice;
+use crate::notice;
 use ringkeep_archive::{Head, Mark, Restore};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::Time;

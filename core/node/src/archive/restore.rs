@@ -11,7 +11,7 @@ use super::loader::Loader;
 use super::{eventual, strong};
 use crate::NodeCore;
 use crate::administration::version_floor;
-use crate::ephemeral::notice;
+use crate::notice;
 use ringkeep_archive::{Content, Head, Item, Restore};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::{Epoch, Time};

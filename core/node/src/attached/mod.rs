@@ -415,7 +415,7 @@ impl AttachedCore {
         if self.settings.archive.is_some() {
             let _only_for_the_warning = std::fs::write(path, "");
         } else if std::fs::remove_file(path).is_ok() {
-            crate::ephemeral::notice::warn(
+            crate::notice::warn(
                 "this node no longer writes its archive, because this process runs it now: give the setting archive \
                 to all processes",
             );
@@ -425,7 +425,7 @@ impl AttachedCore {
     /// Warns if this process has an archive, and the one that runs the node has none.
     fn check_archive(&self) {
         if self.settings.archive.is_some() && !self.directory().join(ARCHIVE).exists() {
-            crate::ephemeral::notice::warn(
+            crate::notice::warn(
                 "the setting archive has no effect yet, because the process that runs this node lacks it: restart \
                 that process with the setting",
             );
@@ -438,7 +438,7 @@ impl AttachedCore {
         if self.settings.redis.listen.is_some() {
             let _only_for_the_warning = std::fs::write(path, "");
         } else if std::fs::remove_file(path).is_ok() {
-            crate::ephemeral::notice::warn(
+            crate::notice::warn(
                 "the Redis port is closed, because this process runs the node now: give the option redis to all processes",
             );
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::notice;
 use crate::lifecycle::NodeContext;
+use crate::notice;
 use crate::topology::{Agreement, Moves, NodeTopology};
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};

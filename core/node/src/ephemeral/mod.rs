@@ -3,12 +3,8 @@
 //! - `Arrival` finds out when this node is ready, and ends its probation.
 //! - `Departures` lets this node leave when it closes, and removes members that stay away.
 
-//! - `notice` tells the application about waits and losses.
-
 mod arrival;
 mod departures;
-
-pub(crate) mod notice;
 mod shell;
 
 pub(crate) use arrival::Arrival;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use crate::NodeCore;
-use crate::ephemeral::notice;
+use crate::notice;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_commands::{Command, Outcome, Reply, pack};

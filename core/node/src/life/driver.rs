@@ -10,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use super::{Incarnation, Incarnations, marks};
 use crate::NodeCore;
 use crate::archive::{Check, HeadWriter, is_permanent};
-use crate::ephemeral::notice;
+use crate::notice;
 use crate::topology::REMOVED_REMEDY;
 use ringkeep_archive::Head;
 use ringkeep_base::env::{BoxFuture, Deadline};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use super::{driver, marks};
 use crate::NodeCore;
-use crate::ephemeral::notice;
 use crate::features::capabilities;
 use crate::lifecycle::{Host, LeaveUntil, start};
+use crate::notice;
 use crate::topology::REMOVED_REMEDY;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, Result};

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::ephemeral::notice;
+use crate::notice;
 use crate::topology::NodeTopology;
 use ringkeep_archive::{
     Archive, Change, Content, Head, Mark, Objects, RunWriter, open_objects, set_aside_url,

@@ -4,8 +4,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use crate::ephemeral::notice;
 use crate::life::{SetAside, SharedLife};
+use crate::notice;
 use crate::topology::own_address;
 use ringkeep_archive::{Archive, Objects, open_objects};
 use ringkeep_base::account::Accounts;

@@ -11,7 +11,7 @@ use ringkeep::{Node, Secret, Settings};
 use ringkeep_archive::{Archive, Head, MemoryObjects};
 use ringkeep_ring::Topology;
 
-use super::{Deployment, NAME};
+use super::{Deployment, EVENTUAL, NAME};
 use crate::cluster::address;
 use crate::journal::{Journal, Reach, STRONG, Span, random_value};
 
@@ -21,6 +21,8 @@ const SECRET: &str = "the-secret-of-the-simulated-archive-0123456789";
 const OTHER_NAME: &str = "other.internal:7400";
 /// The longest wait: ten minutes for a listed member, and a slow restore.
 const PATIENCE: Duration = Duration::from_secs(900);
+/// Short, so that some writes meet members that are at different epochs.
+const PROBE_PAUSE: Duration = Duration::from_millis(25);
 const BALLAST_VALUE_BYTES: usize = 32 << 10;
 /// A failure shows this many broken promises.
 const FAULTS_SHOWN: usize = 12;
@@ -273,25 +275,29 @@ impl Deployment {
     pub async fn require_service_without(&self, replica: u32, absent: &[u32]) -> ! {
         let node = self.node(replica);
         let topology = node.topology().expect("the replica is a member");
-        let bucket = topology.bucket_named(STRONG).expect("the bucket exists");
         let ids = Vec::from_iter(absent.iter().map(|replica| self.node(*replica).id()));
         let mut keys = BTreeMap::new();
-        for key in (0..64).map(|index| format!("probe{index}")) {
-            let partition = topology.partition_of(bucket.id, key.as_bytes());
-            let owners = topology.owners(partition, bucket);
-            let gone = owners
-                .iter()
-                .filter(|owner| ids.contains(&topology.members[owner].id));
-            if 2 * gone.count() < owners.len() {
-                keys.insert(partition, key);
+        for name in [STRONG, EVENTUAL] {
+            let bucket = topology.bucket_named(name).expect("the bucket exists");
+            for key in (0..64).map(|index| format!("probe{index}")) {
+                let partition = topology.partition_of(bucket.id, key.as_bytes());
+                let owners = topology.owners(partition, bucket);
+                let gone = owners
+                    .iter()
+                    .filter(|owner| ids.contains(&topology.members[owner].id));
+                if 2 * gone.count() < owners.len() {
+                    keys.insert((name, partition), key);
+                }
             }
         }
         loop {
-            self.env.sleep(SECOND / 2).await;
-            for key in keys.values() {
-                let put = node.default_bucket().put(key.clone(), "value").await;
-                self.require(put.is_ok(), &format!("m{replica} writes {key}: {put:?}"))
-                    .await;
+            // There may be no such partition.
+            self.env.sleep(PROBE_PAUSE).await;
+            for ((name, _), key) in &keys {
+                self.env.sleep(PROBE_PAUSE).await;
+                let put = node.bucket(name).put(key.clone(), "value").await;
+                let expectation = format!("m{replica} writes {key} to {name}: {put:?}");
+                self.require(put.is_ok(), &expectation).await;
             }
         }
     }

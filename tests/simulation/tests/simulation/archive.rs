@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use ringkeep::{BucketSettings, Replicas, Settings};
 
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{HOT_WHEEL, Load, Reach, STRONG};
+
+use crate::seeds::{on_all_threads, seeds};
 
 pub(crate) const SECOND: Duration = Duration::from_secs(1);
 /// The default time after which a member that is not listed counts as dead.
@@ -306,33 +309,44 @@ fn a_member_that_returns_in_time_prevents_a_recovery() {
     });
 }
 
+/// Loses most owners of a partition, and further members up to `count`.
+async fn serve_during_a_recovery(app: &Deployment, count: usize, is_replaced: bool) {
+    let span = app.span().await;
+    let ring = app.node(0).ring().unwrap();
+    let mut survivors = app.running();
+    survivors.sort_by_key(|replica| ring[0][..2].contains(&app.node(*replica).id()));
+    let lost = survivors.split_off(survivors.len() - count);
+    let ids = || Vec::from_iter(survivors.iter().map(|replica| app.node(*replica).id()));
+    let before = ids();
+    allow_usual_loss(app).await;
+    let recovery = async {
+        app.lose(&lost);
+        if is_replaced {
+            app.add_many(u32::try_from(count).unwrap()).await;
+        }
+        app.await_recovery(span).await;
+        app.settle_and_check("the shards have new owners").await;
+    };
+    let serve = |replica: &u32| app.require_service_without(*replica, &lost);
+    tokio::select! {
+        biased;
+        _ = join_all(survivors.iter().map(serve)) => {}
+        () = recovery => {}
+    }
+    assert_eq!(ids(), before);
+}
+
 #[test]
 fn shards_with_a_majority_serve_while_others_are_recovered() {
-    Deployment::run_archived(
-        1,
-        7,
-        |settings| settings.partitions = 16,
-        async |app| {
-            let span = app.span().await;
-            let ring = app.node(0).ring().unwrap();
-            let is_lost = |replica: &u32| ring[0][..2].contains(&app.node(*replica).id());
-            let (lost, survivors): (Vec<_>, Vec<_>) = app.running().into_iter().partition(is_lost);
-            let ids = || Vec::from_iter(survivors.iter().map(|replica| app.node(*replica).id()));
-            let before = ids();
-            allow_usual_loss(app).await;
-            let recovery = async {
-                app.lose(&lost);
-                app.await_recovery(span).await;
-                app.settle_and_check("the shards have new owners").await;
-            };
-            tokio::select! {
-                biased;
-                _ = app.require_service_without(survivors[0], &lost) => {}
-                () = recovery => {}
-            }
-            assert_eq!(ids(), before);
-        },
-    );
+    on_all_threads(seeds(2, 12), |seed| {
+        let (replicas, lost) = [(5, 2), (7, 2), (7, 4)][usize::try_from(seed % 3).unwrap()];
+        Deployment::run_archived(
+            seed,
+            replicas,
+            |settings| settings.partitions = 16,
+            async |app| serve_during_a_recovery(app, lost, seed.is_multiple_of(2)).await,
+        );
+    });
 }
 
 #[test]

@@ -13,6 +13,7 @@ mod buckets;
 mod clocks;
 mod clones;
 mod deployments;
+mod eras;
 mod feeds;
 mod joining;
 mod large;

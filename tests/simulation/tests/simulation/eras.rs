@@ -1,0 +1,183 @@
+//! An operator goes on without lost members, and the new era undoes what it has missed.
+
+use ringkeep::{BucketSettings, Replicas, Settings};
+use ringkeep_simulation::deployment::Deployment;
+use ringkeep_simulation::journal::Load;
+use ringkeep_simulation::notices;
+
+use crate::archive::{SECOND, allow_usual_loss, keep_disks};
+use crate::life::notes;
+
+#[test]
+fn a_replacement_is_refused_if_the_archive_may_have_more() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let bucket = BucketSettings::named("one", Replicas::Count(1));
+        app.oldest().create_bucket(bucket).await.unwrap();
+        let lost = app.node(2).id();
+        app.lose(&[2]);
+        app.configure(|settings| settings.replace = Some(lost));
+        let new = app.add().await;
+        let error = app.node(new).ready(Some(SECOND * 30)).await.unwrap_err();
+        assert!(error.message().contains("--force"), "{error}");
+    });
+}
+
+#[test]
+fn the_later_era_prevails_if_both_sides_of_a_split_have_removed_each_other() {
+    let without_archive = |settings: &mut Settings| settings.archive = None;
+    Deployment::run_archived(1, 4, without_archive, async |app| {
+        let recovered = app.node(0).id();
+        app.split_off(&[0]);
+        app.env.sleep(SECOND * 100).await;
+        app.node(0).recover().await.unwrap();
+        app.env.sleep(SECOND * 30).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 10).await;
+        app.network.heal_all();
+        app.env.sleep(SECOND * 40).await;
+        app.settle().await;
+        let status = app.node(0).status().await.unwrap();
+        app.require(
+            status.members.len() == 4 && app.node(0).id() == recovered,
+            "one cluster",
+        )
+        .await;
+        let saved = app.check_set_aside(0..u64::MAX).await;
+        app.require(saved > 10, "the other side has acknowledged writes")
+            .await;
+    });
+}
+
+#[test]
+fn kept_disks_set_aside_the_buckets_that_a_recovery_has_undone() {
+    let tune = |settings: &mut Settings| {
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.split_off(&[0]);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        app.node(1).create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 5).await;
+        app.node(1)
+            .bucket("late")
+            .put("key", "value")
+            .await
+            .unwrap();
+        app.kill(1);
+        app.kill(2);
+        app.network.heal_all();
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 20).await;
+        app.settle_and_check("they have returned").await;
+        let names_it = |line: &&String| line.contains("1 keys in the buckets \"late\"");
+        assert_eq!(notices::lines().iter().filter(names_it).count(), 2);
+        assert!(notes(app, 0).await.contains("restore --merge"));
+    });
+}
+
+#[test]
+fn a_restart_after_recover_gives_the_dead_no_votes() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let dead = app.node(2).id();
+        app.split_off(&[0]);
+        app.lose(&[1, 2]);
+        app.node(0).recover().await.unwrap();
+        app.kill(0);
+        app.env.sleep(SECOND).await;
+        app.start(0).await;
+        app.env.sleep(SECOND * 10).await;
+        assert_eq!(app.node(0).topology().unwrap().voters.len(), 1);
+        app.node(0).remove(&dead, true).await.unwrap();
+    });
+}
+
+#[test]
+fn a_kept_disk_that_has_missed_moves_recovers_from_the_archive() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        app.kill(0);
+        app.add_many(2).await;
+        app.env.sleep(SECOND * 120).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 45).await;
+        app.lose(&app.running());
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        for member in app.node(0).status().await.unwrap().members.iter().skip(1) {
+            app.node(0).remove(&member.id, true).await.unwrap();
+        }
+        app.env.sleep(SECOND * 20).await;
+        app.check_journal(0, "the archive is loaded").await;
+        assert!(
+            notices::lines()
+                .iter()
+                .any(|line| line.contains("has set aside")),
+            "its copies of moved shards"
+        );
+    });
+}
+
+#[test]
+fn kept_disks_set_aside_the_shards_whose_moves_a_recovery_has_undone() {
+    let tune = |settings: &mut Settings| {
+        settings.partitions = 32;
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        let one = BucketSettings::named("one", Replicas::Count(1));
+        app.oldest().create_bucket(one).await.unwrap();
+        for index in 0..32 {
+            app.oldest()
+                .bucket("one")
+                .put(format!("{index}"), "value")
+                .await
+                .unwrap();
+        }
+        app.kill(0);
+        let shrink = app
+            .node(1)
+            .alter_member(&app.node(1).id(), Some(0.01), None);
+        shrink.await.unwrap();
+        app.env.sleep(SECOND * 60).await;
+        app.lose(&[1, 2]);
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 20).await;
+        let names_it = |line: &String| line.starts_with("ERROR") && line.contains("\"one\"");
+        assert!(notices::lines().iter().any(names_it));
+    });
+}
+
+#[test]
+fn members_that_a_new_era_does_not_know_set_their_writes_aside() {
+    let tune = |settings: &mut Settings| {
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.kill(0);
+        app.add_many(2).await;
+        let unknown = [app.node(3).id(), app.node(4).id()];
+        app.env.sleep(SECOND * 120).await;
+        app.journal.set_load(Load::Idle);
+        app.lose(&app.running());
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.configure(|settings| settings.ephemeral = true);
+        app.start(3).await;
+        app.start(4).await;
+        app.env.sleep(SECOND * 60).await;
+        app.check_set_aside(0..u64::MAX).await;
+        let log = notices::lines().join("\n");
+        for id in unknown {
+            assert!(log.contains(&format!("{id} has set aside")), "{id}");
+        }
+    });
+}
