@@ -42,7 +42,7 @@ impl NodeCore {
         interval: Duration,
         check: impl Fn() -> F,
     ) -> Result<()> {
-        let _guard = self.gate.enter()?;
+        let _guard = self.gate.enter_to_observe()?;
         loop {
             match check().await {
                 // Other members may be down, or not heard of yet.
@@ -199,7 +199,7 @@ impl Control for NodeCore {
 
     fn status(self: Arc<Self>, _deadline: Deadline) -> BoxFuture<'static, Result<Status>> {
         Box::pin(async move {
-            let _guard = self.gate.enter()?;
+            let _guard = self.gate.enter_to_observe()?;
             Ok(self.health.status())
         })
     }
@@ -217,7 +217,7 @@ impl Control for NodeCore {
     fn events(self: Arc<Self>, request: EventsRequest) -> BoxFuture<'static, Result<EventsPage>> {
         Box::pin(async move {
             // Leaves the gate at once: closing the node ends this wait instead of waiting for it.
-            drop(self.gate.enter()?);
+            drop(self.gate.enter_to_observe()?);
             self.events_page(&request).await
         })
     }

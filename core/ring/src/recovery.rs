@@ -92,7 +92,8 @@ impl Topology {
         lost
     }
 
-    /// The shards that a member has under a topology which this era has given up, and whose bucket or owners differ here.
+    /// The shards of a topology that this era has given up, whose data a member would drop. It owned them, and their owners
+    /// differ here. Or their bucket is gone, of which it may also have copies as a fallback.
     #[must_use]
     pub fn undone_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
         if !self.gave_up(before) {
@@ -100,6 +101,12 @@ impl Topology {
         }
         let mut shards = before.shards_of(member);
         shards.retain(|shard| self.owners_of(*shard) != before.owners_of(*shard));
+        for &bucket in before.buckets.keys() {
+            if !self.buckets.contains_key(&bucket) {
+                let partitions = before.partitions_with(bucket, b"");
+                shards.extend(partitions.map(|partition| ShardId { partition, bucket }));
+            }
+        }
         shards
     }
 

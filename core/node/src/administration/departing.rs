@@ -182,8 +182,10 @@ impl Administration {
             if topology.members.contains_key(&number) {
                 report_progress(progress, &topology, number, total, "taken over");
             } else if topology.is_loading_any() {
-                let obstacle = self.archive_status.load_obstacle();
-
+                let obstacle = self.topology.load_obstacle();
+                if obstacle.kind() == ErrorKind::Corruption {
+                    return Err(obstacle.maybe_applied_if(true));
+                }
                 progress.set(share(total, total + 1), obstacle.message());
             } else {
                 progress.set(1.0, format!("all {total} partitions are taken over"));

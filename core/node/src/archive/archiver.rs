@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::head::HeadWriter;
 use super::poll::Trust;
+use super::restore::CHUNK_BYTES;
 use super::status::{EVENTUAL_INTERVALS, is_permanent};
 use super::upload::Upload;
 use super::{eventual, strong};
@@ -18,7 +19,7 @@ use crate::NodeCore;
 use ringkeep_archive::Head;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result, Settings};
-use ringkeep_life::{Life, Reach};
+use ringkeep_life::{Life, Reach, Verdict};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
@@ -66,6 +67,7 @@ enum Duty {
     Pass(Kind),
     Upkeep,
     Check,
+    Verification,
 }
 
 /// The result of the passes over one kind of buckets.
@@ -106,6 +108,10 @@ impl Coverage {
     }
 }
 
+fn is_damage(error: &Error) -> bool {
+    error.kind() == ErrorKind::Corruption
+}
+
 /// The source of the news.
 #[derive(Default, Debug)]
 struct Progress {
@@ -140,6 +146,8 @@ struct Archiver {
     core: Arc<NodeCore>,
     progress: Watched<Progress>,
     trust: Watched<Trust>,
+    /// The verdict for which this archiver has read the whole archive.
+    verified: tokio::sync::Mutex<Option<Verdict>>,
 }
 
 impl Archiver {
@@ -183,6 +191,7 @@ impl Archiver {
             core: Arc::clone(&writer.core),
             progress: Watched::new(progress),
             trust: Watched::new(Trust::NOBODY),
+            verified: tokio::sync::Mutex::default(),
         }
     }
 
@@ -447,6 +456,7 @@ impl Archiver {
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
         let base = self.writer.without_abandoned_load(base).await?;
+        self.verify_after_abandoned_load(&base).await?;
         let caught_up = self
             .core
             .topology
@@ -502,17 +512,53 @@ impl Archiver {
         Err(error)
     }
 
+    /// Reads the whole archive once if a recovery could not use it. Other shards may need the segment that has stopped
+    /// the load, and the member that has found the damage forgets it with the load.
+    async fn verify_after_abandoned_load(&self, head: &Arc<Head>) -> Result<()> {
+        let Some(verdict) = &head.roster.verdict else {
+            return Ok(());
+        };
+        let mut verified = self.verified.lock().await;
+        if verdict.reach == Reach::default() && verified.as_ref() != Some(verdict) {
+            self.verify(head).await?;
+            *verified = Some(verdict.clone());
+        }
+        Ok(())
+    }
+
+    /// Reads all keys of a head, and notes whether they are damaged.
+    async fn verify(&self, head: &Arc<Head>) -> Result<()> {
+        let mut reader = self.writer.archive.reader(head, None, None);
+        let read = async {
+            while !reader.next(CHUNK_BYTES).await?.is_empty() {}
+            Ok(())
+        };
+        match read.await {
+            Err(error) if !is_damage(&error) => return Err(error),
+            outcome => self.note(Duty::Verification, &outcome),
+        }
+        Ok(())
+    }
+
     /// Finds missing segments while the cluster still has their data.
     async fn check_segments(&self) -> Result<()> {
         let mut start = 0;
         loop {
             let checked = self.writer.archive.check_some(start).await;
             // The other duties report an archive that is unreachable.
-            let is_damage = |error: &Error| error.kind() == ErrorKind::Corruption;
+
             if checked.as_ref().err().is_none_or(is_damage) {
                 self.note(Duty::Check, &checked);
             }
             start = checked.unwrap_or(start);
+            let is_damaged =
+                |progress: &Progress| progress.failures.contains_key(&Duty::Verification);
+            if self.progress.look(is_damaged)
+                && let Some(head) = self.writer.archive.known_head()
+            {
+                // An operator may have put back a good copy.
+                let _unreachable = self.verify(&head).await;
+            }
             let pause = CHECK_INTERVALS * self.writer.interval();
             self.core.env.sleep(pause).await;
         }

@@ -392,10 +392,14 @@ impl ProblemMonitor {
 
     /// The phase of this node, for its own status and that of the others.
     pub(crate) fn life(&self) -> LifeReport {
+        let set_aside = match self.topology.standing.check_not_saving() {
+            Ok(()) => self.set_aside.note().unwrap_or_default(),
+            Err(error) => error.message().to_owned(),
+        };
         LifeReport {
             phase: self.life.phase().name().to_owned(),
             waits_for: self.life.waits_for().unwrap_or_default(),
-            set_aside: self.set_aside.note().unwrap_or_default(),
+            set_aside,
         }
     }
 

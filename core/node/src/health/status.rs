@@ -147,7 +147,7 @@ impl Health {
         };
         let absences = self.absence_notes(&topology, &members, partitions_available);
         if topology.is_loading_any() {
-            let obstacle = self.context.archive_status.load_obstacle();
+            let obstacle = self.topology.load_obstacle();
             notes.insert(0, obstacle.message().to_owned());
         } else if !available && absences.is_empty() && refusing.is_empty() {
             notes.push(quorum_note(&topology, partitions_available));
@@ -431,6 +431,7 @@ impl Health {
             ));
         }
         self.check_opened()?;
+        self.topology.standing.check_not_saving()?;
         let status = self.status();
         let is_up = |number: NodeNumber| {
             status.members.iter().any(|member| {

@@ -54,14 +54,17 @@ impl ShutdownGate {
     }
 
     pub(crate) fn enter(&self) -> Result<OperationGuard<'_>> {
+        let guard = self.enter_to_observe()?;
+        self.topology.standing.check_not_saving()?;
+        Ok(guard)
+    }
+
+    /// Like `enter`, for an operation that touches no data. It also works while this node sets shards aside.
+    pub(crate) fn enter_to_observe(&self) -> Result<OperationGuard<'_>> {
         self.under_way.fetch_add(1, Ordering::AcqRel);
         let guard = OperationGuard(self);
         if self.closed.load(Ordering::Acquire) {
             return Err(self.reason());
-        }
-        if self.topology.standing.is_saving() {
-            let text = "this node sets writes aside that a recovery has undone: try again";
-            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         Ok(guard)
     }

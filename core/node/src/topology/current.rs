@@ -183,6 +183,9 @@ impl NodeTopology {
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch)?;
+        if self.is_behind_a_claim() {
+            self.save_moved_shards(&topology).await?;
+        }
         self.save_undone_shards(&topology).await?;
         let stored = async {
             if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
@@ -284,6 +287,19 @@ impl NodeTopology {
     /// Whether the cluster has still to load its archive.
     pub(crate) fn is_opening(&self) -> bool {
         self.is_opening.load(Ordering::Acquire)
+    }
+
+    /// The reason why shards are still loading. It names the way out if a recovery cannot end by itself.
+    pub(crate) fn load_obstacle(&self) -> Error {
+        let obstacle = self.archive_status.load_obstacle();
+        if self.is_opening() || obstacle.retryable() {
+            return obstacle;
+        }
+        let text = format!(
+            "{}. To go on with the keys that the members have, run \"ringkeep recover\"",
+            obstacle.message()
+        );
+        Error::new(obstacle.kind(), text)
     }
 
     /// Refuses the requests of applications until the cluster has loaded its archive.

@@ -99,9 +99,16 @@ impl Standing {
         self.closing.load(Ordering::Acquire) > 0
     }
 
-    /// Whether this node sets shards aside before it takes a new era.
-    pub(crate) fn is_saving(&self) -> bool {
-        self.is_saving.load(Ordering::Acquire)
+    /// Fails while this node sets shards aside before it takes a new era.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable`.
+    pub(crate) fn check_not_saving(&self) -> Result<()> {
+        if !self.is_saving.load(Ordering::Acquire) {
+            return Ok(());
+        }
+        let text = "this node coordinates no requests until it has set aside the writes that a recovery has undone";
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
     }
 
     pub(crate) fn begin_leave(&self) {
@@ -185,6 +192,14 @@ impl NodeTopology {
         self.set_aside
             .save_shards(&self.engine, self.id.clone(), shards)
             .await
+    }
+
+    /// Whether this node has missed epochs of a cluster whose members are claimed to be dead. The member that brings it those
+    /// epochs may have them only from the head, so the next owners of its shards need not be alive.
+    pub(super) fn is_behind_a_claim(&self) -> bool {
+        self.set_aside
+            .known_head()
+            .is_some_and(|head| head.roster.claim.is_some() && self.is_behind(head.roster.epoch))
     }
 
     /// Sets the shards aside that have only other owners in a later topology.

@@ -5,7 +5,7 @@ use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::Load;
 use ringkeep_simulation::notices;
 
-use crate::archive::{SECOND, allow_usual_loss, keep_disks};
+use crate::archive::{SECOND, keep_disks};
 use crate::life::notes;
 
 #[test]
@@ -179,5 +179,39 @@ fn members_that_a_new_era_does_not_know_set_their_writes_aside() {
         for id in unknown {
             assert!(log.contains(&format!("{id} has set aside")), "{id}");
         }
+    });
+}
+
+#[test]
+fn a_fallback_sets_aside_the_sloppy_writes_to_a_bucket_that_a_recovery_has_undone() {
+    let tune = |settings: &mut Settings| {
+        settings.partitions = 32;
+        keep_disks(settings);
+        settings.archive = None;
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.kill(0);
+        let late = BucketSettings {
+            sloppy: true,
+            ..BucketSettings::eventual("late", Replicas::Count(1))
+        };
+        app.node(1).create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 30).await;
+        for index in 0..32 {
+            let put = app.node(1).bucket("late").put(format!("{index}"), "value");
+            put.await.unwrap();
+        }
+        app.journal.set_load(Load::Idle);
+        app.lose(&[1, 2]);
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        app.env.sleep(SECOND * 20).await;
+        let count = |line: &String| {
+            let (start, _) = line.split_once(" keys in the buckets \"late\"")?;
+            start.rsplit(' ').next()?.parse::<u32>().ok()
+        };
+        assert_eq!(notices::lines().iter().filter_map(count).sum::<u32>(), 32);
     });
 }

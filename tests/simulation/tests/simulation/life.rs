@@ -278,6 +278,28 @@ fn survivors_that_have_missed_epochs_recover_in_place() {
 }
 
 #[test]
+fn each_survivor_sets_aside_the_shards_that_have_moved_to_the_dead() {
+    let tune = |settings: &mut Settings| settings.partitions = 32;
+    Deployment::run_archived(1, 5, tune, async |app| {
+        let span = app.span().await;
+        let survivors = [app.node(3).id(), app.node(4).id()];
+        app.allow_loss_of_lag().await;
+        app.split_off(&[3, 4]);
+        for id in &survivors {
+            let shrink = app.node(0).alter_member(id, Some(0.01), None);
+            shrink.await.unwrap();
+        }
+        app.env.sleep(SECOND * 60).await;
+        app.lose(&[0, 1, 2]);
+        app.await_recovery(span).await;
+        let log = notices::lines().join("\n");
+        for id in &survivors {
+            assert!(log.contains(&format!("{id} has set aside")), "{log}");
+        }
+    });
+}
+
+#[test]
 fn only_the_shards_of_a_cache_that_have_lost_their_majority_are_emptied() {
     for has_archive in [true, false] {
         let tune = |settings: &mut Settings| {
@@ -393,6 +415,33 @@ fn members_set_their_uploads_aside_if_the_cluster_could_not_load_them() {
         app.settle().await;
         let saved = app.check_set_aside(0..u64::MAX).await;
         app.require(saved > 0, "only they had some writes").await;
+    });
+}
+
+#[test]
+fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
+    let tune = |settings: &mut Settings| settings.partitions = 16;
+    Deployment::run_archived(1, 5, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        app.node(0).wait_archived(None).await.unwrap();
+        let mut segments = app.objects.contents();
+        segments.retain(|name, _| name.starts_with("segments/"));
+        for (name, bytes) in &segments {
+            app.objects.overwrite(name, vec![0; bytes.len()].into());
+        }
+        app.lose(&[3, 4]);
+        for _ in 0..2 {
+            app.node(0).recover().await.unwrap();
+            app.env.sleep(SECOND * 10).await;
+        }
+        assert!(app.head().await.restore.is_none());
+        let error = app.node(0).wait_archived(None).await.unwrap_err();
+        assert!(error.message().contains("damaged"), "{error}");
+        for (name, bytes) in segments {
+            app.objects.overwrite(&name, bytes);
+        }
+        app.env.sleep(SECOND * 180).await;
+        app.node(0).wait_archived(None).await.unwrap();
     });
 }
 
