@@ -140,6 +140,13 @@ impl Head {
         }
     }
 
+    /// Whether the last recovery could not use the archive, and nobody has read all of it since.
+    #[must_use]
+    pub fn needs_verification(&self) -> bool {
+        let verdict = self.roster.verdict.as_ref();
+        self.restore.is_none() && verdict.is_some_and(|verdict| verdict.reach == Reach::default())
+    }
+
     /// Whether a shard is being loaded.
     #[must_use]
     pub fn is_loading(&self, shard: ShardId) -> bool {

@@ -282,7 +282,7 @@ impl Peers {
     }
 
     /// Finds out which of these members answer, so that `reaches` is up to date.
-    pub(super) async fn check(&self, nodes: impl Iterator<Item = NodeNumber>, deadline: Deadline) {
+    pub async fn check(&self, nodes: impl Iterator<Item = NodeNumber>, deadline: Deadline) {
         let probes: Vec<_> = nodes
             .map(|node| self.probe(node, PROBE_TIMEOUT.min(deadline.remaining())))
             .collect();

@@ -11,7 +11,7 @@ use super::moves::{Departure, Stage};
 use super::placement::Placement;
 use super::preference::Nodes;
 use super::topology::Topology;
-use ringkeep_base::{Epoch, NodeNumber, PartitionId};
+use ringkeep_base::{Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result};
 
 /// Identifies the set of nodes that could hold a bucket's keys in a partition. If two epochs have equal
 /// values and the partition is at rest, the set has not changed in between either.
@@ -297,15 +297,21 @@ impl<'a> ReplicaSet<'a> {
 
     /// Returns the owners to which a node must hand over its data before it drops it. Those that are down are left
     /// out if the others are a majority: they compare their copies when they return.
-    #[must_use]
-    pub fn recipients(&self, is_down: &dyn Fn(NodeNumber) -> bool) -> Nodes {
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if all owners are removed. The node may then have the only copy, and must wait for the next ones.
+    pub fn recipients(&self, is_down: &dyn Fn(NodeNumber) -> bool) -> Result<Nodes> {
         let is_up = |node: NodeNumber| !self.topology.is_removed(node) && !is_down(node);
         let suffice = self
             .sets()
             .iter()
             .all(|set| self.topology.is_met(set, &is_up));
         let mut owners = self.topology.owners(self.partition, self.bucket);
+        if !owners.is_empty() && owners.iter().all(|node| self.topology.is_removed(*node)) {
+            let text = format!("partition {} has no owner left", self.partition);
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
         owners.retain(|node| !(self.topology.is_removed(*node) || suffice && is_down(*node)));
-        owners
+        Ok(owners)
     }
 }

@@ -272,7 +272,7 @@ impl Drain {
                 owners.extend(
                     topology
                         .replica_set(partition, bucket)
-                        .recipients(&is_given_up),
+                        .recipients(&is_given_up)?,
                 );
             }
         }

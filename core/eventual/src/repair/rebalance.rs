@@ -418,9 +418,14 @@ impl Rebalance {
         let buckets =
             buckets.filter(|bucket| leftovers.is_empty() || leftovers.contains(&bucket.id));
         let is_down = |node| self.context.peers.is_down(node);
-        let owners: BTreeSet<_> = buckets
-            .flat_map(|bucket| topology.replica_set(partition, bucket).recipients(&is_down))
-            .collect();
+        let mut owners = BTreeSet::new();
+        for bucket in buckets {
+            owners.extend(
+                topology
+                    .replica_set(partition, bucket)
+                    .recipients(&is_down)?,
+            );
+        }
         let buckets: Vec<_> = if leftovers.is_empty() {
             vec![None]
         } else {

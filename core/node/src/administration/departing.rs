@@ -183,7 +183,10 @@ impl Administration {
                 report_progress(progress, &topology, number, total, "taken over");
             } else if topology.is_loading_any() {
                 let obstacle = self.topology.load_obstacle();
-                if obstacle.kind() == ErrorKind::Corruption {
+                if matches!(
+                    obstacle.kind(),
+                    ErrorKind::Corruption | ErrorKind::Unauthorized
+                ) {
                     return Err(obstacle.maybe_applied_if(true));
                 }
                 progress.set(share(total, total + 1), obstacle.message());

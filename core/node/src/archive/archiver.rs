@@ -19,7 +19,7 @@ use crate::NodeCore;
 use ringkeep_archive::Head;
 use ringkeep_base::watched::Watched;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result, Settings};
-use ringkeep_life::{Life, Reach, Verdict};
+use ringkeep_life::{Life, Reach};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
@@ -146,8 +146,6 @@ struct Archiver {
     core: Arc<NodeCore>,
     progress: Watched<Progress>,
     trust: Watched<Trust>,
-    /// The verdict for which this archiver has read the whole archive.
-    verified: tokio::sync::Mutex<Option<Verdict>>,
 }
 
 impl Archiver {
@@ -191,7 +189,6 @@ impl Archiver {
             core: Arc::clone(&writer.core),
             progress: Watched::new(progress),
             trust: Watched::new(Trust::NOBODY),
-            verified: tokio::sync::Mutex::default(),
         }
     }
 
@@ -456,7 +453,9 @@ impl Archiver {
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
         let base = self.writer.without_abandoned_load(base).await?;
-        self.verify_after_abandoned_load(&base).await?;
+        if kind == Kind::Strong && base.needs_verification() && !self.has_found_damage() {
+            self.verify(&base).await?;
+        }
         let caught_up = self
             .core
             .topology
@@ -512,32 +511,35 @@ impl Archiver {
         Err(error)
     }
 
-    /// Reads the whole archive once if a recovery could not use it. Other shards may need the segment that has stopped
-    /// the load, and the member that has found the damage forgets it with the load.
-    async fn verify_after_abandoned_load(&self, head: &Arc<Head>) -> Result<()> {
-        let Some(verdict) = &head.roster.verdict else {
-            return Ok(());
-        };
-        let mut verified = self.verified.lock().await;
-        if verdict.reach == Reach::default() && verified.as_ref() != Some(verdict) {
-            self.verify(head).await?;
-            *verified = Some(verdict.clone());
-        }
-        Ok(())
-    }
-
-    /// Reads all keys of a head, and notes whether they are damaged.
-    async fn verify(&self, head: &Arc<Head>) -> Result<()> {
-        let mut reader = self.writer.archive.reader(head, None, None);
+    /// Reads all keys of a head, and notes whether they are damaged. Other shards may need the segment that has stopped a
+    /// load, and the member that has found the damage forgets it with the load.
+    async fn verify(&self, seen: &Arc<Head>) -> Result<()> {
+        let mut reader = self.writer.archive.reader(seen, None, None);
         let read = async {
             while !reader.next(CHUNK_BYTES).await?.is_empty() {}
             Ok(())
         };
         match read.await {
-            Err(error) if !is_damage(&error) => return Err(error),
-            outcome => self.note(Duty::Verification, &outcome),
+            Ok(()) => self.note(Duty::Verification, &Ok(())),
+            Err(error) if is_damage(&error) => {
+                self.note::<()>(Duty::Verification, &Err(error));
+                return Ok(());
+            }
+            Err(error) => return Err(error),
         }
-        Ok(())
+        // A verdict without a reach tells the dead no more than their removal does.
+        let forget = |head: &mut Head| {
+            if head.needs_verification() && head.roster.verdict == seen.roster.verdict {
+                head.roster.verdict = None;
+            }
+            Ok(())
+        };
+        self.writer.change(&forget).await.map(drop)
+    }
+
+    fn has_found_damage(&self) -> bool {
+        self.progress
+            .look(|progress| progress.failures.contains_key(&Duty::Verification))
     }
 
     /// Finds missing segments while the cluster still has their data.
@@ -551,9 +553,7 @@ impl Archiver {
                 self.note(Duty::Check, &checked);
             }
             start = checked.unwrap_or(start);
-            let is_damaged =
-                |progress: &Progress| progress.failures.contains_key(&Duty::Verification);
-            if self.progress.look(is_damaged)
+            if self.has_found_damage()
                 && let Some(head) = self.writer.archive.known_head()
             {
                 // An operator may have put back a good copy.

@@ -42,14 +42,15 @@ impl NodeCore {
         }
         let mismatch = self.archive_status.mismatch();
         let uploaded = upload_own(&writer, deadline).await;
-        // Members with another archive will never complete this one.
-        let is_complete = writer
-            .archive
-            .known_head()
-            .is_some_and(|head| head.is_complete());
+        let head = writer.archive.known_head();
         let mut defect = self.archive_status.damage();
-        if !is_complete {
+        // Members with another archive will never complete this one.
+        if !head.as_ref().is_some_and(|head| head.is_complete()) {
             defect = defect.or(mismatch);
+        }
+        if defect.is_none() && head.is_some_and(|head| head.needs_verification()) {
+            let text = "the last recovery could not use the archive: check it with \"ringkeep archive verify\"";
+            defect = Some(Error::corrupt(text));
         }
         let Some(error) = uploaded.err().or(defect) else {
             return Ok(());

@@ -79,13 +79,6 @@ impl HeadWriter {
                 start: 0,
             }));
         }
-        // No member that knows of these moves answers, so the next owners may be dead.
-        if later
-            .member_with_id(&self.core.identity.id)
-            .is_some_and(|me| !later.is_removed(me.number))
-        {
-            self.core.topology.save_moved_shards(&later).await?;
-        }
         self.core.topology.learn(later).await?;
         for peer in &peers {
             self.core.topology.take_peer(peer);

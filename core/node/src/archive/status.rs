@@ -135,7 +135,11 @@ impl ArchiveStatus {
     pub(crate) fn note_restore(&self, failure: Option<&Error>) {
         let mut load = self.load.lock();
         load.activity.clear();
-        load.failure = failure.cloned();
+        // An attempt that fails earlier says nothing about the damage.
+        let is_damaged = load.failure.as_ref().is_some_and(is_permanent);
+        if !is_damaged || failure.is_none_or(is_permanent) {
+            load.failure = failure.cloned();
+        }
     }
 
     /// Notes the progress of a load.

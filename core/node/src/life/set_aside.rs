@@ -132,11 +132,6 @@ impl SetAside {
         })
     }
 
-    /// The head of the archive, as this node has last seen it.
-    pub(crate) fn known_head(&self) -> Option<Arc<Head>> {
-        self.archive.as_ref()?.known_head()
-    }
-
     /// Saves and logs the writes of a directory that the cluster may lack.
     ///
     /// # Errors

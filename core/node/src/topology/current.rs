@@ -61,7 +61,7 @@ pub(crate) struct NodeTopology {
     rejections: Arc<Rejections>,
     clock: Arc<NodeClock>,
     timeout: Duration,
-    peer_timeout: Duration,
+    pub(super) peer_timeout: Duration,
     activate: OnceLock<Activate>,
     current: Arc<Watched<Option<Arc<Topology>>>>,
     pub(super) unstored: Unstored,
@@ -183,9 +183,7 @@ impl NodeTopology {
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch)?;
-        if self.is_behind_a_claim() {
-            self.save_moved_shards(&topology).await?;
-        }
+        self.save_moved_shards(&topology).await?;
         self.save_undone_shards(&topology).await?;
         let stored = async {
             if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
@@ -289,10 +287,10 @@ impl NodeTopology {
         self.is_opening.load(Ordering::Acquire)
     }
 
-    /// The reason why shards are still loading. It names the way out if a recovery cannot end by itself.
+    /// The reason why shards are still loading. It names the way out if a recovery has met damage.
     pub(crate) fn load_obstacle(&self) -> Error {
         let obstacle = self.archive_status.load_obstacle();
-        if self.is_opening() || obstacle.retryable() {
+        if self.is_opening() || obstacle.kind() != ErrorKind::Corruption {
             return obstacle;
         }
         let text = format!(

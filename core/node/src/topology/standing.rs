@@ -194,26 +194,51 @@ impl NodeTopology {
             .await
     }
 
-    /// Whether this node has missed epochs of a cluster whose members are claimed to be dead. The member that brings it those
-    /// epochs may have them only from the head, so the next owners of its shards need not be alive.
-    pub(super) fn is_behind_a_claim(&self) -> bool {
-        self.set_aside
-            .known_head()
-            .is_some_and(|head| head.roster.claim.is_some() && self.is_behind(head.roster.epoch))
-    }
-
-    /// Sets the shards aside that have only other owners in a later topology.
+    /// Sets the shards aside that have moved away in the next topology, unless enough of their owners answer. That
+    /// topology proves only that they once had a copy: it may come from the archive, after they have died.
     ///
     /// # Errors
     /// The same as for `save_undone_shards`.
-    pub(crate) async fn save_moved_shards(&self, later: &Topology) -> Result<()> {
-        let shards = self.select_shards(later, Topology::moved_shards);
+    pub(super) async fn save_moved_shards(&self, next: &Topology) -> Result<()> {
+        let mut shards = self.select_shards(next, Topology::moved_shards);
+        if shards.is_empty() {
+            return Ok(());
+        }
+        let mut missed = BTreeSet::from_iter(self.missed().into_keys());
+        self.retain_lost(&mut shards, next, &missed);
+        if shards.is_empty() {
+            return Ok(());
+        }
+        // A network partition may just have healed.
+        let deadline = self.env.deadline(self.peer_timeout);
+        self.peers.check(missed.iter().copied(), deadline).await;
+        missed.retain(|node| !self.peers.reaches(*node));
+        self.retain_lost(&mut shards, next, &missed);
         if shards.is_empty() {
             return Ok(());
         }
         self.set_aside
             .save_shards(&self.engine, self.id.clone(), shards)
             .await
+    }
+
+    /// Keeps the shards that lack a majority in the next topology. Members that this node has never heard of may have
+    /// died together with the missed ones.
+    fn retain_lost(
+        &self,
+        shards: &mut BTreeSet<ShardId>,
+        next: &Topology,
+        missed: &BTreeSet<NodeNumber>,
+    ) {
+        let mut absent = missed.clone();
+        if !missed.is_empty()
+            && let Some(before) = self.current()
+        {
+            let is_new = |node: &&NodeNumber| !before.members.contains_key(node);
+            absent.extend(next.members.keys().filter(is_new));
+        }
+        let lost = next.lost_shards(&absent);
+        shards.retain(|shard| lost.contains_key(shard));
     }
 
     fn select_shards(

@@ -215,3 +215,31 @@ fn a_fallback_sets_aside_the_sloppy_writes_to_a_bucket_that_a_recovery_has_undon
         assert_eq!(notices::lines().iter().filter_map(count).sum::<u32>(), 32);
     });
 }
+
+#[test]
+fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
+    let tune = |settings: &mut Settings| settings.partitions = 16;
+    Deployment::run_archived(1, 5, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        app.node(0).wait_archived(None).await.unwrap();
+        let mut segments = app.objects.contents();
+        segments.retain(|name, _| name.starts_with("segments/"));
+        for (name, bytes) in &segments {
+            app.objects.overwrite(name, vec![0; bytes.len()].into());
+        }
+        app.lose(&[3, 4]);
+        for _ in 0..2 {
+            app.node(0).recover().await.unwrap();
+            app.env.sleep(SECOND * 10).await;
+        }
+        assert!(app.head().await.restore.is_none());
+        let error = app.node(0).wait_archived(None).await.unwrap_err();
+        assert!(error.message().contains("damaged"), "{error}");
+        for (name, bytes) in segments {
+            app.objects.overwrite(&name, bytes);
+        }
+        app.env.sleep(SECOND * 180).await;
+        app.node(0).wait_archived(None).await.unwrap();
+        assert!(!app.head().await.needs_verification());
+    });
+}

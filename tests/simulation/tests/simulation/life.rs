@@ -285,6 +285,7 @@ fn each_survivor_sets_aside_the_shards_that_have_moved_to_the_dead() {
         let survivors = [app.node(3).id(), app.node(4).id()];
         app.allow_loss_of_lag().await;
         app.split_off(&[3, 4]);
+        app.cut_off_bucket(4, true);
         for id in &survivors {
             let shrink = app.node(0).alter_member(id, Some(0.01), None);
             shrink.await.unwrap();
@@ -295,6 +296,44 @@ fn each_survivor_sets_aside_the_shards_that_have_moved_to_the_dead() {
         let log = notices::lines().join("\n");
         for id in &survivors {
             assert!(log.contains(&format!("{id} has set aside")), "{log}");
+        }
+    });
+}
+
+#[test]
+fn fallbacks_keep_sloppy_writes_until_their_dead_owners_have_successors() {
+    let tune = |settings: &mut Settings| settings.partitions = 32;
+    Deployment::run_archived(1, 5, tune, async |app| {
+        let span = app.span().await;
+        let sloppy = BucketSettings {
+            sloppy: true,
+            ..BucketSettings::eventual("sloppy", Replicas::Count(2))
+        };
+        app.node(3).create_bucket(sloppy).await.unwrap();
+        let bucket = app.node(3).bucket("sloppy");
+        app.node(3).wait_archived(None).await.unwrap();
+        app.allow_loss_of_lag().await;
+        app.lose(&[0, 1, 2]);
+        app.env.sleep(SECOND * 12).await;
+        let topology = app.node(3).topology().unwrap();
+        let settings = topology.bucket_named("sloppy").unwrap();
+        let survivors = ids(app);
+        let mut written = Vec::new();
+        for key in (0..128).map(|index| format!("{index}")) {
+            let partition = topology.partition_of(settings.id, key.as_bytes());
+            let owners = topology.owners(partition, settings);
+            let has_owner = owners
+                .iter()
+                .any(|owner| survivors.contains(&topology.members[owner].id));
+            if !has_owner && bucket.put(key.clone(), "value").await.is_ok() {
+                written.push(key);
+            }
+        }
+        assert!(!written.is_empty());
+        app.await_recovery(span).await;
+        app.env.sleep(SECOND * 20).await;
+        for key in written {
+            assert!(bucket.get(key.clone()).await.unwrap().is_some(), "{key}");
         }
     });
 }
@@ -415,33 +454,6 @@ fn members_set_their_uploads_aside_if_the_cluster_could_not_load_them() {
         app.settle().await;
         let saved = app.check_set_aside(0..u64::MAX).await;
         app.require(saved > 0, "only they had some writes").await;
-    });
-}
-
-#[test]
-fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
-    let tune = |settings: &mut Settings| settings.partitions = 16;
-    Deployment::run_archived(1, 5, tune, async |app| {
-        app.journal.set_load(Load::Idle);
-        app.node(0).wait_archived(None).await.unwrap();
-        let mut segments = app.objects.contents();
-        segments.retain(|name, _| name.starts_with("segments/"));
-        for (name, bytes) in &segments {
-            app.objects.overwrite(name, vec![0; bytes.len()].into());
-        }
-        app.lose(&[3, 4]);
-        for _ in 0..2 {
-            app.node(0).recover().await.unwrap();
-            app.env.sleep(SECOND * 10).await;
-        }
-        assert!(app.head().await.restore.is_none());
-        let error = app.node(0).wait_archived(None).await.unwrap_err();
-        assert!(error.message().contains("damaged"), "{error}");
-        for (name, bytes) in segments {
-            app.objects.overwrite(&name, bytes);
-        }
-        app.env.sleep(SECOND * 180).await;
-        app.node(0).wait_archived(None).await.unwrap();
     });
 }
 
