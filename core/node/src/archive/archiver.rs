@@ -218,8 +218,10 @@ impl Archiver {
         let (activity, load_failure) = self.core.archive_status.own_load();
         let watches_head = self.core.life.look(Life::watches_head);
         let cannot_read = self.core.life.look(Life::is_cut_off);
+        let doubt = self.doubt();
         self.progress.look(|progress| {
             let failure = progress.failures.values().find(is_reported);
+            let failure = failure.map(|(error, _)| error.clone());
             let cannot_write = progress
                 .failures
                 .get(&Duty::Heartbeat)
@@ -231,12 +233,20 @@ impl Archiver {
                 eventual_ms: progress.eventual.time_ms,
                 served: progress.strong.demand.min(progress.eventual.demand),
                 activity,
-                failure: load_failure.or(failure.map(|(error, _)| error.clone())),
+                failure: load_failure.or(failure).or(doubt),
                 watches_head,
                 is_cut_off: cannot_read || cannot_write,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
             }
         })
+    }
+
+    /// The reason why the archive must not count as sound yet.
+    fn doubt(&self) -> Option<Error> {
+        let head = self.writer.archive.known_head()?;
+        let text = "the last recovery could not use it, so it is being checked";
+        head.needs_verification()
+            .then(|| Error::new(ErrorKind::QuorumUnavailable, text))
     }
 
     fn send(&self, news: ArchiveNews) {

@@ -282,7 +282,7 @@ fn each_survivor_sets_aside_the_shards_that_have_moved_to_the_dead() {
     let tune = |settings: &mut Settings| settings.partitions = 32;
     Deployment::run_archived(1, 5, tune, async |app| {
         let span = app.span().await;
-        let survivors = [app.node(3).id(), app.node(4).id()];
+        let survivors = [3, 4].map(|replica| app.node(replica).id());
         app.allow_loss_of_lag().await;
         app.split_off(&[3, 4]);
         app.cut_off_bucket(4, true);
