@@ -13,7 +13,7 @@ use ringkeep_archive::Head;
 use ringkeep_base::error::Detail;
 use ringkeep_base::{ErrorKind, NodeNumber};
 use ringkeep_life::{Event, HeadView, Life, Member, Presence, Probe, Roster, Unsaved, View};
-use ringkeep_peers::TopologySource;
+use ringkeep_peers::{Pool, TopologySource};
 use ringkeep_ring::Cover;
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, Kind};
@@ -153,14 +153,13 @@ impl NodeCore {
         let deadline = self
             .env
             .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        match pool.call(&member.address, &request, deadline).await {
-            Ok(_)
-                if pool
-                    .hello(&member.address)
-                    .is_some_and(|hello| hello.id != member.id) =>
-            {
-                Presence::Replaced
-            }
+        let answer = match pool.connection(&member.address, deadline).await {
+            // The hello must suffice: any request that is meant for the member closes this connection.
+            Ok(connection) if connection.hello().id != member.id => return Presence::Replaced,
+            Ok(connection) => Pool::call_over(&connection, &request, deadline).await,
+            Err(error) => Err(error),
+        };
+        match answer {
             Ok(_) => Presence::Answers,
             Err(error) if error.is_refused() => Presence::Refuses,
             // A node of another cluster than this one refuses the handshake, and does not tell its id.

@@ -25,6 +25,8 @@ use ringkeep_storage::{Batch, Engine};
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
+/// The pause before members that have not answered are asked again.
+const PROBE_PAUSE: Duration = Duration::from_millis(200);
 /// The time that requests which have begun get to reach this node's replicas.
 const REQUESTS_UNDER_WAY: Duration = Duration::from_millis(500);
 /// The advice to a member with a kept disk that the cluster no longer has.
@@ -201,25 +203,62 @@ impl NodeTopology {
     /// The same as for `save_undone_shards`.
     pub(super) async fn save_moved_shards(&self, next: &Topology) -> Result<()> {
         let mut shards = self.select_shards(next, Topology::moved_shards);
+        shards.retain(|shard| self.is_present_owner(*shard));
         if shards.is_empty() {
             return Ok(());
         }
-        let mut missed = BTreeSet::from_iter(self.missed().into_keys());
-        self.retain_lost(&mut shards, next, &missed);
-        if shards.is_empty() {
-            return Ok(());
-        }
-        // A network partition may just have healed.
-        let deadline = self.env.deadline(self.peer_timeout);
-        self.peers.check(missed.iter().copied(), deadline).await;
-        missed.retain(|node| !self.peers.reaches(*node));
-        self.retain_lost(&mut shards, next, &missed);
-        if shards.is_empty() {
-            return Ok(());
+        let mut silent = self.doubtful_members(next);
+        // A request may be waiting for this topology.
+        let deadline = self.env.deadline(self.timeout / 3);
+        loop {
+            self.retain_lost(&mut shards, next, &silent);
+            if shards.is_empty() {
+                return Ok(());
+            }
+            if deadline.passed() {
+                break;
+            }
+            // A network partition may just have healed.
+            self.peers.check(silent.iter().copied(), deadline).await;
+            let count = silent.len();
+            silent.retain(|node| !self.peers.reaches(*node));
+            if silent.len() == count {
+                self.env.sleep(PROBE_PAUSE).await;
+            }
         }
         self.set_aside
             .save_shards(&self.engine, self.id.clone(), shards)
             .await
+    }
+
+    /// A next owner does not count, because a change of plans may end its move at any time.
+    fn is_present_owner(&self, shard: ShardId) -> bool {
+        let (Some(topology), Some(me)) = (self.current(), self.number()) else {
+            return false;
+        };
+        topology.buckets.get(&shard.bucket).is_some_and(|bucket| {
+            topology
+                .replica_set(shard.partition, bucket)
+                .present()
+                .contains(&me)
+        })
+    }
+
+    /// The members of the next topology that may be dead. After missed epochs, that is each one that this node knows:
+    /// it may have been paused.
+    fn doubtful_members(&self, next: &Topology) -> BTreeSet<NodeNumber> {
+        let mut members = BTreeSet::from_iter(self.missed().into_keys());
+        if let Some(before) = self.current()
+            && next.epoch.number > before.epoch.number + 1
+        {
+            let others = before
+                .members
+                .values()
+                .filter(|member| member.id != self.id);
+            members.extend(others.map(|member| member.number));
+        }
+        members.retain(|node| next.members.contains_key(node));
+        members
     }
 
     /// Keeps the shards that lack a majority in the next topology. Members that this node has never heard of may have

@@ -1,6 +1,6 @@
 //! An operator goes on without lost members, and the new era undoes what it has missed.
 
-use ringkeep::{BucketSettings, Replicas, Settings};
+use ringkeep::{AdminOperation, BucketSettings, Replicas, Settings};
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::Load;
 use ringkeep_simulation::notices;
@@ -241,5 +241,27 @@ fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
         app.env.sleep(SECOND * 180).await;
         app.node(0).wait_archived(None).await.unwrap();
         assert!(!app.head().await.needs_verification());
+    });
+}
+
+#[test]
+fn a_kept_disk_that_has_missed_joins_and_a_leave_sets_nothing_aside() {
+    let tune = |settings: &mut Settings| {
+        settings.partitions = 32;
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 5, tune, async |app| {
+        app.kill(4);
+        app.add_many(3).await;
+        app.env.sleep(SECOND * 120).await;
+        let leave = app
+            .node(3)
+            .start_task(AdminOperation::Leave { node_id: None });
+        leave.await.unwrap().wait(None).await.unwrap();
+        app.lose(&[3]);
+        app.start(4).await;
+        app.settle_and_check("it has returned").await;
+        let log = notices::lines().join("\n");
+        assert!(!log.contains("has set aside"), "{log}");
     });
 }
