@@ -367,11 +367,13 @@ impl Life {
             Phase::Copying => actions.push(Action::CheckReady),
             _ => {}
         }
-        let has_served = self.in_phase >= times.probation;
-        if view.is_on_probation
-            && has_served
-            && matches!(self.phase, Phase::Copying | Phase::Probation)
-        {
+        let wants_place = match self.phase {
+            Phase::Copying | Phase::Probation => true,
+            // The load may wait for a shard that has lost one of two owners.
+            Phase::Restoring => !view.missing.is_empty(),
+            _ => false,
+        };
+        if view.is_on_probation && wants_place && self.in_phase >= times.probation {
             actions.push(Action::Promote);
         }
         actions.push(Action::RemoveSilent);

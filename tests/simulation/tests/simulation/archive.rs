@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use ringkeep::{BucketSettings, Replicas, Settings};
+use ringkeep_archive::Head;
 
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{HOT_WHEEL, Load, Reach, STRONG};
@@ -422,5 +423,101 @@ fn the_archive_is_turned_on_for_a_running_cluster() {
         }
         wait_archived(app, 5).await;
         kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_replacement_lets_a_load_go_on_that_has_lost_one_of_two_founders() {
+    for victim in [0, 1] {
+        with_three(async |app| {
+            app.stop(&[0, 1, 2]).await;
+            app.configure(|settings| settings.expect = 2);
+            let founders = [app.create(), app.create()];
+            for replica in founders {
+                app.slow_down_bucket(replica, SECOND);
+                app.start(replica).await;
+            }
+            app.await_head("the takeover", &|head| head.generation == 2)
+                .await;
+            app.lose(&[founders[victim]]);
+            app.slow_down_bucket(founders[1 - victim], Duration::ZERO);
+            // Until the load has begun to write, a new node would be an owner at once.
+            app.env.sleep(SECOND * 5).await;
+            app.add().await;
+            app.await_generation(2).await;
+        });
+    }
+}
+
+/// Ends a replica, and starts it again or replaces it, at its address or at another one.
+async fn disturb(app: &Deployment) {
+    let running = app.running();
+    let index = app.env.random_below(running.len() as u64);
+    let mut replica = running[usize::try_from(index).unwrap()];
+    app.kill(replica);
+    match app.env.random_below(3) {
+        0 => {}
+        1 => app.wipe(replica),
+        _ => {
+            app.list(replica, false);
+            replica = app.create();
+        }
+    }
+    let pause = Duration::from_millis(10 + app.env.random_below(12_000));
+    app.env.sleep(pause).await;
+    app.slow_down_bucket(replica, SECOND / 2);
+    app.start(replica).await;
+}
+
+#[test]
+fn a_cold_start_ends_although_its_replicas_crash() {
+    on_all_threads(seeds(8, 200), |seed| {
+        let test = async |app: &Deployment| {
+            app.journal.set_load(Load::Idle);
+            if seed % 8 < 4 {
+                app.stop(&[0, 1, 2]).await;
+            } else {
+                allow_usual_loss(app).await;
+                app.lose(&[0, 1, 2]);
+            }
+            let count = 1 + u32::try_from(seed % 4).unwrap();
+            app.configure(|settings| settings.expect = count.min(3));
+            for replica in Vec::from_iter((0..count).map(|_| app.create())) {
+                app.slow_down_bucket(replica, SECOND / 2);
+                app.start(replica).await;
+            }
+            for _ in 0..5 {
+                let pause = Duration::from_millis(app.env.random_below(15_000));
+                app.env.sleep(pause).await;
+                let head = app.head().await;
+                if head.generation == 1 || head.restore.is_some() {
+                    disturb(app).await;
+                }
+            }
+            let is_loaded = |head: &Head| head.generation > 1 && head.restore.is_none();
+            let began = app.stopwatch.elapsed();
+            let head = app.await_head("the load", &is_loaded).await;
+            app.await_generation(head.generation).await;
+            let waited = app.stopwatch.elapsed() - began;
+            app.require(waited < 8 * ABSENCE, &format!("no long wait: {waited:?}"))
+                .await;
+        };
+        Deployment::run_archived(seed, 3, |_| {}, test);
+    });
+}
+
+#[test]
+fn replacements_at_the_addresses_of_the_dead_need_not_wait_for_long() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        (0..3).for_each(|replica| app.kill(replica));
+        for replica in 0..3 {
+            app.env.sleep(SECOND).await;
+            app.wipe(replica);
+            app.start(replica).await;
+        }
+        let waited = app.await_generation(2).await;
+        app.require(waited < 2 * ABSENCE, &format!("no long wait: {waited:?}"))
+            .await;
     });
 }
