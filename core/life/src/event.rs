@@ -136,6 +136,19 @@ pub enum Founding {
     Without(BTreeSet<String>),
 }
 
+/// The state of a cluster when it admits a node.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Admission {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// See [`Roster::forced`].
+    pub forced: Epoch,
+    /// The ids of the members that it has not removed.
+    pub members: BTreeSet<String>,
+    /// Whether the members that answer may lack writes of some shard.
+    pub lacks_majority: bool,
+}
+
 /// Something that a node has found out.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event {
@@ -173,14 +186,7 @@ pub enum Event {
     /// It is no longer a member. Also for a node that has left and is needed again.
     Removed,
     /// A cluster has admitted the new id of a former member.
-    Admitted {
-        /// That cluster.
-        cluster: ClusterId,
-        /// See [`Roster::forced`].
-        forced: Epoch,
-        /// The ids of the members that it has not removed.
-        members: BTreeSet<String>,
-    },
+    Admitted(Admission),
     /// The result of [`Action::SetAside`].
     Saved(Proof),
     /// It must stop for good, for example because another process has its identity.

@@ -1,8 +1,6 @@
 //! Decides what becomes of the directory of a former member: whether the cluster has its writes, or which it may lack.
 
-use std::collections::BTreeSet;
-
-use crate::{HeadView, Proof, Reach, Roster, Unsaved};
+use crate::{Admission, HeadView, Proof, Reach, Roster, Unsaved};
 use ringkeep_base::{ClusterId, Epoch};
 
 /// The state in which a member has ended.
@@ -42,17 +40,16 @@ impl Former {
     /// The fate once a cluster has admitted the node again. `None` until that has loaded the archive.
     pub(crate) fn after_admission(
         &self,
-        cluster: ClusterId,
-        forced: Epoch,
-        members: &BTreeSet<String>,
+        admission: &Admission,
         head: Option<&HeadView>,
     ) -> Option<Fate> {
-        if members.contains(&self.id) {
-            // Another era has removed it. These members have not taken over its partitions.
+        // In the first case, another era has removed it. In the second, those that took its partitions may be dead.
+        if admission.members.contains(&self.id) || admission.lacks_majority {
             return Some(self.given(Reach::default()));
         }
         let is_loading = head.is_some_and(|head| head.loader.is_some());
-        let fate = self.according_to(cluster, forced, head.map(|head| &head.roster));
+        let roster = head.map(|head| &head.roster);
+        let fate = self.according_to(admission.cluster, admission.forced, roster);
         (!is_loading).then_some(fate)
     }
 

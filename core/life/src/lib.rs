@@ -23,7 +23,7 @@ mod times;
 mod wait;
 
 pub use event::{
-    Action, Config, Directory, Event, Founding, HeadView, Loader, Presence, Probe, View,
+    Action, Admission, Config, Directory, Event, Founding, HeadView, Loader, Presence, Probe, View,
 };
 pub use former::{Cause, Former};
 pub use life::Life;

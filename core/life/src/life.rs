@@ -141,15 +141,10 @@ impl Life {
             {
                 return vec![self.give_way()];
             }
-            Event::Admitted {
-                cluster,
-                forced,
-                members,
-            } if phase == Phase::Applying => {
-                let head = self.head.as_deref();
+            Event::Admitted(admission) if phase == Phase::Applying => {
                 let fate = self
                     .former()
-                    .after_admission(cluster, forced, &members, head);
+                    .after_admission(&admission, self.head.as_deref());
                 return Vec::from_iter(fate.map(|fate| self.meet(fate)));
             }
             Event::Saved(proof) if phase == Phase::SettingAside => {
@@ -176,6 +171,9 @@ impl Life {
             self.phase == Phase::Restoring || view.is_some_and(|view| !view.loss.is_none());
         if self.phase == Phase::Yielding {
             return Some(Wait::Verdict);
+        }
+        if self.awaits_loader() {
+            return Some(Wait::Load);
         }
         if needs_head && self.is_cut_off() {
             return Some(Wait::Archive);
@@ -213,11 +211,24 @@ impl Life {
         }
     }
 
+    /// Whether this former member must not ask to join yet. It could not take its place until the load has ended, and
+    /// the load might wait for it.
+    #[must_use]
+    pub fn awaits_loader(&self) -> bool {
+        self.phase == Phase::Applying
+            && self.head.as_ref().is_some_and(|head| head.loader.is_some())
+    }
+
+    /// Whether this member has run for long enough, without a pause, to know which others answer.
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.phase.is_member() && self.uptime >= self.config.times.settling
+    }
+
     /// Whether this member is sure that its cluster has all majorities.
     #[must_use]
     pub fn has_majorities(&self) -> bool {
-        let is_settled = self.phase.is_member() && self.uptime >= self.config.times.settling;
-        is_settled
+        self.is_settled()
             && self
                 .view
                 .as_ref()

@@ -156,6 +156,7 @@ impl NextEpoch {
         };
         let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();
         next.lost.extend(lost);
+        next.excuse_leavers_without_owners();
         next.empty_caches_of(dead);
         next.replan();
         Ok(next.0)

@@ -6,6 +6,7 @@ use std::ops::{Deref, DerefMut};
 
 use super::moves::{MoveStep, Stage, alike};
 use super::placement::Placement;
+use super::shard::ShardId;
 use super::topology::Topology;
 use super::{BucketSettings, Replicas};
 use ringkeep_base::ids::Time;
@@ -285,6 +286,22 @@ impl NextEpoch {
         let partitions: Vec<_> = self.moves.keys().copied().collect();
         for partition in partitions {
             self.drop_copy(node, partition);
+        }
+    }
+
+    /// Stops waiting for former owners that keep their copies because no present owner is left. Otherwise those partitions
+    /// could never move on. They hand their copies to the next owners.
+    pub(super) fn excuse_leavers_without_owners(&mut self) {
+        for partition in Vec::from_iter(self.moves.keys().copied()) {
+            let is_ownerless = |bucket: &BucketId| {
+                self.is_ownerless(ShardId {
+                    partition,
+                    bucket: *bucket,
+                })
+            };
+            if !self.is_joint(partition) && self.buckets.keys().any(is_ownerless) {
+                self.moves.remove(&partition);
+            }
         }
     }
 

@@ -228,8 +228,7 @@ impl Plan {
         let lost = topology.lost_shards(&dead);
         let members = dead.iter().filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
-        let mut absent = BTreeSet::from_iter(core.topology.missed().into_keys());
-        absent.retain(|node| !dead.contains(node) && !topology.is_gone(*node));
+        let absent = &core.topology.missed_members(&topology) - &dead;
         let mut recovery = Recovery {
             dead,
             ..Recovery::default()

@@ -10,8 +10,8 @@ use super::marks;
 use crate::NodeCore;
 use crate::topology::LOOKUP_TIMEOUT;
 use ringkeep_archive::Head;
+use ringkeep_base::ErrorKind;
 use ringkeep_base::error::Detail;
-use ringkeep_base::{ErrorKind, NodeNumber};
 use ringkeep_life::{Event, HeadView, Life, Member, Presence, Probe, Roster, Unsaved, View};
 use ringkeep_peers::{Pool, TopologySource};
 use ringkeep_ring::Cover;
@@ -23,8 +23,7 @@ impl NodeCore {
     pub(super) fn view(&self) -> Option<View> {
         let topology = self.topology.current()?;
         let me = topology.member_with_id(&self.identity.id)?;
-        let mut missed: BTreeSet<NodeNumber> = self.topology.missed().into_keys().collect();
-        missed.retain(|node| !topology.is_gone(*node));
+        let missed = self.topology.missed_members(&topology);
         let missing = missed.iter().filter_map(|node| topology.members.get(node));
         let mut view = View {
             cluster: topology.cluster,

@@ -94,6 +94,13 @@ impl SharedLife {
         self.look(Life::phase)
     }
 
+    /// See `Life::is_settled`. The machine hears of a pause only with its next step.
+    pub(crate) fn is_settled(&self) -> bool {
+        let state = self.state.lock();
+        let unobserved = self.env.now().saturating_duration_since(state.stepped);
+        state.life.is_settled() && unobserved <= self.config.times.settling
+    }
+
     /// The present wait of the node, and its end.
     pub(crate) fn waits_for(&self) -> Option<String> {
         let mut state = self.state.lock();

@@ -207,7 +207,9 @@ impl NodeCore {
             let text = "a member that joined is not in the topology";
             return Err(Error::new(ErrorKind::Internal, text));
         }
+        let missed = self.topology.missed_members(&topology);
         Ok(Kind::JoinReply(control::JoinReply {
+            lacks_majority: !topology.lost_shards(&missed).is_empty(),
             topology,
             peers: self.topology.known_peers(),
         }))

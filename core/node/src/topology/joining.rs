@@ -21,7 +21,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
-use ringkeep_life::{Event, Founding, Life};
+use ringkeep_life::{Admission, Event, Founding, Life};
 use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
@@ -315,6 +315,9 @@ impl Joining {
         round: u32,
         outbid: &mut Ballot,
     ) -> Result<(), String> {
+        if self.life.look(Life::awaits_loader) {
+            return Err("it was a member before".to_owned());
+        }
         let founding = self.life.look(Life::founding);
         let mut seeds = self.dial_seeds(lookup).await;
         // The members of an earlier era are about to give way.
@@ -587,11 +590,12 @@ impl Joining {
                 let _first = self.admitted.set(());
                 let mut members = Vec::from_iter(reply.topology.members.values());
                 members.retain(|member| !reply.topology.is_removed(member.number));
-                self.life.tell(Event::Admitted {
+                self.life.tell(Event::Admitted(Admission {
                     cluster: reply.topology.cluster,
                     forced: reply.topology.forced,
                     members: members.iter().map(|member| member.id.clone()).collect(),
-                });
+                    lacks_majority: reply.lacks_majority,
+                }));
                 Ok(())
             }
             Kind::JoinReply(reply) => {

@@ -207,16 +207,30 @@ impl NodeTopology {
         if shards.is_empty() {
             return Ok(());
         }
+        // After a removal by force, the owners that answer may have begun empty.
+        if self
+            .current()
+            .is_none_or(|before| next.forced <= before.epoch)
+        {
+            self.retain_unanswered(&mut shards, next).await;
+        }
+        if shards.is_empty() {
+            return Ok(());
+        }
+        self.set_aside
+            .save_shards(&self.engine, self.id.clone(), shards)
+            .await
+    }
+
+    /// Keeps the shards of which too few owners in the next topology answer.
+    async fn retain_unanswered(&self, shards: &mut BTreeSet<ShardId>, next: &Topology) {
         let mut silent = self.doubtful_members(next);
         // A request may be waiting for this topology.
         let deadline = self.env.deadline(self.timeout / 3);
         loop {
-            self.retain_lost(&mut shards, next, &silent);
-            if shards.is_empty() {
-                return Ok(());
-            }
-            if deadline.passed() {
-                break;
+            self.retain_lost(shards, next, &silent);
+            if shards.is_empty() || deadline.passed() {
+                return;
             }
             // A network partition may just have healed.
             self.peers.check(silent.iter().copied(), deadline).await;
@@ -226,9 +240,6 @@ impl NodeTopology {
                 self.env.sleep(PROBE_PAUSE).await;
             }
         }
-        self.set_aside
-            .save_shards(&self.engine, self.id.clone(), shards)
-            .await
     }
 
     /// A next owner does not count, because a change of plans may end its move at any time.
@@ -244,12 +255,12 @@ impl NodeTopology {
         })
     }
 
-    /// The members of the next topology that may be dead. After missed epochs, that is each one that this node knows:
-    /// it may have been paused.
+    /// The members of the next topology that may be dead. After a start, a pause or missed epochs, that is each one that
+    /// this node knows.
     fn doubtful_members(&self, next: &Topology) -> BTreeSet<NodeNumber> {
         let mut members = BTreeSet::from_iter(self.missed().into_keys());
         if let Some(before) = self.current()
-            && next.epoch.number > before.epoch.number + 1
+            && (next.epoch.number > before.epoch.number + 1 || !self.standing.life.is_settled())
         {
             let others = before
                 .members
@@ -312,6 +323,12 @@ impl NodeTopology {
             *members = missed;
         }
         *loss
+    }
+
+    /// The members that this node misses, and that a topology has not removed.
+    pub(crate) fn missed_members(&self, topology: &Topology) -> BTreeSet<NodeNumber> {
+        let missed = self.missed().into_keys();
+        missed.filter(|node| !topology.is_gone(*node)).collect()
     }
 
     /// The members that this node suspects, cannot reach or has never heard, each with the duration. It counts from the first

@@ -93,6 +93,8 @@ messages! {
     pub struct JoinReply {
         topology: Arc<Topology>,
         peers: Vec<Peer> = NODES,
+        /// Whether the sender misses most owners of some shard. A former member may then have its only copy.
+        lacks_majority: bool,
     }
 
     /// Asks a member for its `Report` on partition moves.

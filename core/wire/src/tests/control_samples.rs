@@ -256,6 +256,7 @@ fn topologies() -> Samples {
     let joined = control::JoinReply {
         topology,
         peers: peers(),
+        lacks_majority: true,
     };
     let report = Report {
         epoch: EPOCH,

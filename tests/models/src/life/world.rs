@@ -446,11 +446,12 @@ impl World {
                 let members = members.into_keys().collect();
                 self.tell(
                     machine,
-                    Event::Admitted {
+                    Event::Admitted(ringkeep_life::Admission {
                         cluster,
                         forced,
                         members,
-                    },
+                        lacks_majority: false,
+                    }),
                 );
             }
             (Phase::Joining, Some(host)) if self.is_joining(machine) => self.join(machine, host),

@@ -521,3 +521,27 @@ fn replacements_at_the_addresses_of_the_dead_need_not_wait_for_long() {
             .await;
     });
 }
+
+#[test]
+fn a_former_member_that_returns_during_a_load_does_not_hold_it_up() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1, 2]);
+        app.configure(|settings| settings.expect = 2);
+        let founders = [app.create(), app.create()];
+        for replica in founders {
+            app.slow_down_bucket(replica, SECOND);
+            app.start(replica).await;
+        }
+        app.await_head("the takeover", &|head| head.generation == 2)
+            .await;
+        app.lose(&founders[..1]);
+        app.slow_down_bucket(founders[1], Duration::ZERO);
+        app.env.sleep(SECOND * 5).await;
+        app.start(0).await;
+        let waited = app.await_generation(2).await;
+        app.require(waited < 2 * ABSENCE, &format!("no long wait: {waited:?}"))
+            .await;
+        app.settle().await;
+    });
+}

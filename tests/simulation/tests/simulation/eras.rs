@@ -7,6 +7,7 @@ use ringkeep_simulation::notices;
 
 use crate::archive::{SECOND, keep_disks};
 use crate::life::notes;
+use crate::seeds::{on_all_threads, seeds};
 
 #[test]
 fn a_replacement_is_refused_if_the_archive_may_have_more() {
@@ -263,5 +264,165 @@ fn a_kept_disk_that_has_missed_joins_and_a_leave_sets_nothing_aside() {
         app.settle_and_check("it has returned").await;
         let log = notices::lines().join("\n");
         assert!(!log.contains("has set aside"), "{log}");
+    });
+}
+
+#[test]
+fn a_restarted_or_paused_member_sets_aside_the_shards_whose_move_has_ended_with_the_dead() {
+    for is_paused in [false, true] {
+        let tune = |settings: &mut Settings| settings.partitions = 8;
+        Deployment::run_archived(1, 5, tune, async |app| {
+            let span = app.span().await;
+            let id = app.node(4).id();
+            app.allow_loss_of_lag().await;
+            let topology = |replica| app.node(replica).topology().unwrap();
+            let shrink = app.node(0).alter_member(&id, Some(0.01), None);
+            let stop = async {
+                while topology(4).moves.is_empty() {
+                    app.env.sleep(SECOND / 1_000).await;
+                }
+                let epoch = topology(4).epoch;
+                if is_paused {
+                    app.pause_switch(4).begin();
+                } else {
+                    app.kill(4);
+                }
+                while topology(3).epoch == epoch {
+                    app.env.sleep(SECOND / 1_000).await;
+                }
+                app.lose(&[0, 1, 2]);
+            };
+            let (_shrunk, ()) = tokio::join!(biased; shrink, stop);
+            app.env.sleep(SECOND * 6).await;
+            if is_paused {
+                app.pause_switch(4).end();
+            } else {
+                app.start(4).await;
+            }
+            app.await_recovery(span).await;
+            let log = notices::lines().join("\n");
+            assert!(log.contains(&format!("{id} has set aside")), "{log}");
+        });
+    }
+}
+
+/// Lets the shards of a stopped member move away, and returns all owners of one of them. The voters do without those.
+async fn heirs_of(app: &Deployment, replica: u32, leave: impl Future<Output = ()>) -> Vec<u32> {
+    let id = app.node(replica).id();
+    let before = app.node(0).default_bucket().owners().unwrap();
+    app.kill(replica);
+    leave.await;
+    app.env.sleep(SECOND * 90).await;
+    let topology = app.node(0).topology().unwrap();
+    let is_voter = |owner: &&String| {
+        let member = topology.member_with_id(owner).unwrap();
+        topology.voters.contains(&member.number)
+    };
+    let after = app.node(0).default_bucket().owners().unwrap();
+    let mut moved = before.iter().zip(after);
+    let (_, heirs) = moved
+        .find(|(before, after)| {
+            let has_moved = before.contains(&id) && !after.contains(&id);
+            has_moved && after.iter().filter(is_voter).count() <= 2
+        })
+        .unwrap();
+    let mut running = app.running();
+    running.retain(|replica| heirs.contains(&app.node(*replica).id()));
+    running
+}
+
+fn eight_without_archive(settings: &mut Settings) {
+    settings.partitions = 32;
+    settings.archive = None;
+}
+
+#[test]
+fn a_member_that_returns_after_a_removal_by_force_sets_its_moved_shards_aside() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 8, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let id = app.node(7).id();
+        let shrink = async {
+            let altered = app.node(0).alter_member(&id, Some(0.01), None);
+            altered.await.unwrap();
+        };
+        let heirs = heirs_of(app, 7, shrink).await;
+        let ids = Vec::from_iter(heirs.iter().map(|heir| app.node(*heir).id()));
+        app.lose(&heirs);
+        app.env.sleep(SECOND * 20).await;
+        for node_id in ids {
+            let remove = AdminOperation::Remove {
+                node_id,
+                force: true,
+            };
+            app.oldest().start_task(remove).await.unwrap();
+            app.env.sleep(SECOND * 5).await;
+        }
+        app.env.sleep(SECOND * 60).await;
+        app.start(7).await;
+        app.env.sleep(SECOND * 20).await;
+        let log = notices::lines().join("\n");
+        assert!(log.contains(&format!("{id} has set aside")), "{log}");
+    });
+}
+
+#[test]
+fn a_removed_member_erases_nothing_while_the_owners_of_its_former_shards_are_missing() {
+    Deployment::run_archived(1, 8, eight_without_archive, async |app| {
+        app.journal.set_load(Load::Idle);
+        let id = app.node(7).id();
+        let heirs = heirs_of(app, 7, async {}).await;
+        app.lose(&heirs);
+        app.env.sleep(SECOND * 20).await;
+        app.start(7).await;
+        app.env.sleep(SECOND * 20).await;
+        let log = notices::lines().join("\n");
+        assert!(log.contains(&format!("{id} has set aside")), "{log}");
+    });
+}
+
+/// Loses members at a random step of a join or of a change of capacity.
+async fn lose_members_during_moves(app: &Deployment, seed: u64) {
+    let pick = |count: usize| usize::try_from(app.env.random_below(count as u64)).unwrap();
+    let span = app.span().await;
+    app.allow_loss_of_lag().await;
+    let mut others = app.running();
+    let survivor = app.node(others.remove(pick(others.len())));
+    let epoch = || survivor.topology().unwrap().epoch.number;
+    let last_epoch = epoch() + 1 + app.env.random_below(4);
+    let change = async {
+        if seed.is_multiple_of(3) {
+            app.add().await;
+        } else {
+            let id = app.node(u32::try_from(seed % 5).unwrap()).id();
+            let _failed = survivor.alter_member(&id, Some(0.01), None).await;
+        }
+    };
+    let lose = async {
+        let deadline = app.env.deadline(SECOND * 15);
+        while epoch() < last_epoch && !deadline.passed() {
+            app.env.sleep(SECOND / 1_000).await;
+        }
+        for _ in 0..3 + pick(2) {
+            app.lose(&[others.remove(pick(others.len()))]);
+        }
+    };
+    tokio::join!(biased; change, lose);
+    app.add_many(u32::try_from(2 * pick(2)).unwrap()).await;
+    app.await_recovery(span).await;
+    app.add_many(2).await;
+    app.settle_and_check("the moves have ended").await;
+}
+
+#[test]
+fn a_recovery_ends_at_any_step_of_a_move() {
+    on_all_threads(seeds(4, 200), |seed| {
+        let tune = |settings: &mut Settings| settings.partitions = 8;
+        Deployment::run_archived(seed, 5, tune, async |app| {
+            lose_members_during_moves(app, seed).await;
+        });
     });
 }
