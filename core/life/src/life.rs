@@ -172,11 +172,11 @@ impl Life {
         if self.phase == Phase::Yielding {
             return Some(Wait::Verdict);
         }
+        if (needs_head || self.awaits_loader()) && self.is_cut_off() {
+            return Some(Wait::Archive);
+        }
         if self.awaits_loader() {
             return Some(Wait::Load);
-        }
-        if needs_head && self.is_cut_off() {
-            return Some(Wait::Archive);
         }
         match self.stance() {
             Stance::Waits(wait) => Some(wait),
@@ -362,6 +362,13 @@ impl Life {
             Phase::Resuming if awaits_voters && self.in_phase < times.settling => {}
             Phase::Yielding if self.in_phase > times.absence && !self.reaches_archive() => {
                 return vec![self.resume()];
+            }
+            // The load may have ended long ago. This wait has the same end as for a head that was just read.
+            Phase::Applying if self.awaits_loader() && self.is_cut_off() => {
+                let actions = self.judge_head();
+                if !actions.is_empty() {
+                    return actions;
+                }
             }
             phase if phase == Phase::Joining || phase.is_member() => self.take_place(),
             _ => {}

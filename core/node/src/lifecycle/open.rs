@@ -477,7 +477,7 @@ impl NodeCore {
                 let sealed = self.settings.listen.is_none();
                 let me = member(&self.env, &self.settings, &self.identity.id)?;
                 let first = first_topology(&self.env, &self.settings, vec![me], sealed)?;
-                self.topology.confirm(first).await?;
+                self.topology.confirm(first, &[]).await?;
             } else if self.settings.seeds.is_empty() {
                 return Err(Error::invalid(
                     "this directory belongs to no cluster: set create to start a new one, or seeds to join \

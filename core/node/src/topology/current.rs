@@ -161,7 +161,7 @@ impl NodeTopology {
     /// # Errors
     /// `InvalidArgument` if it is from another cluster, `VersionMismatch` if it uses a version that this node
     /// does not support, and errors of the engine.
-    pub(crate) async fn confirm(&self, topology: Topology) -> Result<()> {
+    pub(crate) async fn confirm(&self, topology: Topology, peers: &[Peer]) -> Result<()> {
         // One at a time: an older topology must not overwrite a newer one on disk. Otherwise an acceptor
         // could restart behind the epochs that it voted on.
         let _turn = self.confirming.lock().await;
@@ -183,7 +183,7 @@ impl NodeTopology {
         let mut batch = Batch::new();
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch)?;
-        self.save_moved_shards(&topology).await?;
+        self.save_moved_shards(&topology, peers).await?;
         self.save_undone_shards(&topology).await?;
         let stored = async {
             if let (Some(current), Some(serving)) = (self.current(), self.serving.upgrade()) {
@@ -443,7 +443,10 @@ impl NodeTopology {
 
     pub(crate) async fn take_reply(&self, reply: TopologyReply) -> Result<()> {
         let confirmed = match reply.topology {
-            Some(topology) => self.confirm(Arc::unwrap_or_clone(topology)).await,
+            Some(topology) => {
+                self.confirm(Arc::unwrap_or_clone(topology), &reply.peers)
+                    .await
+            }
             None => Ok(()),
         };
         // A node with a broken disk needs the addresses, too: it forwards requests to these members.
@@ -467,7 +470,7 @@ impl NodeTopology {
 
     /// Confirms a newer topology. Starts serving if it names this node.
     pub(crate) async fn learn(&self, topology: Topology) -> Result<()> {
-        self.confirm(topology).await?;
+        self.confirm(topology, &[]).await?;
         self.activate().await
     }
 

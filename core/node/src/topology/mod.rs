@@ -16,6 +16,7 @@ mod founding;
 mod gossip;
 mod handshakes;
 mod joining;
+mod moved_shards;
 mod moves;
 mod paxos;
 mod routing;

@@ -25,8 +25,6 @@ use ringkeep_storage::{Batch, Engine};
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
 const MISSED: &str = "node/missed";
-/// The pause before members that have not answered are asked again.
-const PROBE_PAUSE: Duration = Duration::from_millis(200);
 /// The time that requests which have begun get to reach this node's replicas.
 const REQUESTS_UNDER_WAY: Duration = Duration::from_millis(500);
 /// The advice to a member with a kept disk that the cluster no longer has.
@@ -196,102 +194,7 @@ impl NodeTopology {
             .await
     }
 
-    /// Sets the shards aside that have moved away in the next topology, unless enough of their owners answer. That
-    /// topology proves only that they once had a copy: it may come from the archive, after they have died.
-    ///
-    /// # Errors
-    /// The same as for `save_undone_shards`.
-    pub(super) async fn save_moved_shards(&self, next: &Topology) -> Result<()> {
-        let mut shards = self.select_shards(next, Topology::moved_shards);
-        shards.retain(|shard| self.is_present_owner(*shard));
-        if shards.is_empty() {
-            return Ok(());
-        }
-        // After a removal by force, the owners that answer may have begun empty.
-        if self
-            .current()
-            .is_none_or(|before| next.forced <= before.epoch)
-        {
-            self.retain_unanswered(&mut shards, next).await;
-        }
-        if shards.is_empty() {
-            return Ok(());
-        }
-        self.set_aside
-            .save_shards(&self.engine, self.id.clone(), shards)
-            .await
-    }
-
-    /// Keeps the shards of which too few owners in the next topology answer.
-    async fn retain_unanswered(&self, shards: &mut BTreeSet<ShardId>, next: &Topology) {
-        let mut silent = self.doubtful_members(next);
-        // A request may be waiting for this topology.
-        let deadline = self.env.deadline(self.timeout / 3);
-        loop {
-            self.retain_lost(shards, next, &silent);
-            if shards.is_empty() || deadline.passed() {
-                return;
-            }
-            // A network partition may just have healed.
-            self.peers.check(silent.iter().copied(), deadline).await;
-            let count = silent.len();
-            silent.retain(|node| !self.peers.reaches(*node));
-            if silent.len() == count {
-                self.env.sleep(PROBE_PAUSE).await;
-            }
-        }
-    }
-
-    /// A next owner does not count, because a change of plans may end its move at any time.
-    fn is_present_owner(&self, shard: ShardId) -> bool {
-        let (Some(topology), Some(me)) = (self.current(), self.number()) else {
-            return false;
-        };
-        topology.buckets.get(&shard.bucket).is_some_and(|bucket| {
-            topology
-                .replica_set(shard.partition, bucket)
-                .present()
-                .contains(&me)
-        })
-    }
-
-    /// The members of the next topology that may be dead. After a start, a pause or missed epochs, that is each one that
-    /// this node knows.
-    fn doubtful_members(&self, next: &Topology) -> BTreeSet<NodeNumber> {
-        let mut members = BTreeSet::from_iter(self.missed().into_keys());
-        if let Some(before) = self.current()
-            && (next.epoch.number > before.epoch.number + 1 || !self.standing.life.is_settled())
-        {
-            let others = before
-                .members
-                .values()
-                .filter(|member| member.id != self.id);
-            members.extend(others.map(|member| member.number));
-        }
-        members.retain(|node| next.members.contains_key(node));
-        members
-    }
-
-    /// Keeps the shards that lack a majority in the next topology. Members that this node has never heard of may have
-    /// died together with the missed ones.
-    fn retain_lost(
-        &self,
-        shards: &mut BTreeSet<ShardId>,
-        next: &Topology,
-        missed: &BTreeSet<NodeNumber>,
-    ) {
-        let mut absent = missed.clone();
-        if !missed.is_empty()
-            && let Some(before) = self.current()
-        {
-            let is_new = |node: &&NodeNumber| !before.members.contains_key(node);
-            absent.extend(next.members.keys().filter(is_new));
-        }
-        let lost = next.lost_shards(&absent);
-        shards.retain(|shard| lost.contains_key(shard));
-    }
-
-    fn select_shards(
+    pub(super) fn select_shards(
         &self,
         next: &Topology,
         select: fn(&Topology, &Topology, NodeNumber) -> BTreeSet<ShardId>,

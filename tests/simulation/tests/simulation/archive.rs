@@ -545,3 +545,22 @@ fn a_former_member_that_returns_during_a_load_does_not_hold_it_up() {
         app.settle().await;
     });
 }
+
+#[test]
+fn a_former_member_joins_although_it_loses_the_bucket_during_a_load() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1, 2]);
+        let founders = [app.create(), app.create(), app.create()];
+        for replica in founders {
+            app.slow_down_bucket(replica, SECOND);
+            app.start(replica).await;
+        }
+        app.await_head("the takeover", &|head| head.generation == 2)
+            .await;
+        app.start(0).await;
+        app.env.sleep(SECOND).await;
+        app.cut_off_bucket(0, true);
+        app.node(0).ready(Some(SECOND * 120)).await.unwrap();
+    });
+}

@@ -426,3 +426,26 @@ fn a_recovery_ends_at_any_step_of_a_move() {
         });
     });
 }
+
+#[test]
+fn a_returning_member_drops_its_shards_only_if_the_newcomers_that_took_them_answer() {
+    for are_dead in [false, true] {
+        let tune = |settings: &mut Settings| {
+            eight_without_archive(settings);
+            keep_disks(settings);
+        };
+        Deployment::run_archived(1, 5, tune, async |app| {
+            app.journal.set_load(Load::Idle);
+            app.kill(4);
+            app.add_many(3).await;
+            app.env.sleep(SECOND * 90).await;
+            if are_dead {
+                app.lose(&[5, 6, 7]);
+            }
+            app.start(4).await;
+            app.env.sleep(SECOND * 20).await;
+            let log = notices::lines().join("\n");
+            assert_eq!(log.contains("has set aside"), are_dead, "{log}");
+        });
+    }
+}
