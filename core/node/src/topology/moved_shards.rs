@@ -40,12 +40,18 @@ impl NodeTopology {
         };
         let mut shards = self.select_shards(next, Topology::moved_shards);
         shards.retain(|shard| self.is_present_owner(&before, *shard));
-        // After a removal by force, the owners that answer may have begun empty.
-        if !shards.is_empty() && next.forced <= before.epoch {
+        // The owners of these may have begun empty, so their answers prove nothing.
+        let was_lost = |shard: &ShardId| {
+            let is_loaded = next.loaded.get(shard) > before.loaded.get(shard);
+            is_loaded || next.forced > before.epoch && next.lost.contains(&shard.partition)
+        };
+        let (lost, mut shards): (BTreeSet<_>, BTreeSet<_>) = shards.into_iter().partition(was_lost);
+        if !shards.is_empty() {
             let doubtful = self.doubtful_members(&before, next);
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
+        shards.extend(lost);
         if shards.is_empty() {
             return Ok(());
         }

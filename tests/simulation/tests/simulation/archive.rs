@@ -564,3 +564,24 @@ fn a_former_member_joins_although_it_loses_the_bucket_during_a_load() {
         app.node(0).ready(Some(SECOND * 120)).await.unwrap();
     });
 }
+
+#[test]
+fn old_members_go_on_after_all_founders_have_died_in_the_load() {
+    with_three(async |app| {
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1, 2]);
+        app.configure(|settings| settings.expect = 2);
+        let founders = [app.create(), app.create()];
+        for replica in founders {
+            app.slow_down_bucket(replica, SECOND);
+            app.start(replica).await;
+        }
+        app.await_head("the takeover", &|head| head.generation == 2)
+            .await;
+        app.start(0).await;
+        app.env.sleep(SECOND * 2).await;
+        app.lose(&founders);
+        app.start(1).await;
+        app.await_generation(3).await;
+    });
+}

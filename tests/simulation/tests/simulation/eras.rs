@@ -449,3 +449,33 @@ fn a_returning_member_drops_its_shards_only_if_the_newcomers_that_took_them_answ
         });
     }
 }
+
+#[test]
+fn a_member_that_returns_after_a_lossless_removal_sets_nothing_aside() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 8, tune, async |app| {
+        let id = app.node(7).id();
+        let node_id = app.node(6).id();
+        app.kill(7);
+        app.node(0)
+            .alter_member(&id, Some(0.01), None)
+            .await
+            .unwrap();
+        app.env.sleep(SECOND * 90).await;
+        app.lose(&[6]);
+        app.env.sleep(SECOND * 20).await;
+        let remove = AdminOperation::Remove {
+            node_id,
+            force: true,
+        };
+        app.node(0).start_task(remove).await.unwrap();
+        app.env.sleep(SECOND * 90).await;
+        app.start(7).await;
+        app.env.sleep(SECOND * 20).await;
+        let log = notices::lines().join("\n");
+        assert!(!log.contains("has set aside"), "{log}");
+    });
+}
