@@ -121,7 +121,9 @@ impl Topology {
         shards
     }
 
-    fn shards_of(&self, member: NodeNumber) -> BTreeSet<ShardId> {
+    /// The shards that a member owns, or is about to.
+    #[must_use]
+    pub fn shards_of(&self, member: NodeNumber) -> BTreeSet<ShardId> {
         let mut shards = BTreeSet::new();
         for bucket in self.buckets.values() {
             for partition in self.partitions_with(bucket.id, b"") {

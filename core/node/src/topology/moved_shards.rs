@@ -40,24 +40,39 @@ impl NodeTopology {
         };
         let mut shards = self.select_shards(next, Topology::moved_shards);
         shards.retain(|shard| self.is_present_owner(&before, *shard));
-        // The owners of these may have begun empty, so their answers prove nothing.
-        let was_lost = |shard: &ShardId| {
-            let is_loaded = next.loaded.get(shard) > before.loaded.get(shard);
-            is_loaded || next.forced > before.epoch && next.lost.contains(&shard.partition)
-        };
-        let (lost, mut shards): (BTreeSet<_>, BTreeSet<_>) = shards.into_iter().partition(was_lost);
         if !shards.is_empty() {
             let doubtful = self.doubtful_members(&before, next);
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
-        shards.extend(lost);
+        shards.extend(self.lost_meanwhile(&before, next));
         if shards.is_empty() {
             return Ok(());
         }
         self.set_aside
             .save_shards(&self.engine, self.id.clone(), shards)
             .await
+    }
+
+    /// This member's shards that have lost their owners in epochs which it has missed. Their next owners may have begun
+    /// empty, and it may be one of them.
+    fn lost_meanwhile(&self, before: &Topology, next: &Topology) -> BTreeSet<ShardId> {
+        // To lose this member's copy, a shard must first have moved away.
+        if next.forced <= before.epoch || next.forced.number <= before.epoch.number + 1 {
+            return BTreeSet::new();
+        }
+        let may_have_returned = next.epoch > next.forced;
+        let mut shards = if may_have_returned {
+            self.select_shards(next, |_, before, me| before.shards_of(me))
+        } else {
+            self.select_shards(next, Topology::moved_shards)
+        };
+        shards.retain(|shard| {
+            let is_loaded = next.loaded.get(shard) > before.loaded.get(shard);
+            let is_lost = is_loaded || next.lost.contains(&shard.partition);
+            is_lost && self.is_present_owner(before, *shard)
+        });
+        shards
     }
 
     /// A next owner does not count, because a change of plans may end its move at any time.

@@ -479,3 +479,43 @@ fn a_member_that_returns_after_a_lossless_removal_sets_nothing_aside() {
         assert!(!log.contains("has set aside"), "{log}");
     });
 }
+
+#[test]
+fn a_returning_member_sets_aside_the_lost_shards_that_it_owns_again() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 5, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let id = app.node(4).id();
+        let bucket = app.node(0).default_bucket();
+        let before = bucket.owners().unwrap();
+        app.kill(4);
+        app.configure(|settings| settings.capacity = 3.0);
+        app.add_many(3).await;
+        app.env.sleep(SECOND * 90).await;
+        let newcomers = [5, 6, 7].map(|replica| app.node(replica).id());
+        let moved = bucket.owners().unwrap();
+        app.lose(&[5, 6, 7]);
+        app.env.sleep(SECOND * 20).await;
+        for node_id in newcomers.clone() {
+            let remove = AdminOperation::Remove {
+                node_id,
+                force: true,
+            };
+            app.node(0).start_task(remove).await.unwrap();
+            app.env.sleep(SECOND * 5).await;
+        }
+        app.env.sleep(SECOND * 90).await;
+        let is_back = |index: usize| {
+            let was_lost = moved[index].iter().all(|owner| newcomers.contains(owner));
+            was_lost && before[index].contains(&id) && bucket.owners().unwrap()[index].contains(&id)
+        };
+        assert!((0..before.len()).any(is_back));
+        app.start(4).await;
+        app.env.sleep(SECOND * 20).await;
+        let log = notices::lines().join("\n");
+        assert!(log.contains(&format!("{id} has set aside")), "{log}");
+    });
+}
