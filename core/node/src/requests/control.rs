@@ -199,7 +199,7 @@ impl NodeCore {
             let action = format!("replace {} by {id}", join.replace);
             (TopologyChange::Replace(member, join.replace), Some(action))
         };
-        let decided = self.agreement.let_in(&change, deadline).await;
+        let decided = self.agreement.propose_new(&change, deadline).await;
         self.topology.forget_joiner(&id);
         self.audit.log_change(&peer.who(), action, &decided);
         let topology = decided?;

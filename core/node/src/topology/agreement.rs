@@ -113,6 +113,10 @@ impl Agreement {
                 let checked = self.check_shards(&topology, &next);
                 checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
             }
+            if let TopologyChange::Replace(_, lost) = change {
+                let checked = self.check_replaceable(&topology, lost, deadline).await;
+                checked.map_err(|error| error.maybe_applied_if(maybe_applied))?;
+            }
             // A member that moves to another data centre hands over its data like one that leaves.
             let relocates = next.relocating.len() > topology.relocating.len();
             if matches!(change, TopologyChange::Leave(_)) || relocates {
@@ -215,21 +219,13 @@ impl Agreement {
         Ok(())
     }
 
-    /// Makes a joining node a member. It takes the place of a lost member if it asks to.
-    pub(crate) async fn let_in(
+    /// Rejects the replacement of a member that still answers, or that may have the only copy of some writes.
+    async fn check_replaceable(
         &self,
-        change: &TopologyChange,
+        topology: &Topology,
+        id: &str,
         deadline: Deadline,
-    ) -> Result<Arc<Topology>> {
-        if let TopologyChange::Replace(_, lost) = change {
-            self.check_replaceable(lost, deadline).await?;
-        }
-        self.propose_new(change, deadline).await
-    }
-
-    /// Rejects the replacement of a member that still answers.
-    async fn check_replaceable(&self, id: &str, deadline: Deadline) -> Result<()> {
-        let topology = self.topology.current().ok_or_else(no_cluster)?;
+    ) -> Result<()> {
         let Some(number) = topology.member_with_id(id).map(|member| member.number) else {
             return Ok(());
         };

@@ -61,12 +61,7 @@ impl NodeTopology {
         if next.forced <= before.epoch || next.forced.number <= before.epoch.number + 1 {
             return BTreeSet::new();
         }
-        let may_have_returned = next.epoch > next.forced;
-        let mut shards = if may_have_returned {
-            self.select_shards(next, |_, before, me| before.shards_of(me))
-        } else {
-            self.select_shards(next, Topology::moved_shards)
-        };
+        let mut shards = self.select_shards(next, |_, before, me| before.shards_of(me));
         shards.retain(|shard| {
             let is_loaded = next.loaded.get(shard) > before.loaded.get(shard);
             let is_lost = is_loaded || next.lost.contains(&shard.partition);

@@ -519,3 +519,28 @@ fn a_returning_member_sets_aside_the_lost_shards_that_it_owns_again() {
         assert!(log.contains(&format!("{id} has set aside")), "{log}");
     });
 }
+
+#[test]
+fn a_member_that_has_missed_a_bucket_admits_no_replacement_for_its_only_owner() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 5, tune, async |app| {
+        app.kill(0);
+        let bucket = BucketSettings::named("one", Replicas::Count(1));
+        app.node(1).create_bucket(bucket).await.unwrap();
+        let lost = app.node(4).id();
+        app.lose(&[4]);
+        app.env.sleep(SECOND * 20).await;
+        app.configure(|settings| settings.replace = Some(lost));
+        let new = app.add().await;
+        app.configure(|settings| settings.replace = None);
+        app.isolate(0, &[1, 2, 3]);
+        app.start(0).await;
+        app.env.sleep(SECOND * 3).await;
+        app.network.heal_all();
+        app.env.sleep(SECOND * 30).await;
+        assert!(app.node(new).topology().is_none());
+    });
+}
