@@ -125,19 +125,11 @@ impl Administration {
 
     /// Rejects the removal of a live member, and a removal that would lose data.
     async fn check_removal(self: &Arc<Self>, id: &str) -> Result<()> {
-        let topology = self.topology.current().ok_or_else(no_cluster)?;
+        // Ask everybody, because gossip takes a while to notice a failure, and this node may have missed a bucket.
+        let (topology, reached) = self.agreement.survey().await?;
         let Some(member) = topology.member_with_id(id) else {
             return Ok(());
         };
-        // Ask everybody, because gossip takes a while to notice a failure. A member that is only slow must not
-        // count as dead.
-        let deadline = self
-            .env
-            .deadline(Duration::from_millis(self.settings.timeouts.peer_ms));
-        let reached = self
-            .agreement
-            .reach(topology.members.keys().copied(), topology.epoch, deadline)
-            .await;
         if reached.contains_key(&member.number) {
             return Err(Error::invalid(format!(
                 "{id} is running: use leave, which hands over its data first, or remove it with force"

@@ -20,7 +20,7 @@ use ringkeep_membership::chain::{Decree, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
-use ringkeep_ring::{DEAD_AFTER, Departure, Member, Topology, majority};
+use ringkeep_ring::{DEAD_AFTER, Departure, Member, MovePlanner, Topology, majority};
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
@@ -244,11 +244,16 @@ impl Agreement {
                     without replace"
             )));
         }
-        let mut absent = BTreeSet::from_iter(self.topology.missed().into_keys());
-        absent.insert(number);
-        if !topology.lost_shards(&absent).is_empty() {
+        // The other owners may be missing, too, or have damaged copies.
+        let others = topology.members.keys().copied();
+        let others = others.filter(|node| *node != number && !self.peers.is_down(*node));
+        let limit = self.env.deadline(deadline.remaining() / 2);
+        let reports = self.reach(others, topology.epoch, limit).await;
+        let by_majority = true;
+        let lost = MovePlanner::new(topology, &reports).lost_without(number, by_majority);
+        if !lost.is_empty() {
             let text = format!(
-                "some writes may have been only on {id} and other missing members: start them again. Or run \
+                "some writes may have been only on {id} and other missing or damaged members: start them again. Or run \
                 \"ringkeep remove {id} --force\", which shows the loss and uses the archive, and join without replace"
             );
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));
