@@ -5,9 +5,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::BucketSettings;
 use super::preference::Nodes;
 use super::topology::Topology;
+use super::{BucketSettings, Kind};
 use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
 
 /// Stage of a partition's change of owners.
@@ -273,6 +273,8 @@ pub struct Report {
     pub down: BTreeSet<NodeNumber>,
     /// Partitions in which its replica of a strong bucket may lack data.
     pub incomplete: BTreeSet<PartitionId>,
+    /// Those of them in which such a replica is damaged, and so has no vote.
+    pub damaged: BTreeSet<PartitionId>,
     /// Partitions in which its copy of the eventual buckets may lack data.
     pub recovering: BTreeSet<PartitionId>,
     /// Whether it has requests that moves must not delay.
@@ -285,6 +287,17 @@ pub struct Report {
     pub has_archive: bool,
     /// The size of its data in bytes.
     pub stored_bytes: u64,
+}
+
+impl Report {
+    /// Whether the member may lack data that it has acknowledged.
+    #[must_use]
+    pub fn lacks(&self, partition: PartitionId, kind: Kind) -> bool {
+        match kind {
+            Kind::Strong => self.incomplete.contains(&partition),
+            Kind::Eventual => self.recovering.contains(&partition),
+        }
+    }
 }
 
 /// Reports by member. Members that did not answer are missing.

@@ -76,6 +76,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         down: away.clone(),
         agreed: BTreeMap::new(),
         incomplete: BTreeSet::new(),
+        damaged: BTreeSet::new(),
         recovering: BTreeSet::new(),
         busy: true,
         missed: BTreeMap::new(),

@@ -323,12 +323,7 @@ impl<'a> MovePlanner<'a> {
                 let Some(report) = self.reports.get(*owner) else {
                     return false;
                 };
-                let lacking = if is_strong {
-                    &report.incomplete
-                } else {
-                    &report.recovering
-                };
-                !self.topology.is_removed(**owner) && !lacking.contains(&partition)
+                !self.topology.is_removed(**owner) && !report.lacks(partition, bucket.kind)
             };
             // A cache that has lost its majority starts again empty.
             let answering = owners

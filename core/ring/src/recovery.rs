@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::moves::{Report, Reports};
 use super::next_epoch::NextEpoch;
 use super::preference::Nodes;
 use super::shard::ShardId;
@@ -49,6 +50,8 @@ impl Loss {
 pub struct Recovery {
     /// The members.
     pub dead: BTreeSet<NodeNumber>,
+    /// The partitions that go on without their damaged replicas, and count as lost.
+    pub damaged: BTreeSet<PartitionId>,
     /// The shards that get their data from the archive. `None` without an archive.
     pub loading: Option<BTreeSet<ShardId>>,
     /// A time above all versions that the dead may have issued.
@@ -60,19 +63,45 @@ impl Topology {
     /// among them: they start again empty.
     #[must_use]
     pub fn lost_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
-        planted!(CachesNeedRecovery => return self.without_majority(dead, |_| true));
-        self.without_majority(dead, |bucket| bucket.max_bytes.is_none())
+        self.lost_shards_by(dead, &Reports::new())
+    }
+
+    /// Like `lost_shards`, but an owner is no copy if it reports that it may lack data.
+    #[must_use]
+    pub fn lost_shards_by(
+        &self,
+        dead: &BTreeSet<NodeNumber>,
+        reports: &Reports,
+    ) -> BTreeMap<ShardId, Nodes> {
+        planted!(CachesNeedRecovery => return self.without_majority(dead, reports, |_| true));
+        self.without_majority(dead, reports, |bucket| bucket.max_bytes.is_none())
+    }
+
+    /// The partitions in which a strong shard would need the vote of a damaged replica without these members.
+    #[must_use]
+    pub fn damaged_partitions(
+        &self,
+        dead: &BTreeSet<NodeNumber>,
+        reports: &Reports,
+    ) -> BTreeSet<PartitionId> {
+        let mut lost = self.without_majority(dead, reports, |bucket| bucket.kind == Kind::Strong);
+        lost.retain(|shard, owners| {
+            let mut reports = owners.iter().filter_map(|owner| reports.get(owner));
+            reports.any(|report| report.damaged.contains(&shard.partition))
+        });
+        lost.into_keys().map(|shard| shard.partition).collect()
     }
 
     /// Like `lost_shards`, for the caches.
     #[must_use]
     pub fn lost_cache_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
-        self.without_majority(dead, |bucket| bucket.max_bytes.is_some())
+        self.without_majority(dead, &Reports::new(), |bucket| bucket.max_bytes.is_some())
     }
 
     fn without_majority(
         &self,
         dead: &BTreeSet<NodeNumber>,
+        reports: &Reports,
         is_meant: fn(&BucketSettings) -> bool,
     ) -> BTreeMap<ShardId, Nodes> {
         let mut lost = BTreeMap::new();
@@ -83,7 +112,11 @@ impl Topology {
                 let needed = owners.len() + 1 - majority(owners.len());
                 let is_affected = owners.iter().any(|owner| dead.contains(owner));
                 owners.retain(|owner| !dead.contains(owner) && !self.is_removed(*owner));
-                if is_affected && owners.len() < needed {
+                let lacks = |report: &Report| report.lacks(partition, bucket.kind);
+                let copies = owners
+                    .iter()
+                    .filter(|owner| !reports.get(owner).is_some_and(lacks));
+                if is_affected && copies.count() < needed {
                     let bucket = bucket.id;
                     lost.insert(ShardId { partition, bucket }, owners);
                 }
@@ -267,7 +300,8 @@ impl NextEpoch {
     ///
     /// # Errors
     /// The same as for `with_removal`.
-    pub fn with_recovery(self, recovery: &Recovery) -> Result<Topology> {
+    pub fn with_recovery(mut self, recovery: &Recovery) -> Result<Topology> {
+        self.lost.extend(&recovery.damaged);
         let lost_before = self.lost.clone();
         let mut next = NextEpoch(self.with_removals(&recovery.dead)?);
         if !recovery.dead.is_empty() {

@@ -144,7 +144,7 @@ pub struct Topology {
     pub next_bucket: u32,
     /// Whether data may exist. If so, partitions change owners only through moves.
     pub sealed: bool,
-    /// Partitions whose owners were all removed as dead, so that their data was lost. Empty again once an
+    /// Partitions that a removal has left without owners, or with too few that are not damaged. Empty again once an
     /// operator has accepted the loss.
     pub lost: BTreeSet<PartitionId>,
     /// Identifies the backup of a restore that has begun but not ended. Some of its keys may be missing.

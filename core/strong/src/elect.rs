@@ -247,6 +247,7 @@ impl Elections {
                         ..ballot
                     },
                     epoch,
+                    electorate.admits_damaged,
                     self.deps.engine(),
                 )?
                 .value;
@@ -550,7 +551,11 @@ impl Elections {
         } else {
             self.replicas.shard(ballot.shard)?
         };
-        let Answer { value, synced, .. } = shard.vote(ballot, epoch, self.deps.engine())?;
+        let bucket = topology.buckets.get(&shard.id.bucket);
+        let admits_damaged =
+            bucket.is_some_and(|bucket| Electorate::of(shard.id, &topology, bucket).admits_damaged);
+        let Answer { value, synced, .. } =
+            shard.vote(ballot, epoch, admits_damaged, self.deps.engine())?;
         if let Some(synced) = synced {
             self.deps.engine().synced(synced).await?;
         }

@@ -53,6 +53,7 @@ impl BucketEngine for Strong {
     fn report(&self, report: &mut Report) {
         report.agreed = self.maintenance.moves.agreed();
         report.incomplete = self.replicas.incomplete();
+        report.damaged = self.replicas.damaged();
     }
 
     fn recovering(&self) -> BTreeSet<PartitionId> {

@@ -23,6 +23,8 @@ pub(crate) struct Electorate {
     pub(crate) is_moving: bool,
     /// Whether an owner was removed as dead.
     pub(crate) has_lost: bool,
+    /// Whether that removal has given up the data of damaged replicas. They then vote, as if they were empty.
+    pub(crate) admits_damaged: bool,
 }
 
 impl Electorate {
@@ -43,11 +45,13 @@ impl Electorate {
         let needed = votes.max(complete).min(owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
         let is_moving = topology.replica_set(id.partition, bucket).sets().len() > 1;
+        let has_lost = present.iter().any(|owner| topology.is_removed(*owner));
         Self {
             epoch,
             needed,
             is_moving,
-            has_lost: present.iter().any(|owner| topology.is_removed(*owner)),
+            has_lost,
+            admits_damaged: has_lost && topology.lost.contains(&id.partition),
             owners,
         }
     }
@@ -101,18 +105,17 @@ impl Poll {
         // An only owner continues with what it has.
         let readable =
             |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
-        let all_are_readable = self.votes.values().filter(readable).count() == owners.len();
-        let counts = |vote: &&Vote| {
-            readable(vote) && (all_are_readable || vote.replica_state == ReplicaState::Whole)
-        };
+        let may_vote = |vote: &&Vote| readable(vote) || self.electorate.admits_damaged;
+        let all_may_vote = self.votes.values().filter(may_vote).count() == owners.len();
+        let counts = |vote: &&Vote| all_may_vote || vote.replica_state == ReplicaState::Whole;
         let counted = self.votes.values().filter(counts).count();
         // Owners vote for a candidate whose log is at least as long as theirs. See `elects`.
         let wins = |candidate: &&Vote| {
             let votes = || {
                 self.votes
                     .values()
-                    .filter(readable)
-                    .filter(|vote| vote.position <= candidate.position)
+                    .filter(may_vote)
+                    .filter(|vote| !readable(vote) || vote.position <= candidate.position)
             };
             let whole = votes()
                 .filter(|vote| vote.replica_state == ReplicaState::Whole)
@@ -144,14 +147,12 @@ impl Poll {
             // A replica that is partly updated leads only if the owners with more were removed.
             Some((node, vote))
                 if counted >= *needed
-                    && (!vote.is_partial || all_are_readable && self.electorate.has_lost) =>
+                    && (!vote.is_partial || all_may_vote && self.electorate.has_lost) =>
             {
                 Ok(*node)
             }
-            Some((_, vote)) if vote.is_partial => {
-                Err(self.unavailable(*needed, counted.min(needed - 1)))
-            }
-            _ => Err(self.unavailable(*needed, counted)),
+
+            _ => Err(self.unavailable(*needed, counted.min(needed.saturating_sub(1)))),
         }
     }
 

@@ -314,6 +314,22 @@ impl LocalReplicas {
         incomplete.iter().map(|id| id.partition).collect()
     }
 
+    /// The partitions with a shard whose replica on this node is damaged.
+    pub(crate) fn damaged(&self) -> BTreeSet<PartitionId> {
+        let is_damaged = |id: &ShardId| {
+            let stored = HardState::load(*id, self.deps.engine());
+            stored.map_or(true, |stored| {
+                stored.replica_state == ReplicaState::Incomplete
+            })
+        };
+        let incomplete = self.incomplete.lock().clone();
+        incomplete
+            .into_iter()
+            .filter(is_damaged)
+            .map(|id| id.partition)
+            .collect()
+    }
+
     /// The shards that this node leads.
     pub(crate) fn led(&self) -> usize {
         self.shards

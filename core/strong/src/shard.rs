@@ -216,7 +216,7 @@ impl Shard {
     }
 
     /// Answers a ballot: votes for the candidate, or only reports this replica's state in a trial.
-    /// `epoch` is the last known change of the shard's owners.
+    /// `epoch` is the last known change of the shard's owners. See `Electorate` for `admits_damaged`.
     ///
     /// # Errors
     /// Errors from the storage engine. No vote was given then.
@@ -224,6 +224,7 @@ impl Shard {
         &self,
         ballot: &Ballot,
         epoch: Epoch,
+        admits_damaged: bool,
         engine: &dyn Engine,
     ) -> Result<Answer<Vote>> {
         let mut state = self.writable()?;
@@ -232,7 +233,8 @@ impl Shard {
         let fresh = ballot.term > state.hard_state.current_term && ballot.term.epoch >= epoch;
         let complete = ballot.position >= position;
         planted!(AnyoneLeads => let complete = true);
-        let granted = able && complete && (ballot.trial || fresh);
+        let agrees = if able { complete } else { admits_damaged };
+        let granted = agrees && (ballot.trial || fresh);
         let mut vote = Answer::now(Vote {
             granted,
             leads: state

@@ -182,7 +182,7 @@ fn a_partial_replica_votes_by_its_old_position_and_takes_no_other_update() {
             trial: true,
         };
         shard
-            .vote(&ballot, Epoch::default(), &engine)
+            .vote(&ballot, Epoch::default(), false, &engine)
             .unwrap()
             .value
     };
@@ -329,7 +329,7 @@ fn an_update_is_answered_once_the_vote_for_its_leader_is_on_disk() {
         position,
         trial: false,
     };
-    let vote = shard.vote(&ballot, epoch, &engine).unwrap();
+    let vote = shard.vote(&ballot, epoch, false, &engine).unwrap();
     let update = update(&shard, position, 5, None);
     let answer = shard.update(&update, || Ok(epoch), &engine).unwrap();
     assert!(vote.synced.is_some() && vote.synced == answer.synced);
@@ -362,6 +362,10 @@ fn a_replica_is_unloaded_only_once_its_promise_is_on_disk() {
         position,
         trial: false,
     };
-    let current_term = shard.vote(&ballot, epoch, &engine).unwrap().synced.unwrap();
+    let current_term = shard
+        .vote(&ballot, epoch, false, &engine)
+        .unwrap()
+        .synced
+        .unwrap();
     assert!(!shard.is_idle(Lsn(current_term.0 - 1)) && shard.is_idle(current_term));
 }

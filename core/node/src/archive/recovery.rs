@@ -19,6 +19,7 @@ use ringkeep_base::{Error, NodeNumber, Result};
 use ringkeep_life::{Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
+use ringkeep_ring::moves::Reports;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Kind, Recovery, Topology};
@@ -33,6 +34,8 @@ pub(crate) struct Plan {
     era: Option<Topology>,
     /// The shards that may lack writes, each with its remaining owners.
     lost: BTreeMap<ShardId, Nodes>,
+    /// Those shards, and the ones that may lack writes if the absent members never return.
+    at_risk: BTreeSet<ShardId>,
     /// The head, if the cluster has an archive.
     head: Option<Arc<Head>>,
     /// How far the archive reaches, if it is complete.
@@ -106,7 +109,6 @@ impl HeadWriter {
     pub(crate) async fn apply_verdict(&self) -> Result<()> {
         let head = self.read_or_create().await?;
         self.check_own(&head)?;
-        let topology = self.topology()?;
         let Some(restore) = &head.restore else {
             // Other members have finished the recovery.
             return self.catch_up_with(&head).await;
@@ -114,8 +116,11 @@ impl HeadWriter {
         if let Some(era) = &restore.era {
             return self.core.agreement.begin_era(decode_topology(era)?).await;
         }
+        let (topology, reports) = self.core.agreement.survey().await?;
+        let dead = condemned(&topology, &head);
         let recovery = Recovery {
-            dead: condemned(&topology, &head),
+            damaged: topology.damaged_partitions(&dead, &reports),
+            dead,
             loading: Some(restore.shards.clone()),
             floor: restore.floor,
         };
@@ -162,7 +167,7 @@ impl Plan {
         let me = core.topology.number().ok_or_else(no_cluster)?;
         let head = own_head(core).await?;
         let (topology, reports) = core.agreement.survey().await?;
-        let mut reached = BTreeSet::from_iter(reports.into_keys());
+        let mut reached = BTreeSet::from_iter(reports.keys().copied());
         let mut dead = head
             .as_ref()
             .map(|head| condemned(&topology, head))
@@ -180,7 +185,7 @@ impl Plan {
             // This fails with the reason why there is nothing to recover.
             topology.with_era(me, &reached)?;
         }
-        let mut plan = Self::new(core, topology, head, dead).await?;
+        let mut plan = Self::new(core, topology, &reports, head, dead).await?;
         if needs_era {
             plan.era = Some(plan.topology.with_era_after(&plan.recovery, me, &reached)?);
         }
@@ -192,18 +197,18 @@ impl Plan {
     /// # Errors
     /// `InvalidArgument` if it cannot be removed, and errors of the archive.
     pub(crate) async fn of_removal(core: &Arc<NodeCore>, id: &str) -> Result<Self> {
-        let topology = core.topology.current().ok_or_else(no_cluster)?;
+        let (topology, reports) = core.agreement.survey().await?;
         TopologyChange::Remove(id.to_owned()).check_new(&topology)?;
         topology.next().with_removal(id)?;
         let mut dead = BTreeSet::from_iter(topology.member_with_id(id).map(|member| member.number));
-        if topology.lost_shards(&dead).is_empty() {
-            return Self::new(core, topology, None, dead).await;
+        if topology.lost_shards_by(&dead, &reports).is_empty() {
+            return Self::new(core, topology, &reports, None, dead).await;
         }
         let head = own_head(core).await?;
+        // The head may have brought a newer topology.
         let topology = core.topology.current().ok_or_else(no_cluster)?;
         if let Some(head) = &head {
             // After the verdict, the member is out, so the voters must be able to follow.
-            let (_, reports) = core.agreement.survey().await?;
             let absent = topology
                 .voters
                 .iter()
@@ -216,20 +221,23 @@ impl Plan {
             }
             dead.extend(condemned(&topology, head));
         }
-        Self::new(core, topology, head, dead).await
+        Self::new(core, topology, &reports, head, dead).await
     }
 
     async fn new(
         core: &Arc<NodeCore>,
         topology: Arc<Topology>,
+        reports: &Reports,
         head: Option<Arc<Head>>,
         dead: BTreeSet<NodeNumber>,
     ) -> Result<Self> {
-        let lost = topology.lost_shards(&dead);
+        let lost = topology.lost_shards_by(&dead, reports);
         let members = dead.iter().filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
         let absent = &core.topology.missed_members(&topology) - &dead;
+        let at_risk = topology.lost_shards_by(&(&dead | &absent), reports);
         let mut recovery = Recovery {
+            damaged: topology.damaged_partitions(&dead, reports),
             dead,
             ..Recovery::default()
         };
@@ -254,6 +262,7 @@ impl Plan {
             recovery,
             era: None,
             lost,
+            at_risk: at_risk.into_keys().collect(),
             head,
             is_damaged: core.archive_status.damage().is_some(),
             absent,
@@ -377,19 +386,26 @@ impl fmt::Display for Plan {
             .head
             .as_ref()
             .filter(|head| head.is_complete() && !self.is_damaged);
-        let is_uploaded = head.filter(has_closed).is_some() && self.absent.is_empty();
-        let at_risk = self
-            .topology
-            .lost_shards(&(&self.recovery.dead | &self.absent));
+        let is_uploaded = head.filter(has_closed).is_some()
+            && self.absent.is_empty()
+            && self.recovery.damaged.is_empty();
+
         let reach = if self.is_damaged { None } else { self.reach };
         let mut buckets = BTreeMap::new();
         if !is_uploaded && !self.dead.is_empty() {
-            for shard in at_risk.keys() {
+            for shard in &self.at_risk {
                 *buckets.entry(shard.bucket).or_insert(0) += 1;
             }
         }
         if self.is_damaged {
             f.write_str(". The archive is damaged")?;
+        }
+        if !self.recovery.damaged.is_empty() {
+            let count = self.recovery.damaged.len();
+            write!(
+                f,
+                ". {count} partitions go on without their damaged replicas"
+            )?;
         }
         if buckets.is_empty() && self.era.is_none() {
             f.write_str(". No write is lost that a majority of its owners had")?;

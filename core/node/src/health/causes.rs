@@ -137,7 +137,8 @@ pub(super) fn absence_notes(
 pub(super) fn quorum_note(topology: &Topology, partitions_available: u32) -> String {
     format!(
         "{} of {} partitions lack a quorum, although all members answer: run \"ringkeep wait\" while replicas are \
-        repaired. If a bucket's r or w needs more members than there are, add members or lower it",
+        repaired. If that does not end and a member has a damaged disk, stop it, and remove it with --force. If a bucket's r \
+        or w needs more members than there are, add members or lower it",
         topology.partitions - partitions_available,
         topology.partitions
     )

@@ -343,8 +343,8 @@ impl ProblemMonitor {
         }
         if !topology.lost.is_empty() {
             let text = format!(
-                "{} partitions lost all replicas when members were removed: load an earlier point or a \
-                backup with \"ringkeep restore --merge\", then run \"ringkeep repair\"",
+                "{} partitions lost all replicas, or had damaged ones, when members were removed: if writes are missing, load an \
+                earlier point or a backup with \"ringkeep restore --merge\". Then run \"ringkeep repair\"",
                 topology.lost.len()
             );
             found.insert(ProblemKind::DataLost, text);

@@ -7,7 +7,7 @@ use ringkeep::{Env, ErrorKind, EventsRequest, Node, Settings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 /// Waits until a note in the node's status contains a text.
-async fn wait_for_note(node: &Node, text: &str) {
+pub(crate) async fn wait_for_note(node: &Node, text: &str) {
     let looked = async {
         while !node
             .status()

@@ -13,6 +13,7 @@ mod backup;
 mod buckets;
 mod cluster;
 mod corruption;
+mod damaged;
 mod ephemeral;
 mod feeds;
 mod formats;

@@ -123,5 +123,6 @@ extensible! {
         closing,
         has_archive,
         stored_bytes,
+        damaged: PARTITIONS,
     }
 }

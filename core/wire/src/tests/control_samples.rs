@@ -266,6 +266,7 @@ fn topologies() -> Samples {
         keeps: true,
         down: nodes(&[2, 4]),
         incomplete: [PartitionId(5), PartitionId(258)].into(),
+        damaged: [PartitionId(5)].into(),
         recovering: [PartitionId(3)].into(),
         busy: true,
         missed: [(NodeNumber(2), Duration::from_secs(31))].into(),

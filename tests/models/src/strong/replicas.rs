@@ -43,10 +43,13 @@ impl World {
         let behind = state.position(own.last) < state.position(data.last) && !forgets;
         // A candidate uses the latest topology that it knows.
         let outdated = candidate == voter && leader.stage < knows;
+        let admits_damaged = self.flaw == Flaw::DamagedReplicasVote
+            && candidate != voter
+            && self.stage(leader.stage).removed != 0;
         if promised >= leader.term
             || outdated
             || own.partial.is_some() && self.flaw != Flaw::PartialReplicasLead
-            || data.replica_state == ReplicaState::Incomplete
+            || data.replica_state == ReplicaState::Incomplete && !admits_damaged
             || removed && self.flaw != Flaw::FollowsRemoved
             || behind && self.flaw != Flaw::AnyoneLeads
         {
@@ -61,7 +64,7 @@ impl World {
         leader.awaits_holder |= has(state.lease.remembered, voter)
             && state.lease.holder != numbered_node(voter)
             && self.flaw != Flaw::VotesNameNoHolders;
-        leader.doubted |= u8::from(data.replica_state == ReplicaState::Doubted) << voter;
+        leader.doubted |= u8::from(data.replica_state != ReplicaState::Whole) << voter;
         if self.elects(leader) && state.replicas[candidate].promised == leader.term {
             (leader.elected, leader.votes, leader.doubted) = (true, 0, 0);
             let own = &mut state.replicas[candidate].data;

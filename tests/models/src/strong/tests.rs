@@ -51,6 +51,19 @@ const REMOVAL_OF_TWO: World = World {
     ..PLAIN
 };
 
+/// One of three owners is removed, and one disk is damaged.
+const REMOVAL_AND_DAMAGE: World = World {
+    stages: &[
+        THREE,
+        Stage {
+            removed: 0b00100,
+            ..THREE
+        },
+    ],
+    damages: 1,
+    ..PLAIN
+};
+
 const LEASED: World = World { leases: 1, ..PLAIN };
 /// The leaving owner holds a lease.
 const LEASED_MOVE: World = World {
@@ -155,18 +168,7 @@ fn answers_fit_one_order_if_one_of_two_owners_is_damaged() {
 
 #[test]
 fn answers_fit_one_order_after_an_owner_was_removed() {
-    let stages = &[
-        THREE,
-        Stage {
-            removed: 0b00100,
-            ..THREE
-        },
-    ];
-    exhausts(World {
-        stages,
-        damages: 1,
-        ..PLAIN
-    });
+    exhausts(REMOVAL_AND_DAMAGE);
     exhausts(REMOVAL_OF_TWO);
 }
 
@@ -565,6 +567,7 @@ fn owners_that_decide_apart_after_a_removal_are_seen() {
     is_seen(Flaw::RestElects, REMOVAL);
     is_seen(Flaw::FollowsRemoved, REMOVAL_OF_TWO);
     is_seen(Flaw::VotesUnaware, REMOVAL);
+    is_seen(Flaw::DamagedReplicasVote, REMOVAL_AND_DAMAGE);
 }
 
 #[test]
