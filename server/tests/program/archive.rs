@@ -310,9 +310,9 @@ fn the_writes_that_a_dead_member_has_set_aside_are_listed_and_restored() {
         ("RINGKEEP_EPHEMERAL", "true"),
         ("RINGKEEP_PROBATION_MS", "0"),
         ("RINGKEEP_PARTITIONS", "4"),
-        // No upload comes between the write and the kill.
-        ("RINGKEEP_ARCHIVE_INTERVAL_MS", "3600000"),
-        ("RINGKEEP_ARCHIVE_SILENCE_MS", "10800000"),
+        // No upload comes between the write and the kill. Longer times would also delay the reads of the head.
+        ("RINGKEEP_ARCHIVE_INTERVAL_MS", "120000"),
+        ("RINGKEEP_ARCHIVE_SILENCE_MS", "360000"),
     ];
     let variables = [&site.variables()[..2], &variables].concat();
     let start = |name: &str, arguments: &[&str]| {
