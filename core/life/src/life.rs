@@ -395,9 +395,8 @@ impl Life {
             actions.push(Action::Promote);
         }
         actions.push(Action::RemoveSilent);
-        if view.has_stale_caches {
-            actions.push(Action::EmptyCaches);
-        }
+        actions.extend(view.has_stale_caches.then_some(Action::EmptyCaches));
+        actions.extend(view.may_be_stranded.then_some(Action::Waive));
         let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
         let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;
         if self.config.has_archive && is_lagging && self.has_majorities() {

@@ -181,7 +181,10 @@ impl TopologyChange {
                 recovery.dead.retain(|node| {
                     topology.members.contains_key(node) && !topology.is_removed(*node)
                 });
-                if recovery.dead.is_empty() {
+                recovery
+                    .waived
+                    .retain(|shard| topology.needs_waiver(*shard));
+                if recovery.dead.is_empty() && recovery.waived.is_empty() {
                     return Ok(None);
                 }
                 topology.next().with_recovery(&recovery).map(Some)

@@ -192,6 +192,12 @@ pub fn majority(of: usize) -> usize {
     of / 2 + 1
 }
 
+/// Returns the smallest number of owners that includes one of every majority.
+#[must_use]
+pub fn copies_needed(owners: usize) -> usize {
+    owners + 1 - majority(owners)
+}
+
 /// The consistency level of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RequestedLevel {

@@ -27,12 +27,15 @@ pub mod turnover;
 mod vectors;
 pub mod versions;
 pub mod voters;
+mod waiver;
 
 pub use admin::{AdminOperation, RestoreArchive};
 pub use bucket::{BucketChanges, BucketSettings, Kind, Replicas, Resolver};
 pub use hash::{partition, token};
 pub use inheritance::Inheritance;
-pub use level::{Consistency, Level, RequestedLevel, level_of, majority, need_of, scaled};
+pub use level::{
+    Consistency, Level, RequestedLevel, copies_needed, level_of, majority, need_of, scaled,
+};
 pub use location::Location;
 pub use moves::{Departure, MoveStep, Stage};
 pub use next_epoch::NextEpoch;

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::preference::Nodes;
+use super::shard::ShardId;
 use super::topology::Topology;
 use super::{BucketSettings, Kind};
 use ringkeep_base::{Epoch, Error, NodeNumber, PartitionId, Result};
@@ -273,8 +274,8 @@ pub struct Report {
     pub down: BTreeSet<NodeNumber>,
     /// Partitions in which its replica of a strong bucket may lack data.
     pub incomplete: BTreeSet<PartitionId>,
-    /// Those of them in which such a replica is damaged, and so has no vote.
-    pub damaged: BTreeSet<PartitionId>,
+    /// Strong shards in which its election has failed for want of a waiver.
+    pub stranded: BTreeSet<ShardId>,
     /// Partitions in which its copy of the eventual buckets may lack data.
     pub recovering: BTreeSet<PartitionId>,
     /// Whether it has requests that moves must not delay.
@@ -290,6 +291,16 @@ pub struct Report {
 }
 
 impl Report {
+    /// The report of a member as far as gossip tells it, which does not distinguish the kinds of buckets.
+    #[must_use]
+    pub fn lacking(partitions: BTreeSet<PartitionId>) -> Self {
+        Self {
+            incomplete: partitions.clone(),
+            recovering: partitions,
+            ..Self::default()
+        }
+    }
+
     /// Whether the member may lack data that it has acknowledged.
     #[must_use]
     pub fn lacks(&self, partition: PartitionId, kind: Kind) -> bool {

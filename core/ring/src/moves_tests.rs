@@ -76,7 +76,7 @@ fn reports(topology: &Topology, who: impl Fn(NodeNumber) -> bool) -> Reports {
         down: away.clone(),
         agreed: BTreeMap::new(),
         incomplete: BTreeSet::new(),
-        damaged: BTreeSet::new(),
+        stranded: BTreeSet::new(),
         recovering: BTreeSet::new(),
         busy: true,
         missed: BTreeMap::new(),
@@ -224,7 +224,7 @@ fn no_partition_waits_for_owners_that_are_away() {
     let joint = step(&leaving).unwrap();
     assert!(
         MovePlanner::new(&joint, &reports(&joint, all))
-            .stranded()
+            .unservable()
             .is_empty()
     );
     // The suspicion of a single node does not count.
@@ -234,17 +234,17 @@ fn no_partition_waits_for_owners_that_are_away() {
         .unwrap()
         .down
         .insert(NodeNumber(3));
-    assert!(MovePlanner::new(&joint, &reported).stranded().is_empty());
+    assert!(MovePlanner::new(&joint, &reported).unservable().is_empty());
     // A bucket whose only owner is down does not affect partitions of buckets that have a majority.
     let single = joint
         .next()
         .with_bucket(BucketSettings::eventual("single", Replicas::Count(1)))
         .unwrap();
     assert_eq!(
-        MovePlanner::new(&single, &reports(&single, without)).stranded(),
-        MovePlanner::new(&joint, &reports(&joint, without)).stranded()
+        MovePlanner::new(&single, &reports(&single, without)).unservable(),
+        MovePlanner::new(&joint, &reports(&joint, without)).unservable()
     );
-    let back = MovePlanner::new(&joint, &reports(&joint, without)).stranded();
+    let back = MovePlanner::new(&joint, &reports(&joint, without)).unservable();
     let back = MoveStep {
         base: joint.epoch,
         abandon: back,

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::moves::{MoveStep, Report, Reports, Stage};
 use super::preference::Nodes;
 use super::topology::Topology;
-use super::{BucketSettings, Kind, majority};
+use super::{BucketSettings, Kind, copies_needed, majority};
 use ringkeep_base::{NodeNumber, PartitionId};
 
 /// Maximum partitions that one node copies at once while any member has requests, for each 256 partitions. A
@@ -117,6 +117,10 @@ impl<'a> MovePlanner<'a> {
         !self.topology.awaits_probation(partition)
             && !self.goes_to_closing(partition)
             && self.is_copied(partition)
+            && self
+                .topology
+                .stranded_in(partition, self.reports)
+                .is_empty()
     }
 
     fn goes_to_closing(&self, partition: PartitionId) -> bool {
@@ -257,8 +261,8 @@ impl<'a> MovePlanner<'a> {
     /// Returns joint partitions that are unavailable because the next owners have no quorum for some bucket,
     /// although the current owners have one. They must return to the current owners.
     #[must_use]
-    pub fn stranded(&self) -> BTreeSet<PartitionId> {
-        let is_stranded = |partition: PartitionId, bucket: &BucketSettings| {
+    pub fn unservable(&self) -> BTreeSet<PartitionId> {
+        let is_unservable = |partition: PartitionId, bucket: &BucketSettings| {
             let present = self.topology.replica_set(partition, bucket).present();
             let is_there = |node| !self.is_given_up(&present, node);
             !self.topology.is_met(
@@ -271,7 +275,7 @@ impl<'a> MovePlanner<'a> {
                 self.topology
                     .kinds(*p)
                     .into_iter()
-                    .any(|bucket| is_stranded(*p, bucket))
+                    .any(|bucket| is_unservable(*p, bucket))
             })
             .collect()
     }
@@ -312,10 +316,9 @@ impl<'a> MovePlanner<'a> {
         let is_lost = |partition: PartitionId, bucket: &BucketSettings| {
             let owners = self.topology.replica_set(partition, bucket).present();
             let is_strong = bucket.kind == Kind::Strong;
-            // This many owners include one of every majority. Fewer may lack committed writes, and so may a replica
-            // that has lost data.
+
             let needed = if is_strong || by_majority {
-                owners.len() + 1 - majority(owners.len())
+                copies_needed(owners.len())
             } else {
                 1
             };
@@ -326,12 +329,8 @@ impl<'a> MovePlanner<'a> {
                 !self.topology.is_removed(**owner) && !report.lacks(partition, bucket.kind)
             };
             // A cache that has lost its majority starts again empty.
-            let answering = owners
-                .iter()
-                .filter(|owner| **owner != node && self.reports.contains_key(owner));
-            let starts_empty = bucket.max_bytes.is_some() && answering.count() < needed;
             owners.contains(&node)
-                && !starts_empty
+                && bucket.max_bytes.is_none()
                 && owners.iter().filter(has_data).count() < needed
         };
         let loses_data = |partition: &PartitionId| {

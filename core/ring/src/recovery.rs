@@ -7,7 +7,7 @@ use super::moves::{Report, Reports};
 use super::next_epoch::NextEpoch;
 use super::preference::Nodes;
 use super::shard::ShardId;
-use super::{BucketSettings, Kind, Topology, majority, voters};
+use super::{BucketSettings, Kind, Topology, copies_needed, majority, voters};
 use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
 
@@ -22,7 +22,7 @@ pub enum Cover {
     Majority,
     /// An owner remains, but it may lack writes.
     Survivor,
-    /// No owner remains.
+    /// No owner remains that has kept its data.
     Nobody,
 }
 
@@ -45,13 +45,13 @@ impl Loss {
     }
 }
 
-/// The removal of dead members by force.
+/// The removal of dead members by force, or a waiver after it.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Recovery {
     /// The members.
     pub dead: BTreeSet<NodeNumber>,
-    /// The partitions that go on without their damaged replicas, and count as lost.
-    pub damaged: BTreeSet<PartitionId>,
+    /// The stranded shards that go on with what is left.
+    pub waived: BTreeSet<ShardId>,
     /// The shards that get their data from the archive. `None` without an archive.
     pub loading: Option<BTreeSet<ShardId>>,
     /// A time above all versions that the dead may have issued.
@@ -77,25 +77,14 @@ impl Topology {
         self.without_majority(dead, reports, |bucket| bucket.max_bytes.is_none())
     }
 
-    /// The partitions in which a strong shard would need the vote of a damaged replica without these members.
+    /// Like `lost_shards_by`, for the caches.
     #[must_use]
-    pub fn damaged_partitions(
+    pub fn lost_cache_shards(
         &self,
         dead: &BTreeSet<NodeNumber>,
         reports: &Reports,
-    ) -> BTreeSet<PartitionId> {
-        let mut lost = self.without_majority(dead, reports, |bucket| bucket.kind == Kind::Strong);
-        lost.retain(|shard, owners| {
-            let mut reports = owners.iter().filter_map(|owner| reports.get(owner));
-            reports.any(|report| report.damaged.contains(&shard.partition))
-        });
-        lost.into_keys().map(|shard| shard.partition).collect()
-    }
-
-    /// Like `lost_shards`, for the caches.
-    #[must_use]
-    pub fn lost_cache_shards(&self, dead: &BTreeSet<NodeNumber>) -> BTreeMap<ShardId, Nodes> {
-        self.without_majority(dead, &Reports::new(), |bucket| bucket.max_bytes.is_some())
+    ) -> BTreeMap<ShardId, Nodes> {
+        self.without_majority(dead, reports, |bucket| bucket.max_bytes.is_some())
     }
 
     fn without_majority(
@@ -108,8 +97,8 @@ impl Topology {
         for bucket in self.buckets.values().filter(|bucket| is_meant(bucket)) {
             for partition in self.partitions_with(bucket.id, b"") {
                 let mut owners = self.replica_set(partition, bucket).present();
-                // This many owners include one of every majority.
-                let needed = owners.len() + 1 - majority(owners.len());
+
+                let needed = copies_needed(owners.len());
                 let is_affected = owners.iter().any(|owner| dead.contains(owner));
                 owners.retain(|owner| !dead.contains(owner) && !self.is_removed(*owner));
                 let lacks = |report: &Report| report.lacks(partition, bucket.kind);
@@ -184,6 +173,9 @@ impl Topology {
         if self.forced == before.forced {
             return false;
         }
+        if self.waived.contains(&shard) && !before.waived.contains(&shard) {
+            return true;
+        }
         let Some(bucket) = before.buckets.get(&shard.bucket) else {
             return false;
         };
@@ -195,16 +187,26 @@ impl Topology {
     /// The consequences if these members never answer again.
     #[must_use]
     pub fn loss(&self, missing: &BTreeSet<NodeNumber>) -> Loss {
+        self.loss_by(missing, &Reports::new())
+    }
+
+    /// Like `loss`, but an owner is no survivor if it reports that it may lack data.
+    #[must_use]
+    pub fn loss_by(&self, missing: &BTreeSet<NodeNumber>, reports: &Reports) -> Loss {
         let voters = self.voters.iter().filter(|voter| !missing.contains(voter));
         let mut loss = Loss {
             lacks_voters: voters.count() < majority(self.voters.len()),
             ..Loss::default()
         };
-        for (shard, owners) in self.lost_shards(missing) {
+        for (shard, owners) in self.lost_shards_by(missing, reports) {
             let Some(bucket) = self.buckets.get(&shard.bucket) else {
                 continue;
             };
-            let cover = if owners.is_empty() {
+            let lacks = |report: &Report| report.lacks(shard.partition, bucket.kind);
+            let cover = if owners
+                .iter()
+                .all(|owner| reports.get(owner).is_some_and(lacks))
+            {
                 Cover::Nobody
             } else {
                 Cover::Survivor
@@ -300,11 +302,11 @@ impl NextEpoch {
     ///
     /// # Errors
     /// The same as for `with_removal`.
-    pub fn with_recovery(mut self, recovery: &Recovery) -> Result<Topology> {
-        self.lost.extend(&recovery.damaged);
+    pub fn with_recovery(self, recovery: &Recovery) -> Result<Topology> {
         let lost_before = self.lost.clone();
         let mut next = NextEpoch(self.with_removals(&recovery.dead)?);
-        if !recovery.dead.is_empty() {
+        next.waive(&recovery.waived);
+        if !recovery.dead.is_empty() || !recovery.waived.is_empty() {
             next.forced = next.epoch;
         }
         let Some(loading) = &recovery.loading else {
@@ -335,7 +337,7 @@ impl NextEpoch {
     /// Notes which shards of caches must be emptied, because their remaining or next owners may have replaced values.
     pub(super) fn empty_caches_of(&mut self, dead: &BTreeSet<NodeNumber>) {
         if self.sealed {
-            let lost = self.lost_cache_shards(dead);
+            let lost = self.lost_cache_shards(dead, &Reports::new());
             self.emptying.extend(lost.into_keys());
         }
     }

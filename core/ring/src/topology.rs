@@ -144,7 +144,7 @@ pub struct Topology {
     pub next_bucket: u32,
     /// Whether data may exist. If so, partitions change owners only through moves.
     pub sealed: bool,
-    /// Partitions that a removal has left without owners, or with too few that are not damaged. Empty again once an
+    /// Partitions that a removal has left without owners, or with too few that have kept their data. Empty again once an
     /// operator has accepted the loss.
     pub lost: BTreeSet<PartitionId>,
     /// Identifies the backup of a restore that has begun but not ended. Some of its keys may be missing.
@@ -155,6 +155,8 @@ pub struct Topology {
     pub loading: BTreeSet<ShardId>,
     /// The shards of caches that have lost their majority. They serve again once their owners have emptied them.
     pub emptying: BTreeSet<ShardId>,
+    /// The shards that go on with replicas which may lack data, until they have moved away from their removed owners.
+    pub waived: BTreeSet<ShardId>,
     /// The shards of recent recoveries, each with a time above its earlier versions. They do not know the outcomes of
     /// requests from before it.
     pub loaded: BTreeMap<ShardId, Time>,
@@ -256,6 +258,7 @@ impl Topology {
             opening: false,
             loading: BTreeSet::new(),
             emptying: BTreeSet::new(),
+            waived: BTreeSet::new(),
             loaded: BTreeMap::new(),
             forced: Epoch::default(),
             origin: cluster,
@@ -273,11 +276,15 @@ impl Topology {
     /// Begins the next epoch.
     #[must_use]
     pub fn next(&self) -> NextEpoch {
+        let waived = self.waived.iter().copied();
         NextEpoch(Self {
             epoch: Epoch {
                 number: self.epoch.number + 1,
                 ..self.epoch
             },
+            waived: waived
+                .filter(|shard| self.has_removed_owner(*shard))
+                .collect(),
             ..self.clone()
         })
     }

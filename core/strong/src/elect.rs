@@ -23,7 +23,7 @@ use super::execute::WriteSet;
 use super::keys::{self, HardState};
 use super::leading::Leading;
 use super::local_reads::LocalReads;
-use super::poll::{Electorate, Poll};
+use super::poll::{Electorate, Poll, Removal};
 use super::replicas::LocalReplicas;
 use super::replicate::Replicator;
 use super::shard::{Answer, Shard, State, has_space};
@@ -165,7 +165,11 @@ impl Elections {
             let leader = if leads {
                 self.deps.number
             } else {
-                poll.choose(self.deps.number)?
+                let chosen = poll.choose(self.deps.number);
+                if chosen.is_err() && poll.is_stranded() {
+                    self.replicas.note_stranded(shard.id);
+                }
+                chosen?
             };
             if leader != self.deps.number {
                 *turn = Some(FoundLeader {
@@ -247,7 +251,7 @@ impl Elections {
                         ..ballot
                     },
                     epoch,
-                    electorate.admits_damaged,
+                    electorate.admits_damaged(),
                     self.deps.engine(),
                 )?
                 .value;
@@ -359,15 +363,13 @@ impl Elections {
             {
                 term.round = round.max(Term::JOINT_ROUND);
             }
-            let alone = poll.electorate.owners.len() == 1;
-            let became_partial = state.is_partial()
-                && !poll
-                    .votes
-                    .get(&self.deps.number)
-                    .is_some_and(|own| own.is_partial);
+            let own = poll.votes.get(&self.deps.number);
+            let became_partial = state.is_partial() && !own.is_some_and(|own| own.is_partial);
+            let was_damaged = own.is_some_and(|own| own.replica_state == ReplicaState::Incomplete);
+            let may_be_damaged = was_damaged && poll.electorate.may_follow_damaged();
             planted!(PartialReplicasLead => let became_partial = false);
             if state.hard_state.current_term >= term
-                || state.hard_state.replica_state == ReplicaState::Incomplete && !alone
+                || state.hard_state.replica_state == ReplicaState::Incomplete && !may_be_damaged
                 || became_partial
             {
                 return Ok(false);
@@ -409,7 +411,7 @@ impl Elections {
         if leading.is_some_and(|leading| leading.term.epoch == electorate.epoch) {
             return Ok(false);
         }
-        let is_only_owner = electorate.owners.len() == 1 && !electorate.has_lost;
+        let is_only_owner = electorate.owners.len() == 1 && electorate.removal == Removal::None;
         let is_used = is_only_owner
             || state
                 .committed
@@ -474,7 +476,7 @@ impl Elections {
         // The data may have been found damaged since this node asked for votes. Another owner has
         // to lead then.
         let damaged = state.hard_state.replica_state == ReplicaState::Incomplete
-            && electorate.owners.len() > 1;
+            && !electorate.may_follow_damaged();
         if state.hard_state.current_term != term || damaged {
             return Ok(Begun::Deposed);
         }
@@ -552,8 +554,8 @@ impl Elections {
             self.replicas.shard(ballot.shard)?
         };
         let bucket = topology.buckets.get(&shard.id.bucket);
-        let admits_damaged =
-            bucket.is_some_and(|bucket| Electorate::of(shard.id, &topology, bucket).admits_damaged);
+        let admits_damaged = bucket
+            .is_some_and(|bucket| Electorate::of(shard.id, &topology, bucket).admits_damaged());
         let Answer { value, synced, .. } =
             shard.vote(ballot, epoch, admits_damaged, self.deps.engine())?;
         if let Some(synced) = synced {

@@ -53,7 +53,7 @@ impl BucketEngine for Strong {
     fn report(&self, report: &mut Report) {
         report.agreed = self.maintenance.moves.agreed();
         report.incomplete = self.replicas.incomplete();
-        report.damaged = self.replicas.damaged();
+        report.stranded = self.replicas.stranded();
     }
 
     fn recovering(&self) -> BTreeSet<PartitionId> {

@@ -7,7 +7,7 @@ use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::{ReplicaState, ShardId};
-use ringkeep_ring::{BucketSettings, Topology, majority};
+use ringkeep_ring::{BucketSettings, Topology, copies_needed, majority};
 use ringkeep_wire::strong::Vote;
 
 /// The owners that elect the leader of a shard.
@@ -21,10 +21,17 @@ pub(crate) struct Electorate {
     pub(crate) needed: usize,
     /// Whether the owners change, so that there is a second set.
     pub(crate) is_moving: bool,
-    /// Whether an owner was removed as dead.
-    pub(crate) has_lost: bool,
-    /// Whether that removal has given up the data of damaged replicas. They then vote, as if they were empty.
-    pub(crate) admits_damaged: bool,
+    pub(crate) removal: Removal,
+}
+
+/// Whether an owner was removed as dead.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Removal {
+    None,
+    /// It may have had the only copy of batches that another replica has lost, so that replica does not count.
+    Unwaived,
+    /// Those batches are given up. Damaged replicas vote as if they were empty.
+    Waived,
 }
 
 impl Electorate {
@@ -41,19 +48,33 @@ impl Electorate {
         };
         // A majority of all owners, also of removed ones, has each committed batch. So among `complete`
         // owners is one that has it. If fewer remain, they continue with the data they have.
-        let complete = replicas + 1 - majority(replicas);
+        let complete = copies_needed(replicas);
         let needed = votes.max(complete).min(owners.len());
         let epoch = topology.changed_for(id.partition, bucket);
         let is_moving = topology.replica_set(id.partition, bucket).sets().len() > 1;
-        let has_lost = present.iter().any(|owner| topology.is_removed(*owner));
+        let removal = if !present.iter().any(|owner| topology.is_removed(*owner)) {
+            Removal::None
+        } else if topology.waived.contains(&id) {
+            Removal::Waived
+        } else {
+            Removal::Unwaived
+        };
         Self {
             epoch,
             needed,
             is_moving,
-            has_lost,
-            admits_damaged: has_lost && topology.lost.contains(&id.partition),
+            removal,
             owners,
         }
+    }
+
+    pub(crate) fn admits_damaged(&self) -> bool {
+        self.removal == Removal::Waived
+    }
+
+    /// Whether a damaged replica may lead if there is no other kind.
+    pub(crate) fn may_follow_damaged(&self) -> bool {
+        self.owners.len() == 1 || self.admits_damaged()
     }
 }
 
@@ -66,14 +87,25 @@ pub(crate) struct Poll {
 
 impl Poll {
     /// Whether the candidate won. Replicas that may have lost batches count only if all owners
-    /// voted for it. Batches that existed only on removed members are lost.
+    /// voted for it. A waiver stands for the votes of removed members.
     pub(crate) fn elects(&self) -> bool {
         let granted = || self.votes.values().filter(|vote| vote.granted);
         let sound = granted()
             .filter(|vote| vote.replica_state == ReplicaState::Whole)
             .count();
-        let Electorate { owners, needed, .. } = &self.electorate;
-        sound >= *needed || granted().count() == owners.len()
+        sound >= self.electorate.needed || self.are_all(granted().count())
+    }
+
+    fn are_all(&self, votes: usize) -> bool {
+        votes == self.electorate.owners.len() && self.electorate.removal != Removal::Unwaived
+    }
+
+    /// Whether only a waiver can help if this poll has no candidate.
+    pub(crate) fn is_stranded(&self) -> bool {
+        let Electorate {
+            owners, removal, ..
+        } = &self.electorate;
+        *removal == Removal::Unwaived && self.votes.len() == owners.len()
     }
 
     /// The current leader, unless that is `me`, which may want to step down. Without one that reaches a majority, the
@@ -102,11 +134,12 @@ impl Poll {
             // A leader could not commit anything.
             return Err(self.unavailable(quorum, self.votes.len()));
         }
-        // An only owner continues with what it has.
-        let readable =
-            |vote: &&Vote| vote.replica_state != ReplicaState::Incomplete || owners.len() == 1;
-        let may_vote = |vote: &&Vote| readable(vote) || self.electorate.admits_damaged;
-        let all_may_vote = self.votes.values().filter(may_vote).count() == owners.len();
+        let is_damaged = |vote: &Vote| vote.replica_state == ReplicaState::Incomplete;
+        let takes_damaged =
+            self.electorate.may_follow_damaged() && self.votes.values().all(is_damaged);
+        let readable = |vote: &&Vote| !is_damaged(vote) || takes_damaged;
+        let may_vote = |vote: &&Vote| readable(vote) || self.electorate.admits_damaged();
+        let all_may_vote = self.are_all(self.votes.values().filter(may_vote).count());
         let counts = |vote: &&Vote| all_may_vote || vote.replica_state == ReplicaState::Whole;
         let counted = self.votes.values().filter(counts).count();
         // Owners vote for a candidate whose log is at least as long as theirs. See `elects`.
@@ -147,7 +180,7 @@ impl Poll {
             // A replica that is partly updated leads only if the owners with more were removed.
             Some((node, vote))
                 if counted >= *needed
-                    && (!vote.is_partial || all_may_vote && self.electorate.has_lost) =>
+                    && (!vote.is_partial || all_may_vote && self.electorate.admits_damaged()) =>
             {
                 Ok(*node)
             }
@@ -160,6 +193,9 @@ impl Poll {
         let mut replicas = self.failures.clone();
         for (node, vote) in &self.votes {
             let reason = match vote.replica_state {
+                ReplicaState::Doubted if self.is_stranded() => {
+                    "it lost power, and another owner was removed"
+                }
                 ReplicaState::Doubted => "it lost power and waits for all other owners of the key",
                 ReplicaState::Incomplete => "its data is damaged",
                 ReplicaState::Whole if vote.is_partial => {

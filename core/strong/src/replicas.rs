@@ -24,8 +24,8 @@ use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
 use ringkeep_ring::{BucketSettings, Topology, majority};
-use ringkeep_storage::Batch;
 use ringkeep_storage::key::Bounds;
+use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::strong::FoundValue;
 
 /// The first replicas leave room for the backlogs of this many.
@@ -61,9 +61,17 @@ pub struct LocalReplicas {
     damaged_shards: Mutex<BTreeSet<ShardId>>,
     /// Shards whose local replica may lack data, and perhaps some that have become complete since.
     incomplete: Mutex<BTreeSet<ShardId>>,
+    /// Shards that wait for a waiver, and perhaps some that have got one since.
+    stranded: Mutex<BTreeSet<ShardId>>,
 }
 
 impl LocalReplicas {
+    /// Whether the replica of a shard on this disk is damaged. It is if its state cannot be read.
+    pub fn is_damaged_on(engine: &dyn Engine, id: ShardId) -> bool {
+        let stored = HardState::load(id, engine);
+        !stored.is_ok_and(|stored| stored.replica_state != ReplicaState::Incomplete)
+    }
+
     /// Marks the replicas that may have lost data while the node was down.
     pub(crate) fn open(deps: StrongDeps, settings: &Settings) -> Result<Arc<Self>> {
         let memory = settings.memory();
@@ -86,6 +94,7 @@ impl LocalReplicas {
             has_dropped: AtomicBool::new(false),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),
+            stranded: Mutex::default(),
         };
         if replicas.deps.engine.opening().may_have_lost() {
             for shard in replicas.stored()? {
@@ -314,20 +323,16 @@ impl LocalReplicas {
         incomplete.iter().map(|id| id.partition).collect()
     }
 
-    /// The partitions with a shard whose replica on this node is damaged.
-    pub(crate) fn damaged(&self) -> BTreeSet<PartitionId> {
-        let is_damaged = |id: &ShardId| {
-            let stored = HardState::load(*id, self.deps.engine());
-            stored.map_or(true, |stored| {
-                stored.replica_state == ReplicaState::Incomplete
-            })
-        };
-        let incomplete = self.incomplete.lock().clone();
-        incomplete
-            .into_iter()
-            .filter(is_damaged)
-            .map(|id| id.partition)
-            .collect()
+    /// Notes that a shard gets no leader without a waiver.
+    pub(crate) fn note_stranded(&self, id: ShardId) {
+        self.stranded.lock().insert(id);
+    }
+
+    pub(crate) fn stranded(&self) -> BTreeSet<ShardId> {
+        let topology = self.deps.source.current();
+        let mut stranded = self.stranded.lock();
+        stranded.retain(|id| topology.as_ref().is_some_and(|now| now.needs_waiver(*id)));
+        stranded.clone()
     }
 
     /// The shards that this node leads.

@@ -218,7 +218,7 @@ const METRICS: [(&str, Kind, &str); 58] = [
     (
         "partitions_lost",
         Gauge,
-        "Partitions that lost all replicas, or had damaged ones, when members were removed",
+        "Partitions that lost all replicas, or had incomplete ones, when members were removed",
     ),
     (
         "partitions_moving",

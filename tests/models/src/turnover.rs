@@ -250,7 +250,7 @@ impl Model for Deployment {
             Action::Advance(slow) => {
                 let mut step = moves.advance();
                 step.finish.retain(|partition| Some(*partition) != slow);
-                step.abandon = moves.stranded();
+                step.abandon = moves.unservable();
                 state.apply(&TopologyChange::Advance(step))?;
             }
             Action::EndProbation(node) => {

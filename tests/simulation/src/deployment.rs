@@ -339,6 +339,12 @@ impl Deployment {
         });
     }
 
+    /// Like `kill`, and the disk loses what was not synced.
+    pub fn cut_power(&self, replica: u32) {
+        self.kill(replica);
+        self.with(replica, |one| one.disk.crash(0));
+    }
+
     /// Closes these replicas at the same time, and takes them out of the name.
     pub async fn stop(&self, replicas: &[u32]) {
         let stop = async |replica: &u32| {

@@ -16,7 +16,8 @@ use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::current;
-use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Topology, majority};
+use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Topology, copies_needed, majority};
 
 /// Pause after a round that could not deliver everything, usually because the owner is down.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -472,7 +473,7 @@ impl HandoffScheduler {
 
     /// Ends the recovery of a copy after comparisons with N - W + 1 other owners whose copies count, or with
     /// all others. At most N - W owners lack an acknowledged write, so one of these has it. Removed members
-    /// are not waited for.
+    /// are not waited for, but a stranded shard waits for its waiver.
     fn recover(
         &self,
         partition: PartitionId,
@@ -506,7 +507,14 @@ impl HandoffScheduler {
                 .map(|owner| topology.data_centre_of(*owner))
                 .collect();
             let acked_by = write_quorum(bucket.w, &data_centres).min(most);
-            sound > owners.len() - acked_by || others().all(met_or_lost)
+            let shard = ShardId {
+                partition,
+                bucket: bucket.id,
+            };
+            let is_stranded = sound < copies_needed(owners.len())
+                && owners.iter().any(|owner| topology.is_removed(*owner))
+                && topology.needs_waiver(shard);
+            sound > owners.len() - acked_by || others().all(met_or_lost) && !is_stranded
         };
         let enough = eventual(&topology).all(|bucket| {
             let sets = topology.replica_set(partition, bucket).sets();

@@ -36,6 +36,10 @@ pub(crate) struct Plan {
     lost: BTreeMap<ShardId, Nodes>,
     /// Those shards, and the ones that may lack writes if the absent members never return.
     at_risk: BTreeSet<ShardId>,
+    /// The number of shards of caches that start empty.
+    caches: usize,
+    /// Whether one of the remaining owners of the lost shards may lack data.
+    has_lacking_owner: bool,
     /// The head, if the cluster has an archive.
     head: Option<Arc<Head>>,
     /// How far the archive reaches, if it is complete.
@@ -64,7 +68,54 @@ impl NodeCore {
             .is_some_and(|restore| restore.era.is_some());
         has_era && topology.epoch.era < head.roster.epoch.era
             || !condemned(&topology, head).is_empty()
+            || !pending_waivers(&topology, head).is_empty()
     }
+
+    /// Gives stranded shards their waiver. Their removed owners never return, so there is nothing to wait for.
+    pub(crate) async fn waive_stranded(self: &Arc<Self>) -> Result<()> {
+        let _turn = self.agreement.rebuilding.lock().await;
+        let (topology, reports) = self.agreement.survey().await?;
+        let mut stranded = BTreeMap::new();
+        for partition in topology.partition_ids() {
+            stranded.extend(topology.stranded_in(partition, &reports));
+        }
+        if stranded.is_empty() {
+            return Ok(());
+        }
+        let head = own_head(self).await?;
+        if head
+            .as_ref()
+            .is_some_and(|head| self.is_verdict_pending(head))
+        {
+            return Ok(());
+        }
+        let waived = Recovery {
+            waived: stranded.keys().copied().collect(),
+            ..Recovery::default()
+        };
+        let count = stranded.len();
+        stranded.retain(|shard, _| topology.buckets[&shard.bucket].max_bytes.is_none());
+        let mut plan = Plan::with_shards(self, topology, head, waived, stranded).await?;
+        plan.caches = count - plan.lost.len();
+        plan.has_lacking_owner = true;
+        let loading = plan.recovery.loading.as_mut();
+        if let Some(loading) = loading.filter(|loading| loading.is_disjoint(&plan.recovery.waived))
+        {
+            // An unfinished load of other shards goes on as it is.
+            loading.clear();
+        }
+        plan.force(self).await
+    }
+}
+
+/// The shards that a head loads after their waiver, if a topology lacks that.
+fn pending_waivers(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
+    let is_new = |restore: &&Restore| restore.floor > topology.version_floor && !topology.opening;
+    let restore = head.restore.iter().filter(is_new);
+    let shards = restore.flat_map(|restore| &restore.shards).copied();
+    shards
+        .filter(|shard| topology.needs_waiver(*shard))
+        .collect()
 }
 
 /// The members of a topology that a head has declared dead.
@@ -116,11 +167,10 @@ impl HeadWriter {
         if let Some(era) = &restore.era {
             return self.core.agreement.begin_era(decode_topology(era)?).await;
         }
-        let (topology, reports) = self.core.agreement.survey().await?;
-        let dead = condemned(&topology, &head);
+        let topology = self.topology()?;
         let recovery = Recovery {
-            damaged: topology.damaged_partitions(&dead, &reports),
-            dead,
+            dead: condemned(&topology, &head),
+            waived: pending_waivers(&topology, &head),
             loading: Some(restore.shards.clone()),
             floor: restore.floor,
         };
@@ -232,15 +282,43 @@ impl Plan {
         dead: BTreeSet<NodeNumber>,
     ) -> Result<Self> {
         let lost = topology.lost_shards_by(&dead, reports);
-        let members = dead.iter().filter_map(|node| topology.members.get(node));
-        let ids = members.map(|member| member.id.clone()).collect();
         let absent = &core.topology.missed_members(&topology) - &dead;
-        let at_risk = topology.lost_shards_by(&(&dead | &absent), reports);
-        let mut recovery = Recovery {
-            damaged: topology.damaged_partitions(&dead, reports),
+        let mut at_risk = BTreeMap::new();
+        if !dead.is_empty() {
+            at_risk = topology.lost_shards_by(&(&dead | &absent), reports);
+        }
+        let caches = topology.lost_cache_shards(&dead, reports).len();
+        let has_lacking_owner = lost.iter().any(|(shard, owners)| {
+            let kind = topology.buckets[&shard.bucket].kind;
+            let mut answers = owners.iter().filter_map(|owner| reports.get(owner));
+            answers.any(|report| report.lacks(shard.partition, kind))
+        });
+        let recovery = Recovery {
             dead,
             ..Recovery::default()
         };
+        Ok(Self {
+            at_risk: at_risk.into_keys().collect(),
+            caches,
+            has_lacking_owner,
+            absent,
+            ..Self::with_shards(core, topology, head, recovery, lost).await?
+        })
+    }
+
+    /// Completes a recovery with what the archive has of the lost shards.
+    async fn with_shards(
+        core: &Arc<NodeCore>,
+        topology: Arc<Topology>,
+        head: Option<Arc<Head>>,
+        mut recovery: Recovery,
+        lost: BTreeMap<ShardId, Nodes>,
+    ) -> Result<Self> {
+        let members = recovery
+            .dead
+            .iter()
+            .filter_map(|node| topology.members.get(node));
+        let ids = members.map(|member| member.id.clone()).collect();
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
             recovery.loading = Some(writer.shards_to_load(head, &lost).await?);
             // An earlier floor may have lifted the versions above the clocks.
@@ -261,11 +339,13 @@ impl Plan {
             topology,
             recovery,
             era: None,
+            at_risk: lost.keys().copied().collect(),
             lost,
-            at_risk: at_risk.into_keys().collect(),
+            caches: 0,
+            has_lacking_owner: false,
             head,
             is_damaged: core.archive_status.damage().is_some(),
-            absent,
+            absent: BTreeSet::new(),
             dead: ids,
         })
     }
@@ -283,6 +363,7 @@ impl Plan {
     async fn carry_out(&self, core: &Arc<NodeCore>, needed: &Waits, check: Check) -> Result<()> {
         if let (Some(writer), Some(seen), Some(shards)) =
             (HeadWriter::of(core), &self.head, &self.recovery.loading)
+            && (self.has_verdict() || !shards.is_empty())
         {
             if check == Check::Segments {
                 writer.check_shards(seen, shards).await?;
@@ -301,6 +382,11 @@ impl Plan {
         let deadline = core.env.deadline(core.settings.timeout());
         let change = TopologyChange::Recover(self.recovery.clone());
         core.agreement.propose(&change, deadline).await.map(drop)
+    }
+
+    /// Whether the roster changes. It does not by a waiver.
+    fn has_verdict(&self) -> bool {
+        self.era.is_some() || !self.dead.is_empty()
     }
 
     /// Writes the verdict into a head, if the plan that was made for `seen` still fits.
@@ -326,7 +412,8 @@ impl Plan {
                 .all(|shard| head.marks.get(shard) == seen.marks.get(shard));
         let reach = head.reach();
         let era = self.era.as_ref();
-        if !is_same || !head.roster.bury(needed, reach, era.map(|era| era.epoch)) {
+        let epoch = era.map(|era| era.epoch);
+        if !is_same || self.has_verdict() && !head.roster.bury(needed, reach, epoch) {
             return Err(overtaken(
                 "a missing member has written the archive, or the members have changed: try again",
             ));
@@ -386,13 +473,12 @@ impl fmt::Display for Plan {
             .head
             .as_ref()
             .filter(|head| head.is_complete() && !self.is_damaged);
-        let is_uploaded = head.filter(has_closed).is_some()
-            && self.absent.is_empty()
-            && self.recovery.damaged.is_empty();
+        let is_uploaded =
+            head.filter(has_closed).is_some() && self.absent.is_empty() && !self.has_lacking_owner;
 
         let reach = if self.is_damaged { None } else { self.reach };
         let mut buckets = BTreeMap::new();
-        if !is_uploaded && !self.dead.is_empty() {
+        if !is_uploaded {
             for shard in &self.at_risk {
                 *buckets.entry(shard.bucket).or_insert(0) += 1;
             }
@@ -400,12 +486,8 @@ impl fmt::Display for Plan {
         if self.is_damaged {
             f.write_str(". The archive is damaged")?;
         }
-        if !self.recovery.damaged.is_empty() {
-            let count = self.recovery.damaged.len();
-            write!(
-                f,
-                ". {count} partitions go on without their damaged replicas"
-            )?;
+        if self.has_lacking_owner {
+            f.write_str(". Remaining owners are damaged or have lost power")?;
         }
         if buckets.is_empty() && self.era.is_none() {
             f.write_str(". No write is lost that a majority of its owners had")?;
@@ -428,9 +510,8 @@ impl fmt::Display for Plan {
                 bucket.name
             )?;
         }
-        let caches = self.topology.lost_cache_shards(&self.recovery.dead).len();
-        if caches > 0 {
-            write!(f, ". {caches} shards of caches start empty")?;
+        if self.caches > 0 {
+            write!(f, ". {} shards of caches start empty", self.caches)?;
         }
         match self.recovery.loading.as_ref().map(BTreeSet::len) {
             None | Some(0) => Ok(()),

@@ -6,7 +6,7 @@ use ringkeep_base::CollectMap;
 use ringkeep_base::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_ring::MovePlanner;
-use ringkeep_ring::moves::{Report, Reports};
+use ringkeep_ring::moves::Reports;
 use ringkeep_ring::turnover::members_min;
 use ringkeep_ring::{Topology, majority};
 use ringkeep_store::MemberInfo;
@@ -18,6 +18,7 @@ const MEMBERS_NAMED: usize = 16;
 pub(super) fn absence_notes(
     topology: &Topology,
     members: &[MemberInfo],
+    lacking: &Reports,
     partitions_available: u32,
     settings: &Settings,
     waits_for: Option<&str>,
@@ -33,7 +34,8 @@ pub(super) fn absence_notes(
     }
     let up: Reports = up
         .into_iter()
-        .map(|member| (number(member), Report::default()))
+        .map(number)
+        .map(|node| (node, lacking.get(&node).cloned().unwrap_or_default()))
         .collect_map();
     let is_ephemeral = |member: &&MemberInfo| {
         topology
@@ -66,8 +68,8 @@ pub(super) fn absence_notes(
         .all(|member| topology.is_on_probation(number(member)));
     let missing = BTreeSet::from_iter(absent.iter().map(|member| number(member)));
     let lacks_only_caches = absent.iter().all(is_ephemeral)
-        && topology.loss(&missing).is_none()
-        && !topology.lost_cache_shards(&missing).is_empty();
+        && topology.loss_by(&missing, &up).is_none()
+        && !topology.lost_cache_shards(&missing, &up).is_empty();
     let consequence = match topology.partitions - partitions_available {
         0 if has_voters || are_newcomers => None,
         0 => Some(format!(

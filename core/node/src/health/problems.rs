@@ -2,6 +2,7 @@
 //! metrics all use this list. Members share their problems by gossip, so each node can show those of all.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -322,28 +323,27 @@ impl ProblemMonitor {
 
     /// Adds the problems of the whole cluster.
     fn add_common(&self, topology: &Topology, found: &mut Problems) {
-        let mut recovering = self
-            .serving
-            .get()
-            .map(Serving::recovering)
-            .unwrap_or_default();
         let down = self.peers.down();
-        self.topology.with_members(|members| {
-            let others = members
-                .states()
-                .filter(|state| !down.contains(&state.number));
-            recovering.extend(others.flat_map(|state| &state.recovering));
-        });
+        let mut lacking = self.topology.lacking(self.serving.get());
+        lacking.retain(|node, _| !down.contains(node));
+        let recovering = lacking.into_values().flat_map(|report| report.recovering);
+        let recovering = BTreeSet::from_iter(recovering);
         let short = partitions_short(topology).max(recovering.len());
         if short > 0 {
-            let text = format!(
+            let mut text = format!(
                 "{short} partitions lack a complete replica: do not stop a node until they are repaired"
             );
+            if topology.needs_waiver_in(recovering) {
+                text.push_str(
+                    ". Some have also lost an owner. They go on once their other owners, most voters and the archive, \
+                    if there is one, answer",
+                );
+            }
             found.insert(ProblemKind::ReplicasMissing, text);
         }
         if !topology.lost.is_empty() {
             let text = format!(
-                "{} partitions lost all replicas, or had damaged ones, when members were removed: if writes are missing, load an \
+                "{} partitions lost all replicas, or had incomplete ones, when members were removed: if writes are missing, load an \
                 earlier point or a backup with \"ringkeep restore --merge\". Then run \"ringkeep repair\"",
                 topology.lost.len()
             );

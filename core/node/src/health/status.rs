@@ -9,7 +9,7 @@ use super::causes::{absence_notes, moves_note, quorum_note};
 use super::deployment::{handover_note, machine_note, probation_notes, shortage_note};
 use super::problems::{ProblemKind, ProblemMonitor, refuses_writes, shared_problems};
 use crate::ephemeral::Arrival;
-use crate::lifecycle::{NodeContext, Serving, engines};
+use crate::lifecycle::{NodeContext, engines};
 use crate::notice;
 use crate::topology::{Joining, NodeTopology, upgrade_note};
 use ringkeep_base::sync::Mutex;
@@ -105,25 +105,11 @@ impl Health {
             .get()
             .map(|serving| serving.number)
             .unwrap_or_default();
-        let read = |members: &mut Members| {
-            let states = members
-                .states()
-                .map(|state| (state.number, state.recovering.clone()));
-            states.collect_map()
-        };
-        let mut recovering = self.topology.with_members(read).unwrap_or_default();
-        recovering.insert(
-            me,
-            self.context
-                .serving
-                .get()
-                .map(Serving::recovering)
-                .unwrap_or_default(),
-        );
+        let lacking = self.topology.lacking(self.context.serving.get());
         let is_sure = |node, partition| {
-            recovering
+            lacking
                 .get(&node)
-                .is_none_or(|partitions| !partitions.contains(&partition))
+                .is_none_or(|report| !report.recovering.contains(&partition))
         };
         let refusing = self.refusing();
         let partitions_available =
@@ -266,6 +252,7 @@ impl Health {
         absence_notes(
             topology,
             members,
+            &self.topology.lacking(self.context.serving.get()),
             partitions_available,
             &self.context.settings,
             waits_for.as_deref(),

@@ -233,6 +233,11 @@ async fn act(core: &Arc<NodeCore>, action: Action) {
         Action::Promote => core.arrival.end_probation().await,
         Action::RemoveSilent => core.departures.remove_silent().await,
         Action::EmptyCaches => drop(core.empty_caches().await),
+        Action::Waive => {
+            // The status names what a waiver waits for.
+            let _waived = Box::pin(core.waive_stranded()).await;
+            core.env.sleep(RETRY_PAUSE).await;
+        }
         _ => {
             let Some(writer) = HeadWriter::of(core) else {
                 return;

@@ -14,7 +14,8 @@ use ringkeep_base::ErrorKind;
 use ringkeep_base::error::Detail;
 use ringkeep_life::{Event, HeadView, Life, Member, Presence, Probe, Roster, Unsaved, View};
 use ringkeep_peers::{Pool, TopologySource};
-use ringkeep_ring::Cover;
+
+use ringkeep_ring::{Cover, Topology};
 use ringkeep_wire::Request;
 use ringkeep_wire::control::{self, Kind};
 
@@ -31,6 +32,7 @@ impl NodeCore {
             is_new: topology.opening,
             is_loading: topology.is_loading_any(),
             has_stale_caches: !self.stale_caches(&topology).is_empty(),
+            may_be_stranded: self.may_be_stranded(&topology),
             is_on_probation: me.on_probation,
             is_closing: self.topology.standing.is_closing() || self.gate.is_closed(),
             missing: missing.map(|member| member.id.clone()).collect(),
@@ -43,13 +45,24 @@ impl NodeCore {
             };
             view.has_replacement =
                 self.joining.has_applicant() || topology.members.values().any(is_newcomer);
-            view.loss = self.topology.loss(&topology, missed);
+            if !missed.is_empty() {
+                let lacking = self.topology.lacking(self.serving().ok());
+                view.loss = self.topology.loss(&topology, missed, lacking);
+            }
             view.is_uploaded = marks::has(self.engine.as_ref(), marks::UPLOADED);
             view.is_archiver = self.is_archiver();
             view.is_head_watched = self.archive_status.is_head_watched();
             view.reach = self.archive_status.reach();
         }
         Some(view)
+    }
+
+    fn may_be_stranded(&self, topology: &Topology) -> bool {
+        let serving = self
+            .serving()
+            .ok()
+            .filter(|_| !topology.departing.is_empty());
+        serving.is_some_and(|serving| topology.needs_waiver_in(serving.recovering()))
     }
 
     pub(super) fn head_event(&self, head: Option<&Head>) -> Event {

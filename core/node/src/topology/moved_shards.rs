@@ -14,6 +14,7 @@ use ringkeep_base::{NodeNumber, Result};
 use ringkeep_peers::{Pool, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
+use ringkeep_strong::LocalReplicas;
 use ringkeep_wire::control::{self, FetchTopology, Kind, Peer};
 use ringkeep_wire::{Request, Response};
 
@@ -46,6 +47,11 @@ impl NodeTopology {
                 .await;
         }
         shards.extend(self.lost_meanwhile(&before, next));
+        // The intact records of a damaged replica may be the only copies, and another owner's are about to replace them.
+        let waived = next.waived.difference(&before.waived).copied();
+        shards.extend(
+            waived.filter(|shard| LocalReplicas::is_damaged_on(self.engine.as_ref(), *shard)),
+        );
         if shards.is_empty() {
             return Ok(());
         }

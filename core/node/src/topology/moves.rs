@@ -132,7 +132,7 @@ impl Moves {
             let reports = self.ask_moves(&topology).await;
             let planner = MovePlanner::new(&topology, &reports);
             let mut advance = planner.advance();
-            advance.abandon = planner.stranded();
+            advance.abandon = planner.unservable();
             advance
                 .abandon
                 .extend(awaited.overdue_partitions(planner.held_up(), self.env.now()));

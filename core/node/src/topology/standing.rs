@@ -11,16 +11,22 @@ use tokio::time::Instant;
 
 use super::NodeTopology;
 use crate::life::{SharedLife, marks};
+use crate::lifecycle::Serving;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::sync::Mutex;
 use ringkeep_life::{Cause, Event, Phase};
+use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
+use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{Departure, Loss, Topology};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
+
+/// The members that are missed in an epoch, and those that may lack data.
+type LossArguments = (Epoch, BTreeSet<NodeNumber>, Reports);
 
 /// The ephemeral members that this node misses, each with the seconds. It outlasts a change of the node's process,
 /// which a web server may make more often than `remove_after_ms`.
@@ -41,7 +47,7 @@ pub(crate) struct Standing {
     /// Set once a topology has removed this node.
     removal: OnceLock<Error>,
     /// The last result of `NodeTopology::loss`, with its arguments.
-    loss: Mutex<(Epoch, BTreeSet<NodeNumber>, Loss)>,
+    loss: Mutex<(LossArguments, Loss)>,
     /// The members that are not up.
     missed: Mutex<BTreeMap<NodeNumber, Absence>>,
 }
@@ -214,18 +220,34 @@ impl NodeTopology {
     }
 
     /// The consequences if these members never answer again. It visits every shard, so the result is kept.
-    pub(crate) fn loss(&self, topology: &Topology, missed: BTreeSet<NodeNumber>) -> Loss {
-        if missed.is_empty() {
-            return Loss::default();
-        }
+    pub(crate) fn loss(
+        &self,
+        topology: &Topology,
+        missed: BTreeSet<NodeNumber>,
+        lacking: Reports,
+    ) -> Loss {
         let mut last = self.standing.loss.lock();
-        let (epoch, members, loss) = &mut *last;
-        if *epoch != topology.epoch || *members != missed {
-            *loss = topology.loss(&missed);
-            *epoch = topology.epoch;
-            *members = missed;
+        let arguments = (topology.epoch, missed, lacking);
+        if last.0 != arguments {
+            let loss = topology.loss_by(&arguments.1, &arguments.2);
+            *last = (arguments, loss);
         }
-        *loss
+        last.1
+    }
+
+    /// The members that may lack data, as far as gossip tells. `serving` is this node.
+    pub(crate) fn lacking(&self, serving: Option<&Serving>) -> Reports {
+        let read = |members: &mut Members| {
+            let states = members.states();
+            BTreeMap::from_iter(states.map(|state| (state.number, state.recovering.clone())))
+        };
+        let mut lacking = self.with_members(read).unwrap_or_default();
+        lacking.extend(serving.map(|own| (own.number, own.recovering())));
+        lacking.retain(|_, partitions| !partitions.is_empty());
+        let reports = lacking.into_iter();
+        reports
+            .map(|(node, partitions)| (node, Report::lacking(partitions)))
+            .collect()
     }
 
     /// The members that this node misses, and that a topology has not removed.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::TIMEOUT;
-use ringkeep::{AdminOperation, Node, Secret};
+use ringkeep::{AdminOperation, BucketSettings, Kind, Node, Replicas, Secret};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 const DEAD: usize = 2;
@@ -12,25 +12,27 @@ const DAMAGED: usize = 1;
 const NEW_VALUE: &[u8] = b"the new value";
 
 fn keys() -> impl Iterator<Item = String> {
-    (0..50).map(|number| format!("k{number}"))
+    (0..300).map(|number| format!("k{number}"))
 }
 
-/// Changes a byte of the new value wherever the logs in a directory have it, but for the last time.
+/// Changes a byte of the new value in the logs in a directory. The last record stays, or the damage would pass for a torn write.
 fn damage_logs(directory: &Path) {
     for file in std::fs::read_dir(directory.join("log")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = std::fs::read(&path).unwrap();
         let starts = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(NEW_VALUE));
-        for at in Vec::from_iter(starts).into_iter().rev().skip(1) {
+        let mut starts = Vec::from_iter(starts);
+        starts.pop();
+        for at in starts {
             bytes[at] ^= 1;
         }
         std::fs::write(&path, bytes).unwrap();
     }
 }
 
-fn options(n: u32, directory: &Path) -> ClusterOptions {
+fn options(n: u8, directory: &Path) -> ClusterOptions {
     let mut options = ClusterOptions {
-        n,
+        n: n.into(),
         path: Some(directory.to_owned()),
         ..crate::strong_cluster()
     };
@@ -41,24 +43,70 @@ fn options(n: u32, directory: &Path) -> ClusterOptions {
     options
 }
 
-/// Starts three members with an archive, and overwrites all keys. Then one dies, and one is damaged. Returns the id of
-/// the dead one.
-async fn lose_one_and_damage_one(n: u32, directory: &Path) -> (Cluster, String) {
-    let cluster = Cluster::start(options(n, directory)).await.unwrap();
+/// Overwrites all keys on three members. Then one dies, and one stops with a damaged log. Returns the id of the dead one.
+async fn lose_one_and_damage_one(options: ClusterOptions) -> (Cluster, String) {
+    let n = Replicas::Count(options.n.try_into().unwrap());
+    let damaged = options
+        .path
+        .clone()
+        .unwrap()
+        .join(format!("node-{DAMAGED}"));
+    let has_archive = options.settings.archive.is_some();
+    let cluster = Cluster::start(options).await.unwrap();
     let node = cluster.node(0).unwrap();
+    let cache = BucketSettings {
+        max_bytes: Some(1 << 24),
+        ..BucketSettings::named("cache", n.clone())
+    };
+    let eventual = BucketSettings {
+        kind: Kind::Eventual,
+        ..BucketSettings::named("eventual", n)
+    };
+    node.create_bucket(cache).await.unwrap();
+    node.create_bucket(eventual).await.unwrap();
     for value in [b"old", NEW_VALUE] {
         for key in keys() {
-            node.default_bucket().put(key, value).await.unwrap();
+            for bucket in ["cache", "eventual", "default"] {
+                node.bucket(bucket).put(key.clone(), value).await.unwrap();
+            }
         }
     }
-    node.store().wait_archived(Some(TIMEOUT)).await.unwrap();
+    if has_archive {
+        node.store().wait_archived(Some(TIMEOUT)).await.unwrap();
+    }
     let dead = cluster.node(DEAD).unwrap().id();
     cluster.kill(DEAD).await.unwrap();
     cluster.kill(DAMAGED).await.unwrap();
-    damage_logs(&directory.join(format!("node-{DAMAGED}")));
-    cluster.restart(DAMAGED).await.unwrap();
-    crate::lost::wait_for_note(&node, "lack a complete replica").await;
+    damage_logs(&damaged);
     (cluster, dead)
+}
+
+async fn restart_damaged(cluster: &Cluster) {
+    cluster.restart(DAMAGED).await.unwrap();
+    crate::lost::wait_for_note(&cluster.node(0).unwrap(), "lack a complete replica").await;
+}
+
+/// Waits until a key can be read.
+async fn read(node: &Node, bucket: &str, key: &str) -> Option<Vec<u8>> {
+    let deadline = node.env().deadline(TIMEOUT);
+    loop {
+        match node.bucket(bucket).get(key.to_owned()).await {
+            Ok(value) => return value.map(|value| value.to_vec()),
+            Err(error) => assert!(!deadline.passed(), "{bucket}/{key}: {error}"),
+        }
+        node.env().sleep(Duration::from_millis(50)).await;
+    }
+}
+
+async fn assert_no_old_values(node: &Node) {
+    for key in keys() {
+        let cached = read(node, "cache", &key).await;
+        assert!(cached.is_none_or(|value| value == NEW_VALUE), "{key}");
+        for bucket in ["default", "eventual"] {
+            let value = read(node, bucket, &key).await;
+            assert_eq!(value.as_deref(), Some(NEW_VALUE), "{bucket}/{key}");
+        }
+    }
 }
 
 async fn plan_of_removal(node: &Node, id: &str) -> String {
@@ -76,25 +124,56 @@ async fn plan_of_removal(node: &Node, id: &str) -> String {
 async fn a_removal_by_force_names_the_risk_and_keeps_what_is_left() {
     for n in [2, 3] {
         let directory = tempfile::tempdir().unwrap();
-        let (cluster, dead) = lose_one_and_damage_one(n, directory.path()).await;
+        let (cluster, dead) = lose_one_and_damage_one(options(n, directory.path())).await;
+        restart_damaged(&cluster).await;
         let node = cluster.node(0).unwrap();
         let plan = plan_of_removal(&node, &dead).await;
         assert!(plan.contains("may lose writes since"), "n={n}: {plan}");
+        assert!(plan.contains("of caches start empty"), "n={n}: {plan}");
         let removal = node.remove(&dead, true).await.unwrap();
         removal.wait(Some(TIMEOUT)).await.unwrap();
-        for key in keys() {
-            let value = node.default_bucket().get(key).timeout(TIMEOUT).await;
-            assert_eq!(value.unwrap().as_deref(), Some(NEW_VALUE), "n={n}");
-        }
-        crate::lost::wait_for_note(&node, "had damaged ones").await;
+        assert_no_old_values(&node).await;
         cluster.close().await.unwrap();
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_that_shows_after_the_removal_is_repaired_from_the_archive() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = ClusterOptions {
+        size: 5,
+        ..options(2, directory.path())
+    };
+    let (cluster, dead) = lose_one_and_damage_one(options).await;
+    let node = cluster.node(0).unwrap();
+    let removal = node.remove(&dead, true).await.unwrap();
+    cluster.restart(DAMAGED).await.unwrap();
+    removal.wait(Some(TIMEOUT)).await.unwrap();
+    assert_no_old_values(&node).await;
+    assert!(!node.topology().unwrap().loaded.is_empty());
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn without_an_archive_the_loss_is_reported_and_the_damaged_replica_is_set_aside() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut options = options(3, directory.path());
+    options.settings.archive = None;
+    let (cluster, dead) = lose_one_and_damage_one(options).await;
+    restart_damaged(&cluster).await;
+    let node = cluster.node(0).unwrap();
+    let removal = node.remove(&dead, true).await.unwrap();
+    removal.wait(Some(TIMEOUT)).await.unwrap();
+    crate::lost::wait_for_note(&node, "had incomplete ones").await;
+    crate::lost::wait_for_note(&cluster.node(DAMAGED).unwrap(), "set aside").await;
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replacement_is_refused() {
     let directory = tempfile::tempdir().unwrap();
-    let (cluster, dead) = lose_one_and_damage_one(2, directory.path()).await;
+    let (cluster, dead) = lose_one_and_damage_one(options(2, directory.path())).await;
+    restart_damaged(&cluster).await;
     let seed = cluster.node(0).unwrap();
     let settings = ringkeep::Settings {
         path: Some(directory.path().join("new")),

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::Patch;
+use super::archive::SHARDS_MAX;
 use super::topology::{NODES, PARTITIONS, PARTITIONS_MAX};
 use crate::layout::extensible::{extensible, messages};
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber};
@@ -123,6 +124,6 @@ extensible! {
         closing,
         has_archive,
         stored_bytes,
-        damaged: PARTITIONS,
+        stranded: (SHARDS_MAX, ()),
     }
 }

@@ -56,6 +56,7 @@ extensible! {
         moved,
         uses_redis,
         upgrade_waited_ms,
+        waived: (SHARDS_MAX, ()),
     }
     check Topology::validate
 }

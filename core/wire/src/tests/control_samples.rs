@@ -158,6 +158,11 @@ pub(super) fn topology() -> Topology {
             bucket: BucketId(1),
         }]
         .into(),
+        waived: [ShardId {
+            partition: PartitionId(3),
+            bucket: BucketId(1),
+        }]
+        .into(),
         loaded: [(
             ShardId {
                 partition: PartitionId(0),
@@ -266,7 +271,11 @@ fn topologies() -> Samples {
         keeps: true,
         down: nodes(&[2, 4]),
         incomplete: [PartitionId(5), PartitionId(258)].into(),
-        damaged: [PartitionId(5)].into(),
+        stranded: [ShardId {
+            partition: PartitionId(5),
+            bucket: BucketId(1),
+        }]
+        .into(),
         recovering: [PartitionId(3)].into(),
         busy: true,
         missed: [(NodeNumber(2), Duration::from_secs(31))].into(),

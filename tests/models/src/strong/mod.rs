@@ -91,7 +91,7 @@ pub(crate) enum Flaw {
     DropsLate,
     /// After owners were removed, a majority of the remaining ones can elect a leader.
     RestElects,
-    /// After any removal, a damaged replica votes. It may only once the loss is reported.
+    /// After any removal, a damaged replica votes. It may only after a waiver, which gives up batches.
     DamagedReplicasVote,
     /// A replica votes for a leader that was removed from the cluster, and follows it, although it
     /// knows that.

@@ -35,3 +35,4 @@ mod size;
 mod strong;
 mod strong_planted;
 mod versions;
+mod waivers;

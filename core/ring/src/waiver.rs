@@ -1,0 +1,104 @@
+//! A removal relies on the remaining owners of a shard. One of them may prove to lack data before the shard has moved,
+//! because its disk is damaged or has lost power. The shard is then *stranded*: such a replica does not count, and the
+//! partition does not move. A *waiver* gives up the removed member's writes, after a comparison with the archive.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::moves::{Report, Reports};
+use super::next_epoch::NextEpoch;
+use super::preference::Nodes;
+use super::shard::ShardId;
+use super::{BucketSettings, Kind, Topology, copies_needed};
+use ringkeep_base::PartitionId;
+
+impl Topology {
+    /// Whether a shard has still to move away from a removed member.
+    #[must_use]
+    pub fn has_removed_owner(&self, shard: ShardId) -> bool {
+        let is_valid = u32::from(shard.partition.0) < self.partitions;
+        let bucket = self.buckets.get(&shard.bucket).filter(|_| is_valid);
+        bucket.is_some_and(|bucket| {
+            let owners = self.replica_set(shard.partition, bucket).present();
+            owners.iter().any(|owner| self.is_removed(*owner))
+        })
+    }
+
+    /// Whether the replicas of a shard that may lack data need a waiver before they count again.
+    #[must_use]
+    pub fn needs_waiver(&self, shard: ShardId) -> bool {
+        !self.departing.is_empty() && !self.waived.contains(&shard) && self.has_removed_owner(shard)
+    }
+
+    /// Like `needs_waiver`, for any shard of these partitions.
+    pub fn needs_waiver_in(&self, partitions: impl IntoIterator<Item = PartitionId>) -> bool {
+        partitions.into_iter().any(|partition| {
+            let mut buckets = self.buckets.keys();
+            buckets.any(|&bucket| self.needs_waiver(ShardId { partition, bucket }))
+        })
+    }
+
+    /// The stranded shards of a partition, each with its remaining owners. All of those have answered.
+    #[must_use]
+    pub fn stranded_in(
+        &self,
+        partition: PartitionId,
+        reports: &Reports,
+    ) -> BTreeMap<ShardId, Nodes> {
+        let mut stranded = BTreeMap::new();
+        for bucket in self.buckets.values() {
+            let shard = ShardId {
+                partition,
+                bucket: bucket.id,
+            };
+            if self.needs_waiver(shard) && self.is_stranded(shard, bucket, reports) {
+                stranded.insert(shard, self.remaining_owners(partition, bucket));
+            }
+        }
+        stranded
+    }
+
+    fn is_stranded(&self, shard: ShardId, bucket: &BucketSettings, reports: &Reports) -> bool {
+        let owners = self.remaining_owners(shard.partition, bucket);
+        let answers = Vec::from_iter(owners.iter().filter_map(|owner| reports.get(owner)));
+        if answers.len() < owners.len() {
+            return false;
+        }
+        let lacks = |report: &Report| report.lacks(shard.partition, bucket.kind);
+        match bucket.kind {
+            // A replica that lacks data may be catching up with a leader, so an election must have failed. Even then,
+            // the last leader may still repair it.
+            Kind::Strong => {
+                let has_failed = |report: &Report| report.stranded.contains(&shard);
+                reports.values().any(has_failed) && reports.values().any(lacks)
+            }
+            Kind::Eventual => {
+                let copies = answers.into_iter().filter(|report| !lacks(report)).count();
+                let replicas = self.replica_set(shard.partition, bucket).present().len();
+                copies < owners.len() && copies < copies_needed(replicas)
+            }
+        }
+    }
+
+    fn remaining_owners(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
+        let mut owners = self.replica_set(partition, bucket).present();
+        owners.retain(|owner| !self.is_removed(*owner));
+        owners
+    }
+}
+
+impl NextEpoch {
+    /// Lets shards go on with what is left. Caches start empty, and the others count as lost.
+    pub(super) fn waive(&mut self, shards: &BTreeSet<ShardId>) {
+        for &shard in shards {
+            let Some(bucket) = self.buckets.get(&shard.bucket) else {
+                continue;
+            };
+            if bucket.max_bytes.is_some() {
+                self.emptying.insert(shard);
+            } else {
+                self.lost.insert(shard.partition);
+            }
+            self.waived.insert(shard);
+        }
+    }
+}
