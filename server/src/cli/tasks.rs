@@ -151,8 +151,6 @@ async fn confirm(
             .await?;
         task.wait(None).await.map(|()| task.report().detail)
     };
-    // The first sentence names the dead. The times in the others move on.
-    let dead = |plan: &str| plan.split(". ").next().map(str::to_owned);
     let mut plan = make_plan().await?;
     loop {
         if out.json {
@@ -170,11 +168,17 @@ async fn confirm(
             return Err(Error::invalid("nothing was changed").into());
         }
         let confirmed = std::mem::replace(&mut plan, make_plan().await?);
-        if dead(&plan) == dead(&confirmed) {
+        if timeless_words(&plan).eq(timeless_words(&confirmed)) {
             return Ok(());
         }
         complain("The cluster has changed meanwhile.");
     }
+}
+
+/// The words of a plan without its times, which move on while the archive works.
+fn timeless_words(plan: &str) -> impl Iterator<Item = &str> {
+    let is_time = |word: &str| word.contains(':') && word.ends_with('Z');
+    plan.split(' ').filter(move |word| !is_time(word))
 }
 
 /// Removes a dead member.
@@ -218,4 +222,24 @@ pub(super) async fn alter(client: &Client, out: Output, alter: &Alter) -> Outcom
         "alter",
         "`ringkeep status` shows how many partitions are still moving",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plan_is_the_same_only_if_nothing_but_its_times_differ() {
+        let plan = |time: &str| {
+            format!(
+                "declared dead: a. The bucket \"b\" may lose writes since {time} in 3 partitions"
+            )
+        };
+        let confirmed = plan("2026-12-30T18:33:22Z");
+        let is_same = |other: &str| timeless_words(&confirmed).eq(timeless_words(other));
+        assert!(is_same(&plan("2026-12-30T18:33:27Z")));
+        assert!(!is_same(
+            "declared dead: a. No write is lost that a majority of its owners had"
+        ));
+    }
 }
