@@ -314,11 +314,11 @@ impl NextEpoch {
         };
         next.lost = lost_before;
         next.version_floor = next.version_floor.max(recovery.floor);
-        if next.opening {
+        if next.opening || loading.is_empty() {
             return Ok(next.0);
         }
         // Data may exist from now on.
-        next.sealed |= !loading.is_empty();
+        next.sealed = true;
         next.loading.extend(loading);
         let floor_ms = recovery.floor.unix_ms();
         next.loaded

@@ -384,28 +384,32 @@ impl LocalReplicas {
             {
                 continue;
             }
-            if topology
+            let has_others = topology
                 .as_ref()
-                .is_some_and(|topology| self.has_other_owners(id, topology))
-            {
-                {
-                    // The write lock prevents that the replica is loaded meanwhile.
-                    let shards = self.shards.write();
-                    self.unloaded_positions.lock().remove(&id);
-                    match shards.get(&id) {
-                        Some(shard) => {
-                            shard.doubt(ReplicaState::Incomplete, self.deps.engine())?;
-                        }
-                        None => Shard::note_damage(id, self.deps.engine())?,
-                    }
-                }
-                self.damaged_shards.lock().insert(id);
-                self.incomplete.lock().insert(id);
-            } else {
+                .is_some_and(|now| self.has_other_owners(id, now));
+            if !has_others {
                 alone.push(bounds);
+            }
+            // The last of several owners does not go on before the archive was compared.
+            if has_others || topology.as_ref().is_some_and(|now| now.needs_waiver(id)) {
+                self.mark_damaged(id)?;
             }
         }
         Ok(alone)
+    }
+
+    fn mark_damaged(&self, id: ShardId) -> Result<()> {
+        // The write lock prevents that the replica is loaded meanwhile.
+        let shards = self.shards.write();
+        self.unloaded_positions.lock().remove(&id);
+        match shards.get(&id) {
+            Some(shard) => drop(shard.doubt(ReplicaState::Incomplete, self.deps.engine())?),
+            None => Shard::note_damage(id, self.deps.engine())?,
+        }
+        drop(shards);
+        self.damaged_shards.lock().insert(id);
+        self.incomplete.lock().insert(id);
+        Ok(())
     }
 
     /// The shards whose replica was found damaged since the last call.

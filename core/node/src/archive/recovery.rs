@@ -15,7 +15,7 @@ use crate::notice;
 use ringkeep_archive::{Head, Mark, Restore};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::Time;
-use ringkeep_base::{Error, NodeNumber, Result};
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_life::{Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
@@ -98,12 +98,7 @@ impl NodeCore {
         let mut plan = Plan::with_shards(self, topology, head, waived, stranded).await?;
         plan.caches = count - plan.lost.len();
         plan.has_lacking_owner = true;
-        let loading = plan.recovery.loading.as_mut();
-        if let Some(loading) = loading.filter(|loading| loading.is_disjoint(&plan.recovery.waived))
-        {
-            // An unfinished load of other shards goes on as it is.
-            loading.clear();
-        }
+        plan.limit_load(self).await?;
         plan.force(self).await
     }
 }
@@ -384,6 +379,29 @@ impl Plan {
         core.agreement.propose(&change, deadline).await.map(drop)
     }
 
+    /// Lets a waiver load only if its own shards need the archive, and that is intact.
+    async fn limit_load(&mut self, core: &Arc<NodeCore>) -> Result<()> {
+        let (Some(writer), Some(head), Some(loading)) =
+            (HeadWriter::of(core), &self.head, &mut self.recovery.loading)
+        else {
+            return Ok(());
+        };
+        if loading.is_disjoint(&self.recovery.waived) {
+            // An unfinished load goes on as it is. Only the head orders the floors of concurrent recoveries.
+            loading.clear();
+            self.recovery.floor = self.topology.version_floor;
+            return Ok(());
+        }
+        match writer.check_shards(head, loading).await {
+            Err(error) if error.kind() == ErrorKind::Corruption => {
+                self.recovery.loading = None;
+                self.is_damaged = true;
+                Ok(())
+            }
+            checked => checked,
+        }
+    }
+
     /// Whether the roster changes. It does not by a waiver.
     fn has_verdict(&self) -> bool {
         self.era.is_some() || !self.dead.is_empty()
@@ -398,7 +416,11 @@ impl Plan {
         head: &mut Head,
     ) -> Result<()> {
         let floor = |head: &Head| head.restore.as_ref().map(|restore| restore.floor);
-        if floor(head) == Some(self.recovery.floor) {
+        let shards = self.recovery.loading.clone().unwrap_or_default();
+        // Members whose clocks stand at an earlier floor choose the same next one.
+        let is_own =
+            |restore: &Restore| restore.floor == self.recovery.floor && restore.shards == shards;
+        if head.restore.as_ref().is_some_and(is_own) {
             // An earlier attempt of this write has arrived.
             return Ok(());
         }
@@ -421,7 +443,7 @@ impl Plan {
         head.restore = Some(Restore {
             floor: self.recovery.floor,
             era: era.map(encode_topology),
-            shards: self.recovery.loading.clone().unwrap_or_default(),
+            shards,
             after: None,
             loader: writer.first_loader(),
         });

@@ -9,6 +9,8 @@ use ringkeep_testing::{Cluster, ClusterOptions};
 
 const DEAD: usize = 2;
 const DAMAGED: usize = 1;
+/// The partitions that move to this member wait while it is down.
+const RECEIVER: usize = 4;
 const NEW_VALUE: &[u8] = b"the new value";
 
 fn keys() -> impl Iterator<Item = String> {
@@ -43,14 +45,9 @@ fn options(n: u8, directory: &Path) -> ClusterOptions {
     options
 }
 
-/// Overwrites all keys on three members. Then one dies, and one stops with a damaged log. Returns the id of the dead one.
-async fn lose_one_and_damage_one(options: ClusterOptions) -> (Cluster, String) {
+/// Overwrites all keys. Then one member dies. Returns its id.
+async fn lose_one(options: ClusterOptions) -> (Cluster, String) {
     let n = Replicas::Count(options.n.try_into().unwrap());
-    let damaged = options
-        .path
-        .clone()
-        .unwrap()
-        .join(format!("node-{DAMAGED}"));
     let has_archive = options.settings.archive.is_some();
     let cluster = Cluster::start(options).await.unwrap();
     let node = cluster.node(0).unwrap();
@@ -76,9 +73,27 @@ async fn lose_one_and_damage_one(options: ClusterOptions) -> (Cluster, String) {
     }
     let dead = cluster.node(DEAD).unwrap().id();
     cluster.kill(DEAD).await.unwrap();
-    cluster.kill(DAMAGED).await.unwrap();
-    damage_logs(&damaged);
     (cluster, dead)
+}
+
+async fn kill_and_damage(cluster: &Cluster, directory: &Path) {
+    cluster.kill(DAMAGED).await.unwrap();
+    damage_logs(&directory.join(format!("node-{DAMAGED}")));
+}
+
+async fn lose_one_and_damage_one(options: ClusterOptions) -> (Cluster, String) {
+    let directory = options.path.clone().unwrap();
+    let (cluster, dead) = lose_one(options).await;
+    kill_and_damage(&cluster, &directory).await;
+    (cluster, dead)
+}
+
+/// Two replicas on five members, so that the voters outlive two of them.
+fn two_of_five(directory: &Path) -> ClusterOptions {
+    ClusterOptions {
+        size: 5,
+        ..options(2, directory)
+    }
 }
 
 async fn restart_damaged(cluster: &Cluster) {
@@ -140,17 +155,46 @@ async fn a_removal_by_force_names_the_risk_and_keeps_what_is_left() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn damage_that_shows_after_the_removal_is_repaired_from_the_archive() {
     let directory = tempfile::tempdir().unwrap();
-    let options = ClusterOptions {
-        size: 5,
-        ..options(2, directory.path())
-    };
-    let (cluster, dead) = lose_one_and_damage_one(options).await;
+    let (cluster, dead) = lose_one_and_damage_one(two_of_five(directory.path())).await;
     let node = cluster.node(0).unwrap();
     let removal = node.remove(&dead, true).await.unwrap();
     cluster.restart(DAMAGED).await.unwrap();
     removal.wait(Some(TIMEOUT)).await.unwrap();
     assert_no_old_values(&node).await;
     assert!(!node.topology().unwrap().loaded.is_empty());
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_of_the_last_owner_during_the_move_is_repaired_from_the_archive() {
+    let directory = tempfile::tempdir().unwrap();
+    let (cluster, dead) = lose_one(two_of_five(directory.path())).await;
+    let last = cluster.node(DAMAGED).unwrap();
+    cluster.kill(RECEIVER).await.unwrap();
+    last.remove(&dead, true).await.unwrap();
+    drop(last);
+    kill_and_damage(&cluster, directory.path()).await;
+    cluster.restart(DAMAGED).await.unwrap();
+    cluster.restart(RECEIVER).await.unwrap();
+    assert_no_old_values(&cluster.node(0).unwrap()).await;
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn with_a_damaged_archive_the_cluster_goes_on_and_reports_the_loss() {
+    let directory = tempfile::tempdir().unwrap();
+    let (cluster, dead) = lose_one_and_damage_one(two_of_five(directory.path())).await;
+    for segment in std::fs::read_dir(directory.path().join("archive/segments")).unwrap() {
+        std::fs::write(segment.unwrap().path(), b"damaged").unwrap();
+    }
+    let node = cluster.node(0).unwrap();
+    let removal = node.remove(&dead, true).await.unwrap();
+    cluster.restart(DAMAGED).await.unwrap();
+    removal.wait(Some(TIMEOUT)).await.unwrap();
+    crate::lost::wait_for_note(&node, "had incomplete ones").await;
+    for key in keys() {
+        read(&node, "default", &key).await;
+    }
     cluster.close().await.unwrap();
 }
 
