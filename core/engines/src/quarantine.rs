@@ -15,7 +15,6 @@ use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_peers::{TopologySource, current};
-use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::engine::{Lost, Older};
 use ringkeep_storage::key::{Bounds, DATA, DATA_PREFIX_BYTES, meta_key, split_data_key};
 use ringkeep_storage::{Batch, Engine};
@@ -114,7 +113,7 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything, or the last one after a waiver.
+    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything.
     fn loss_batch(&self) -> Result<Batch> {
         let topology = current(self.source.as_ref())?;
         let me = self.number;
@@ -124,15 +123,8 @@ impl Quarantine {
                 .values()
                 .any(|bucket| *topology.owners(partition, bucket) == [me])
         };
-        let is_last = |shard: &ShardId| {
-            let bucket = topology.buckets.get(&shard.bucket);
-            bucket.is_some_and(|bucket| {
-                topology.has_removed_owner(*shard)
-                    && *topology.leaders(shard.partition, bucket) == [me]
-            })
-        };
         let mut batch = Batch::new();
-        if topology.partition_ids().any(is_alone) || topology.waived.iter().any(is_last) {
+        if topology.partition_ids().any(is_alone) {
             batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
         }
         Ok(batch.freeing_space())

@@ -62,6 +62,8 @@ pub enum TopologyChange {
     Recover(Recovery),
     /// Lets these shards of caches serve again, because they are empty.
     Emptied(BTreeSet<ShardId>),
+    /// Ends the waivers of these shards, because an owner may have lost data since.
+    Revoke(BTreeSet<ShardId>),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which versions and features the member with this id supports.
@@ -176,6 +178,8 @@ impl TopologyChange {
             Self::Open(_) => Ok(Some(topology.next().with_loading_ended())),
             Self::Emptied(shards) if topology.emptying.is_disjoint(shards) => Ok(None),
             Self::Emptied(shards) => Ok(Some(topology.next().with_emptied(shards))),
+            Self::Revoke(shards) if topology.waived.is_disjoint(shards) => Ok(None),
+            Self::Revoke(shards) => Ok(Some(topology.next().with_waivers_revoked(shards))),
             Self::Recover(recovery) => {
                 let mut recovery = recovery.clone();
                 recovery.dead.retain(|node| {

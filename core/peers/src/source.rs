@@ -15,6 +15,11 @@ pub trait TopologySource: Send + Sync + Debug {
 
     /// Fetches from peers until the topology has at least this epoch, or no peer has it.
     fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>>;
+
+    /// Whether the waivers were given in knowledge of this member's last start, and of the damage on its disk.
+    fn trusts_waivers(&self) -> bool {
+        true
+    }
 }
 
 /// Returns the newest topology.

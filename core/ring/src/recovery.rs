@@ -309,11 +309,11 @@ impl NextEpoch {
         if !recovery.dead.is_empty() || !recovery.waived.is_empty() {
             next.forced = next.epoch;
         }
+        next.version_floor = next.version_floor.max(recovery.floor);
         let Some(loading) = &recovery.loading else {
             return Ok(next.0);
         };
         next.lost = lost_before;
-        next.version_floor = next.version_floor.max(recovery.floor);
         if next.opening || loading.is_empty() {
             return Ok(next.0);
         }

@@ -1,6 +1,7 @@
 //! A removal relies on the remaining owners of a shard. One of them may prove to lack data before the shard has moved,
 //! because its disk is damaged or has lost power. The shard is then *stranded*: such a replica does not count, and the
 //! partition does not move. A *waiver* gives up the removed member's writes, after a comparison with the archive.
+//! It relies on the owners as they were then, so one that starts again or finds damage first *revokes* it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -87,6 +88,13 @@ impl Topology {
 }
 
 impl NextEpoch {
+    /// Returns the next epoch, in which these shards may need a waiver again.
+    #[must_use]
+    pub fn with_waivers_revoked(mut self, shards: &BTreeSet<ShardId>) -> Topology {
+        self.waived.retain(|shard| !shards.contains(shard));
+        self.0
+    }
+
     /// Lets shards go on with what is left. Caches start empty, and the others count as lost.
     pub(super) fn waive(&mut self, shards: &BTreeSet<ShardId>) {
         for &shard in shards {

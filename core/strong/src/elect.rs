@@ -341,6 +341,7 @@ impl Elections {
         poll: &Poll,
         deadline: Deadline,
     ) -> Result<bool> {
+        self.check_waiver(shard, topology)?;
         let same = poll
             .votes
             .values()
@@ -535,6 +536,16 @@ impl Elections {
         Ok(Begun::Leads(unstored))
     }
 
+    /// Keeps a replica that may have lost data from voting under a waiver that has relied on this data.
+    fn check_waiver(&self, shard: &Shard, topology: &Topology) -> Result<()> {
+        let is_whole = shard.state.lock().hard_state.replica_state == ReplicaState::Whole;
+        if is_whole || !topology.has_removed_owner(shard.id) || self.deps.source.trusts_waivers() {
+            return Ok(());
+        }
+        let text = "it may have lost data, and another owner was removed";
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
     /// Answers the ballot of a candidate.
     ///
     /// # Errors
@@ -553,6 +564,7 @@ impl Elections {
         } else {
             self.replicas.shard(ballot.shard)?
         };
+        self.check_waiver(&shard, &topology)?;
         let bucket = topology.buckets.get(&shard.id.bucket);
         let admits_damaged = bucket
             .is_some_and(|bucket| Electorate::of(shard.id, &topology, bucket).admits_damaged());

@@ -391,7 +391,11 @@ impl LocalReplicas {
                 alone.push(bounds);
             }
             // The last of several owners does not go on before the archive was compared.
-            if has_others || topology.as_ref().is_some_and(|now| now.needs_waiver(id)) {
+            if has_others
+                || topology
+                    .as_ref()
+                    .is_some_and(|now| now.has_removed_owner(id))
+            {
                 self.mark_damaged(id)?;
             }
         }

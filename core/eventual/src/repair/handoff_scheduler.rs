@@ -513,7 +513,7 @@ impl HandoffScheduler {
             };
             let is_stranded = sound < copies_needed(owners.len())
                 && owners.iter().any(|owner| topology.is_removed(*owner))
-                && topology.needs_waiver(shard);
+                && (topology.needs_waiver(shard) || !self.context.source.trusts_waivers());
             sound > owners.len() - acked_by || others().all(met_or_lost) && !is_stranded
         };
         let enough = eventual(&topology).all(|bucket| {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::head::HeadWriter;
@@ -74,6 +75,9 @@ impl NodeCore {
     /// Gives stranded shards their waiver. Their removed owners never return, so there is nothing to wait for.
     pub(crate) async fn waive_stranded(self: &Arc<Self>) -> Result<()> {
         let _turn = self.agreement.rebuilding.lock().await;
+        if !self.topology.trusts_waivers() {
+            self.revoke_waivers().await?;
+        }
         let (topology, reports) = self.agreement.survey().await?;
         let mut stranded = BTreeMap::new();
         for partition in topology.partition_ids() {
@@ -98,8 +102,24 @@ impl NodeCore {
         let mut plan = Plan::with_shards(self, topology, head, waived, stranded).await?;
         plan.caches = count - plan.lost.len();
         plan.has_lacking_owner = true;
-        plan.limit_load(self).await?;
+        plan.skip_damaged_archive(self).await?;
         plan.force(self).await
+    }
+
+    /// Ends the waivers of this member's shards. They may rest on data that it has lost since.
+    async fn revoke_waivers(&self) -> Result<()> {
+        let serving = self.serving()?;
+        let damages = serving.damages_marked.load(Ordering::Acquire);
+        let (topology, _reports) = self.agreement.survey().await?;
+        let shards = &topology.waived & &topology.shards_of(serving.number);
+        if !shards.is_empty() {
+            let deadline = self.env.deadline(self.settings.timeout());
+            self.agreement
+                .propose(&TopologyChange::Revoke(shards), deadline)
+                .await?;
+        }
+        *self.topology.standing.damages_declared.lock() = Some(damages);
+        Ok(())
     }
 }
 
@@ -358,7 +378,6 @@ impl Plan {
     async fn carry_out(&self, core: &Arc<NodeCore>, needed: &Waits, check: Check) -> Result<()> {
         if let (Some(writer), Some(seen), Some(shards)) =
             (HeadWriter::of(core), &self.head, &self.recovery.loading)
-            && (self.has_verdict() || !shards.is_empty())
         {
             if check == Check::Segments {
                 writer.check_shards(seen, shards).await?;
@@ -379,21 +398,19 @@ impl Plan {
         core.agreement.propose(&change, deadline).await.map(drop)
     }
 
-    /// Lets a waiver load only if its own shards need the archive, and that is intact.
-    async fn limit_load(&mut self, core: &Arc<NodeCore>) -> Result<()> {
+    /// Lets a waiver go on without the archive if that is damaged.
+    async fn skip_damaged_archive(&mut self, core: &Arc<NodeCore>) -> Result<()> {
         let (Some(writer), Some(head), Some(loading)) =
-            (HeadWriter::of(core), &self.head, &mut self.recovery.loading)
+            (HeadWriter::of(core), &self.head, &self.recovery.loading)
         else {
             return Ok(());
         };
-        if loading.is_disjoint(&self.recovery.waived) {
-            // An unfinished load goes on as it is. Only the head orders the floors of concurrent recoveries.
-            loading.clear();
-            self.recovery.floor = self.topology.version_floor;
-            return Ok(());
-        }
         match writer.check_shards(head, loading).await {
             Err(error) if error.kind() == ErrorKind::Corruption => {
+                let reason = error.message();
+                notice::error(&format!(
+                    "the archive is damaged, so give the cluster a new prefix: {reason}"
+                ));
                 self.recovery.loading = None;
                 self.is_damaged = true;
                 Ok(())

@@ -58,11 +58,16 @@ impl NodeCore {
     }
 
     fn may_be_stranded(&self, topology: &Topology) -> bool {
-        let serving = self
-            .serving()
-            .ok()
-            .filter(|_| !topology.departing.is_empty());
-        serving.is_some_and(|serving| topology.needs_waiver_in(serving.recovering()))
+        let has_removed = topology
+            .members
+            .keys()
+            .any(|node| topology.is_removed(*node));
+        let Some(serving) = self.serving().ok().filter(|_| has_removed) else {
+            return false;
+        };
+        let recovering = serving.recovering();
+        !recovering.is_empty() && !self.topology.trusts_waivers()
+            || topology.needs_waiver_in(recovering)
     }
 
     pub(super) fn head_event(&self, head: Option<&Head>) -> Event {

@@ -684,6 +684,11 @@ impl TopologySource for NodeTopology {
         self.current.get()
     }
 
+    fn trusts_waivers(&self) -> bool {
+        let known = *self.standing.damages_declared.lock();
+        known >= Some(self.engine.stats().damages)
+    }
+
     fn refresh(&self, least: Epoch, deadline: Deadline) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let mut last_error = None;

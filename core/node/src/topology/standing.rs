@@ -44,6 +44,8 @@ pub(crate) struct Standing {
     closing: AtomicUsize,
     /// Set from the start of `save_undone_shards` until the next topology is current.
     pub(super) is_saving: AtomicBool,
+    /// The damaged places that were known when this process last revoked the waivers of its shards.
+    pub(crate) damages_declared: Mutex<Option<u64>>,
     /// Set once a topology has removed this node.
     removal: OnceLock<Error>,
     /// The last result of `NodeTopology::loss`, with its arguments.
@@ -90,6 +92,7 @@ impl Standing {
             life: Arc::clone(life),
             closing: AtomicUsize::new(0),
             is_saving: AtomicBool::new(false),
+            damages_declared: Mutex::default(),
             removal: OnceLock::new(),
             loss: Mutex::default(),
             missed: Mutex::new(missed),
