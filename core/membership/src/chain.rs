@@ -62,8 +62,8 @@ pub enum TopologyChange {
     Recover(Recovery),
     /// Lets these shards of caches serve again, because they are empty.
     Emptied(BTreeSet<ShardId>),
-    /// Ends the waivers of these shards, because an owner may have lost data since.
-    Revoke(BTreeSet<ShardId>),
+    /// Ends the waivers of these shards, and those that were planned up to this epoch. An owner may have lost data since.
+    Revoke(Epoch, BTreeSet<ShardId>),
     /// Changes the capacity or location of the member with this id.
     Alter(String, Option<f64>, Option<Location>),
     /// Records which versions and features the member with this id supports.
@@ -178,16 +178,20 @@ impl TopologyChange {
             Self::Open(_) => Ok(Some(topology.next().with_loading_ended())),
             Self::Emptied(shards) if topology.emptying.is_disjoint(shards) => Ok(None),
             Self::Emptied(shards) => Ok(Some(topology.next().with_emptied(shards))),
-            Self::Revoke(shards) if topology.waived.is_disjoint(shards) => Ok(None),
-            Self::Revoke(shards) => Ok(Some(topology.next().with_waivers_revoked(shards))),
+            Self::Revoke(base, shards)
+                if topology.epoch > *base && topology.waived.is_disjoint(shards) =>
+            {
+                Ok(None)
+            }
+            Self::Revoke(_, shards) => Ok(Some(topology.next().with_waivers_revoked(shards))),
             Self::Recover(recovery) => {
                 let mut recovery = recovery.clone();
                 recovery.dead.retain(|node| {
                     topology.members.contains_key(node) && !topology.is_removed(*node)
                 });
-                recovery
-                    .waived
-                    .retain(|shard| topology.needs_waiver(*shard));
+                if recovery.base != topology.epoch {
+                    recovery.waived.clear();
+                }
                 if recovery.dead.is_empty() && recovery.waived.is_empty() {
                     return Ok(None);
                 }
@@ -473,6 +477,28 @@ mod tests {
     fn founded(members: Vec<Member>) -> Topology {
         let bucket = BucketSettings::eventual("default", Replicas::Count(3));
         Topology::found(ClusterId([1; 16]), [2; 16], 8, bucket, members, true).unwrap()
+    }
+
+    #[test]
+    fn a_revocation_ends_a_waiver_whichever_is_decided_first() {
+        let members = ["a", "b", "c"].map(|id| member(id, 1));
+        let sealed = founded(members.into()).next().with_seal();
+        let removed = sealed.next().with_removal("c").unwrap();
+        let shards = removed.shards_of(NodeNumber(1));
+        let waive = TopologyChange::Recover(Recovery {
+            waived: shards.clone(),
+            base: removed.epoch,
+            ..Recovery::default()
+        });
+        let revoke = TopologyChange::Revoke(removed.epoch, shards.clone());
+
+        let waived = waive.apply(&removed).unwrap().unwrap();
+        assert_eq!(waived.waived, shards);
+        assert!(revoke.apply(&waived).unwrap().unwrap().waived.is_empty());
+
+        let revoked = revoke.apply(&removed).unwrap().unwrap();
+        assert!(waive.apply(&revoked).unwrap().is_none());
+        assert!(revoke.apply(&revoked).unwrap().is_none());
     }
 
     #[test]

@@ -9,7 +9,7 @@ use super::preference::Nodes;
 use super::shard::ShardId;
 use super::{BucketSettings, Kind, Topology, copies_needed, majority, voters};
 use ringkeep_base::ids::Time;
-use ringkeep_base::{BucketId, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
+use ringkeep_base::{BucketId, Epoch, Error, ErrorKind, NodeNumber, PartitionId, Result, planted};
 
 /// For how long a topology remembers that a shard was loaded. No request is repeated for so long.
 const REMEMBERED_MS: u64 = 3_600_000;
@@ -52,6 +52,8 @@ pub struct Recovery {
     pub dead: BTreeSet<NodeNumber>,
     /// The stranded shards that go on with what is left.
     pub waived: BTreeSet<ShardId>,
+    /// The epoch in which their owners were asked. The waiver is void in any other, which may have revoked it.
+    pub base: Epoch,
     /// The shards that get their data from the archive. `None` without an archive.
     pub loading: Option<BTreeSet<ShardId>>,
     /// A time above all versions that the dead may have issued.

@@ -95,6 +95,7 @@ impl NodeCore {
         }
         let waived = Recovery {
             waived: stranded.keys().copied().collect(),
+            base: topology.epoch,
             ..Recovery::default()
         };
         let count = stranded.len();
@@ -111,11 +112,12 @@ impl NodeCore {
         let serving = self.serving()?;
         let damages = serving.damages_marked.load(Ordering::Acquire);
         let (topology, _reports) = self.agreement.survey().await?;
-        let shards = &topology.waived & &topology.shards_of(serving.number);
+        let mut shards = topology.shards_of(serving.number);
+        shards.retain(|shard| topology.has_removed_owner(*shard));
         if !shards.is_empty() {
             let deadline = self.env.deadline(self.settings.timeout());
             self.agreement
-                .propose(&TopologyChange::Revoke(shards), deadline)
+                .propose(&TopologyChange::Revoke(topology.epoch, shards), deadline)
                 .await?;
         }
         *self.topology.standing.damages_declared.lock() = Some(damages);
@@ -186,6 +188,7 @@ impl HeadWriter {
         let recovery = Recovery {
             dead: condemned(&topology, &head),
             waived: pending_waivers(&topology, &head),
+            base: topology.epoch,
             loading: Some(restore.shards.clone()),
             floor: restore.floor,
         };
