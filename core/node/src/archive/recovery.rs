@@ -56,20 +56,8 @@ pub(crate) struct Plan {
 impl NodeCore {
     /// Whether this member's topology lacks the recovery that a head has decided on.
     pub(crate) fn is_verdict_pending(&self, head: &Head) -> bool {
-        let Some(topology) = self
-            .topology
-            .current()
-            .filter(|own| own.cluster == head.roster.cluster)
-        else {
-            return false;
-        };
-        let has_era = head
-            .restore
-            .as_ref()
-            .is_some_and(|restore| restore.era.is_some());
-        has_era && topology.epoch.era < head.roster.epoch.era
-            || !condemned(&topology, head).is_empty()
-            || !pending_waivers(&topology, head).is_empty()
+        let topology = self.topology.current();
+        topology.is_some_and(|own| own.cluster == head.roster.cluster && is_pending(&own, head))
     }
 
     /// Gives stranded shards their waiver. Their removed owners never return, so there is nothing to wait for.
@@ -122,6 +110,28 @@ impl NodeCore {
         }
         *self.topology.standing.damages_declared.lock() = Some(damages);
         Ok(())
+    }
+}
+
+fn is_pending(topology: &Topology, head: &Head) -> bool {
+    let has_era = head
+        .restore
+        .as_ref()
+        .is_some_and(|restore| restore.era.is_some());
+    has_era && topology.epoch.era < head.roster.epoch.era
+        || !condemned(topology, head).is_empty()
+        || !pending_waivers(topology, head).is_empty()
+}
+
+/// The shards that a head loads for a recovery which has lost a race, and which no topology will take. They serve on.
+pub(super) fn overtaken_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
+    let is_decided =
+        !topology.opening && topology.epoch >= head.roster.epoch && !is_pending(topology, head);
+    match &head.restore {
+        Some(restore) if is_decided && restore.floor > topology.version_floor => {
+            &restore.shards - &topology.loading
+        }
+        _ => BTreeSet::new(),
     }
 }
 

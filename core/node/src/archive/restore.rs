@@ -8,6 +8,7 @@ use futures_util::future::{join_all, try_join};
 
 use super::head::HeadWriter;
 use super::loader::Loader;
+use super::recovery::overtaken_loads;
 use super::{eventual, strong};
 use crate::NodeCore;
 use crate::administration::version_floor;
@@ -198,9 +199,20 @@ impl HeadWriter {
         Ok(())
     }
 
-    /// Removes a load from this cluster's head if the topology has given it up. The archive then follows those shards.
+    /// Removes a load from this cluster's head if the topology has given it up, or never takes it. The archive then follows
+    /// those shards.
     pub(super) async fn without_abandoned_load(&self, head: Arc<Head>) -> Result<Arc<Head>> {
         let topology = self.topology()?;
+        if !overtaken_loads(&topology, &head).is_empty() {
+            let withdraw = |head: &mut Head| {
+                let overtaken = overtaken_loads(&topology, head);
+                if let Some(restore) = &mut head.restore {
+                    restore.shards.retain(|shard| !overtaken.contains(shard));
+                }
+                Ok(())
+            };
+            return self.change(&withdraw).await;
+        }
         let is_abandoned = |restore: &Restore| {
             let has_begun = topology.version_floor >= restore.floor && !restore.shards.is_empty();
             has_begun && !topology.is_loading_any()
