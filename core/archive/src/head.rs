@@ -140,6 +140,11 @@ impl Head {
         }
     }
 
+    /// Records that a recovery could not use the archive. The dead may have the only copies then.
+    pub fn doubt(&mut self) {
+        self.roster.verdict.get_or_insert_default().reach = Reach::default();
+    }
+
     /// Whether the last recovery could not use the archive, and nobody has read all of it since.
     #[must_use]
     pub fn needs_verification(&self) -> bool {

@@ -189,12 +189,14 @@ impl TopologyChange {
                 recovery.dead.retain(|node| {
                     topology.members.contains_key(node) && !topology.is_removed(*node)
                 });
+                ringkeep_base::planted!(LateWaiversApply => recovery.base = topology.epoch);
                 if recovery.base != topology.epoch {
                     recovery.waived.clear();
+                    if recovery.dead.is_empty() {
+                        return Ok(None);
+                    }
                 }
-                if recovery.dead.is_empty() && recovery.waived.is_empty() {
-                    return Ok(None);
-                }
+                recovery.check_fits(topology)?;
                 topology.next().with_recovery(&recovery).map(Some)
             }
             Self::Alter(id, capacity, location) => {

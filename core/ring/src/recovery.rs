@@ -50,6 +50,8 @@ impl Loss {
 pub struct Recovery {
     /// The members.
     pub dead: BTreeSet<NodeNumber>,
+    /// The shards that may lack writes, each with the remaining owners that were compared with the archive.
+    pub lost: BTreeMap<ShardId, Nodes>,
     /// The stranded shards that go on with what is left.
     pub waived: BTreeSet<ShardId>,
     /// The epoch in which their owners were asked. The waiver is void in any other, which may have revoked it.
@@ -58,6 +60,25 @@ pub struct Recovery {
     pub loading: Option<BTreeSet<ShardId>>,
     /// A time above all versions that the dead may have issued.
     pub floor: Time,
+}
+
+impl Recovery {
+    /// Checks that the plan still covers all that a topology loses without the dead.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if the owners have changed since, for example by another removal.
+    pub fn check_fits(&self, topology: &Topology) -> Result<()> {
+        planted!(OvertakenRemovalsApply => return Ok(()));
+        let lost = topology.lost_shards(&self.dead);
+        if lost
+            .iter()
+            .all(|(shard, owners)| self.lost.get(shard) == Some(owners))
+        {
+            return Ok(());
+        }
+        let text = "the members have changed since the plan was made: try again";
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
 }
 
 impl Topology {

@@ -16,9 +16,10 @@ impl Topology {
     /// Whether a shard has still to move away from a removed member.
     #[must_use]
     pub fn has_removed_owner(&self, shard: ShardId) -> bool {
-        let is_valid = u32::from(shard.partition.0) < self.partitions;
-        let bucket = self.buckets.get(&shard.bucket).filter(|_| is_valid);
-        bucket.is_some_and(|bucket| {
+        if u32::from(shard.partition.0) >= self.partitions {
+            return false;
+        }
+        self.buckets.get(&shard.bucket).is_some_and(|bucket| {
             let owners = self.replica_set(shard.partition, bucket).present();
             owners.iter().any(|owner| self.is_removed(*owner))
         })

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use ringkeep::Result;
-use ringkeep_base::Error;
+use ringkeep_base::{Error, PartitionId};
 use ringkeep_storage::engine::Lost;
-use ringkeep_storage::key::{Bounds, DATA, STRONG, after};
+use ringkeep_storage::key::{Bounds, DATA, STRONG, after, prefix_bounds};
 use ringkeep_storage::{Batch, Engine, MemoryEngine, ScanPage};
 use tokio::sync::Notify;
 
@@ -61,6 +61,14 @@ impl Damage {
             blocks.damaged.push(block);
         }
         Ok(())
+    }
+
+    /// Damages all records of a partition, and reports that as if a read had met them.
+    pub(crate) fn ruin(&self, partition: PartitionId) {
+        let [high, low] = partition.0.to_be_bytes();
+        let spaces = [DATA, STRONG].map(|space| prefix_bounds(&[space, high, low]));
+        self.blocks.lock().damaged.extend(spaces);
+        self.meet();
     }
 
     /// Whether the disk has damage that the node has not accepted yet.

@@ -13,7 +13,7 @@ use ringkeep::{Node, Result, Settings, Store};
 use ringkeep_archive::{MemoryObjects, Objects};
 use ringkeep_base::env::SystemClock;
 use ringkeep_base::pause_switch::PauseSwitch;
-use ringkeep_base::{ClusterId, Env};
+use ringkeep_base::{ClusterId, Env, PartitionId};
 use ringkeep_node::NodeParts;
 use ringkeep_ring::{BucketSettings, Replicas};
 use ringkeep_storage::{Engine, MemoryDisk, MemoryEngine};
@@ -21,8 +21,10 @@ use ringkeep_wire::{Limits, LinkQuality, MemoryNetwork};
 
 use crate::clock::{SkewedClock, Stopwatch};
 use crate::cluster::{address, host};
+use crate::damage::Damage;
 use crate::journal::Journal;
 use crate::next_release::{NEW, NextEngine, OLD, capabilities};
+use crate::observed::Observed;
 
 /// The only seed of all replicas.
 pub const NAME: &str = "app.internal:7400";
@@ -36,6 +38,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 #[derive(Debug)]
 struct Replica {
     disk: MemoryDisk,
+    damage: Damage,
+
     /// Its way to the bucket.
     objects: Arc<MemoryObjects>,
     pause_switch: PauseSwitch,
@@ -216,6 +220,7 @@ impl Deployment {
         let replicas = &mut self.state.lock().replicas;
         replicas.push(Replica {
             disk: MemoryDisk::default(),
+            damage: Damage::default(),
             objects: self.objects.handle(),
             pause_switch: PauseSwitch::default(),
             process: None,
@@ -300,7 +305,9 @@ impl Deployment {
         };
         let engine =
             MemoryEngine::open(&disk, settings.durability).expect("no process has the disk");
-        let mut engine: Arc<dyn Engine> = Arc::new(engine);
+        let damage = self.with(replica, |one| one.damage.clone());
+        let observed = Observed::new(Arc::new(engine), damage, Arc::default(), None);
+        let mut engine: Arc<dyn Engine> = Arc::new(observed);
         if is_upgraded {
             engine = NextEngine::wrap(engine)?;
         }
@@ -343,6 +350,11 @@ impl Deployment {
     pub fn cut_power(&self, replica: u32) {
         self.kill(replica);
         self.with(replica, |one| one.disk.crash(0));
+    }
+
+    /// Damages all that a replica has of a partition. Its node notices that at once.
+    pub fn ruin(&self, replica: u32, partition: PartitionId) {
+        self.with(replica, |one| one.damage.ruin(partition));
     }
 
     /// Closes these replicas at the same time, and takes them out of the name.

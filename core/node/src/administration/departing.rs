@@ -13,8 +13,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
-use ringkeep_ring::MovePlanner;
-use ringkeep_ring::Topology;
+use ringkeep_ring::{Departure, MovePlanner, Topology};
 
 /// Maximum number of partitions that an error lists.
 const PARTITIONS_NAMED: usize = 16;
@@ -89,12 +88,24 @@ impl Administration {
         deadline: Deadline,
     ) -> Result<Body> {
         let _turn = deadline.limit(self.agreement.rebuilding.lock()).await?;
-        self.plan_removal(id, force)
-            .await?
-            .force(&self.core()?)
-            .await?;
-        let after = self.topology.current().ok_or_else(no_cluster)?;
-        Ok(self.taken_over_body(id, &after))
+        loop {
+            let before = self.topology.current().ok_or_else(no_cluster)?;
+            let removed = self.try_to_remove(id, force).await;
+            let after = self.topology.current().ok_or_else(no_cluster)?;
+            let is_overtaken = |error: &Error| error.retryable() && after.epoch != before.epoch;
+            match removed {
+                Err(error) if !is_overtaken(&error) || deadline.passed() => return Err(error),
+                Err(_)
+                    if after.departure(id) != Some(Departure::Removed)
+                        && !after.has_departed(id) => {}
+                _ => return Ok(self.taken_over_body(id, &after)),
+            }
+        }
+    }
+
+    async fn try_to_remove(self: &Arc<Self>, id: &str, force: bool) -> Result<()> {
+        let plan = self.plan_removal(id, force).await?;
+        plan.force(&self.core()?).await
     }
 
     /// Plans what `remove_body` does, and fails as it would.

@@ -231,7 +231,11 @@ impl Archiver {
                 nonce: self.core.identity.nonce,
                 strong_ms: progress.strong.time_ms,
                 eventual_ms: progress.eventual.time_ms,
-                served: progress.strong.demand.min(progress.eventual.demand),
+                served: if doubt.is_some() {
+                    0
+                } else {
+                    progress.strong.demand.min(progress.eventual.demand)
+                },
                 activity,
                 failure: load_failure.or(failure).or(doubt),
                 watches_head,

@@ -16,7 +16,7 @@ use crate::notice;
 use ringkeep_archive::{Head, Mark, Restore};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::Time;
-use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result, planted};
 use ringkeep_life::{Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
@@ -33,9 +33,7 @@ pub(crate) struct Plan {
     recovery: Recovery,
     /// The first topology of a new era, if the voters have no majority.
     era: Option<Topology>,
-    /// The shards that may lack writes, each with its remaining owners.
-    lost: BTreeMap<ShardId, Nodes>,
-    /// Those shards, and the ones that may lack writes if the absent members never return.
+    /// The lost shards, and the ones that may lack writes if the absent members never return.
     at_risk: BTreeSet<ShardId>,
     /// The number of shards of caches that start empty.
     caches: usize,
@@ -81,15 +79,17 @@ impl NodeCore {
         {
             return Ok(());
         }
-        let waived = Recovery {
-            waived: stranded.keys().copied().collect(),
+        let waived = BTreeSet::from_iter(stranded.keys().copied());
+        stranded.retain(|shard, _| topology.buckets[&shard.bucket].max_bytes.is_none());
+        let caches = waived.len() - stranded.len();
+        let recovery = Recovery {
+            lost: stranded,
+            waived,
             base: topology.epoch,
             ..Recovery::default()
         };
-        let count = stranded.len();
-        stranded.retain(|shard, _| topology.buckets[&shard.bucket].max_bytes.is_none());
-        let mut plan = Plan::with_shards(self, topology, head, waived, stranded).await?;
-        plan.caches = count - plan.lost.len();
+        let mut plan = Plan::with_shards(self, topology, head, recovery).await?;
+        plan.caches = caches;
         plan.has_lacking_owner = true;
         plan.skip_damaged_archive(self).await?;
         plan.force(self).await
@@ -102,6 +102,7 @@ impl NodeCore {
         let (topology, _reports) = self.agreement.survey().await?;
         let mut shards = topology.shards_of(serving.number);
         shards.retain(|shard| topology.has_removed_owner(*shard));
+        planted!(WaiversOutliveDamage => shards.clear());
         if !shards.is_empty() {
             let deadline = self.env.deadline(self.settings.timeout());
             self.agreement
@@ -114,35 +115,40 @@ impl NodeCore {
 }
 
 fn is_pending(topology: &Topology, head: &Head) -> bool {
+    let is_needed = |shard: &ShardId| needs_load(topology, *shard);
+    lacks_verdict(topology, head) || new_loads(topology, head).iter().any(is_needed)
+}
+
+fn lacks_verdict(topology: &Topology, head: &Head) -> bool {
     let has_era = head
         .restore
         .as_ref()
         .is_some_and(|restore| restore.era.is_some());
-    has_era && topology.epoch.era < head.roster.epoch.era
-        || !condemned(topology, head).is_empty()
-        || !pending_waivers(topology, head).is_empty()
+    has_era && topology.epoch.era < head.roster.epoch.era || !condemned(topology, head).is_empty()
 }
 
-/// The shards that a head loads for a recovery which has lost a race, and which no topology will take. They serve on.
-pub(super) fn overtaken_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
-    let is_decided =
-        !topology.opening && topology.epoch >= head.roster.epoch && !is_pending(topology, head);
+/// The shards that a head loads, if a topology lacks the floor for that. A load would then discard its own keys.
+pub(super) fn new_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
     match &head.restore {
-        Some(restore) if is_decided && restore.floor > topology.version_floor => {
-            &restore.shards - &topology.loading
+        Some(restore) if restore.floor > topology.version_floor && !topology.opening => {
+            restore.shards.clone()
         }
         _ => BTreeSet::new(),
     }
 }
 
-/// The shards that a head loads after their waiver, if a topology lacks that.
-fn pending_waivers(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
-    let is_new = |restore: &&Restore| restore.floor > topology.version_floor && !topology.opening;
-    let restore = head.restore.iter().filter(is_new);
-    let shards = restore.flat_map(|restore| &restore.shards).copied();
+fn needs_load(topology: &Topology, shard: ShardId) -> bool {
+    topology.needs_waiver(shard) || topology.loading.contains(&shard)
+}
+
+/// The shards that a head loads for a waiver which has lost a race. They serve on.
+pub(super) fn overtaken_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
+    if topology.epoch < head.roster.epoch || lacks_verdict(topology, head) {
+        return BTreeSet::new();
+    }
+    let mut shards = new_loads(topology, head);
+    shards.retain(|shard| !needs_load(topology, *shard));
     shards
-        .filter(|shard| topology.needs_waiver(*shard))
-        .collect()
 }
 
 /// The members of a topology that a head has declared dead.
@@ -177,7 +183,7 @@ impl HeadWriter {
                 time.ok_or_else(|| overtaken("further members are missing"))?,
             );
         }
-        if plan.era.is_none() && plan.lost.is_empty() {
+        if plan.era.is_none() && plan.recovery.lost.is_empty() {
             return Err(overtaken("the members have changed meanwhile"));
         }
         plan.carry_out(&self.core, &waits, Check::Segments).await
@@ -187,17 +193,37 @@ impl HeadWriter {
     pub(crate) async fn apply_verdict(&self) -> Result<()> {
         let head = self.read_or_create().await?;
         self.check_own(&head)?;
+        let topology = self.topology()?;
+        if !overtaken_loads(&topology, &head).is_empty() {
+            return self.without_abandoned_load(head).await.map(drop);
+        }
         let Some(restore) = &head.restore else {
             // Other members have finished the recovery.
             return self.catch_up_with(&head).await;
         };
+        if !is_pending(&topology, &head) {
+            return Ok(());
+        }
         if let Some(era) = &restore.era {
             return self.core.agreement.begin_era(decode_topology(era)?).await;
         }
-        let topology = self.topology()?;
+        let dead = condemned(&topology, &head);
+        let lost = topology.lost_shards(&dead);
+        let mut overtaken = lost.clone();
+        overtaken.retain(|shard, _| topology.has_removed_owner(*shard));
+        if !overtaken.is_empty() && self.shards_to_load(&head, &overtaken).await? != restore.shards
+        {
+            // Another removal has come between the verdict and this change.
+            let (topology, reports) = self.core.agreement.survey().await?;
+            let plan = Plan::new(&self.core, topology, &reports, Some(head), dead).await?;
+            return plan.force(&self.core).await;
+        }
+        let mut waived = new_loads(&topology, &head);
+        waived.retain(|shard| topology.needs_waiver(*shard));
         let recovery = Recovery {
-            dead: condemned(&topology, &head),
-            waived: pending_waivers(&topology, &head),
+            dead,
+            lost,
+            waived,
             base: topology.epoch,
             loading: Some(restore.shards.clone()),
             floor: restore.floor,
@@ -323,6 +349,7 @@ impl Plan {
         });
         let recovery = Recovery {
             dead,
+            lost,
             ..Recovery::default()
         };
         Ok(Self {
@@ -330,7 +357,7 @@ impl Plan {
             caches,
             has_lacking_owner,
             absent,
-            ..Self::with_shards(core, topology, head, recovery, lost).await?
+            ..Self::with_shards(core, topology, head, recovery).await?
         })
     }
 
@@ -340,7 +367,6 @@ impl Plan {
         topology: Arc<Topology>,
         head: Option<Arc<Head>>,
         mut recovery: Recovery,
-        lost: BTreeMap<ShardId, Nodes>,
     ) -> Result<Self> {
         let members = recovery
             .dead
@@ -348,11 +374,16 @@ impl Plan {
             .filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
-            recovery.loading = Some(writer.shards_to_load(head, &lost).await?);
+            recovery.loading = Some(writer.shards_to_load(head, &recovery.lost).await?);
             // An earlier floor may have lifted the versions above the clocks.
             let lifted_ms = head
                 .time
                 .max(topology.version_floor)
+                .max(
+                    head.restore
+                        .as_ref()
+                        .map_or(Time(0), |restore| restore.floor),
+                )
                 .max(core.hlc.read(core.env.reading()))
                 .unix_ms();
             let lifted = Time::from_unix_ms(lifted_ms + 2 * core.settings.storage.clock_lease_ms);
@@ -365,10 +396,9 @@ impl Plan {
         Ok(Self {
             reach: (reach.strong_ms > 0 && reach.eventual_ms > 0).then_some(reach),
             topology,
+            at_risk: recovery.lost.keys().copied().collect(),
             recovery,
             era: None,
-            at_risk: lost.keys().copied().collect(),
-            lost,
             caches: 0,
             has_lacking_owner: false,
             head,
@@ -400,7 +430,7 @@ impl Plan {
                 .change(&|head| self.decide(&writer, seen, needed, head))
                 .await?;
         }
-        if self.era.is_some() || !self.lost.is_empty() {
+        if self.era.is_some() || !self.recovery.lost.is_empty() {
             notice::warn(&format!("the cluster recovers: {self}"));
         }
         if let Some(era) = &self.era {
@@ -426,7 +456,11 @@ impl Plan {
                 ));
                 self.recovery.loading = None;
                 self.is_damaged = true;
-                Ok(())
+                let doubt = |head: &mut Head| {
+                    head.doubt();
+                    Ok(())
+                };
+                writer.change(&doubt).await.map(drop)
             }
             checked => checked,
         }
@@ -459,6 +493,7 @@ impl Plan {
             && head.roster.epoch <= self.topology.epoch
             && writer.topology()?.epoch <= self.topology.epoch
             && self
+                .recovery
                 .lost
                 .keys()
                 .all(|shard| head.marks.get(shard) == seen.marks.get(shard));

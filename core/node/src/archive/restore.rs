@@ -8,7 +8,7 @@ use futures_util::future::{join_all, try_join};
 
 use super::head::HeadWriter;
 use super::loader::Loader;
-use super::recovery::overtaken_loads;
+use super::recovery::{new_loads, overtaken_loads};
 use super::{eventual, strong};
 use crate::NodeCore;
 use crate::administration::version_floor;
@@ -20,7 +20,7 @@ use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Error, ErrorKind, Result};
 
 use ringkeep_eventual::repair::ArchivedRecord;
-use ringkeep_life::{Reach, Waits};
+use ringkeep_life::Waits;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::shard::ShardId;
@@ -177,7 +177,7 @@ impl HeadWriter {
         let head = self.read_or_create().await?;
         self.check_own(&head)?;
         let head = self.without_abandoned_load(head).await?;
-        if self.core.is_verdict_pending(&head) {
+        if self.core.is_verdict_pending(&head) || !new_loads(&topology, &head).is_empty() {
             return Err(overtaken("the members have not agreed on the recovery yet"));
         }
         if let Some(restore) = &head.restore {
@@ -226,10 +226,8 @@ impl HeadWriter {
             };
             head.marks
                 .retain(|shard, _| !restore.shards.contains(shard));
-            // The dead may have the only copies now.
-            if let Some(verdict) = &mut head.roster.verdict {
-                verdict.reach = Reach::default();
-            }
+            head.doubt();
+
             Ok(())
         };
         self.change(&forget).await

@@ -62,7 +62,10 @@ impl NodeCore {
             .members
             .keys()
             .any(|node| topology.is_removed(*node));
-        let Some(serving) = self.serving().ok().filter(|_| has_removed) else {
+        if !has_removed {
+            return false;
+        }
+        let Ok(serving) = self.serving() else {
             return false;
         };
         let recovering = serving.recovering();

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use crate::TIMEOUT;
-use ringkeep::{AdminOperation, BucketSettings, Kind, Node, Replicas, Secret};
+use ringkeep::{AdminOperation, BucketSettings, ErrorKind, Kind, Node, Replicas, Secret};
 use ringkeep_testing::{Cluster, ClusterOptions};
 
 const DEAD: usize = 2;
@@ -195,7 +195,11 @@ async fn with_a_damaged_archive_the_cluster_goes_on_and_reports_the_loss() {
     for key in keys() {
         read(&node, "default", &key).await;
     }
-    cluster.close().await.unwrap();
+    let waited = node.store().wait_archived(Some(TIMEOUT)).await;
+    assert_eq!(waited.unwrap_err().kind(), ErrorKind::Corruption);
+    crate::lost::wait_for_note(&node, "the archive fails").await;
+    let closed = cluster.close().await;
+    assert_eq!(closed.unwrap_err().kind(), ErrorKind::Corruption);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

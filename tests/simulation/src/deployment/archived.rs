@@ -138,6 +138,26 @@ impl Deployment {
         head.expect("the archive exists")
     }
 
+    /// Changes the head, as a member would.
+    pub async fn change_head(&self, change: &(dyn Fn(&mut Head) + Sync)) {
+        let secret = Secret::new(SECRET);
+        let archive = Archive::new(
+            self.env.clone(),
+            self.objects.handle(),
+            Some(&secret),
+            1 << 20,
+        );
+        archive.read_head().await.expect("the head is readable");
+        let infallible = |head: &mut Head| {
+            change(head);
+            Ok(())
+        };
+        archive
+            .change(&infallible)
+            .await
+            .expect("the head is writable");
+    }
+
     /// The present span, according to the head.
     pub async fn span(&self) -> Span {
         let roster = &self.head().await.roster;

@@ -1,9 +1,24 @@
-//! One owner dies, and another loses power: before the removal, during it, or while the archive is loaded.
+//! One owner dies, and another loses power: before the removal, during it, or while the archive is loaded. The third
+//! may be damaged while the waiver is on its way, or be removed at the same time as the first.
 
+use std::ops::Range;
+use std::panic::UnwindSafe;
+use std::time::Duration;
+
+use futures_util::future::join;
+use ringkeep_archive::Restore;
+
+use ringkeep_base::planted::Bug;
+use ringkeep_base::{PartitionId, Time};
+use ringkeep_life::Loader;
 use ringkeep_simulation::deployment::Deployment;
+use ringkeep_simulation::journal::STRONG;
 
 use crate::archive::{SECOND, allow_usual_loss};
+use crate::planted::is_caught;
 use crate::seeds::{on_all_threads, seeds};
+
+const PARTITION: PartitionId = PartitionId(0);
 
 async fn wait_for_a_while(app: &Deployment, holds: &dyn Fn() -> bool) {
     let deadline = app.env.deadline(SECOND * 40);
@@ -41,14 +56,186 @@ async fn lose_one_and_cut_the_power_of_another(app: &Deployment, is_at_once: boo
 
 #[test]
 fn a_dead_owner_and_a_power_failure_cost_at_most_the_lag_of_the_archive() {
-    let failed = on_all_threads(seeds(6, 24), |seed| {
+    none_fails(seeds(6, 24), |seed| {
         let replicas = 3 + u32::try_from(seed % 3).unwrap();
-        let scene = async |app: &Deployment| {
+        fails(seed, replicas, async |app| {
             lose_one_and_cut_the_power_of_another(app, seed % 2 == 0).await;
-        };
-        let run = || Deployment::run_archived(seed, replicas, |_| {}, scene);
-        std::panic::catch_unwind(run).is_err().then_some(seed)
+        })
     });
-    let failed: Vec<_> = failed.into_iter().flatten().collect();
+}
+
+fn fails(seed: u64, replicas: u32, scene: impl AsyncFnOnce(&Deployment) + UnwindSafe) -> bool {
+    let run = || Deployment::run_archived(seed, replicas, |_| {}, scene);
+    std::panic::catch_unwind(run).is_err()
+}
+
+fn none_fails(seeds: Range<u64>, fails: fn(u64) -> bool) {
+    let failed = on_all_threads(seeds, |seed| fails(seed).then_some(seed));
+    let failed = Vec::from_iter(failed.into_iter().flatten());
     assert!(failed.is_empty(), "these seeds failed: {failed:?}");
+}
+
+fn up_to_ms(app: &Deployment, ms: u64) -> Duration {
+    Duration::from_millis(app.env.random_below(ms))
+}
+
+/// The owners of `PARTITION`. The last one is stopped, and misses writes that the archive then has.
+async fn owners_of_which_one_is_stale(app: &Deployment, stop: fn(&Deployment, u32)) -> [u32; 3] {
+    let topology = app.oldest().topology().unwrap();
+    let owners = topology.owners(PARTITION, topology.bucket_named(STRONG).unwrap());
+    let replica_of = |owner| {
+        let is_it = |replica: &u32| app.node(*replica).id() == topology.members[owner].id;
+        app.running().into_iter().find(is_it).unwrap()
+    };
+    let owners: [u32; 3] = Vec::from_iter(owners.iter().map(replica_of))
+        .try_into()
+        .unwrap();
+    stop(app, owners[2]);
+    app.env.sleep(SECOND * 8).await;
+    app.node(owners[0]).wait_archived(None).await.unwrap();
+    allow_usual_loss(app).await;
+    owners
+}
+
+async fn check_data_and_archive(app: &Deployment) {
+    app.env.sleep(SECOND * 60).await;
+    app.settle_and_check("the partition has moved").await;
+    let waited = app.oldest().wait_archived(None).await;
+    app.require(
+        waited.is_ok(),
+        &format!("the archive follows all shards: {waited:?}"),
+    )
+    .await;
+}
+
+/// The stale owner plans a waiver that relies on the current one. That is damaged before or after the waiver arrives.
+async fn damage_the_owner_on_which_a_waiver_relies(app: &Deployment) {
+    let [dead, current, stale] = owners_of_which_one_is_stale(app, Deployment::cut_power).await;
+    let id = app.node(dead).id();
+    app.lose(&[dead]);
+    app.env.sleep(SECOND * 5).await;
+    app.node(current).remove(&id, true).await.unwrap();
+    app.await_head("the end of the removal", &|head| head.restore.is_none())
+        .await;
+    for replica in [current, stale] {
+        app.slow_down_bucket(replica, up_to_ms(app, 700));
+    }
+    app.start(stale).await;
+    app.env.sleep(up_to_ms(app, 5_000)).await;
+    app.ruin(current, PARTITION);
+    if app.env.random_below(2) == 0 {
+        app.kill(current);
+        app.env.sleep(SECOND / 10).await;
+        app.start(current).await;
+    }
+    check_data_and_archive(app).await;
+}
+
+fn damage_fails(seed: u64) -> bool {
+    fails(seed, 5, damage_the_owner_on_which_a_waiver_relies)
+}
+
+#[test]
+fn damage_that_races_with_a_waiver_costs_at_most_the_lag_of_the_archive() {
+    none_fails(seeds(12, 200), damage_fails);
+}
+
+/// Each of two removals relies on the member that the other one removes.
+async fn remove_two_owners_at_once(app: &Deployment) {
+    let [first, second, stale] = owners_of_which_one_is_stale(app, Deployment::kill).await;
+    let ids = [first, second].map(|dead| app.node(dead).id());
+    app.lose(&[first, second]);
+    let others = app.running();
+    app.start(stale).await;
+    app.env.sleep(SECOND * 5).await;
+
+    let remove = async |replica: u32, id: &str| {
+        app.slow_down_bucket(replica, up_to_ms(app, 300));
+        let longest_ms = 1 << app.env.random_below(10);
+        app.env.sleep(up_to_ms(app, longest_ms)).await;
+        let node = app.node(replica);
+        let deadline = app.env.deadline(SECOND * 60);
+        while node
+            .remove(id, true)
+            .await
+            .is_err_and(|error| error.retryable())
+        {
+            app.require(!deadline.passed(), "the removal works").await;
+            app.env.sleep(SECOND / 10).await;
+        }
+    };
+    join(remove(others[0], &ids[0]), remove(others[1], &ids[1])).await;
+    check_data_and_archive(app).await;
+}
+
+fn removals_fail(seed: u64) -> bool {
+    fails(seed, 5, remove_two_owners_at_once)
+}
+
+#[test]
+fn two_removals_at_once_cost_at_most_the_lag_of_the_archive() {
+    none_fails(seeds(12, 200), removals_fail);
+}
+
+#[test]
+fn the_races_reveal_planted_bugs() {
+    is_caught(Bug::WaiversOutliveDamage, damage_fails);
+    is_caught(Bug::LateWaiversApply, damage_fails);
+    is_caught(Bug::OvertakenRemovalsApply, removals_fail);
+}
+
+/// A waiver writes the head before it is proposed, and may then lose against another one.
+#[test]
+fn a_load_that_no_topology_takes_is_withdrawn() {
+    Deployment::run_archived(
+        0,
+        3,
+        |_| {},
+        async |app| {
+            app.oldest().wait_archived(None).await.unwrap();
+            app.change_head(&|head| {
+                head.restore = Some(Restore {
+                    floor: head.time,
+                    era: None,
+                    shards: head.marks.keys().copied().collect(),
+                    after: None,
+                    loader: Loader::default(),
+                });
+            })
+            .await;
+            check_data_and_archive(app).await;
+            app.require(app.head().await.restore.is_none(), "the load is gone")
+                .await;
+        },
+    );
+}
+
+/// Such a waiver also gives a load that is under way a new floor.
+#[test]
+fn a_load_waits_until_the_topology_has_its_floor() {
+    Deployment::run_archived(
+        0,
+        5,
+        |_| {},
+        async |app| {
+            let [first, second, stale] = owners_of_which_one_is_stale(app, Deployment::kill).await;
+            let ids = [first, second].map(|dead| app.node(dead).id());
+            app.lose(&[first, second]);
+            app.start(stale).await;
+            app.env.sleep(SECOND * 5).await;
+            for replica in app.running() {
+                app.slow_down_bucket(replica, SECOND / 4);
+            }
+            for id in ids {
+                app.node(stale).remove(&id, true).await.unwrap();
+            }
+            app.change_head(&|head| {
+                let restore = head.restore.as_mut().unwrap();
+                restore.floor = Time::from_unix_ms(restore.floor.unix_ms() + 60_000);
+                restore.after = None;
+            })
+            .await;
+            check_data_and_archive(app).await;
+        },
+    );
 }
