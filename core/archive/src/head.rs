@@ -85,6 +85,8 @@ pub struct Head {
     pub generation: u32,
     /// Set while shards are loaded.
     pub restore: Option<Restore>,
+    /// Whether a recovery could not use the archive, and nobody has read all of it since.
+    pub is_suspect: bool,
     /// Counts the writes of the head. `Archive` sets it.
     pub counter: u64,
     /// When the head was written, in Unix milliseconds. `Archive` sets it.
@@ -142,14 +144,20 @@ impl Head {
 
     /// Records that a recovery could not use the archive. The dead may have the only copies then.
     pub fn doubt(&mut self) {
-        self.roster.verdict.get_or_insert_default().reach = Reach::default();
+        self.is_suspect = true;
+        if let Some(verdict) = &mut self.roster.verdict {
+            verdict.reach = Reach::default();
+        }
     }
 
-    /// Whether the last recovery could not use the archive, and nobody has read all of it since.
+    /// The times up to which the dead can rely on the archive.
     #[must_use]
-    pub fn needs_verification(&self) -> bool {
-        let verdict = self.roster.verdict.as_ref();
-        self.restore.is_none() && verdict.is_some_and(|verdict| verdict.reach == Reach::default())
+    pub fn trusted_reach(&self) -> Reach {
+        if self.is_suspect {
+            Reach::default()
+        } else {
+            self.reach()
+        }
     }
 
     /// Whether a shard is being loaded.

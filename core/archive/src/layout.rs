@@ -38,6 +38,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     put_list(&mut out, &head.buckets, put_bucket);
     out.number(head.next_bucket);
     out.number(head.uses_redis);
+    out.number(head.is_suspect);
     out.optional(head.unfinished_restore);
     out.bytes(&head.topology);
     out.optional(head.strong_ms);
@@ -75,6 +76,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         buckets: input.list(bucket)?,
         next_bucket: input.number()?,
         uses_redis: input.flag()?,
+        is_suspect: input.flag()?,
         unfinished_restore: input.optional()?,
         topology: input.bytes()?,
         strong_ms: input.optional()?,

@@ -66,7 +66,7 @@ pub struct Reach {
 }
 
 /// The decision that some members are dead.
-#[derive(Clone, PartialEq, Eq, Hash, Default, Debug)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Verdict {
     /// Their ids.
     pub dead: BTreeSet<String>,

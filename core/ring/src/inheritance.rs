@@ -71,6 +71,7 @@ impl NextEpoch {
         self.origin = inheritance.origin;
         self.generation = inheritance.generation;
         self.version_floor = self.version_floor.max(inheritance.floor);
+        self.load_floor = self.load_floor.max(inheritance.floor);
         self.check_buckets()?;
         if inheritance.uses_redis {
             return self.with_redis();

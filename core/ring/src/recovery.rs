@@ -63,17 +63,16 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Checks that the plan still covers all that a topology loses without the dead.
+    /// Checks that the plan still covers all that a topology loses without the dead, and loads nothing else.
     ///
     /// # Errors
     /// `QuorumUnavailable` if the owners have changed since, for example by another removal.
     pub fn check_fits(&self, topology: &Topology) -> Result<()> {
         planted!(OvertakenRemovalsApply => return Ok(()));
         let lost = topology.lost_shards(&self.dead);
-        if lost
-            .iter()
-            .all(|(shard, owners)| self.lost.get(shard) == Some(owners))
-        {
+        let is_examined = |(shard, owners)| self.lost.get(shard) == Some(owners);
+        let is_needed = |shard: &ShardId| topology.may_need_load(*shard, &self.dead);
+        if lost.iter().all(is_examined) && self.loading.iter().flatten().all(is_needed) {
             return Ok(());
         }
         let text = "the members have changed since the plan was made: try again";
@@ -242,13 +241,32 @@ impl Topology {
         loss
     }
 
+    /// Whether a shard may need the archive without these members. If not, a load would undo writes that it serves.
+    #[must_use]
+    pub fn may_need_load(&self, shard: ShardId, dead: &BTreeSet<NodeNumber>) -> bool {
+        let Some(owners) = self.present_owners(shard) else {
+            // Nothing can be undone there.
+            return true;
+        };
+        self.is_loading(shard)
+            || self.needs_waiver(shard)
+            || owners.iter().any(|owner| dead.contains(owner))
+    }
+
+    /// `None` for a shard that does not exist.
+    pub(super) fn present_owners(&self, shard: ShardId) -> Option<Nodes> {
+        if u32::from(shard.partition.0) >= self.partitions {
+            return None;
+        }
+        let bucket = self.buckets.get(&shard.bucket)?;
+        Some(self.replica_set(shard.partition, bucket).present())
+    }
+
     /// Whether all present owners of a shard are removed.
     #[must_use]
     pub fn is_ownerless(&self, shard: ShardId) -> bool {
-        self.buckets.get(&shard.bucket).is_some_and(|bucket| {
-            let owners = self.replica_set(shard.partition, bucket).present();
-            owners.iter().all(|owner| self.is_removed(*owner))
-        })
+        let owners = self.present_owners(shard);
+        owners.is_some_and(|owners| owners.iter().all(|owner| self.is_removed(*owner)))
     }
 
     /// Whether a shard takes the keys of the archive, or is emptied. In a new cluster, all shards do the former.
@@ -336,6 +354,7 @@ impl NextEpoch {
         let Some(loading) = &recovery.loading else {
             return Ok(next.0);
         };
+        next.load_floor = next.load_floor.max(recovery.floor);
         next.lost = lost_before;
         if next.opening || loading.is_empty() {
             return Ok(next.0);

@@ -168,6 +168,9 @@ pub struct Topology {
     pub generation: u32,
     /// Members issue versions above this one. A restore sets it, so that fences exceed those of the old cluster.
     pub version_floor: Time,
+    /// The floor of the last load that was taken from the head of the archive.
+    pub load_floor: Time,
+
     /// Whether preference lists have changed since data exists. Unlisted nodes may hold fallback copies then.
     pub moved: bool,
     /// The version in use, from 1. All members support it.
@@ -264,6 +267,7 @@ impl Topology {
             origin: cluster,
             generation: 1,
             version_floor: Time(0),
+            load_floor: Time(0),
             moved: false,
             version,
             upgrade_waited_ms: 0,

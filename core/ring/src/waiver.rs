@@ -16,13 +16,8 @@ impl Topology {
     /// Whether a shard has still to move away from a removed member.
     #[must_use]
     pub fn has_removed_owner(&self, shard: ShardId) -> bool {
-        if u32::from(shard.partition.0) >= self.partitions {
-            return false;
-        }
-        self.buckets.get(&shard.bucket).is_some_and(|bucket| {
-            let owners = self.replica_set(shard.partition, bucket).present();
-            owners.iter().any(|owner| self.is_removed(*owner))
-        })
+        let owners = self.present_owners(shard);
+        owners.is_some_and(|owners| owners.iter().any(|owner| self.is_removed(*owner)))
     }
 
     /// Whether the replicas of a shard that may lack data need a waiver before they count again.

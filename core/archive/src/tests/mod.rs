@@ -253,6 +253,7 @@ pub(crate) fn full_head() -> Head {
         buckets: vec![strong, eventual],
         next_bucket: 14,
         uses_redis: true,
+        is_suspect: true,
         unfinished_restore: Some(u64::MAX),
         topology: "encoded".into(),
         marks: [(shard(0), Mark::Position(position)), (shard(1), mark())].into(),

@@ -249,7 +249,7 @@ impl Archiver {
     fn doubt(&self) -> Option<Error> {
         let head = self.writer.archive.known_head()?;
         let text = "the last recovery could not use it, so it is being checked";
-        head.needs_verification()
+        head.is_suspect
             .then(|| Error::new(ErrorKind::QuorumUnavailable, text))
     }
 
@@ -467,7 +467,7 @@ impl Archiver {
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
         let base = self.writer.without_abandoned_load(base).await?;
-        if kind == Kind::Strong && base.needs_verification() && !self.has_found_damage() {
+        if kind == Kind::Strong && base.is_suspect && !self.has_found_damage() {
             self.verify(&base).await?;
         }
         let caught_up = self
@@ -541,10 +541,9 @@ impl Archiver {
             }
             Err(error) => return Err(error),
         }
-        // A verdict without a reach tells the dead no more than their removal does.
         let forget = |head: &mut Head| {
-            if head.needs_verification() && head.roster.verdict == seen.roster.verdict {
-                head.roster.verdict = None;
+            if head.roster.verdict == seen.roster.verdict {
+                head.is_suspect = false;
             }
             Ok(())
         };

@@ -48,7 +48,7 @@ impl NodeCore {
         if !head.as_ref().is_some_and(|head| head.is_complete()) {
             defect = defect.or(mismatch);
         }
-        if defect.is_none() && head.is_some_and(|head| head.needs_verification()) {
+        if defect.is_none() && head.is_some_and(|head| head.is_suspect) {
             let text = "the last recovery could not use the archive: check it with \"ringkeep archive verify\"";
             defect = Some(Error::corrupt(text));
         }

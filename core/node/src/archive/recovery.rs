@@ -115,39 +115,37 @@ impl NodeCore {
 }
 
 fn is_pending(topology: &Topology, head: &Head) -> bool {
-    let is_needed = |shard: &ShardId| needs_load(topology, *shard);
-    lacks_verdict(topology, head) || new_loads(topology, head).iter().any(is_needed)
+    let dead = condemned(topology, head);
+    let is_needed = |shard: &ShardId| topology.may_need_load(*shard, &dead);
+    lacks_era(topology, head) || !dead.is_empty() || new_loads(topology, head).iter().any(is_needed)
 }
 
-fn lacks_verdict(topology: &Topology, head: &Head) -> bool {
+fn lacks_era(topology: &Topology, head: &Head) -> bool {
     let has_era = head
         .restore
         .as_ref()
         .is_some_and(|restore| restore.era.is_some());
-    has_era && topology.epoch.era < head.roster.epoch.era || !condemned(topology, head).is_empty()
+    has_era && topology.epoch.era < head.roster.epoch.era
 }
 
 /// The shards that a head loads, if a topology lacks the floor for that. A load would then discard its own keys.
 pub(super) fn new_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
     match &head.restore {
-        Some(restore) if restore.floor > topology.version_floor && !topology.opening => {
+        Some(restore) if restore.floor > topology.load_floor && !topology.opening => {
             restore.shards.clone()
         }
         _ => BTreeSet::new(),
     }
 }
 
-fn needs_load(topology: &Topology, shard: ShardId) -> bool {
-    topology.needs_waiver(shard) || topology.loading.contains(&shard)
-}
-
-/// The shards that a head loads for a waiver which has lost a race. They serve on.
+/// The shards that a head loads for a plan which another change has overtaken. They serve on.
 pub(super) fn overtaken_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
-    if topology.epoch < head.roster.epoch || lacks_verdict(topology, head) {
+    if topology.epoch < head.roster.epoch {
         return BTreeSet::new();
     }
+    let dead = condemned(topology, head);
     let mut shards = new_loads(topology, head);
-    shards.retain(|shard| !needs_load(topology, *shard));
+    shards.retain(|shard| !topology.may_need_load(*shard, &dead));
     shards
 }
 
@@ -189,46 +187,37 @@ impl HeadWriter {
         plan.carry_out(&self.core, &waits, Check::Segments).await
     }
 
-    /// Changes the topology as the verdict in the head says.
+    /// Changes the topology as the verdict in the head says. It plans again, because the owners may have changed since.
     pub(crate) async fn apply_verdict(&self) -> Result<()> {
         let head = self.read_or_create().await?;
         self.check_own(&head)?;
-        let topology = self.topology()?;
-        if !overtaken_loads(&topology, &head).is_empty() {
-            return self.without_abandoned_load(head).await.map(drop);
-        }
-        let Some(restore) = &head.restore else {
+        let Some(restore) = head.restore.clone() else {
             // Other members have finished the recovery.
             return self.catch_up_with(&head).await;
         };
+        if let Some(era) = &restore.era
+            && lacks_era(&*self.topology()?, &head)
+        {
+            return self.core.agreement.begin_era(decode_topology(era)?).await;
+        }
+        let (topology, reports) = self.core.agreement.survey().await?;
+        if !overtaken_loads(&topology, &head).is_empty() {
+            return self.without_abandoned_load(head).await.map(drop);
+        }
         if !is_pending(&topology, &head) {
             return Ok(());
         }
-        if let Some(era) = &restore.era {
-            return self.core.agreement.begin_era(decode_topology(era)?).await;
-        }
         let dead = condemned(&topology, &head);
-        let lost = topology.lost_shards(&dead);
-        let mut overtaken = lost.clone();
-        overtaken.retain(|shard, _| topology.has_removed_owner(*shard));
-        if !overtaken.is_empty() && self.shards_to_load(&head, &overtaken).await? != restore.shards
-        {
-            // Another removal has come between the verdict and this change.
-            let (topology, reports) = self.core.agreement.survey().await?;
-            let plan = Plan::new(&self.core, topology, &reports, Some(head), dead).await?;
-            return plan.force(&self.core).await;
-        }
         let mut waived = new_loads(&topology, &head);
         waived.retain(|shard| topology.needs_waiver(*shard));
-        let recovery = Recovery {
-            dead,
-            lost,
-            waived,
-            base: topology.epoch,
-            loading: Some(restore.shards.clone()),
-            floor: restore.floor,
-        };
-        self.propose(TopologyChange::Recover(recovery)).await
+        let mut plan = Plan::new(&self.core, topology, &reports, Some(head), dead).await?;
+        if plan.recovery.loading.as_ref() == Some(&restore.shards) {
+            // The head needs no change then.
+            plan.recovery.floor = restore.floor;
+        }
+        plan.at_risk.extend(&waived);
+        plan.recovery.waived = waived;
+        plan.force(&self.core).await
     }
 
     /// The lost shards that need the archive, and those of an unfinished load.
@@ -350,6 +339,7 @@ impl Plan {
         let recovery = Recovery {
             dead,
             lost,
+            base: topology.epoch,
             ..Recovery::default()
         };
         Ok(Self {
@@ -390,7 +380,7 @@ impl Plan {
             recovery.floor = version_floor(&core.settings, &core.env, 0).max(lifted);
         }
         let reach = match &head {
-            Some(head) => head.reach(),
+            Some(head) => head.trusted_reach(),
             None => core.archive_status.reach(),
         };
         Ok(Self {
@@ -430,7 +420,8 @@ impl Plan {
                 .change(&|head| self.decide(&writer, seen, needed, head))
                 .await?;
         }
-        if self.era.is_some() || !self.recovery.lost.is_empty() {
+        if self.era.is_some() || !self.recovery.lost.is_empty() || !self.recovery.waived.is_empty()
+        {
             notice::warn(&format!("the cluster recovers: {self}"));
         }
         if let Some(era) = &self.era {
@@ -497,7 +488,7 @@ impl Plan {
                 .lost
                 .keys()
                 .all(|shard| head.marks.get(shard) == seen.marks.get(shard));
-        let reach = head.reach();
+        let reach = head.trusted_reach();
         let era = self.era.as_ref();
         let epoch = era.map(|era| era.epoch);
         if !is_same || self.has_verdict() && !head.roster.bury(needed, reach, epoch) {

@@ -143,7 +143,7 @@ impl HeadWriter {
         }
         let succeed = |head: &mut Head| {
             if head.roster.cluster != cluster {
-                let reach = head.reach();
+                let reach = head.trusted_reach();
                 if head.roster.cluster != seen.roster.cluster
                     || !head.roster.succeed(cluster, needed, reach)
                 {
@@ -214,7 +214,7 @@ impl HeadWriter {
             return self.change(&withdraw).await;
         }
         let is_abandoned = |restore: &Restore| {
-            let has_begun = topology.version_floor >= restore.floor && !restore.shards.is_empty();
+            let has_begun = topology.load_floor >= restore.floor && !restore.shards.is_empty();
             has_begun && !topology.is_loading_any()
         };
         if !head.restore.as_ref().is_some_and(is_abandoned) {

@@ -175,6 +175,7 @@ pub(super) fn topology() -> Topology {
         origin: CLUSTER,
         generation: 1,
         version_floor: Time(77),
+        load_floor: Time(76),
         moved: true,
         version: 2,
         upgrade_waited_ms: 600_000,

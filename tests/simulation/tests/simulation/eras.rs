@@ -241,7 +241,7 @@ fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
         }
         app.env.sleep(SECOND * 180).await;
         app.node(0).wait_archived(None).await.unwrap();
-        assert!(!app.head().await.needs_verification());
+        assert!(!app.head().await.is_suspect);
     });
 }
 

@@ -10,7 +10,7 @@ use ringkeep_archive::Restore;
 
 use ringkeep_base::planted::Bug;
 use ringkeep_base::{PartitionId, Time};
-use ringkeep_life::Loader;
+
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::STRONG;
 
@@ -196,10 +196,8 @@ fn a_load_that_no_topology_takes_is_withdrawn() {
             app.change_head(&|head| {
                 head.restore = Some(Restore {
                     floor: head.time,
-                    era: None,
                     shards: head.marks.keys().copied().collect(),
-                    after: None,
-                    loader: Loader::default(),
+                    ..Restore::default()
                 });
             })
             .await;
@@ -236,6 +234,43 @@ fn a_load_waits_until_the_topology_has_its_floor() {
             })
             .await;
             check_data_and_archive(app).await;
+        },
+    );
+}
+
+/// The member that has written a verdict dies. The others apply it to a topology that it has not seen.
+#[test]
+fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {
+    Deployment::run_archived(
+        0,
+        5,
+        |_| {},
+        async |app| {
+            let [first, second, stale] = owners_of_which_one_is_stale(app, Deployment::kill).await;
+            let dead = [first, second].map(|dead| (app.node(dead).id(), Duration::ZERO));
+            app.lose(&[first, second]);
+            app.start(stale).await;
+            app.change_head(&|head| {
+                let reach = head.reach();
+                head.roster.bury(&dead.clone().into(), reach, None);
+                let others = head
+                    .marks
+                    .keys()
+                    .filter(|shard| shard.partition != PARTITION);
+                head.restore = Some(Restore {
+                    floor: Time::from_unix_ms(head.time.unix_ms() + 60_000),
+                    shards: others.copied().collect(),
+                    ..Restore::default()
+                });
+            })
+            .await;
+            check_data_and_archive(app).await;
+            let lines = ringkeep_simulation::notices::lines();
+            assert!(
+                lines
+                    .iter()
+                    .any(|line| line.contains("the cluster recovers: declared dead"))
+            );
         },
     );
 }
