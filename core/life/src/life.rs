@@ -521,7 +521,7 @@ impl Life {
         match (self.phase, self.survivor()) {
             (Phase::Joining | Phase::Restoring, None) => facts.of_new_node(),
             (Phase::Restoring | Phase::Copying, Some(view)) => facts.of_member(view, true),
-            (Phase::Probation | Phase::Serving, Some(view)) => {
+            (Phase::Probation | Phase::Serving | Phase::Leaving, Some(view)) => {
                 facts.of_member(view, view.has_replacement)
             }
             _ => Stance::Content,

@@ -79,17 +79,21 @@ fn up_to_ms(app: &Deployment, ms: u64) -> Duration {
     Duration::from_millis(app.env.random_below(ms))
 }
 
-/// The owners of `PARTITION`. The last one is stopped, and misses writes that the archive then has.
-async fn owners_of_which_one_is_stale(app: &Deployment, stop: fn(&Deployment, u32)) -> [u32; 3] {
+fn owners(app: &Deployment) -> [u32; 3] {
     let topology = app.oldest().topology().unwrap();
     let owners = topology.owners(PARTITION, topology.bucket_named(STRONG).unwrap());
     let replica_of = |owner| {
         let is_it = |replica: &u32| app.node(*replica).id() == topology.members[owner].id;
         app.running().into_iter().find(is_it).unwrap()
     };
-    let owners: [u32; 3] = Vec::from_iter(owners.iter().map(replica_of))
+    Vec::from_iter(owners.iter().map(replica_of))
         .try_into()
-        .unwrap();
+        .unwrap()
+}
+
+/// The last owner is stopped, and misses writes that the archive then has.
+async fn owners_of_which_one_is_stale(app: &Deployment, stop: fn(&Deployment, u32)) -> [u32; 3] {
+    let owners = owners(app);
     stop(app, owners[2]);
     app.env.sleep(SECOND * 8).await;
     app.node(owners[0]).wait_archived(None).await.unwrap();
@@ -271,6 +275,32 @@ fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {
                     .iter()
                     .any(|line| line.contains("the cluster recovers: declared dead"))
             );
+        },
+    );
+}
+
+#[test]
+fn an_archiver_that_has_begun_to_leave_still_recovers() {
+    Deployment::run_archived(
+        0,
+        5,
+        |_| {},
+        async |app| {
+            let topology = app.oldest().topology().unwrap();
+            let lowest = topology.members.values().next().unwrap();
+            let is_lowest = |replica: &u32| app.node(*replica).id() == lowest.id;
+            let archiver = app.running().into_iter().find(is_lowest).unwrap();
+            let span = app.span().await;
+            allow_usual_loss(app).await;
+            let mut dead = Vec::from(owners(app));
+            dead.retain(|replica| *replica != archiver);
+            app.lose(&dead[..2]);
+            app.add_many(2).await;
+            app.env.sleep(SECOND * 4).await;
+            let _leaving = app.node(archiver).leave(None).await.unwrap();
+            let is_recovered = || app.node(archiver).topology().unwrap().forced > span.forced;
+            wait_for_a_while(app, &is_recovered).await;
+            app.require(is_recovered(), "the dead are removed").await;
         },
     );
 }
