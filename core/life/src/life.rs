@@ -251,6 +251,14 @@ impl Life {
         }
     }
 
+    /// Whether data is lost that another member may recover sooner: this one closes, or its seeds do not list it.
+    #[must_use]
+    pub fn is_hindered(&self) -> bool {
+        let is_unlisted = self.probe.as_ref().is_some_and(|probe| !probe.lists_me);
+        let view = self.view.as_ref();
+        view.is_some_and(|view| !view.loss.is_none() && (view.is_closing || is_unlisted))
+    }
+
     /// Whether another member should archive in this one's place.
     #[must_use]
     pub fn is_cut_off(&self) -> bool {
@@ -521,7 +529,7 @@ impl Life {
         match (self.phase, self.survivor()) {
             (Phase::Joining | Phase::Restoring, None) => facts.of_new_node(),
             (Phase::Restoring | Phase::Copying, Some(view)) => facts.of_member(view, true),
-            (Phase::Probation | Phase::Serving | Phase::Leaving, Some(view)) => {
+            (Phase::Probation | Phase::Serving, Some(view)) => {
                 facts.of_member(view, view.has_replacement)
             }
             _ => Stance::Content,

@@ -33,16 +33,17 @@ impl Topology {
                 remove a dead member, use remove"
             )));
         }
-        self.with_any_era(by, reached)
+        self.with_any_era(by, reached, self.epoch)
     }
 
-    /// Like `with_era`, whether or not the voters have a majority.
+    /// Like `with_era`, whether or not the voters have a majority. It also comes after the era of `above`.
     pub(super) fn with_any_era(
         &self,
         by: NodeNumber,
         reached: &BTreeSet<NodeNumber>,
+        above: Epoch,
     ) -> Result<Self> {
-        let begun = (self.epoch.era >> NODE_BITS) + 1;
+        let begun = (self.epoch.max(above).era >> NODE_BITS) + 1;
         if begun >= 1 << (u32::BITS - NODE_BITS) {
             return Err(Error::invalid(
                 "this cluster cannot be recovered again: the maximum number of recoveries is reached. \

@@ -71,7 +71,11 @@ impl Recovery {
         planted!(OvertakenRemovalsApply => return Ok(()));
         let lost = topology.lost_shards(&self.dead);
         let is_examined = |(shard, owners)| self.lost.get(shard) == Some(owners);
-        let is_needed = |shard: &ShardId| topology.may_need_load(*shard, &self.dead);
+        let is_needed = |shard: &ShardId| {
+            let mut owners = topology.present_owners(*shard).unwrap_or_default();
+            owners.retain(|owner| !self.dead.contains(owner) && !topology.is_removed(*owner));
+            topology.awaits_load(*shard) || self.lost.get(shard) == Some(&owners)
+        };
         if lost.iter().all(is_examined) && self.loading.iter().flatten().all(is_needed) {
             return Ok(());
         }
@@ -241,16 +245,11 @@ impl Topology {
         loss
     }
 
-    /// Whether a shard may need the archive without these members. If not, a load would undo writes that it serves.
+    /// Whether an earlier removal may still need the archive for a shard. A load of any other one needs a new plan,
+    /// because it would undo writes.
     #[must_use]
-    pub fn may_need_load(&self, shard: ShardId, dead: &BTreeSet<NodeNumber>) -> bool {
-        let Some(owners) = self.present_owners(shard) else {
-            // Nothing can be undone there.
-            return true;
-        };
-        self.is_loading(shard)
-            || self.needs_waiver(shard)
-            || owners.iter().any(|owner| dead.contains(owner))
+    pub fn awaits_load(&self, shard: ShardId) -> bool {
+        self.is_loading(shard) || self.needs_waiver(shard)
     }
 
     /// `None` for a shard that does not exist.
@@ -319,6 +318,7 @@ impl Topology {
     }
 
     /// Returns the first epoch of a new era without the dead. `by` starts it, and only members in `reached` vote.
+    /// It also comes after the era of `above`.
     ///
     /// # Errors
     /// Those of `with_era` and `with_recovery`.
@@ -327,8 +327,9 @@ impl Topology {
         recovery: &Recovery,
         by: NodeNumber,
         reached: &BTreeSet<NodeNumber>,
+        above: Epoch,
     ) -> Result<Self> {
-        let mut next = NextEpoch(self.with_any_era(by, reached)?).with_recovery(recovery)?;
+        let mut next = NextEpoch(self.with_any_era(by, reached, above)?).with_recovery(recovery)?;
         // The era lacks the members that have joined in the epochs which it undoes.
         next.forced = next.epoch;
         let mut remaining = next.remaining_members();

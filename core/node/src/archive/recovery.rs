@@ -23,7 +23,7 @@ use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_ring::moves::Reports;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
-use ringkeep_ring::{Kind, Recovery, Topology};
+use ringkeep_ring::{Kind, Recovery, Topology, majority};
 use ringkeep_wire::control::{decode_topology, encode_topology};
 
 /// The steps of a recovery, before any is taken. It displays itself for the operator and the log.
@@ -115,9 +115,10 @@ impl NodeCore {
 }
 
 fn is_pending(topology: &Topology, head: &Head) -> bool {
-    let dead = condemned(topology, head);
-    let is_needed = |shard: &ShardId| topology.may_need_load(*shard, &dead);
-    lacks_era(topology, head) || !dead.is_empty() || new_loads(topology, head).iter().any(is_needed)
+    let is_awaited = |shard: &ShardId| topology.awaits_load(*shard);
+    lacks_era(topology, head)
+        || !condemned(topology, head).is_empty()
+        || new_loads(topology, head).iter().any(is_awaited)
 }
 
 fn lacks_era(topology: &Topology, head: &Head) -> bool {
@@ -140,12 +141,11 @@ pub(super) fn new_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
 
 /// The shards that a head loads for a plan which another change has overtaken. They serve on.
 pub(super) fn overtaken_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
-    if topology.epoch < head.roster.epoch {
+    if topology.epoch < head.roster.epoch || !condemned(topology, head).is_empty() {
         return BTreeSet::new();
     }
-    let dead = condemned(topology, head);
     let mut shards = new_loads(topology, head);
-    shards.retain(|shard| !topology.may_need_load(*shard, &dead));
+    shards.retain(|shard| !topology.awaits_load(*shard));
     shards
 }
 
@@ -165,6 +165,9 @@ impl HeadWriter {
         if let Some(head) = self.archive.known_head()
             && self.core.topology.is_behind(head.roster.epoch)
         {
+            if lacks_era(&*self.topology()?, &head) {
+                return Err(overtaken("another recovery is under way"));
+            }
             // The claim and the loss are then judged again.
             return self.catch_up_with(&head).await;
         }
@@ -195,12 +198,15 @@ impl HeadWriter {
             // Other members have finished the recovery.
             return self.catch_up_with(&head).await;
         };
-        if let Some(era) = &restore.era
-            && lacks_era(&*self.topology()?, &head)
-        {
-            return self.core.agreement.begin_era(decode_topology(era)?).await;
-        }
         let (topology, reports) = self.core.agreement.survey().await?;
+        if let Some(era) = &restore.era
+            && lacks_era(&topology, &head)
+        {
+            return self
+                .apply_era(decode_topology(era)?, topology, &reports, head)
+                .await;
+        }
+
         if !overtaken_loads(&topology, &head).is_empty() {
             return self.without_abandoned_load(head).await.map(drop);
         }
@@ -220,9 +226,41 @@ impl HeadWriter {
         plan.force(&self.core).await
     }
 
+    /// Begins the era of a verdict. If the old one has gone on meanwhile, its moves may have taken the data from the
+    /// owners in that era. A later era then replaces it, unless it may have begun.
+    async fn apply_era(
+        &self,
+        era: Topology,
+        topology: Arc<Topology>,
+        reports: &Reports,
+        head: Arc<Head>,
+    ) -> Result<()> {
+        let waiting = era
+            .voters
+            .iter()
+            .filter(|voter| reports.contains_key(voter));
+        if topology.epoch <= era.rebuilt_from || waiting.count() < majority(era.voters.len()) {
+            return self.core.agreement.begin_era(era).await;
+        }
+        // Those that have joined since give way like the dead.
+        let mut dead = BTreeSet::from_iter(topology.members.keys().copied());
+        dead.retain(|node| {
+            !topology.is_removed(*node) && head.roster.member(&topology.members[node].id).is_none()
+        });
+        let reached = &BTreeSet::from_iter(reports.keys().copied()) - &dead;
+        let me = self.core.topology.number().ok_or_else(no_cluster)?;
+        let mut plan = Plan::new(&self.core, topology, reports, Some(head), dead).await?;
+        plan.era = Some(
+            plan.topology
+                .with_era_after(&plan.recovery, me, &reached, era.epoch)?,
+        );
+        plan.force(&self.core).await
+    }
+
     /// The lost shards that need the archive, and those of an unfinished load.
     async fn shards_to_load(
         &self,
+        topology: &Topology,
         head: &Head,
         lost: &BTreeMap<ShardId, Nodes>,
     ) -> Result<BTreeSet<ShardId>> {
@@ -232,7 +270,8 @@ impl HeadWriter {
                 shards.insert(*shard);
             }
         }
-        shards.extend(head.restore.iter().flat_map(|restore| &restore.shards));
+        let earlier = head.restore.iter().flat_map(|restore| &restore.shards);
+        shards.extend(earlier.filter(|shard| topology.awaits_load(**shard)));
         Ok(shards)
     }
 
@@ -280,7 +319,11 @@ impl Plan {
         }
         let mut plan = Self::new(core, topology, &reports, head, dead).await?;
         if needs_era {
-            plan.era = Some(plan.topology.with_era_after(&plan.recovery, me, &reached)?);
+            let above = plan.topology.epoch;
+            plan.era = Some(
+                plan.topology
+                    .with_era_after(&plan.recovery, me, &reached, above)?,
+            );
         }
         Ok(plan)
     }
@@ -364,7 +407,11 @@ impl Plan {
             .filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
-            recovery.loading = Some(writer.shards_to_load(head, &recovery.lost).await?);
+            recovery.loading = Some(
+                writer
+                    .shards_to_load(&topology, head, &recovery.lost)
+                    .await?,
+            );
             // An earlier floor may have lifted the versions above the clocks.
             let lifted_ms = head
                 .time
@@ -425,6 +472,10 @@ impl Plan {
             notice::warn(&format!("the cluster recovers: {self}"));
         }
         if let Some(era) = &self.era {
+            let now = core.topology.current().ok_or_else(no_cluster)?.epoch;
+            if self.topology.epoch < now && now.era < era.epoch.era {
+                return Err(overtaken("the members have changed meanwhile: try again"));
+            }
             return core.agreement.begin_era(era.clone()).await;
         }
         let deadline = core.env.deadline(core.settings.timeout());
@@ -480,8 +531,9 @@ impl Plan {
             return Ok(());
         }
         writer.check_own(head)?;
+        let replaces_era = self.era.is_some() && head.roster.epoch == seen.roster.epoch;
         let is_same = floor(head) == floor(seen)
-            && head.roster.epoch <= self.topology.epoch
+            && (head.roster.epoch <= self.topology.epoch || replaces_era)
             && writer.topology()?.epoch <= self.topology.epoch
             && self
                 .recovery

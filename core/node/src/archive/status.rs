@@ -188,7 +188,9 @@ impl ArchiveStatus {
 
     pub(super) fn hear(&self, news: ArchiveNews, from: NodeNumber, me: NodeNumber) {
         let at = self.env.now();
-        let can_do_better = news.is_cut_off && self.life.look(Life::reaches_archive);
+        let is_quicker = news.is_hindered && !self.life.look(Life::is_hindered);
+        let can_do_better =
+            (news.is_cut_off || is_quicker) && self.life.look(Life::reaches_archive);
         if from < me && !can_do_better {
             self.lower_heard.replace(Some(at));
         }

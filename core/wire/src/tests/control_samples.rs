@@ -601,6 +601,7 @@ fn archive() -> Samples {
         failure: Some(failure()),
         watches_head: true,
         is_cut_off: true,
+        is_hindered: true,
         url: "s3://bucket/app".to_owned(),
     };
     let ticket = control::ArchiveTicket {

@@ -6,7 +6,10 @@ use std::panic::UnwindSafe;
 use std::time::Duration;
 
 use futures_util::future::join;
+use ringkeep::AdminOperation;
 use ringkeep_archive::Restore;
+use ringkeep_ring::Recovery;
+use ringkeep_wire::control::encode_topology;
 
 use ringkeep_base::planted::Bug;
 use ringkeep_base::{PartitionId, Time};
@@ -279,8 +282,8 @@ fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {
     );
 }
 
-#[test]
-fn an_archiver_that_has_begun_to_leave_still_recovers() {
+/// Two members die and are replaced, and then something keeps the archiver from deciding.
+fn another_member_recovers(hinder: impl AsyncFnOnce(&Deployment, u32)) {
     Deployment::run_archived(
         0,
         5,
@@ -297,10 +300,83 @@ fn an_archiver_that_has_begun_to_leave_still_recovers() {
             app.lose(&dead[..2]);
             app.add_many(2).await;
             app.env.sleep(SECOND * 4).await;
-            let _leaving = app.node(archiver).leave(None).await.unwrap();
+            hinder(app, archiver).await;
             let is_recovered = || app.node(archiver).topology().unwrap().forced > span.forced;
             wait_for_a_while(app, &is_recovered).await;
             app.require(is_recovered(), "the dead are removed").await;
+        },
+    );
+}
+
+#[test]
+fn an_archiver_that_leaves_holds_up_no_recovery() {
+    another_member_recovers(async |app, archiver| {
+        let leave = AdminOperation::Leave { node_id: None };
+        app.node(archiver).start_task(leave).await.unwrap();
+    });
+}
+
+#[test]
+fn an_archiver_that_the_name_does_not_list_holds_up_no_recovery() {
+    another_member_recovers(async |app, archiver| app.list(archiver, false));
+}
+
+/// The bucket fails just after a verdict with a new era. The split heals, and the old era moves data to new members.
+#[test]
+fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
+    Deployment::run_archived(
+        0,
+        5,
+        |_| {},
+        async |app| {
+            let span = app.span().await;
+            allow_usual_loss(app).await;
+            let (rest, dead) = ([0, 1], [2, 3, 4]);
+            let topology = app.oldest().topology().unwrap();
+            let number = |replica: u32| {
+                topology
+                    .member_with_id(&app.node(replica).id())
+                    .unwrap()
+                    .number
+            };
+            let recovery = Recovery {
+                dead: dead.map(number).into(),
+                ..Recovery::default()
+            };
+            let era = topology
+                .with_era_after(
+                    &recovery,
+                    number(0),
+                    &rest.map(number).into(),
+                    topology.epoch,
+                )
+                .unwrap();
+            let cut_off = |is_cut_off| {
+                app.running()
+                    .into_iter()
+                    .for_each(|replica| app.cut_off_bucket(replica, is_cut_off))
+            };
+            cut_off(true);
+            for _ in 0..3 {
+                let new = app.create();
+                app.cut_off_bucket(new, true);
+                app.start(new).await;
+            }
+            app.env.sleep(SECOND * 60).await;
+            let waits = dead.map(|replica| (app.node(replica).id(), Duration::ZERO));
+            app.change_head(&|head| {
+                let reach = head.reach();
+                head.roster
+                    .bury(&waits.clone().into(), reach, Some(era.epoch));
+                head.restore = Some(Restore {
+                    floor: Time::from_unix_ms(head.time.unix_ms() + 60_000),
+                    era: Some(encode_topology(&era)),
+                    ..Restore::default()
+                });
+            })
+            .await;
+            cut_off(false);
+            app.await_recovery(span).await;
         },
     );
 }
