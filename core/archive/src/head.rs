@@ -18,8 +18,6 @@ use ringkeep_ring::shard::{Position, ShardId};
 pub struct Restore {
     /// A time above all versions of the dead. It identifies the restore.
     pub floor: Time,
-    /// The encoded first topology of a new era, if the survivors need one.
-    pub era: Option<Bytes>,
     /// The shards to load. Their marks do not move meanwhile.
     pub shards: BTreeSet<ShardId>,
     /// The last key that is loaded.

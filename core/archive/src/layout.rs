@@ -198,7 +198,6 @@ fn verdict(input: &mut Decoder) -> Result<Verdict> {
 
 fn put_restore(out: &mut Vec<u8>, restore: &Restore) {
     out.number(restore.floor.0);
-    put_option(out, restore.era.as_ref(), |out, era| out.bytes(era));
     out.count(restore.shards.len());
     for shard in &restore.shards {
         out.shard(*shard);
@@ -215,7 +214,6 @@ fn restore(input: &mut Decoder) -> Result<Restore> {
     let place = |input: &mut Decoder| Ok::<_, Error>((input.shard()?, input.bytes()?));
     Ok(Restore {
         floor: time(input)?,
-        era: input.flag()?.then(|| input.bytes()).transpose()?,
         shards: BTreeSet::from_iter(input.list(Decoder::shard)?),
         after: input.flag()?.then(|| place(input)).transpose()?,
         loader: Loader {

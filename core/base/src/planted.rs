@@ -179,12 +179,12 @@ bugs! {
     /// Founders wait for a dead member whose address is silent.
     FoundersAwaitTheSilent,
     /// Time in which no member ran counts as lag.
-        DowntimeIsLag,
+    DowntimeIsLag,
     /// An owner that has lost data does not revoke the waivers that rely on it.
     WaiversOutliveDamage,
     /// A waiver applies to a later epoch than the one that it has examined.
     LateWaiversApply,
-        /// A removal applies although another one has taken the owners on which it relies.
+    /// A removal applies although another one has taken the owners on which it relies.
     OvertakenRemovalsApply,
 }
 

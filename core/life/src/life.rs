@@ -251,12 +251,22 @@ impl Life {
         }
     }
 
-    /// Whether data is lost that another member may recover sooner: this one closes, or its seeds do not list it.
+    /// Whether this node's claim has stood, so that it would recover if it were the archiver.
     #[must_use]
-    pub fn is_hindered(&self) -> bool {
-        let is_unlisted = self.probe.as_ref().is_some_and(|probe| !probe.lists_me);
-        let view = self.view.as_ref();
-        view.is_some_and(|view| !view.loss.is_none() && (view.is_closing || is_unlisted))
+    pub fn would_recover(&self) -> bool {
+        matches!(self.stance(), Stance::Claims(needed) if self.claim_wait(&needed) == Some(Wait::Load))
+    }
+
+    /// Whether the member that loads the archive has stopped, so that none of its writes is under way.
+    #[must_use]
+    pub fn has_loader_stopped(&self) -> bool {
+        let has_closed = |head: &HeadView| {
+            let loader = head.loader.as_ref();
+            loader.is_some_and(|loader| head.roster.has_closed(&loader.id))
+        };
+        let lease = self.config.times.lease + self.config.timeout;
+        self.head.as_deref().is_some_and(has_closed)
+            || self.loader.is_some_and(|seen| seen.age > lease)
     }
 
     /// Whether another member should archive in this one's place.
@@ -529,7 +539,7 @@ impl Life {
         match (self.phase, self.survivor()) {
             (Phase::Joining | Phase::Restoring, None) => facts.of_new_node(),
             (Phase::Restoring | Phase::Copying, Some(view)) => facts.of_member(view, true),
-            (Phase::Probation | Phase::Serving, Some(view)) => {
+            (Phase::Probation | Phase::Serving | Phase::Leaving, Some(view)) => {
                 facts.of_member(view, view.has_replacement)
             }
             _ => Stance::Content,
@@ -630,11 +640,8 @@ impl Life {
         if loader.id == self.id {
             return Some(Action::Load(None));
         }
-        // After this time, no write of the other loader is under way.
-        let lease = self.config.times.lease + self.config.timeout;
-        let has_stopped =
-            head.roster.has_closed(&loader.id) || self.loader.is_some_and(|seen| seen.age > lease);
-        (has_stopped && view.is_archiver).then_some(Action::Load(Some(loader.renewals)))
+        (self.has_loader_stopped() && view.is_archiver)
+            .then_some(Action::Load(Some(loader.renewals)))
     }
 
     /// Whether a member of a cluster that has taken over this one's archive answers under this node's seeds.

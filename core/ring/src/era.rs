@@ -4,6 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::level::majority;
+use super::moves::Departure;
+use super::next_epoch::NextEpoch;
 use super::topology::Topology;
 use super::voters::{self, VOTERS_MAX};
 use ringkeep_base::{Epoch, Error, NodeNumber, Result};
@@ -55,8 +57,6 @@ impl Topology {
             era,
             number: self.epoch.number + 1,
         };
-        let mut remaining = self.remaining_members();
-        remaining.retain(|node, _| reached.contains(node));
         // Each member skips a different amount, so that eras started concurrently assign different numbers.
         let place = self
             .members
@@ -83,11 +83,25 @@ impl Topology {
             next_bucket,
             ..self.clone()
         };
+        if !self
+            .remaining_members()
+            .keys()
+            .any(|node| reached.contains(node))
+        {
+            // Nobody could take their data, and no node can join without them.
+            next.departing.retain(|node, departure| {
+                *departure != Departure::Leaving || !reached.contains(node)
+            });
+            let mut staying = NextEpoch(next);
+            staying.replan();
+            next = staying.0;
+        }
+        let mut remaining = next.remaining_members();
+        remaining.retain(|node, _| reached.contains(node));
         next.voters = voters::choose(&self.voters, &remaining, &|_| true);
         if next.voters.is_empty() {
             return Err(Error::invalid(
-                "every reachable member is leaving the cluster: start a member that stays, then recover \
-                again",
+                "this node is no member any more: recover through one that is",
             ));
         }
         // Requests with an epoch of an older era are stale, however high its number.

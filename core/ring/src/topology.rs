@@ -170,7 +170,6 @@ pub struct Topology {
     pub version_floor: Time,
     /// The floor of the last load that was taken from the head of the archive.
     pub load_floor: Time,
-
     /// Whether preference lists have changed since data exists. Unlisted nodes may hold fallback copies then.
     pub moved: bool,
     /// The version in use, from 1. All members support it.

@@ -26,6 +26,19 @@ impl Topology {
         !self.departing.is_empty() && !self.waived.contains(&shard) && self.has_removed_owner(shard)
     }
 
+    /// Like `needs_waiver`, unless so many owners report a complete copy that the shard has all its writes.
+    #[must_use]
+    pub fn may_be_stranded(&self, shard: ShardId, reports: &Reports) -> bool {
+        if !self.needs_waiver(shard) {
+            return false;
+        }
+        let bucket = &self.buckets[&shard.bucket];
+        let owners = self.replica_set(shard.partition, bucket).present();
+        let answers = owners.iter().filter_map(|owner| reports.get(owner));
+        let copies = answers.filter(|report| !report.lacks(shard.partition, bucket.kind));
+        copies.count() < copies_needed(owners.len())
+    }
+
     /// Like `needs_waiver`, for any shard of these partitions.
     pub fn needs_waiver_in(&self, partitions: impl IntoIterator<Item = PartitionId>) -> bool {
         partitions.into_iter().any(|partition| {

@@ -233,7 +233,6 @@ pub(crate) fn full_head() -> Head {
         name: Some("shop".to_owned()),
         restore: Some(crate::Restore {
             floor: Time(10),
-            era: Some("topology".into()),
             shards: [shard(0), shard(1)].into(),
             after: Some((shard(1), "key".into())),
             loader: life::Loader {

@@ -92,13 +92,16 @@ impl Administration {
             let before = self.topology.current().ok_or_else(no_cluster)?;
             let removed = self.try_to_remove(id, force).await;
             let after = self.topology.current().ok_or_else(no_cluster)?;
-            let is_overtaken = |error: &Error| error.retryable() && after.epoch != before.epoch;
-            match removed {
-                Err(error) if !is_overtaken(&error) || deadline.passed() => return Err(error),
-                Err(_)
-                    if after.departure(id) != Some(Departure::Removed)
-                        && !after.has_departed(id) => {}
-                _ => return Ok(self.taken_over_body(id, &after)),
+            let Err(error) = removed else {
+                return Ok(self.taken_over_body(id, &after));
+            };
+            let is_overtaken = error.retryable() && after.epoch != before.epoch;
+            if !is_overtaken || deadline.passed() {
+                return Err(error);
+            }
+            if after.departure(id) == Some(Departure::Removed) || after.has_departed(id) {
+                // Another member has done it.
+                return Ok(self.taken_over_body(id, &after));
             }
         }
     }

@@ -218,7 +218,7 @@ impl Archiver {
         let (activity, load_failure) = self.core.archive_status.own_load();
         let watches_head = self.core.life.look(Life::watches_head);
         let cannot_read = self.core.life.look(Life::is_cut_off);
-        let is_hindered = self.core.life.look(Life::is_hindered);
+        let would_recover = self.core.life.look(Life::would_recover);
         let doubt = self.doubt();
         self.progress.look(|progress| {
             let failure = progress.failures.values().find(is_reported);
@@ -241,7 +241,7 @@ impl Archiver {
                 failure: load_failure.or(failure).or(doubt),
                 watches_head,
                 is_cut_off: cannot_read || cannot_write,
-                is_hindered,
+                would_recover,
                 url: self.core.settings.archive.clone().unwrap_or_default(),
             }
         })

@@ -227,7 +227,6 @@ impl HeadWriter {
             head.marks
                 .retain(|shard, _| !restore.shards.contains(shard));
             head.doubt();
-
             Ok(())
         };
         self.change(&forget).await

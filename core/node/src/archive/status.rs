@@ -188,7 +188,7 @@ impl ArchiveStatus {
 
     pub(super) fn hear(&self, news: ArchiveNews, from: NodeNumber, me: NodeNumber) {
         let at = self.env.now();
-        let is_quicker = news.is_hindered && !self.life.look(Life::is_hindered);
+        let is_quicker = !news.would_recover && self.life.look(Life::would_recover);
         let can_do_better =
             (news.is_cut_off || is_quicker) && self.life.look(Life::reaches_archive);
         if from < me && !can_do_better {

@@ -26,7 +26,7 @@ use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_wire::control::{self, Kind};
-use ringkeep_wire::{Request, Response};
+use ringkeep_wire::{Request, Response, Role};
 
 /// Pause between attempts, times a random number from 1 to 3.
 const PAUSE: Duration = Duration::from_millis(60);
@@ -340,11 +340,13 @@ impl Joining {
         let dead = match founding {
             Founding::WithAll => BTreeSet::new(),
             Founding::Without(mut dead) => {
-                dead.extend(
-                    self.others(lookup)
-                        .into_iter()
-                        .filter(|other| !seeds.contains(other)),
-                );
+                // A node that has left answers like a client.
+                let has_left = |other: &String| {
+                    let hello = self.peers.pool().hello(other);
+                    hello.is_some_and(|hello| hello.role == Role::Client)
+                };
+                let others = self.others(lookup).into_iter();
+                dead.extend(others.filter(|other| !seeds.contains(other) || has_left(other)));
                 dead
             }
             Founding::Barred => {

@@ -85,9 +85,9 @@ messages! {
         /// Whether the archiver reads the head in time, and finds no claim there. Otherwise all members read it.
         watches_head: bool,
         /// Whether another member should archive, because this one cannot reach the archive.
-                is_cut_off: bool,
-        /// Whether another member may be able to recover lost shards sooner.
-        is_hindered: bool,
+        is_cut_off: bool,
+        /// Whether its claim has stood. If not, a member whose claim has may take its place.
+        would_recover: bool,
         /// The archiver's setting `archive`.
         url: String,
     }

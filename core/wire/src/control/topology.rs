@@ -52,7 +52,7 @@ extensible! {
         forced,
         origin,
         generation,
-                version_floor,
+        version_floor,
         load_floor,
         moved,
         uses_redis,

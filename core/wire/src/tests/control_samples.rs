@@ -601,7 +601,7 @@ fn archive() -> Samples {
         failure: Some(failure()),
         watches_head: true,
         is_cut_off: true,
-        is_hindered: true,
+        would_recover: true,
         url: "s3://bucket/app".to_owned(),
     };
     let ticket = control::ArchiveTicket {

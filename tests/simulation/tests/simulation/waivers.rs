@@ -1,5 +1,5 @@
-//! One owner dies, and another loses power: before the removal, during it, or while the archive is loaded. The third
-//! may be damaged while the waiver is on its way, or be removed at the same time as the first.
+//! Recoveries that meet a second event: a power failure, damage, another removal, or an outage of the bucket. Some
+//! tests write the head as a member would that then loses a race.
 
 use std::ops::Range;
 use std::panic::UnwindSafe;
@@ -9,7 +9,6 @@ use futures_util::future::join;
 use ringkeep::AdminOperation;
 use ringkeep_archive::Restore;
 use ringkeep_ring::Recovery;
-use ringkeep_wire::control::encode_topology;
 
 use ringkeep_base::planted::Bug;
 use ringkeep_base::{PartitionId, Time};
@@ -370,13 +369,54 @@ fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
                     .bury(&waits.clone().into(), reach, Some(era.epoch));
                 head.restore = Some(Restore {
                     floor: Time::from_unix_ms(head.time.unix_ms() + 60_000),
-                    era: Some(encode_topology(&era)),
+
                     ..Restore::default()
                 });
             })
             .await;
             cut_off(false);
             app.await_recovery(span).await;
+        },
+    );
+}
+
+#[test]
+fn the_only_survivor_stays_although_it_was_leaving() {
+    Deployment::run_archived(
+        0,
+        4,
+        |_| {},
+        async |app| {
+            let span = app.span().await;
+            allow_usual_loss(app).await;
+            let leave = AdminOperation::Leave {
+                node_id: Some(app.node(0).id()),
+            };
+            app.node(1).start_task(leave).await.unwrap();
+            let is_leaving = || !app.node(0).topology().unwrap().departing.is_empty();
+            wait_for_a_while(app, &is_leaving).await;
+            app.lose(&[1, 2, 3]);
+            app.add_many(3).await;
+            app.await_recovery(span).await;
+        },
+    );
+}
+
+#[test]
+fn a_node_that_has_left_holds_up_no_cold_start() {
+    Deployment::run_archived(
+        0,
+        3,
+        |_| {},
+        async |app| {
+            allow_usual_loss(app).await;
+            let leave = AdminOperation::Leave { node_id: None };
+            let left = app.node(0).start_task(leave).await.unwrap();
+            left.wait(Some(SECOND * 60)).await.unwrap();
+            app.lose(&[1, 2]);
+            app.add_many(3).await;
+            app.ready(3).await;
+            app.check_journal(3, "the new nodes serve").await;
         },
     );
 }

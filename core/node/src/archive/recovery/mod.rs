@@ -1,8 +1,9 @@
 //! Goes on without dead members: after a claim, or at an operator's word. With an archive, the verdict is first one
-//! compare-and-swap of the head. It names the shards to load, and has the new era, so any survivor can finish it.
+//! compare-and-swap of the head. It names the dead and the shards to load. Any survivor can finish it, with a new plan.
+
+mod text;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,17 +15,16 @@ use crate::NodeCore;
 use crate::administration::version_floor;
 use crate::notice;
 use ringkeep_archive::{Head, Mark, Restore};
-use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result, planted};
-use ringkeep_life::{Reach, Waits};
+use ringkeep_life::{Life, Reach, Waits};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TopologySource, no_cluster};
 use ringkeep_ring::moves::Reports;
 use ringkeep_ring::preference::Nodes;
 use ringkeep_ring::shard::ShardId;
-use ringkeep_ring::{Kind, Recovery, Topology, majority};
-use ringkeep_wire::control::{decode_topology, encode_topology};
+use ringkeep_ring::{Recovery, Topology};
+use ringkeep_wire::control::decode_topology;
 
 /// The steps of a recovery, before any is taken. It displays itself for the operator and the log.
 #[derive(Debug)]
@@ -88,7 +88,7 @@ impl NodeCore {
             base: topology.epoch,
             ..Recovery::default()
         };
-        let mut plan = Plan::with_shards(self, topology, head, recovery).await?;
+        let mut plan = Plan::with_shards(self, topology, &reports, head, recovery).await?;
         plan.caches = caches;
         plan.has_lacking_owner = true;
         plan.skip_damaged_archive(self).await?;
@@ -122,11 +122,7 @@ fn is_pending(topology: &Topology, head: &Head) -> bool {
 }
 
 fn lacks_era(topology: &Topology, head: &Head) -> bool {
-    let has_era = head
-        .restore
-        .as_ref()
-        .is_some_and(|restore| restore.era.is_some());
-    has_era && topology.epoch.era < head.roster.epoch.era
+    head.restore.is_some() && topology.epoch.era < head.roster.epoch.era
 }
 
 /// The shards that a head loads, if a topology lacks the floor for that. A load would then discard its own keys.
@@ -199,14 +195,9 @@ impl HeadWriter {
             return self.catch_up_with(&head).await;
         };
         let (topology, reports) = self.core.agreement.survey().await?;
-        if let Some(era) = &restore.era
-            && lacks_era(&topology, &head)
-        {
-            return self
-                .apply_era(decode_topology(era)?, topology, &reports, head)
-                .await;
+        if lacks_era(&topology, &head) {
+            return self.replace_era(topology, &reports, head).await;
         }
-
         if !overtaken_loads(&topology, &head).is_empty() {
             return self.without_abandoned_load(head).await.map(drop);
         }
@@ -215,7 +206,7 @@ impl HeadWriter {
         }
         let dead = condemned(&topology, &head);
         let mut waived = new_loads(&topology, &head);
-        waived.retain(|shard| topology.needs_waiver(*shard));
+        waived.retain(|shard| topology.may_be_stranded(*shard, &reports));
         let mut plan = Plan::new(&self.core, topology, &reports, Some(head), dead).await?;
         if plan.recovery.loading.as_ref() == Some(&restore.shards) {
             // The head needs no change then.
@@ -226,21 +217,23 @@ impl HeadWriter {
         plan.force(&self.core).await
     }
 
-    /// Begins the era of a verdict. If the old one has gone on meanwhile, its moves may have taken the data from the
-    /// owners in that era. A later era then replaces it, unless it may have begun.
-    async fn apply_era(
+    /// Finishes a verdict with a new era. The old era may have served and moved data since, so this plans a later one.
+    async fn replace_era(
         &self,
-        era: Topology,
         topology: Arc<Topology>,
         reports: &Reports,
         head: Arc<Head>,
     ) -> Result<()> {
-        let waiting = era
-            .voters
-            .iter()
-            .filter(|voter| reports.contains_key(voter));
-        if topology.epoch <= era.rebuilt_from || waiting.count() < majority(era.voters.len()) {
-            return self.core.agreement.begin_era(era).await;
+        let above = head.roster.epoch;
+        if decode_topology(&head.topology)?.epoch.era >= above.era {
+            return self.catch_up_with(&head).await;
+        }
+        let is_author = head
+            .restore
+            .as_ref()
+            .is_some_and(|restore| restore.loader.id == self.core.identity.id);
+        if !is_author && !self.core.life.look(Life::has_loader_stopped) {
+            return Err(overtaken("another recovery is under way"));
         }
         // Those that have joined since give way like the dead.
         let mut dead = BTreeSet::from_iter(topology.members.keys().copied());
@@ -252,7 +245,7 @@ impl HeadWriter {
         let mut plan = Plan::new(&self.core, topology, reports, Some(head), dead).await?;
         plan.era = Some(
             plan.topology
-                .with_era_after(&plan.recovery, me, &reached, era.epoch)?,
+                .with_era_after(&plan.recovery, me, &reached, above)?,
         );
         plan.force(&self.core).await
     }
@@ -261,6 +254,7 @@ impl HeadWriter {
     async fn shards_to_load(
         &self,
         topology: &Topology,
+        reports: &Reports,
         head: &Head,
         lost: &BTreeMap<ShardId, Nodes>,
     ) -> Result<BTreeSet<ShardId>> {
@@ -271,7 +265,11 @@ impl HeadWriter {
             }
         }
         let earlier = head.restore.iter().flat_map(|restore| &restore.shards);
-        shards.extend(earlier.filter(|shard| topology.awaits_load(**shard)));
+        for &shard in earlier {
+            if topology.may_be_stranded(shard, reports) || topology.is_loading(shard) {
+                shards.insert(shard);
+            }
+        }
         Ok(shards)
     }
 
@@ -390,7 +388,7 @@ impl Plan {
             caches,
             has_lacking_owner,
             absent,
-            ..Self::with_shards(core, topology, head, recovery).await?
+            ..Self::with_shards(core, topology, reports, head, recovery).await?
         })
     }
 
@@ -398,6 +396,7 @@ impl Plan {
     async fn with_shards(
         core: &Arc<NodeCore>,
         topology: Arc<Topology>,
+        reports: &Reports,
         head: Option<Arc<Head>>,
         mut recovery: Recovery,
     ) -> Result<Self> {
@@ -409,7 +408,7 @@ impl Plan {
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
             recovery.loading = Some(
                 writer
-                    .shards_to_load(&topology, head, &recovery.lost)
+                    .shards_to_load(&topology, reports, head, &recovery.lost)
                     .await?,
             );
             // An earlier floor may have lifted the versions above the clocks.
@@ -541,8 +540,7 @@ impl Plan {
                 .keys()
                 .all(|shard| head.marks.get(shard) == seen.marks.get(shard));
         let reach = head.trusted_reach();
-        let era = self.era.as_ref();
-        let epoch = era.map(|era| era.epoch);
+        let epoch = self.era.as_ref().map(|era| era.epoch);
         if !is_same || self.has_verdict() && !head.roster.bury(needed, reach, epoch) {
             return Err(overtaken(
                 "a missing member has written the archive, or the members have changed: try again",
@@ -550,7 +548,6 @@ impl Plan {
         }
         head.restore = Some(Restore {
             floor: self.recovery.floor,
-            era: era.map(encode_topology),
             shards,
             after: None,
             loader: writer.first_loader(),
@@ -581,71 +578,4 @@ async fn own_head(core: &Arc<NodeCore>) -> Result<Option<Arc<Head>>> {
         return Err(overtaken("another recovery is under way: try again"));
     }
     writer.without_abandoned_load(head).await.map(Some)
-}
-
-impl fmt::Display for Plan {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.dead.is_empty() {
-            f.write_str("nobody is declared dead")?;
-        } else {
-            write!(
-                f,
-                "declared dead: {}",
-                Vec::from_iter(self.dead.iter().map(String::as_str)).join(", ")
-            )?;
-        }
-        if self.era.is_some() {
-            f.write_str(". The members that answer become the voters. Changes that they have missed are undone, such as a new \
-                 bucket or a move of partitions, with their data")?;
-        }
-        let has_closed = |head: &&Arc<Head>| self.dead.iter().all(|id| head.roster.has_closed(id));
-        let head = self
-            .head
-            .as_ref()
-            .filter(|head| head.is_complete() && !self.is_damaged);
-        let is_uploaded =
-            head.filter(has_closed).is_some() && self.absent.is_empty() && !self.has_lacking_owner;
-
-        let reach = if self.is_damaged { None } else { self.reach };
-        let mut buckets = BTreeMap::new();
-        if !is_uploaded {
-            for shard in &self.at_risk {
-                *buckets.entry(shard.bucket).or_insert(0) += 1;
-            }
-        }
-        if self.is_damaged {
-            f.write_str(". The archive is damaged")?;
-        }
-        if self.has_lacking_owner {
-            f.write_str(". Remaining owners are damaged or have lost power")?;
-        }
-        if buckets.is_empty() && self.era.is_none() {
-            f.write_str(". No write is lost that a majority of its owners had")?;
-        }
-        if !buckets.is_empty() && !self.absent.is_empty() {
-            f.write_str(". Further members do not answer, and count as lost here")?;
-        }
-        for (id, shards) in buckets {
-            let bucket = &self.topology.buckets[&id];
-            let since = match reach {
-                Some(reach) if bucket.kind == Kind::Strong => {
-                    format!("writes since {}", rfc3339(reach.strong_ms))
-                }
-                Some(reach) => format!("writes since {}", rfc3339(reach.eventual_ms)),
-                None => "all writes that the remaining members lack, of any age,".to_owned(),
-            };
-            write!(
-                f,
-                ". The bucket {:?} may lose {since} in {shards} partitions",
-                bucket.name
-            )?;
-        }
-        if self.caches > 0 {
-            write!(f, ". {} shards of caches start empty", self.caches)?;
-        }
-        match self.recovery.loading.as_ref().map(BTreeSet::len) {
-            None | Some(0) => Ok(()),
-            Some(shards) => write!(f, ". {shards} shards are loaded from the archive"),
-        }
-    }
 }
