@@ -29,10 +29,12 @@ impl Topology {
     /// Like `needs_waiver`, unless so many owners report a complete copy that the shard has all its writes.
     #[must_use]
     pub fn may_be_stranded(&self, shard: ShardId, reports: &Reports) -> bool {
+        let Some(bucket) = self.buckets.get(&shard.bucket) else {
+            return false;
+        };
         if !self.needs_waiver(shard) {
             return false;
         }
-        let bucket = &self.buckets[&shard.bucket];
         let owners = self.replica_set(shard.partition, bucket).present();
         let answers = owners.iter().filter_map(|owner| reports.get(owner));
         let copies = answers.filter(|report| !report.lacks(shard.partition, bucket.kind));
@@ -89,7 +91,9 @@ impl Topology {
         }
     }
 
-    fn remaining_owners(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
+    /// The present owners that are not removed.
+    #[must_use]
+    pub fn remaining_owners(&self, partition: PartitionId, bucket: &BucketSettings) -> Nodes {
         let mut owners = self.replica_set(partition, bucket).present();
         owners.retain(|owner| !self.is_removed(*owner));
         owners

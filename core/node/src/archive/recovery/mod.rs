@@ -125,6 +125,27 @@ fn lacks_era(topology: &Topology, head: &Head) -> bool {
     head.restore.is_some() && topology.epoch.era < head.roster.epoch.era
 }
 
+/// Whether a head has a verdict with a new era, but no sign that this has begun.
+fn awaits_era(topology: &Topology, head: &Head) -> Result<bool> {
+    if !lacks_era(topology, head) {
+        return Ok(false);
+    }
+    Ok(decode_topology(&head.topology)?.epoch.era < head.roster.epoch.era)
+}
+
+/// The condemned members, and those that have joined the old era after a verdict with a new one. They all give way.
+fn given_up(topology: &Topology, head: &Head) -> Result<BTreeSet<NodeNumber>> {
+    let mut dead = condemned(topology, head);
+    if awaits_era(topology, head)? {
+        for member in topology.members.values() {
+            if head.roster.member(&member.id).is_none() && !topology.is_removed(member.number) {
+                dead.insert(member.number);
+            }
+        }
+    }
+    Ok(dead)
+}
+
 /// The shards that a head loads, if a topology lacks the floor for that. A load would then discard its own keys.
 pub(super) fn new_loads(topology: &Topology, head: &Head) -> BTreeSet<ShardId> {
     match &head.restore {
@@ -158,23 +179,36 @@ impl HeadWriter {
     /// Declares the members dead that do not answer, if the claim has given each its time.
     pub(crate) async fn recover(&self, needed: &Waits) -> Result<()> {
         let _turn = self.core.agreement.rebuilding.lock().await;
-        if let Some(head) = self.archive.known_head()
-            && self.core.topology.is_behind(head.roster.epoch)
-        {
-            if lacks_era(&*self.topology()?, &head) {
-                return Err(overtaken("another recovery is under way"));
+        let known = self.archive.known_head();
+        let mut is_stand_in = false;
+        if let Some(head) = known.filter(|head| self.core.topology.is_behind(head.roster.epoch)) {
+            if !awaits_era(&*self.topology()?, &head)? {
+                // The claim and the loss are then judged again.
+                return self.catch_up_with(&head).await;
             }
-            // The claim and the loss are then judged again.
-            return self.catch_up_with(&head).await;
+            let author = head.restore.as_ref().map(|restore| &restore.loader.id);
+            is_stand_in = author != Some(&self.core.identity.id);
+        }
+        if is_stand_in && !self.core.life.look(Life::has_loader_stopped) {
+            return Err(overtaken("another recovery is under way"));
         }
         let plan = Plan::of_recovery(&self.core).await?;
         let Some(head) = &plan.head else {
             return Err(overtaken("it is no longer this cluster's"));
         };
+        if is_stand_in && !plan.absent.is_empty() {
+            return Err(overtaken(
+                "a recovery is unfinished, and members do not answer: start them, or run \"ringkeep recover\"",
+            ));
+        }
+        let decided = given_up(&plan.topology, head)?;
         let mut waits = Waits::new();
-        for id in &plan.dead {
-            let is_decided = head.roster.verdict_on(id).map(|_| Duration::ZERO);
-            let time = needed.get(id).copied().or(is_decided);
+        for node in &plan.recovery.dead {
+            let id = &plan.topology.members[node].id;
+            let time = needed
+                .get(id)
+                .copied()
+                .or(decided.contains(node).then_some(Duration::ZERO));
             waits.insert(
                 id.clone(),
                 time.ok_or_else(|| overtaken("further members are missing"))?,
@@ -196,7 +230,8 @@ impl HeadWriter {
         };
         let (topology, reports) = self.core.agreement.survey().await?;
         if lacks_era(&topology, &head) {
-            return self.replace_era(topology, &reports, head).await;
+            // The old era may have served and moved data since. Survivors that do not answer need a claim.
+            return self.recover(&Waits::new()).await;
         }
         if !overtaken_loads(&topology, &head).is_empty() {
             return self.without_abandoned_load(head).await.map(drop);
@@ -217,39 +252,6 @@ impl HeadWriter {
         plan.force(&self.core).await
     }
 
-    /// Finishes a verdict with a new era. The old era may have served and moved data since, so this plans a later one.
-    async fn replace_era(
-        &self,
-        topology: Arc<Topology>,
-        reports: &Reports,
-        head: Arc<Head>,
-    ) -> Result<()> {
-        let above = head.roster.epoch;
-        if decode_topology(&head.topology)?.epoch.era >= above.era {
-            return self.catch_up_with(&head).await;
-        }
-        let is_author = head
-            .restore
-            .as_ref()
-            .is_some_and(|restore| restore.loader.id == self.core.identity.id);
-        if !is_author && !self.core.life.look(Life::has_loader_stopped) {
-            return Err(overtaken("another recovery is under way"));
-        }
-        // Those that have joined since give way like the dead.
-        let mut dead = BTreeSet::from_iter(topology.members.keys().copied());
-        dead.retain(|node| {
-            !topology.is_removed(*node) && head.roster.member(&topology.members[node].id).is_none()
-        });
-        let reached = &BTreeSet::from_iter(reports.keys().copied()) - &dead;
-        let me = self.core.topology.number().ok_or_else(no_cluster)?;
-        let mut plan = Plan::new(&self.core, topology, reports, Some(head), dead).await?;
-        plan.era = Some(
-            plan.topology
-                .with_era_after(&plan.recovery, me, &reached, above)?,
-        );
-        plan.force(&self.core).await
-    }
-
     /// The lost shards that need the archive, and those of an unfinished load.
     async fn shards_to_load(
         &self,
@@ -258,15 +260,20 @@ impl HeadWriter {
         head: &Head,
         lost: &BTreeMap<ShardId, Nodes>,
     ) -> Result<BTreeSet<ShardId>> {
-        let mut shards = BTreeSet::from_iter(strong::behind_archive(self, head, lost).await?);
-        for (shard, owners) in lost {
-            if owners.is_empty() || matches!(head.marks.get(shard), Some(Mark::Roots(_))) {
-                shards.insert(*shard);
+        let mut shards = BTreeSet::new();
+        let mut doubtful = lost.clone();
+        for &shard in head.restore.iter().flat_map(|restore| &restore.shards) {
+            if topology.is_loading(shard) {
+                shards.insert(shard);
+            } else if topology.may_be_stranded(shard, reports) {
+                doubtful.entry(shard).or_insert_with(|| {
+                    topology.remaining_owners(shard.partition, &topology.buckets[&shard.bucket])
+                });
             }
         }
-        let earlier = head.restore.iter().flat_map(|restore| &restore.shards);
-        for &shard in earlier {
-            if topology.may_be_stranded(shard, reports) || topology.is_loading(shard) {
+        shards.extend(strong::behind_archive(self, head, &doubtful).await?);
+        for (shard, owners) in doubtful {
+            if owners.is_empty() || matches!(head.marks.get(&shard), Some(Mark::Roots(_))) {
                 shards.insert(shard);
             }
         }
@@ -298,10 +305,12 @@ impl Plan {
         let head = own_head(core).await?;
         let (topology, reports) = core.agreement.survey().await?;
         let mut reached = BTreeSet::from_iter(reports.keys().copied());
-        let mut dead = head
-            .as_ref()
-            .map(|head| condemned(&topology, head))
-            .unwrap_or_default();
+        let mut dead = BTreeSet::new();
+        let mut above = topology.epoch;
+        if let Some(head) = &head {
+            dead = given_up(&topology, head)?;
+            above = above.max(head.roster.epoch);
+        }
         reached.retain(|node| !dead.contains(node));
         let mut absent = BTreeSet::new();
         for member in topology.members.values() {
@@ -310,14 +319,13 @@ impl Plan {
                 dead.extend(member.ephemeral.then_some(member.number));
             }
         }
-        let needs_era = topology.loss(&absent).lacks_voters;
+        let needs_era = topology.loss(&absent).lacks_voters || above.era > topology.epoch.era;
         if !needs_era && dead.is_empty() {
             // This fails with the reason why there is nothing to recover.
             topology.with_era(me, &reached)?;
         }
         let mut plan = Self::new(core, topology, &reports, head, dead).await?;
         if needs_era {
-            let above = plan.topology.epoch;
             plan.era = Some(
                 plan.topology
                     .with_era_after(&plan.recovery, me, &reached, above)?,
@@ -574,7 +582,7 @@ async fn own_head(core: &Arc<NodeCore>) -> Result<Option<Arc<Head>>> {
         return Ok(None);
     };
     writer.catch_up_with(&head).await?;
-    if core.topology.is_behind(head.roster.epoch) {
+    if core.topology.is_behind(head.roster.epoch) && !awaits_era(&*writer.topology()?, &head)? {
         return Err(overtaken("another recovery is under way: try again"));
     }
     writer.without_abandoned_load(head).await.map(Some)
