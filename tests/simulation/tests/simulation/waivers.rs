@@ -351,9 +351,9 @@ fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
                 )
                 .unwrap();
             let cut_off = |is_cut_off| {
-                app.running()
-                    .into_iter()
-                    .for_each(|replica| app.cut_off_bucket(replica, is_cut_off))
+                for replica in app.running() {
+                    app.cut_off_bucket(replica, is_cut_off);
+                }
             };
             cut_off(true);
             for _ in 0..3 {
