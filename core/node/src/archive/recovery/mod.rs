@@ -133,12 +133,13 @@ fn awaits_era(topology: &Topology, head: &Head) -> Result<bool> {
     Ok(decode_topology(&head.topology)?.epoch.era < head.roster.epoch.era)
 }
 
-/// The condemned members, and those that have joined the old era after a verdict with a new one. They all give way.
+/// The condemned members, and the ephemeral ones that have joined the old era after a verdict with a new one.
 fn given_up(topology: &Topology, head: &Head) -> Result<BTreeSet<NodeNumber>> {
     let mut dead = condemned(topology, head);
     if awaits_era(topology, head)? {
         for member in topology.members.values() {
-            if head.roster.member(&member.id).is_none() && !topology.is_removed(member.number) {
+            let gives_way = member.ephemeral && head.roster.member(&member.id).is_none();
+            if gives_way && !topology.is_removed(member.number) {
                 dead.insert(member.number);
             }
         }
