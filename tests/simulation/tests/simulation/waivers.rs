@@ -330,7 +330,8 @@ fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
         async |app| {
             let span = app.span().await;
             allow_usual_loss(app).await;
-            let (rest, dead) = ([0, 1], [2, 3, 4]);
+            let survivors = [0, 1];
+            let dead = [2, 3, 4];
             let topology = app.oldest().topology().unwrap();
             let number = |replica: u32| {
                 topology
@@ -346,7 +347,7 @@ fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
                 .with_era_after(
                     &recovery,
                     number(0),
-                    &rest.map(number).into(),
+                    &survivors.map(number).into(),
                     topology.epoch,
                 )
                 .unwrap();
