@@ -158,7 +158,11 @@ import os, sys, time, ringkeep
 db = ringkeep.open(sys.argv[1], timeout_ms=60_000)
 db.cluster.create_bucket("pages", max_bytes=1_000_000)
 for megabytes in range(256):
-    db.put_many((f"{megabytes}:{part}", os.urandom(10_000)) for part in range(100))
+    try:
+        db.put_many((f"{megabytes}:{part}", os.urandom(10_000)) for part in range(100))
+    except ringkeep.errors.PartialFailure as error:
+        # A compaction has taken the last bytes before the cache was asked again.
+        assert "full" in str(error)
     try:
         db.bucket("pages").put("page", "small")
     except ringkeep.errors.StorageFull:
