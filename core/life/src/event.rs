@@ -183,6 +183,8 @@ pub enum Event {
     Ready,
     /// It has begun to hand over its data.
     LeaveBegan,
+    /// The cluster needs it, and has ended its handover.
+    LeaveCancelled,
     /// Its handover has ended.
     HandedOver,
     /// It is no longer a member. Also for a node that has left and is needed again.

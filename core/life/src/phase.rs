@@ -49,7 +49,9 @@ impl Phase {
             Copying => &[Probation, Serving, Leaving, Yielding, Launching, Stopped],
             Probation => &[Serving, Leaving, Yielding, Launching, Stopped],
             Serving => &[Leaving, Yielding, Launching, Stopped],
-            Leaving => &[Left, Launching, Stopped],
+            Leaving => &[
+                Left, Restoring, Copying, Probation, Serving, Launching, Stopped,
+            ],
             Left | Yielding | SettingAside => &[Launching, Stopped],
             Applying => &[SettingAside, Launching, Stopped],
             Stopped => &[],

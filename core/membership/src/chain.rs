@@ -378,6 +378,12 @@ impl Chain {
         self.acceptor.accept(ballot, value)
     }
 
+    /// Whether it has accepted a value in its latest decree.
+    #[must_use]
+    pub fn has_voted(&self) -> bool {
+        self.acceptor.has_voted()
+    }
+
     /// Resets the acceptor for a new decree. The earlier one is decided, because its successor was requested.
     fn turn_to(&mut self, decree: Decree) {
         if self.decree != Some(decree) {

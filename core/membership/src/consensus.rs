@@ -59,6 +59,12 @@ pub struct Acceptor {
 }
 
 impl Acceptor {
+    /// Whether it has accepted a value.
+    #[must_use]
+    pub fn has_voted(&self) -> bool {
+        self.accepted.is_some()
+    }
+
     /// Handles a prepare: promises to ignore lower ballots, unless a higher one was promised already.
     pub fn prepare(&mut self, ballot: Ballot) -> Promise {
         self.promised = self.promised.max(ballot);

@@ -1,6 +1,7 @@
 //! Model check of a founding under one name. Nodes start and die at any time, and the name lists those that run.
 //! Any of them may look it up and propose, with all addresses as its quorum. Acceptors and proposers are the
 //! production code. No second cluster is created while a founder of the first one lives.
+//! A node does not remember its vote for a cluster of which it is no founder.
 //! An address that is passed over refuses connections, so it is one of the nodes that do not run.
 
 use bytes::Bytes;
@@ -30,8 +31,8 @@ struct State {
     acceptors: [Acceptor; NODES],
     attempts: [Option<Attempt>; NODES],
     proposed: Set,
-    /// The last cluster, and the nodes that agreed to it.
-    cluster: Option<(Bytes, Set)>,
+    /// The last cluster: its founders, and its proposer.
+    cluster: Option<Bytes>,
     is_split: bool,
 }
 
@@ -53,6 +54,10 @@ fn number(node: usize) -> NodeNumber {
     NodeNumber(u32::try_from(node).unwrap() + 1)
 }
 
+fn founders(cluster: &Bytes) -> Set {
+    cluster[0]
+}
+
 fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
     let attempt = state.attempts[node]
         .as_mut()
@@ -64,6 +69,9 @@ fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
         None => attempt
             .proposer
             .take_promise(number(from), acceptor.prepare(ballot)),
+        Some(value) if founders(&value) & 1 << from == 0 => attempt
+            .proposer
+            .take_accepted(number(from), acceptor.prepare(ballot).promised),
         Some(value) => attempt
             .proposer
             .take_accepted(number(from), acceptor.accept(ballot, value)),
@@ -76,9 +84,9 @@ fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
         }
         Step::Outbid(_) => {}
         Step::Decided(value) => {
-            let before = state.cluster.replace((value.clone(), attempt.listed));
-            state.is_split |= before
-                .is_some_and(|(other, founders)| other != value && founders & state.running != 0);
+            let before = state.cluster.replace(value.clone());
+            state.is_split |=
+                before.is_some_and(|other| other != value && founders(&other) & state.running != 0);
         }
     }
     state.attempts[node] = None;
@@ -124,7 +132,7 @@ impl Model for Founding {
                 } else {
                     count
                 };
-                let value = Bytes::from(node.to_string());
+                let value = Bytes::from(vec![listed, u8::try_from(node).unwrap()]);
                 let proposer = Proposer::needing(
                     Ballot {
                         round: 1,
@@ -153,7 +161,7 @@ impl Model for Founding {
                 state
                     .cluster
                     .as_ref()
-                    .is_some_and(|(_, founders)| founders.count_ones() as usize == NODES)
+                    .is_some_and(|cluster| founders(cluster).count_ones() as usize == NODES)
             }),
         ]
     }

@@ -59,7 +59,9 @@ impl Administration {
                 report_progress(&progress, topology, number, total, "handed over");
             };
             if !is_ephemeral {
-                admin.moves.left(&on_topology).await?;
+                admin
+                    .unless_it_stays(number, admin.moves.left(&on_topology))
+                    .await?;
             } else if !admin.departures.leave_early(&on_topology).await? {
                 progress.set(1.0, "no other member stays, so this node keeps its data");
                 admin.env.spawn(Arc::clone(&admin).stay_closing());
@@ -130,11 +132,47 @@ impl Administration {
         let departing = after
             .member_with_id(id)
             .map(|member| (member.number, after.held_by(member.number)));
+        let is_leaving = after.departure(id) == Some(Departure::Leaving);
         let admin = Arc::clone(self);
-        body(async move |progress: Progress| match departing {
-            Some((number, total)) => admin.taken_over(number, total, &progress).await,
-            None => Ok(()),
+        body(async move |progress: Progress| {
+            let Some((number, total)) = departing else {
+                return Ok(());
+            };
+            let taken_over = admin.taken_over(number, total, &progress);
+            if is_leaving {
+                admin.unless_it_stays(number, taken_over).await
+            } else {
+                taken_over.await
+            }
         })
+    }
+
+    /// Waits for the handover of a member that is leaving.
+    ///
+    /// # Errors
+    /// `QuorumUnavailable` if a topology lets it stay.
+    async fn unless_it_stays(
+        &self,
+        number: NodeNumber,
+        handover: impl Future<Output = Result<()>>,
+    ) -> Result<()> {
+        let stays = |topology: Arc<Topology>| {
+            topology.members.contains_key(&number) && !topology.departing.contains_key(&number)
+        };
+        let cancelled = async {
+            while !self.topology.current().is_some_and(stays) {
+                self.env.sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            ended = handover => ended,
+            () = cancelled => {
+                let text = "the member stays, because a recovery needs it or it has restarted: let it leave again \
+                    when the cluster is healthy";
+                Err(Error::new(ErrorKind::QuorumUnavailable, text))
+            }
+        }
     }
 
     /// Rejects the removal of a live member, and a removal that would lose data.

@@ -13,7 +13,7 @@ use crate::lifecycle::NodeContext;
 use crate::topology::{Joining, NodeTopology};
 use ringkeep_base::sync::Mutex;
 use ringkeep_base::{Env, Error, ErrorKind, NodeNumber, Result};
-use ringkeep_life::{Event, Phase};
+use ringkeep_life::{Event, Life, Phase};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::moves::Reports;
 use ringkeep_ring::{COPIES_MIN, MovePlanner, Topology, majority};
@@ -196,7 +196,9 @@ impl Arrival {
         let awaits_probation =
             topology.proven_members().len() < topology.staying_members().len().min(COPIES_MIN);
         // A single member would stop with a second owner that crashes. So that one's application runs first.
-        if !awaits_probation || !topology.lacks_third_member() {
+        let awaits_third =
+            topology.lacks_third_member() && !self.life.look(Life::has_outwaited_probation);
+        if !awaits_probation || !awaits_third {
             self.life.tell(Event::Ready);
         }
         if awaits_probation {

@@ -24,6 +24,8 @@ use ringkeep_ring::{DEAD_AFTER, Departure, Member, MovePlanner, Topology, majori
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
+/// Pause of a node that has met a founding without itself.
+const BYSTANDER_PAUSE: Duration = Duration::from_secs(3);
 /// Pause after a failed attempt, times a random number from 1 to 4, so that competing proposers separate.
 const PAUSE: Duration = Duration::from_millis(25);
 /// Pause before new voters are asked again whether they have the new topology.
@@ -332,6 +334,10 @@ impl Agreement {
             .attempt(decree, proposer, &voters, *outbid, deadline, value)
             .await?
         {
+            Attempt::Decided(value) if self.paxos.is_bystander(&decode_topology(&value)?) => {
+                // Its founders finish it. Further attempts would outbid them.
+                self.env.sleep(BYSTANDER_PAUSE).await;
+            }
             Attempt::Decided(value) => self.decided(&value).await?,
             Attempt::Outbid { ballot, .. } => *outbid = ballot,
             Attempt::Behind => {}

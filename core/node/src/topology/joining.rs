@@ -30,6 +30,8 @@ use ringkeep_wire::{Request, Response, Role};
 
 /// Pause between attempts, times a random number from 1 to 3.
 const PAUSE: Duration = Duration::from_millis(60);
+/// A founder that is not the first address finishes a founding in one of this many attempts.
+const FINISHING_ROUNDS: u32 = 16;
 /// Pause before a former member applies again. Its process may be about to end, as after `ringkeep leave --path`.
 const APPLICANT_PAUSE: Duration = Duration::from_millis(500);
 /// How long the addresses of the seeds are used before they are looked up again.
@@ -440,15 +442,20 @@ impl Joining {
         self.paxos
             .see_addresses(founders.as_deref().map_or(0, seeds::hash));
         let founders = founders?;
-        if founders.first().map(String::as_str) != own {
+        // The node for which this one has voted may have died before it told anybody the result.
+        let finishes = round % FINISHING_ROUNDS == 0 && self.paxos.has_voted().await;
+        let own_place = founders
+            .iter()
+            .position(|address| Some(address.as_str()) == own);
+        let Some(own_place) = own_place.filter(|place| *place == 0 || finishes) else {
             return Err(format!(
                 "it waits for {} to create one",
                 founders.first().map_or("", String::as_str)
             ));
-        }
+        };
         // Another node may have been the first address before, so the position does not make ballots unique.
         let ballots = NodeNumber(u32::try_from(xxh3_64(self.id.as_bytes()) >> 32).unwrap_or(0));
-        let own_place = 0;
+
         let founded = self
             .agreement
             .found(&founders, own_place, ballots, outbid)

@@ -157,6 +157,16 @@ impl Paxos {
         self.settings.archive.is_none() || reply.topology.as_ref().is_some_and(lists_me)
     }
 
+    /// Whether other nodes under this node's name have begun to found that cluster, without it.
+    pub(super) fn is_bystander(&self, proposed: &Topology) -> bool {
+        self.is_under_name && proposed.epoch == FIRST && proposed.member_with_id(&self.id).is_none()
+    }
+
+    /// Whether this node has voted for a topology.
+    pub(super) async fn has_voted(&self) -> bool {
+        self.acceptor.lock().await.chain.has_voted()
+    }
+
     /// Proposes a value to the voters of a decree. `value` gets the founders that answered.
     pub(super) async fn attempt(
         self: &Arc<Self>,
@@ -417,8 +427,12 @@ impl Paxos {
                 })
             }
             Some(value) => {
-                decode_topology(&value)?;
-                let promised = chain.accept(decree, ballot, value);
+                let promised = if self.is_bystander(&decode_topology(&value)?) {
+                    // This vote would keep the value alive after all its founders have gone.
+                    chain.prepare(decree, ballot).promised
+                } else {
+                    chain.accept(decree, ballot, value)
+                };
                 Kind::Accepted(control::Accepted { promised })
             }
         };

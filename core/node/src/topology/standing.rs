@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::NodeTopology;
 use crate::life::{SharedLife, marks};
 use crate::lifecycle::Serving;
+use crate::notice;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
@@ -124,7 +125,17 @@ impl Standing {
         self.life.tell(Event::LeaveBegan);
     }
 
-    /// Whether this node was asked to leave since it started.
+    /// Serves again. A caller that still wants this node to leave begins anew.
+    fn cancel_leave(&self) {
+        if self.life.phase() == Phase::Leaving && !self.is_closing() {
+            notice::warn(
+                "this member was leaving, but stays after a recovery: let it leave again when the cluster is healthy",
+            );
+        }
+        self.life.tell(Event::LeaveCancelled);
+    }
+
+    /// Whether this node hands over its data, or has done so.
     pub(crate) fn is_leaving(&self) -> bool {
         matches!(self.life.phase(), Phase::Leaving | Phase::Left)
     }
@@ -153,10 +164,10 @@ impl NodeTopology {
             return Ok(());
         };
         if !next.is_gone(me) {
-            if next.departing.get(&me) == Some(&Departure::Leaving)
-                && !before.departing.contains_key(&me)
-            {
-                self.standing.begin_leave();
+            match (before.departing.get(&me), next.departing.get(&me)) {
+                (None, Some(Departure::Leaving)) => self.standing.begin_leave(),
+                (_, None) if before.epoch.era != next.epoch.era => self.standing.cancel_leave(),
+                _ => {}
             }
             return Ok(());
         }

@@ -254,6 +254,28 @@ fn founders_pass_over_less_than_a_third_of_the_addresses_if_they_refuse_connecti
     assert!(!creates_a_cluster(4, 1, true));
 }
 
+/// The others have voted for a cluster with its earlier id, and have not heard the result.
+#[test]
+fn a_founding_ends_although_its_proposer_starts_again_on_an_empty_disk() {
+    for seed in 0..4 {
+        Deployment::run(
+            seed,
+            |settings| settings.expect = 3,
+            async |app| {
+                app.add_many(3).await;
+                while app.node(0).topology().is_none() {
+                    app.env.sleep(SECOND / 10_000).await;
+                }
+                app.kill(0);
+                app.env.sleep(SECOND / 10).await;
+                app.wipe(0);
+                app.start(0).await;
+                app.all_ready().await;
+            },
+        );
+    }
+}
+
 #[test]
 fn a_lost_partition_neither_stops_the_service_nor_holds_up_a_restart() {
     with_replicas(

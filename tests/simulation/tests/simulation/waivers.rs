@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::panic::UnwindSafe;
 use std::time::Duration;
 
-use futures_util::future::join;
+use futures_util::future::{join, join_all};
 use ringkeep::AdminOperation;
 use ringkeep_archive::Restore;
 use ringkeep_ring::Recovery;
@@ -16,7 +16,7 @@ use ringkeep_base::{PartitionId, Time};
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::STRONG;
 
-use crate::archive::{SECOND, allow_usual_loss};
+use crate::archive::{SECOND, allow_usual_loss, keep_disks};
 use crate::planted::is_caught;
 use crate::seeds::{on_all_threads, seeds};
 
@@ -399,8 +399,45 @@ fn the_only_survivor_stays_although_it_was_leaving() {
             app.lose(&[1, 2, 3]);
             app.add_many(3).await;
             app.await_recovery(span).await;
+            // A node that took its removal for the end of its handover would not return.
+            let id = app.node(0).id();
+            app.node(4).remove(&id, true).await.unwrap();
+            app.env.sleep(SECOND * 60).await;
+            app.settle_and_check("it has joined again").await;
+            assert_ne!(app.node(0).id(), id);
         },
     );
+}
+
+#[test]
+fn the_leave_of_the_only_survivor_fails_and_can_be_repeated() {
+    Deployment::run_archived(0, 4, keep_disks, async |app| {
+        allow_usual_loss(app).await;
+        let dead = [1, 2, 3].map(|replica| app.node(replica).id());
+        let node = app.node(0);
+        let leave = || node.start_task(AdminOperation::Leave { node_id: None });
+        let first = leave().await.unwrap();
+        app.lose(&[1, 2, 3]);
+        app.env.sleep(SECOND * 10).await;
+        node.recover().await.unwrap();
+        let error = first.wait(Some(SECOND * 10)).await.unwrap_err();
+        assert!(error.message().contains("the member stays"), "{error}");
+        for id in &dead {
+            let remove = AdminOperation::Remove {
+                node_id: id.clone(),
+                force: true,
+            };
+            node.start_task(remove).await.unwrap();
+        }
+        app.add_many(3).await;
+        app.settle_and_check("it has stayed").await;
+        leave()
+            .await
+            .unwrap()
+            .wait(Some(SECOND * 60))
+            .await
+            .unwrap();
+    });
 }
 
 #[test]
@@ -420,4 +457,47 @@ fn a_node_that_has_left_holds_up_no_cold_start() {
             app.check_journal(3, "the new nodes serve").await;
         },
     );
+}
+
+/// Members that crash this quickly form majorities again and again, so that the set of the missing keeps changing.
+async fn roll_back_a_release_that_crashes_quickly(app: &Deployment) {
+    allow_usual_loss(app).await;
+    let crash = async |replica| {
+        loop {
+            app.env.sleep(SECOND * 4 / 5 + up_to_ms(app, 2200)).await;
+            app.kill(replica);
+            app.env.sleep(SECOND / 4 + up_to_ms(app, 650)).await;
+            app.start_process(replica).await;
+        }
+    };
+    let crashing = app.running();
+    let rollback = async {
+        app.env.sleep(SECOND * 12).await;
+        let node = app.node(app.add().await);
+        let ready = app
+            .env
+            .deadline(SECOND * 120)
+            .limit(node.ready_once())
+            .await;
+        let step = format!("the good replica is ready: {ready:?}");
+        app.require(matches!(ready, Ok(Ok(()))), &step).await;
+    };
+    tokio::select! {
+        biased;
+        () = rollback => {}
+        _ = join_all(crashing.iter().copied().map(crash)) => {}
+    }
+    for replica in crashing {
+        if !app.running().contains(&replica) {
+            app.start_process(replica).await;
+        }
+    }
+    app.settle_and_check("the crashes have ended").await;
+}
+
+#[test]
+fn a_good_replica_gets_ready_beside_five_that_crash_quickly() {
+    none_fails(seeds(6, 80), |seed| {
+        fails(seed, 5, roll_back_a_release_that_crashes_quickly)
+    });
 }
