@@ -120,20 +120,22 @@ pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Res
     Ok(())
 }
 
-/// Those of these shards whose marks none of their remaining owners has reached.
+/// Those of these shards whose marks no owner that answers has reached, each with the owners that do not answer.
 pub(super) async fn behind_archive(
     writer: &HeadWriter,
     head: &Head,
     lost: &BTreeMap<ShardId, Nodes>,
-) -> Result<Vec<ShardId>> {
+) -> Result<BTreeMap<ShardId, Nodes>> {
     let mut marks = marks(head);
     marks.retain(|shard, _| lost.contains_key(shard));
     let poll = Poll::run(writer, &ArchiveMarks::Lost(marks.clone()), Epoch::default()).await?;
-    let mut behind = Vec::new();
+    let mut behind = BTreeMap::new();
     for (shard, owners) in lost.iter().filter(|(shard, _)| marks.contains_key(shard)) {
         let mut answers = owners.iter().filter_map(|owner| poll.answers.get(owner));
         if !answers.any(|answer| answer.ahead.contains_key(shard)) {
-            behind.push(*shard);
+            let mut unheard = owners.clone();
+            unheard.retain(|owner| !poll.answers.contains_key(owner));
+            behind.insert(*shard, unheard);
         }
     }
     Ok(behind)

@@ -443,7 +443,7 @@ impl Joining {
             .see_addresses(founders.as_deref().map_or(0, seeds::hash));
         let founders = founders?;
         // The node for which this one has voted may have died before it told anybody the result.
-        let finishes = round % FINISHING_ROUNDS == 0 && self.paxos.has_voted().await;
+        let finishes = round.is_multiple_of(FINISHING_ROUNDS) && self.paxos.has_voted().await;
         let own_place = founders
             .iter()
             .position(|address| Some(address.as_str()) == own);

@@ -244,6 +244,37 @@ fn a_load_waits_until_the_topology_has_its_floor() {
     );
 }
 
+/// The only surviving owner has written a verdict, and restarts. It may have more than the archive.
+#[test]
+fn no_shard_is_loaded_over_a_survivor_that_does_not_answer() {
+    Deployment::run_archived(
+        0,
+        7,
+        |_| {},
+        async |app| {
+            let [first, second, survivor] = owners(app);
+            allow_usual_loss(app).await;
+            let dead = [first, second].map(|dead| (app.node(dead).id(), Duration::ZERO));
+            app.lose(&[first, second]);
+            app.kill(survivor);
+            app.change_head(&|head| {
+                let reach = head.reach();
+                head.roster.bury(&dead.clone().into(), reach, None);
+                head.restore = Some(Restore {
+                    floor: Time::from_unix_ms(head.time.unix_ms() + 60_000),
+                    ..Restore::default()
+                });
+            })
+            .await;
+            app.env.sleep(SECOND * 15).await;
+            let shards = app.head().await.restore.clone().unwrap().shards;
+            assert!(shards.iter().all(|shard| shard.partition != PARTITION));
+            app.start(survivor).await;
+            check_data_and_archive(app).await;
+        },
+    );
+}
+
 /// The member that has written a verdict dies. The others apply it to a topology that it has not seen.
 #[test]
 fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {

@@ -47,6 +47,8 @@ pub(crate) struct Plan {
     is_damaged: bool,
     /// The other members that do not answer, and stay members.
     absent: BTreeSet<NodeNumber>,
+    /// Whether an owner that does not answer may have more than the archive, which a load would overwrite.
+    has_unheard_owner: bool,
     /// The ids of the dead.
     dead: BTreeSet<String>,
 }
@@ -91,6 +93,7 @@ impl NodeCore {
         let mut plan = Plan::with_shards(self, topology, &reports, head, recovery).await?;
         plan.caches = caches;
         plan.has_lacking_owner = true;
+        plan.check_heard()?;
         plan.skip_damaged_archive(self).await?;
         plan.force(self).await
     }
@@ -218,6 +221,7 @@ impl HeadWriter {
         if plan.era.is_none() && plan.recovery.lost.is_empty() {
             return Err(overtaken("the members have changed meanwhile"));
         }
+        plan.check_heard()?;
         plan.carry_out(&self.core, &waits, Check::Segments).await
     }
 
@@ -250,32 +254,35 @@ impl HeadWriter {
         }
         plan.at_risk.extend(&waived);
         plan.recovery.waived = waived;
+        plan.check_heard()?;
         plan.force(&self.core).await
     }
 
-    /// The lost shards that need the archive, and those of an unfinished load.
+    /// The lost shards that need the archive, and those of an unfinished load. Each has its owners that did not answer.
     async fn shards_to_load(
         &self,
         topology: &Topology,
         reports: &Reports,
         head: &Head,
         lost: &BTreeMap<ShardId, Nodes>,
-    ) -> Result<BTreeSet<ShardId>> {
-        let mut shards = BTreeSet::new();
+    ) -> Result<BTreeMap<ShardId, Nodes>> {
+        let mut shards = BTreeMap::new();
         let mut doubtful = lost.clone();
         for &shard in head.restore.iter().flat_map(|restore| &restore.shards) {
             if topology.is_loading(shard) {
-                shards.insert(shard);
+                shards.insert(shard, Nodes::default());
             } else if topology.may_be_stranded(shard, reports) {
                 doubtful.entry(shard).or_insert_with(|| {
                     topology.remaining_owners(shard.partition, &topology.buckets[&shard.bucket])
                 });
             }
         }
-        shards.extend(strong::behind_archive(self, head, &doubtful).await?);
+        for (shard, unheard) in strong::behind_archive(self, head, &doubtful).await? {
+            shards.entry(shard).or_insert(unheard);
+        }
         for (shard, owners) in doubtful {
             if owners.is_empty() || matches!(head.marks.get(&shard), Some(Mark::Roots(_))) {
-                shards.insert(shard);
+                shards.insert(shard, Nodes::default());
             }
         }
         Ok(shards)
@@ -414,12 +421,13 @@ impl Plan {
             .iter()
             .filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
+        let mut has_unheard_owner = false;
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
-            recovery.loading = Some(
-                writer
-                    .shards_to_load(&topology, reports, head, &recovery.lost)
-                    .await?,
-            );
+            let loading = writer
+                .shards_to_load(&topology, reports, head, &recovery.lost)
+                .await?;
+            has_unheard_owner = loading.values().any(|unheard| !unheard.is_empty());
+            recovery.loading = Some(loading.into_keys().collect());
             // An earlier floor may have lifted the versions above the clocks.
             let lifted_ms = head
                 .time
@@ -449,8 +457,19 @@ impl Plan {
             head,
             is_damaged: core.archive_status.damage().is_some(),
             absent: BTreeSet::new(),
+            has_unheard_owner,
             dead: ids,
         })
+    }
+
+    /// Only an operator may load a shard over an owner that has not answered. Otherwise, a claim must find it dead.
+    fn check_heard(&self) -> Result<()> {
+        if self.has_unheard_owner {
+            return Err(overtaken(
+                "a remaining owner does not answer, and may have more than the archive",
+            ));
+        }
+        Ok(())
     }
 
     /// Carries the plan out at an operator's word.
