@@ -412,6 +412,34 @@ fn a_verdict_that_the_old_era_has_outlived_loses_no_archived_write() {
     );
 }
 
+/// The bucket has failed just after an operator's verdict. All members have served since.
+#[test]
+fn a_member_that_is_cut_off_does_not_finish_its_earlier_recovery() {
+    Deployment::run_archived(0, 5, keep_disks, async |app| {
+        allow_usual_loss(app).await;
+        let id = app.node(0).id();
+        let before = app.node(0).topology().unwrap();
+        let author = before.member_with_id(&id).unwrap().number;
+        let era = before.with_era(author, &[author].into()).unwrap().epoch;
+        app.split_off(&[0]);
+        app.change_head(&|head| {
+            let reach = head.reach();
+            head.roster.bury(&[].into(), reach, Some(era));
+            let mut restore = Restore {
+                floor: Time::from_unix_ms(head.time.unix_ms() + 60_000),
+                ..Restore::default()
+            };
+            restore.loader.id.clone_from(&id);
+            head.restore = Some(restore);
+        })
+        .await;
+        app.env.sleep(SECOND * 60).await;
+        assert_eq!(app.node(0).topology().unwrap().epoch.era, before.epoch.era);
+        app.network.heal_all();
+        check_data_and_archive(app).await;
+    });
+}
+
 #[test]
 fn the_only_survivor_stays_although_it_was_leaving() {
     Deployment::run_archived(

@@ -200,7 +200,8 @@ impl HeadWriter {
         let Some(head) = &plan.head else {
             return Err(overtaken("it is no longer this cluster's"));
         };
-        if is_stand_in && !plan.absent.is_empty() {
+        // An operator's word is not kept for later: the cluster may have served since.
+        if !plan.absent.is_empty() {
             return Err(overtaken(
                 "a recovery is unfinished, and members do not answer: start them, or run \"ringkeep recover\"",
             ));
@@ -333,6 +334,7 @@ impl Plan {
             topology.with_era(me, &reached)?;
         }
         let mut plan = Self::new(core, topology, &reports, head, dead).await?;
+        plan.absent = &absent - &plan.recovery.dead;
         if needs_era {
             plan.era = Some(
                 plan.topology
@@ -489,10 +491,14 @@ impl Plan {
             if check == Check::Segments {
                 writer.check_shards(seen, shards).await?;
             }
-            writer
-                .archive
-                .change(&|head| self.decide(&writer, seen, needed, head))
-                .await?;
+            let decide = |head: &mut Head| self.decide(&writer, seen, needed, head);
+            writer.archive.change(&decide).await.map_err(|error| {
+                if matches!(error.kind(), ErrorKind::Io | ErrorKind::Timeout) {
+                    error.maybe_applied_if(true)
+                } else {
+                    error
+                }
+            })?;
         }
         if self.era.is_some() || !self.recovery.lost.is_empty() || !self.recovery.waived.is_empty()
         {
