@@ -185,7 +185,9 @@ bugs! {
     /// A waiver applies to a later epoch than the one that it has examined.
     LateWaiversApply,
     /// A removal applies although another one has taken the owners on which it relies.
-    OvertakenRemovalsApply,
+        OvertakenRemovalsApply,
+    /// An owner counts with a shard that it has dropped in epochs which a new era undoes.
+    RegainedShardsCount,
 }
 
 impl Bug {

@@ -354,7 +354,8 @@ impl Life {
 
     fn observe(&mut self, view: View) {
         let now_ms = view.now_ms;
-        if view.loss.is_none() {
+        // The wait for a cluster does not count, or a founder would give up at once.
+        if view.loss.is_none() || self.view.is_none() {
             self.lacking = Duration::ZERO;
         }
         self.view = Some(view);

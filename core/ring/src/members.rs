@@ -151,7 +151,11 @@ impl NextEpoch {
             next.sealed
                 && next.buckets.values().any(|bucket| {
                     let owners = next.replica_set(*partition, bucket).present();
-                    bucket.max_bytes.is_none() && owners.iter().all(|owner| next.is_removed(*owner))
+                    // An earlier removal has either noted the loss, or has loaded the shard.
+                    let is_affected = owners.iter().any(|owner| dead.contains(owner));
+                    bucket.max_bytes.is_none()
+                        && is_affected
+                        && owners.iter().all(|owner| next.is_removed(*owner))
                 })
         };
         let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();

@@ -31,8 +31,8 @@ struct State {
     acceptors: [Acceptor; NODES],
     attempts: [Option<Attempt>; NODES],
     proposed: Set,
-    /// The last cluster: its founders, and its proposer.
-    cluster: Option<Bytes>,
+    /// The last cluster, and those of its founders that agreed to it.
+    cluster: Option<(Bytes, Set)>,
     is_split: bool,
 }
 
@@ -54,6 +54,7 @@ fn number(node: usize) -> NodeNumber {
     NodeNumber(u32::try_from(node).unwrap() + 1)
 }
 
+/// A value consists of its founders and its proposer.
 fn founders(cluster: &Bytes) -> Set {
     cluster[0]
 }
@@ -84,9 +85,10 @@ fn answer(state: &mut State, node: usize, from: usize) -> Option<()> {
         }
         Step::Outbid(_) => {}
         Step::Decided(value) => {
-            let before = state.cluster.replace(value.clone());
+            let voters = founders(&value) & attempt.listed;
+            let before = state.cluster.replace((value.clone(), voters));
             state.is_split |=
-                before.is_some_and(|other| other != value && founders(&other) & state.running != 0);
+                before.is_some_and(|(other, voters)| other != value && voters & state.running != 0);
         }
     }
     state.attempts[node] = None;
@@ -161,7 +163,7 @@ impl Model for Founding {
                 state
                     .cluster
                     .as_ref()
-                    .is_some_and(|cluster| founders(cluster).count_ones() as usize == NODES)
+                    .is_some_and(|(_, voters)| voters.count_ones() as usize == NODES)
             }),
         ]
     }

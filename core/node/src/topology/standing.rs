@@ -16,6 +16,7 @@ use crate::notice;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
+use ringkeep_base::planted;
 use ringkeep_base::sync::Mutex;
 use ringkeep_life::{Cause, Event, Phase};
 use ringkeep_membership::Members;
@@ -163,6 +164,11 @@ impl NodeTopology {
         let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
             return Ok(());
         };
+        if self.would_serve_empty(&before, next, me) {
+            let text = "a recovery relies on data that this node has handed over since. Remove it by force, which \
+                loads that data from the archive";
+            return Err(self.end_membership(text));
+        }
         if !next.is_gone(me) {
             match (before.departing.get(&me), next.departing.get(&me)) {
                 (None, Some(Departure::Leaving)) => self.standing.begin_leave(),
@@ -182,6 +188,22 @@ impl NodeTopology {
             marks::put_former(batch, Cause::HandedOver);
             return Ok(());
         }
+        Err(self.end_membership("this node was removed from the cluster"))
+    }
+
+    /// Whether a new era makes this node the only owner of data that it may have dropped, and that the archive has.
+    /// It then gives up its membership, because only the shards of the dead are loaded.
+    fn would_serve_empty(&self, before: &Topology, next: &Topology, me: NodeNumber) -> bool {
+        planted!(RegainedShardsCount => return false);
+        let is_lost = |shard: &ShardId| {
+            next.has_sole_owner(*shard) && next.buckets[&shard.bucket].max_bytes.is_none()
+        };
+        self.standing.life.config.has_archive
+            && !next.is_gone(me)
+            && next.regained_shards(before, me).iter().any(is_lost)
+    }
+
+    fn end_membership(&self, cause: &str) -> Error {
         if self.standing.removal().is_none() {
             let mut batch = Batch::new();
             marks::put_former(&mut batch, Cause::RemovedWithSoleCopies);
@@ -189,12 +211,8 @@ impl NodeTopology {
             let _stored = self.engine.apply(batch);
         }
         self.standing.life.wake();
-        let text = format!("this node was removed from the cluster: {REMOVED_REMEDY}");
-        Err(self
-            .standing
-            .removal
-            .get_or_init(|| Error::new(ErrorKind::Closed, text))
-            .clone())
+        let error = || Error::new(ErrorKind::Closed, format!("{cause}: {REMOVED_REMEDY}"));
+        self.standing.removal.get_or_init(error).clone()
     }
 
     /// Sets the shards aside whose bucket or move a new era has undone. This node coordinates no further requests until it

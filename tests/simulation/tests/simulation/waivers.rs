@@ -6,7 +6,7 @@ use std::panic::UnwindSafe;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use ringkeep::AdminOperation;
+use ringkeep::{AdminOperation, BucketChanges, Replicas};
 use ringkeep_archive::Restore;
 use ringkeep_ring::Recovery;
 
@@ -15,6 +15,7 @@ use ringkeep_base::{PartitionId, Time};
 
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::STRONG;
+use ringkeep_simulation::notices;
 
 use crate::archive::{SECOND, allow_usual_loss, keep_disks};
 use crate::planted::is_caught;
@@ -183,8 +184,68 @@ fn two_removals_at_once_cost_at_most_the_lag_of_the_archive() {
     none_fails(seeds(12, 200), removals_fail);
 }
 
+/// The author of an era is cut off before the other survivor hears of it. That one drops a shard in the old era.
+async fn drop_a_shard_on_which_a_new_era_relies(app: &Deployment, is_sole_owner: bool) {
+    let lower = |n| BucketChanges {
+        n: Some(Replicas::Count(n)),
+        ..BucketChanges::default()
+    };
+    let [first, second, survivor] = owners(app);
+    let [first, survivor] = if is_sole_owner {
+        app.oldest().alter_bucket(STRONG, lower(1)).await.unwrap();
+        app.env.sleep(SECOND * 20).await;
+        [survivor, first]
+    } else {
+        [first, survivor]
+    };
+    allow_usual_loss(app).await;
+    let mut others = app.running();
+    others.retain(|replica| ![first, second, survivor].contains(replica));
+    let (author, condemned) = (others[0], [first, second, others[1]]);
+    app.split_off(&[author, survivor]);
+    app.cut_off_bucket(survivor, true);
+    for replica in condemned {
+        app.cut_off_bucket(replica, true);
+        app.list(replica, false);
+    }
+    let has_decided = || {
+        notices::lines()
+            .iter()
+            .any(|line| line.contains("the cluster recovers"))
+    };
+    wait_for_a_while(app, &has_decided).await;
+    app.network.heal_all();
+    app.split_off(&[author]);
+    app.env.sleep(SECOND * 10).await;
+    let node = app.node(first);
+    if is_sole_owner {
+        let id = app.node(survivor).id();
+        node.alter_member(&id, Some(0.01), None).await.unwrap();
+    } else {
+        node.alter_bucket(STRONG, lower(2)).await.unwrap();
+    }
+    app.env.sleep(SECOND * 20).await;
+    app.lose(&condemned);
+    app.cut_off_bucket(survivor, false);
+    app.network.heal_all();
+    app.add_many(3).await;
+    check_data_and_archive(app).await;
+}
+
+fn regained_fails(seed: u64) -> bool {
+    fails(seed, 5, async |app| {
+        drop_a_shard_on_which_a_new_era_relies(app, seed % 2 == 1).await
+    })
+}
+
+#[test]
+fn a_survivor_does_not_count_with_a_shard_that_it_has_dropped() {
+    none_fails(seeds(2, 12), regained_fails);
+}
+
 #[test]
 fn the_races_reveal_planted_bugs() {
+    is_caught(Bug::RegainedShardsCount, regained_fails);
     is_caught(Bug::WaiversOutliveDamage, damage_fails);
     is_caught(Bug::LateWaiversApply, damage_fails);
     is_caught(Bug::OvertakenRemovalsApply, removals_fail);
@@ -302,7 +363,7 @@ fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {
             })
             .await;
             check_data_and_archive(app).await;
-            let lines = ringkeep_simulation::notices::lines();
+            let lines = notices::lines();
             assert!(
                 lines
                     .iter()

@@ -360,6 +360,11 @@ impl Plan {
         // The head may have brought a newer topology.
         let topology = core.topology.current().ok_or_else(no_cluster)?;
         if let Some(head) = &head {
+            if lacks_era(&topology, head) {
+                return Err(overtaken(
+                    "a recovery is unfinished: run \"ringkeep recover\" first",
+                ));
+            }
             // After the verdict, the member is out, so the voters must be able to follow.
             let absent = topology
                 .voters
