@@ -219,12 +219,15 @@ async fn drop_a_shard_on_which_a_new_era_relies(app: &Deployment, is_sole_owner:
     app.env.sleep(SECOND * 10).await;
     let node = app.node(first);
     if is_sole_owner {
-        let id = app.node(survivor).id();
-        node.alter_member(&id, Some(0.01), None).await.unwrap();
+        node.alter_member(&node.id(), Some(100.0), None)
+            .await
+            .unwrap();
     } else {
         node.alter_bucket(STRONG, lower(2)).await.unwrap();
     }
     app.env.sleep(SECOND * 20).await;
+    let owners = node.default_bucket().owners().unwrap();
+    assert!(!owners[0].contains(&app.node(survivor).id()), "{owners:?}");
     app.lose(&condemned);
     app.cut_off_bucket(survivor, false);
     app.network.heal_all();
