@@ -178,7 +178,7 @@ impl Topology {
         shards
     }
 
-    /// Whether a shard has one present owner, even counting the removed. No repair or waiver can help that one.
+    /// Whether a shard has one present owner, even counting the removed.
     #[must_use]
     pub fn has_sole_owner(&self, shard: ShardId) -> bool {
         self.present_owners(shard)

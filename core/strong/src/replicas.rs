@@ -402,8 +402,8 @@ impl LocalReplicas {
         Ok(alone)
     }
 
-    /// Marks the shards that a new era gives back to this node. It may have dropped them in the epochs that the era
-    /// undoes, and must not pass for an owner that has all writes.
+    /// Marks the shards that a new era gives back to this node, if other owners can repair them. It must not pass for an
+    /// owner that has all writes. A node with an archive does not take such an era.
     pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
         planted!(RegainedShardsCount => return Ok(()));
         for id in next.regained_shards(current, self.deps.number) {

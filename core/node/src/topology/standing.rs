@@ -191,16 +191,12 @@ impl NodeTopology {
         Err(self.end_membership("this node was removed from the cluster"))
     }
 
-    /// Whether a new era makes this node the only owner of data that it may have dropped, and that the archive has.
-    /// It then gives up its membership, because only the shards of the dead are loaded.
+    /// Whether a new era relies on data that this node may have dropped, and that the archive has. It then gives up its
+    /// membership, because only the shards of the dead are loaded.
     fn would_serve_empty(&self, before: &Topology, next: &Topology, me: NodeNumber) -> bool {
         planted!(RegainedShardsCount => return false);
-        let is_lost = |shard: &ShardId| {
-            next.has_sole_owner(*shard) && next.buckets[&shard.bucket].max_bytes.is_none()
-        };
-        self.standing.life.config.has_archive
-            && !next.is_gone(me)
-            && next.regained_shards(before, me).iter().any(is_lost)
+        let has_regained = !next.is_gone(me) && !next.regained_shards(before, me).is_empty();
+        has_regained && self.standing.life.config.has_archive
     }
 
     fn end_membership(&self, cause: &str) -> Error {
