@@ -158,31 +158,21 @@ impl Topology {
         shards
     }
 
-    /// The shards of which this era makes a member a present owner again, by undoing a topology in which it is none. It
-    /// may have dropped them. Those that are loaded need no old copy.
+    /// Whether this era makes a member a present owner of a shard again, by undoing a topology in which it is none. It may
+    /// have dropped that shard. One that is loaded needs no old copy.
     #[must_use]
-    pub fn regained_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        if !self.gave_up(before) {
-            return BTreeSet::new();
-        }
-        let mut shards = self.shards_of(member);
-        shards.retain(|shard| {
+    pub fn gives_back(&self, before: &Self, member: NodeNumber) -> bool {
+        planted!(RegainedShardsCount => return false);
+        let is_regained = |shard: ShardId| {
             let is_present = self
-                .present_owners(*shard)
+                .present_owners(shard)
                 .is_some_and(|owners| owners.contains(&member));
             let has_moved = before
-                .owners_of(*shard)
+                .owners_of(shard)
                 .is_some_and(|owners| !owners.contains(&member));
-            is_present && has_moved && !self.is_loading(*shard)
-        });
-        shards
-    }
-
-    /// Whether a shard has one present owner, even counting the removed.
-    #[must_use]
-    pub fn has_sole_owner(&self, shard: ShardId) -> bool {
-        self.present_owners(shard)
-            .is_some_and(|owners| owners.len() == 1)
+            is_present && has_moved && !self.is_loading(shard)
+        };
+        self.gave_up(before) && self.shards_of(member).into_iter().any(is_regained)
     }
 
     /// The shards that a member has under an earlier topology, and that have only other owners here.

@@ -26,14 +26,9 @@ impl BucketEngine for Strong {
         env.spawn(Arc::clone(&self.maintenance.transfers).balance_leaders());
     }
 
-    fn prepare<'a>(
-        &'a self,
-        current: &'a Topology,
-        next: &'a Topology,
-    ) -> BoxFuture<'a, Result<()>> {
-        Box::pin(std::future::ready(
-            self.replicas.doubt_regained(current, next),
-        ))
+    /// Each term contains its epoch, so replicas need no preparation.
+    fn prepare<'a>(&'a self, _: &'a Topology, _: &'a Topology) -> BoxFuture<'a, Result<()>> {
+        Box::pin(std::future::ready(Ok(())))
     }
 
     fn doubt<'a>(&'a self, ranges: &'a [Bounds]) -> BoxFuture<'a, Result<Doubted>> {

@@ -23,7 +23,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
-use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
+use ringkeep_ring::{BucketSettings, Topology, majority};
 use ringkeep_storage::key::Bounds;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::strong::FoundValue;
@@ -400,18 +400,6 @@ impl LocalReplicas {
             }
         }
         Ok(alone)
-    }
-
-    /// Marks the shards that a new era gives back to this node, if other owners can repair them. It must not pass for an
-    /// owner that has all writes. A node with an archive does not take such an era.
-    pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
-        planted!(RegainedShardsCount => return Ok(()));
-        for id in next.regained_shards(current, self.deps.number) {
-            if next.buckets[&id.bucket].kind == Kind::Strong && !next.has_sole_owner(id) {
-                self.mark_damaged(id)?;
-            }
-        }
-        Ok(())
     }
 
     fn mark_damaged(&self, id: ShardId) -> Result<()> {

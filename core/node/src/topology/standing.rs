@@ -16,7 +16,6 @@ use crate::notice;
 use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
-use ringkeep_base::planted;
 use ringkeep_base::sync::Mutex;
 use ringkeep_life::{Cause, Event, Phase};
 use ringkeep_membership::Members;
@@ -156,7 +155,8 @@ impl NodeTopology {
     /// Notes a departure of this node in the batch that stores the next topology.
     ///
     /// # Errors
-    /// `Closed` if this node was removed. It must not take that topology, because its engines would drop their replicas.
+    /// `Closed` if this node was removed, or lacks archived data that a new era relies on. It must not take that topology:
+    /// its engines would drop their replicas, or count with empty ones.
     pub(super) fn note_departure(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
         let Some(before) = self.current() else {
             return Ok(());
@@ -164,9 +164,10 @@ impl NodeTopology {
         let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
             return Ok(());
         };
-        if self.would_serve_empty(&before, next, me) {
-            let text = "a recovery relies on data that this node has handed over since. Remove it by force, which \
-                loads that data from the archive";
+        let has_archive = self.standing.life.config.has_archive;
+        if has_archive && !next.is_gone(me) && next.gives_back(&before, me) {
+            // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
+            let text = "a recovery relies on data that this node has handed over since, so remove it by force";
             return Err(self.end_membership(text));
         }
         if !next.is_gone(me) {
@@ -189,14 +190,6 @@ impl NodeTopology {
             return Ok(());
         }
         Err(self.end_membership("this node was removed from the cluster"))
-    }
-
-    /// Whether a new era relies on data that this node may have dropped, and that the archive has. It then gives up its
-    /// membership, because only the shards of the dead are loaded.
-    fn would_serve_empty(&self, before: &Topology, next: &Topology, me: NodeNumber) -> bool {
-        planted!(RegainedShardsCount => return false);
-        let has_regained = !next.is_gone(me) && !next.regained_shards(before, me).is_empty();
-        has_regained && self.standing.life.config.has_archive
     }
 
     fn end_membership(&self, cause: &str) -> Error {
