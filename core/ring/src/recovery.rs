@@ -170,7 +170,8 @@ impl Topology {
             let has_moved = before
                 .owners_of(shard)
                 .is_some_and(|owners| !owners.contains(&member));
-            is_present && has_moved && !self.is_loading(shard)
+            let is_gone = has_moved || before.has_dropped(shard.bucket);
+            is_present && is_gone && !self.is_loading(shard)
         };
         self.gave_up(before) && self.shards_of(member).into_iter().any(is_regained)
     }

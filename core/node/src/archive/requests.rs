@@ -101,7 +101,12 @@ impl NodeCore {
     }
 
     async fn answer_poll(&self, poll: PollArchive) -> Result<PolledArchive> {
-        self.topology.catch_up_or_refuse(poll.epoch).await?;
+        if matches!(poll.marks, ArchiveMarks::Lost(_)) {
+            // A recovery waits for this answer, and an owner with a failed disk can take no topology.
+            self.topology.catch_up(poll.epoch).await;
+        } else {
+            self.topology.catch_up_or_refuse(poll.epoch).await?;
+        }
         let serving = self.serving()?;
         let topology = current(self.topology.as_ref())?;
         let mut answer = PolledArchive::default();

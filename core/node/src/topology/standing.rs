@@ -167,7 +167,8 @@ impl NodeTopology {
         let has_archive = self.standing.life.config.has_archive;
         if has_archive && !next.is_gone(me) && next.gives_back(&before, me) {
             // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
-            let text = "a recovery relies on data that this node has handed over since, so remove it by force";
+            let text =
+                "a recovery relies on data that this node has dropped since, so remove it by force";
             return Err(self.end_membership(text));
         }
         if !next.is_gone(me) {
