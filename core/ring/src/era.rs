@@ -304,6 +304,17 @@ mod tests {
     }
 
     #[test]
+    fn an_era_gives_back_a_bucket_whose_drop_it_undoes() {
+        let bucket = BucketSettings::eventual("other", Replicas::Count(5));
+        let before = five().next().with_bucket(bucket).unwrap();
+        let id = before.bucket_named("other").unwrap().id;
+        let dropped = before.next().without_bucket(id).unwrap();
+        let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
+        assert!(after.gives_back(&dropped, NodeNumber(2)));
+        assert!(!after.gives_back(&before, NodeNumber(2)));
+    }
+
+    #[test]
     fn a_node_of_a_discarded_era_detects_that() {
         let before = five();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
