@@ -237,7 +237,7 @@ async fn drop_a_shard_on_which_a_new_era_relies(app: &Deployment, is_sole_owner:
 
 fn regained_fails(seed: u64) -> bool {
     fails(seed, 5, async |app| {
-        drop_a_shard_on_which_a_new_era_relies(app, seed % 2 == 1).await
+        drop_a_shard_on_which_a_new_era_relies(app, seed % 2 == 1).await;
     })
 }
 
