@@ -54,9 +54,11 @@ impl Former {
     }
 
     /// The writes to set aside if the node closes under this roster. Its directory may go with its machine.
+    /// `has_ended` says that the node knows its membership to be over, even if the roster still lists it.
     #[must_use]
-    pub fn unsaved_at_close(&self, roster: &Roster) -> Option<Unsaved> {
-        let is_removed = roster.cluster == self.cluster && roster.has_removed(&self.id, self.epoch);
+    pub fn unsaved_at_close(&self, roster: &Roster, has_ended: bool) -> Option<Unsaved> {
+        let is_gone = has_ended || roster.has_removed(&self.id, self.epoch);
+        let is_removed = roster.cluster == self.cluster && is_gone;
         let is_out = is_removed || roster.predecessors.contains(&self.cluster);
         match self.according_to(roster.cluster, roster.forced, Some(roster)) {
             Fate::SetAside(unsaved) if is_out => Some(unsaved),

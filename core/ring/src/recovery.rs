@@ -164,14 +164,13 @@ impl Topology {
     pub fn gives_back(&self, before: &Self, member: NodeNumber) -> bool {
         planted!(RegainedShardsCount => return false);
         let is_regained = |shard: ShardId| {
-            let is_present = self
-                .present_owners(shard)
-                .is_some_and(|owners| owners.contains(&member));
-            let has_moved = before
-                .owners_of(shard)
-                .is_some_and(|owners| !owners.contains(&member));
-            let is_gone = has_moved || before.has_dropped(shard.bucket);
-            is_present && is_gone && !self.is_loading(shard)
+            let owns = |topology: &Self| {
+                topology
+                    .present_owners(shard)
+                    .map(|owners| owners.contains(&member))
+            };
+            let is_gone = owns(before) == Some(false) || before.has_dropped(shard.bucket);
+            owns(self) == Some(true) && is_gone && !self.is_loading(shard)
         };
         self.gave_up(before) && self.shards_of(member).into_iter().any(is_regained)
     }

@@ -259,7 +259,9 @@ impl Incarnations {
             let Some(head) = head else {
                 return Ok(());
             };
-            let unsaved = former.unsaved_at_close(&head.roster);
+            let has_ended = matches!(closed.incarnation, Incarnation::Applicant(_))
+                || closed.topology.standing.removal().is_some();
+            let unsaved = former.unsaved_at_close(&head.roster, has_ended);
             if let Some(unsaved) = unsaved.or_else(|| closed.sole_writes(&head.roster)) {
                 set_aside
                     .save(self.disk().as_ref(), &former.id, unsaved)

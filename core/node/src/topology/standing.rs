@@ -161,16 +161,18 @@ impl NodeTopology {
         let Some(before) = self.current() else {
             return Ok(());
         };
-        let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
-            return Ok(());
-        };
-        let has_archive = self.standing.life.config.has_archive;
-        if has_archive && !next.is_gone(me) && next.gives_back(&before, me) {
+        let me = before.member_with_id(&self.id).map(|member| member.number);
+        // A node that has left is no member of `before`, but an era may undo that.
+        let is_relied_on = |me| !next.is_gone(me) && next.gives_back(&before, me);
+        if self.standing.life.config.has_archive && me.or(self.number()).is_some_and(is_relied_on) {
             // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
             let text =
                 "a recovery relies on data that this node has dropped since, so remove it by force";
             return Err(self.end_membership(text));
         }
+        let Some(me) = me else {
+            return Ok(());
+        };
         if !next.is_gone(me) {
             match (before.departing.get(&me), next.departing.get(&me)) {
                 (None, Some(Departure::Leaving)) => self.standing.begin_leave(),

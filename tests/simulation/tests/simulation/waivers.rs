@@ -227,10 +227,18 @@ async fn drop_a_shard_on_which_a_new_era_relies(app: &Deployment, is_sole_owner:
     }
     app.env.sleep(SECOND * 20).await;
     let owners = node.default_bucket().owners().unwrap();
-    assert!(!owners[0].contains(&app.node(survivor).id()), "{owners:?}");
+    let id = app.node(survivor).id();
+    assert!(!owners[0].contains(&id), "{owners:?}");
     app.lose(&condemned);
     app.cut_off_bucket(survivor, false);
     app.network.heal_all();
+    if !is_sole_owner {
+        // It closes while the roster still lists it.
+        let has_logged = |text: &str| notices::lines().iter().any(|line| line.contains(text));
+        wait_for_a_while(app, &|| has_logged("it joins again")).await;
+        app.stop(&[survivor]).await;
+        assert!(has_logged(&format!("{id} has set aside")));
+    }
     app.add_many(3).await;
     check_data_and_archive(app).await;
 }
