@@ -201,7 +201,8 @@ async fn drop_a_shard_on_which_a_new_era_relies(app: &Deployment, is_sole_owner:
     allow_usual_loss(app).await;
     let mut others = app.running();
     others.retain(|replica| ![first, second, survivor].contains(replica));
-    let (author, condemned) = (others[0], [first, second, others[1]]);
+    let author = others[0];
+    let condemned = [first, second, others[1]];
     app.split_off(&[author, survivor]);
     app.cut_off_bucket(survivor, true);
     for replica in condemned {
