@@ -151,6 +151,8 @@ fn put_roster(out: &mut Vec<u8>, roster: &Roster) {
         put_texts(out, &verdict.dead);
         out.number(verdict.reach.strong_ms);
         out.number(verdict.reach.eventual_ms);
+        out.bytes(&verdict.cluster.0);
+        put_epoch(out, verdict.forced);
     });
 }
 
@@ -193,6 +195,8 @@ fn verdict(input: &mut Decoder) -> Result<Verdict> {
             strong_ms: input.number()?,
             eventual_ms: input.number()?,
         },
+        cluster: ClusterId(input.array()?),
+        forced: epoch(input)?,
     })
 }
 

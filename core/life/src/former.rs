@@ -69,9 +69,9 @@ impl Former {
     /// The fate if this cluster has gone on without the member.
     fn according_to(&self, cluster: ClusterId, forced: Epoch, roster: Option<&Roster>) -> Fate {
         if let Some(verdict) = roster.and_then(|roster| roster.verdict_on(&self.id)) {
-            return self.given(verdict.reach);
+            return self.given_since(verdict.cluster, verdict.forced, verdict.reach);
         }
-        let was_lossless = cluster == self.cluster && forced <= self.epoch;
+        let was_lossless = self.knows(cluster, forced);
         match self.cause {
             Cause::Removed | Cause::Uploaded if was_lossless => Fate::Erase(Proof::TakenOver),
             Cause::RemovedWithSoleCopies if was_lossless => Fate::SetAside(Unsaved {
@@ -90,17 +90,27 @@ impl Former {
             return has_waited.then(|| self.given(Reach::default()));
         }
         if let Some(verdict) = roster.verdict_on(&self.id) {
-            return Some(self.given(verdict.reach));
+            return Some(self.given_since(verdict.cluster, verdict.forced, verdict.reach));
         }
         if !has_waited && !roster.is_closed() && !roster.predecessors.contains(&self.cluster) {
             return None;
         }
-        let was_lossless = roster.cluster == self.cluster && roster.forced <= self.epoch;
-        Some(self.given(if was_lossless {
-            head.reach
+        Some(self.given_since(roster.cluster, roster.forced, head.reach))
+    }
+
+    /// Whether the member has taken this epoch of this cluster.
+    fn knows(&self, cluster: ClusterId, epoch: Epoch) -> bool {
+        cluster == self.cluster && epoch <= self.epoch
+    }
+
+    /// The fate by the reach of an archive. That proves nothing to a member which has missed a recovery before it: the
+    /// archive has gone on without the writes that the recovery gave up.
+    fn given_since(&self, cluster: ClusterId, forced: Epoch, reach: Reach) -> Fate {
+        if self.knows(cluster, forced) {
+            self.given(reach)
         } else {
-            Reach::default()
-        }))
+            self.given(Reach::default())
+        }
     }
 
     /// The fate if the cluster has all writes up to these times that a majority of their owners had.

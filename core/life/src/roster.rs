@@ -72,6 +72,10 @@ pub struct Verdict {
     pub dead: BTreeSet<String>,
     /// Their later writes may be lost.
     pub reach: Reach,
+    /// Their cluster.
+    pub cluster: ClusterId,
+    /// Its [`Roster::forced`] before the decision. The reach does not cover the writes that this has given up.
+    pub forced: Epoch,
 }
 
 /// The cluster that owns an archive, and its members.
@@ -211,8 +215,7 @@ impl Roster {
         if !self.time_left(needed).is_zero() {
             return false;
         }
-        let dead = needed.keys().cloned().collect();
-        self.verdict = Some(Verdict { dead, reach });
+        self.verdict = Some(self.condemn(needed.keys().cloned().collect(), reach));
         self.members
             .retain(|member| !needed.contains_key(&member.id));
         self.claim = None;
@@ -242,9 +245,18 @@ impl Roster {
         *self = Self {
             cluster,
             predecessors,
-            verdict: Some(Verdict { dead, reach }),
+            verdict: Some(self.condemn(dead, reach)),
             ..Self::default()
         };
         true
+    }
+
+    fn condemn(&self, dead: BTreeSet<String>, reach: Reach) -> Verdict {
+        Verdict {
+            dead,
+            reach,
+            cluster: self.cluster,
+            forced: self.forced,
+        }
     }
 }

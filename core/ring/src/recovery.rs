@@ -58,6 +58,8 @@ pub struct Recovery {
     pub base: Epoch,
     /// The shards that get their data from the archive. `None` without an archive.
     pub loading: Option<BTreeSet<ShardId>>,
+    /// Their owners that have not answered, and may have more than the archive.
+    pub unheard: BTreeSet<NodeNumber>,
     /// A time above all versions that the dead may have issued.
     pub floor: Time,
 }
@@ -182,6 +184,25 @@ impl Topology {
         shards.retain(|shard| {
             self.owners_of(*shard)
                 .is_some_and(|owners| !owners.contains(&member))
+        });
+        shards
+    }
+
+    /// A member's shards that have lost their owners since an earlier topology, and of which it may have more than they
+    /// have now. Their next owners may have begun empty, and it may be one of them.
+    #[must_use]
+    pub fn lost_meanwhile(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
+        // A recovery compares the archive with all present owners that answer. In further epochs, a shard may have moved.
+        let was_unheard = self.unheard.get(&member) > before.unheard.get(&member);
+        let has_missed_epochs =
+            self.forced > before.epoch && self.forced.number > before.epoch.number + 1;
+        if !was_unheard && !has_missed_epochs {
+            return BTreeSet::new();
+        }
+        let mut shards = before.shards_of(member);
+        shards.retain(|shard| {
+            self.loaded.get(shard) > before.loaded.get(shard)
+                || self.lost.contains(&shard.partition)
         });
         shards
     }
@@ -380,6 +401,7 @@ impl NextEpoch {
         // Data may exist from now on.
         next.sealed = true;
         next.loading.extend(loading);
+        next.note_unheard(&recovery.unheard);
         let floor_ms = recovery.floor.unix_ms();
         next.loaded
             .retain(|_, floor| floor.unix_ms().saturating_add(REMEMBERED_MS) > floor_ms);
@@ -392,6 +414,17 @@ impl NextEpoch {
             }
         }
         Ok(next.0)
+    }
+
+    fn note_unheard(&mut self, owners: &BTreeSet<NodeNumber>) {
+        let Topology {
+            unheard,
+            members,
+            epoch,
+            ..
+        } = &mut self.0;
+        unheard.extend(owners.iter().map(|owner| (*owner, *epoch)));
+        unheard.retain(|owner, _| members.contains_key(owner));
     }
 
     /// Notes which shards of caches must be emptied, because their remaining or next owners may have replaced values.

@@ -160,6 +160,8 @@ pub struct Topology {
     /// The shards of recent recoveries, each with a time above its earlier versions. They do not know the outcomes of
     /// requests from before it.
     pub loaded: BTreeMap<ShardId, Time>,
+    /// The members that did not answer when shards of theirs were to be loaded, each with the last such epoch.
+    pub unheard: BTreeMap<NodeNumber, Epoch>,
     /// The last epoch that has removed a member whose writes the others may have lacked.
     pub forced: Epoch,
     /// The first cluster that has had this data: this one, unless it was restored from its archive.
@@ -262,6 +264,7 @@ impl Topology {
             emptying: BTreeSet::new(),
             waived: BTreeSet::new(),
             loaded: BTreeMap::new(),
+            unheard: BTreeMap::new(),
             forced: Epoch::default(),
             origin: cluster,
             generation: 1,

@@ -287,6 +287,8 @@ fn full_roster(epoch: Epoch) -> life::Roster {
                 strong_ms: 23,
                 eventual_ms: 24,
             },
+            cluster: ClusterId([25; 16]),
+            forced: epoch,
         }),
     }
 }

@@ -120,6 +120,8 @@ impl HeadWriter {
         if current >= majority(topology.voters.len()) {
             return Ok(());
         }
+        // The dead of an unfinished recovery may still answer.
+        old_ids.retain(|id| head.restore.is_none() || head.roster.verdict_on(id).is_none());
         if old_ids.is_empty() {
             let text = "no majority of the voters has answered: check the members with \"ringkeep status\"";
             return Err(Error::new(ErrorKind::QuorumUnavailable, text));

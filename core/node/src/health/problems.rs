@@ -218,7 +218,7 @@ impl ProblemMonitor {
             found.insert(ProblemKind::DiskFailing, DISK_FAILING.to_owned());
         } else if self.engine.is_hanging() {
             let text = "the disk does not answer: other nodes take over the writes of this one, if there are \
-                any. Check the disk";
+                any. Check the disk. If it stays so, replace the node";
             found.insert(ProblemKind::DiskHanging, text.to_owned());
         }
         if let Some(text) = self.clock.problem() {

@@ -46,7 +46,10 @@ impl NodeTopology {
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
-        shards.extend(self.lost_meanwhile(&before, next));
+        let lost = self
+            .select_shards(next, Topology::lost_meanwhile)
+            .into_iter();
+        shards.extend(lost.filter(|shard| self.is_present_owner(&before, *shard)));
         // The intact records of a damaged replica may be the only copies, and another owner's are about to replace them.
         let waived = next.waived.difference(&before.waived).copied();
         shards.extend(
@@ -58,22 +61,6 @@ impl NodeTopology {
         self.set_aside
             .save_shards(&self.engine, self.id.clone(), shards)
             .await
-    }
-
-    /// This member's shards that have lost their owners in epochs which it has missed. Their next owners may have begun
-    /// empty, and it may be one of them.
-    fn lost_meanwhile(&self, before: &Topology, next: &Topology) -> BTreeSet<ShardId> {
-        // To lose this member's copy, a shard must first have moved away.
-        if next.forced <= before.epoch || next.forced.number <= before.epoch.number + 1 {
-            return BTreeSet::new();
-        }
-        let mut shards = self.select_shards(next, |_, before, me| before.shards_of(me));
-        shards.retain(|shard| {
-            let is_loaded = next.loaded.get(shard) > before.loaded.get(shard);
-            let is_lost = is_loaded || next.lost.contains(&shard.partition);
-            is_lost && self.is_present_owner(before, *shard)
-        });
-        shards
     }
 
     /// A next owner does not count, because a change of plans may end its move at any time.

@@ -166,9 +166,16 @@ impl NodeTopology {
         let is_relied_on = |me| !next.is_gone(me) && next.gives_back(&before, me);
         if self.standing.life.config.has_archive && me.or(self.number()).is_some_and(is_relied_on) {
             // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
-            let text =
-                "a recovery relies on data that this node has dropped since, so remove it by force";
-            return Err(self.end_membership(text));
+            let text = "a recovery relies on data that this node has dropped since";
+            if self.standing.removal().is_none() {
+                let next_step = if self.standing.life.config.is_ephemeral {
+                    ""
+                } else {
+                    ": remove it by force"
+                };
+                notice::warn(&format!("{text}, so it gives up its membership{next_step}"));
+            }
+            return Err(self.end_membership(&format!("{text}, so remove it by force")));
         }
         let Some(me) = me else {
             return Ok(());

@@ -58,6 +58,7 @@ extensible! {
         uses_redis,
         upgrade_waited_ms,
         waived: (SHARDS_MAX, ()),
+        unheard: (MEMBERS_MAX, (), ()),
     }
     check Topology::validate
 }

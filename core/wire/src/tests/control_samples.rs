@@ -171,6 +171,7 @@ pub(super) fn topology() -> Topology {
             Time(76),
         )]
         .into(),
+        unheard: [(NodeNumber(1), EARLIER)].into(),
         forced: EARLIER,
         origin: CLUSTER,
         generation: 1,

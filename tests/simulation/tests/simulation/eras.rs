@@ -80,6 +80,52 @@ fn kept_disks_set_aside_the_buckets_that_a_recovery_has_undone() {
 }
 
 #[test]
+fn a_later_verdict_does_not_cover_the_bucket_that_a_recovery_has_undone() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        let ids = [1, 2].map(|replica| app.node(replica).id());
+        app.journal.set_load(Load::Idle);
+        app.node(0).wait_archived(None).await.unwrap();
+        app.split_off(&[0]);
+        app.cut_off_bucket(1, true);
+        app.cut_off_bucket(2, true);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        app.node(1).create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 5).await;
+        app.node(1)
+            .bucket("late")
+            .put("key", "value")
+            .await
+            .unwrap();
+        app.lose(&[1, 2]);
+        app.network.heal_all();
+        app.node(0).recover().await.unwrap();
+        app.cut_off_bucket(1, false);
+        app.cut_off_bucket(2, false);
+        let undone_ms = app.head().await.time.unix_ms();
+        app.start(1).await;
+        app.env.sleep(SECOND * 180).await;
+        app.lose(&[1]);
+        app.node(0).recover().await.unwrap();
+        for id in &ids {
+            app.node(0).remove(id, true).await.unwrap();
+        }
+        let verdict = app.head().await.roster.verdict_on(&ids[1]).cloned();
+        assert!(verdict.unwrap().reach.strong_ms > undone_ms + 60_000);
+        app.configure(|settings| settings.ephemeral = true);
+        app.start(2).await;
+        app.env.sleep(SECOND * 90).await;
+        let names_it = |line: &String| {
+            line.contains(&format!("{} has set aside", ids[1])) && line.contains("\"late\"")
+        };
+        assert!(
+            notices::lines().iter().any(names_it),
+            "{:?}",
+            notices::lines()
+        );
+    });
+}
+
+#[test]
 fn a_restart_after_recover_gives_the_dead_no_votes() {
     Deployment::run_archived(1, 3, keep_disks, async |app| {
         let dead = app.node(2).id();

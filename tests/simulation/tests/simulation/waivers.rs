@@ -348,6 +348,32 @@ fn no_shard_is_loaded_over_a_survivor_that_does_not_answer() {
     );
 }
 
+/// The owner misses no epoch but that of the removal.
+#[test]
+fn an_owner_sets_aside_the_shards_that_an_operator_has_loaded_over_it() {
+    Deployment::run_archived(0, 7, keep_disks, async |app| {
+        let owners @ [first, second, silent] = owners(app);
+        let ids = owners.map(|owner| app.node(owner).id());
+        let mut others = app.running();
+        others.retain(|replica| !owners.contains(replica));
+        let operator = app.node(others[0]);
+        allow_usual_loss(app).await;
+        app.lose(&[first, second]);
+        app.env.sleep(SECOND * 5).await;
+        operator.remove(&ids[0], true).await.unwrap();
+        app.env.sleep(SECOND * 30).await;
+        app.kill(silent);
+        app.env.sleep(SECOND * 5).await;
+        operator.remove(&ids[1], true).await.unwrap();
+        app.start(silent).await;
+        app.env.sleep(SECOND * 30).await;
+        let log = notices::lines().join("\n");
+        assert!(log.contains("an owner that does not answer"), "{log}");
+        assert!(log.contains(&format!("{} has set aside", ids[2])), "{log}");
+        check_data_and_archive(app).await;
+    });
+}
+
 /// The member that has written a verdict dies. The others apply it to a topology that it has not seen.
 #[test]
 fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {

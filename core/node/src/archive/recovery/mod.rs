@@ -47,8 +47,7 @@ pub(crate) struct Plan {
     is_damaged: bool,
     /// The other members that do not answer, and stay members.
     absent: BTreeSet<NodeNumber>,
-    /// Whether an owner that does not answer may have more than the archive, which a load would overwrite.
-    has_unheard_owner: bool,
+
     /// The ids of the dead.
     dead: BTreeSet<String>,
 }
@@ -428,12 +427,12 @@ impl Plan {
             .iter()
             .filter_map(|node| topology.members.get(node));
         let ids = members.map(|member| member.id.clone()).collect();
-        let mut has_unheard_owner = false;
+
         if let (Some(writer), Some(head)) = (HeadWriter::of(core), &head) {
             let loading = writer
                 .shards_to_load(&topology, reports, head, &recovery.lost)
                 .await?;
-            has_unheard_owner = loading.values().any(|unheard| !unheard.is_empty());
+            recovery.unheard = loading.values().flatten().copied().collect();
             recovery.loading = Some(loading.into_keys().collect());
             // An earlier floor may have lifted the versions above the clocks.
             let lifted_ms = head
@@ -464,14 +463,14 @@ impl Plan {
             head,
             is_damaged: core.archive_status.damage().is_some(),
             absent: BTreeSet::new(),
-            has_unheard_owner,
+
             dead: ids,
         })
     }
 
     /// Only an operator may load a shard over an owner that has not answered. Otherwise, a claim must find it dead.
     fn check_heard(&self) -> Result<()> {
-        if self.has_unheard_owner {
+        if !self.recovery.unheard.is_empty() {
             return Err(overtaken(
                 "a remaining owner does not answer, and may have more than the archive",
             ));

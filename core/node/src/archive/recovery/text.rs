@@ -51,8 +51,9 @@ impl fmt::Display for Plan {
         if !buckets.is_empty() && !self.absent.is_empty() {
             f.write_str(". Further members do not answer, and count as lost here")?;
         }
-        if self.has_unheard_owner {
-            f.write_str(". The archive replaces the data of an owner that does not answer: start it first, if you can")?;
+        if !self.recovery.unheard.is_empty() {
+            f.write_str(". The archive replaces the data of an owner that does not answer: start it first, if you can. \
+                Otherwise it sets that data aside when it returns")?;
         }
         for (id, shards) in buckets {
             let bucket = &self.topology.buckets[&id];
