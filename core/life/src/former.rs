@@ -98,9 +98,10 @@ impl Former {
         Some(self.given_since(roster.cluster, roster.forced, head.reach))
     }
 
-    /// Whether the member has taken this epoch of this cluster.
+    /// Whether the member has taken this epoch of this cluster, and has stayed in its era. A higher one may have competed
+    /// with it.
     fn knows(&self, cluster: ClusterId, epoch: Epoch) -> bool {
-        cluster == self.cluster && epoch <= self.epoch
+        cluster == self.cluster && epoch.era == self.epoch.era && epoch <= self.epoch
     }
 
     /// The fate by the reach of an archive. That proves nothing to a member which has missed a recovery before it: the
@@ -125,5 +126,24 @@ impl Former {
             strong_since_ms: Some(reach.strong_ms),
             eventual_since_ms: Some(eventual_ms),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_of_a_competing_era_erases_nothing() {
+        let former = Former {
+            id: "a".to_owned(),
+            cluster: ClusterId::default(),
+            epoch: Epoch { era: 2, number: 9 },
+            cause: Cause::Removed,
+        };
+        let fate = |era| former.according_to(former.cluster, Epoch { era, number: 5 }, None);
+        assert_eq!(fate(2), Fate::Erase(Proof::TakenOver));
+        assert_eq!(fate(1), Fate::SetAside(Unsaved::ALL));
+        assert_eq!(fate(3), Fate::SetAside(Unsaved::ALL));
     }
 }

@@ -71,6 +71,8 @@ pub struct Deployment {
     pub network: MemoryNetwork,
     /// Time since the start.
     pub stopwatch: Stopwatch,
+    /// The wall clock of all replicas.
+    pub clock: Arc<SkewedClock>,
     /// The bucket of the replicas that have the setting `archive`.
     pub objects: Arc<MemoryObjects>,
     /// The writes that replicas have set aside in their directories.
@@ -121,6 +123,7 @@ impl Deployment {
                 objects: MemoryObjects::new(&env, seed),
                 set_aside: MemoryObjects::new(&env, seed),
                 journal: Journal::new(&stopwatch),
+                clock: Arc::new(SkewedClock::new(stopwatch.clone())),
                 env,
                 network,
                 stopwatch,
@@ -293,7 +296,7 @@ impl Deployment {
             self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
         let is_upgraded = self.state.lock().is_upgraded;
         let env = || {
-            let clock = Arc::new(SkewedClock::new(self.stopwatch.clone()));
+            let clock = Arc::clone(&self.clock);
             Env::new(
                 self.env.handle().clone(),
                 clock,

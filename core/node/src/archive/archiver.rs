@@ -347,9 +347,20 @@ impl Archiver {
             let reached = self.progress.change(|progress| progress.of(kind).time_ms);
             let time_ms = time_of(head, kind);
             if time_ms.is_some() {
-                *time_ms = reached.max(*time_ms);
+                self.advance(time_ms, reached);
             }
         }
+    }
+
+    /// Raises a time in the head. It also replaces one in the future, whose clock has been corrected since.
+    fn advance(&self, time_ms: &mut Option<u64>, reached: Option<u64>) {
+        let latest_ms = self
+            .core
+            .env
+            .unix_ms()
+            .saturating_add(self.core.settings.limits.clock_skew_ms);
+        let plausible = time_ms.filter(|time_ms| *time_ms <= latest_ms);
+        *time_ms = reached.max(plausible).or(*time_ms);
     }
 
     /// Writes the head if nothing else has for a while, so that its times show what a recovery would lose.
@@ -506,8 +517,7 @@ impl Archiver {
         if upload.has_changes() || is_demanded || completes_base || !is_described {
             let record_time = |head: &mut Head| {
                 self.renew_times(head);
-                let time_ms = time_of(head, kind);
-                *time_ms = reached.time_ms.max(*time_ms);
+                self.advance(time_of(head, kind), reached.time_ms);
                 Ok(())
             };
             upload.commit(&record_time).await?;

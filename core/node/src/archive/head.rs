@@ -216,10 +216,14 @@ impl HeadWriter {
         head.roster
             .describe(topology.epoch, topology.forced, members);
         self.note_returns(head, &topology);
-        head.roster.worked_ms = head.roster.worked_ms.max(life.look(Life::worked_ms));
+        let has_majorities = life.look(Life::has_majorities);
+        let worked_ms = life.look(Life::worked_ms);
+        // The present time also replaces a later one, whose clock has been corrected since.
+        if has_majorities || worked_ms > head.roster.worked_ms {
+            head.roster.worked_ms = worked_ms;
+        }
         if life.phase() != Phase::Yielding {
-            head.roster
-                .note_write(&identity.id, life.look(Life::has_majorities));
+            head.roster.note_write(&identity.id, has_majorities);
         }
         Ok(())
     }

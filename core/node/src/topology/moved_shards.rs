@@ -46,10 +46,8 @@ impl NodeTopology {
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
-        let lost = self
-            .select_shards(next, Topology::lost_meanwhile)
-            .into_iter();
-        shards.extend(lost.filter(|shard| self.is_present_owner(&before, *shard)));
+        // A next owner may have missed the end of its move, so it counts here.
+        shards.extend(self.select_shards(next, Topology::lost_meanwhile));
         // The intact records of a damaged replica may be the only copies, and another owner's are about to replace them.
         let waived = next.waived.difference(&before.waived).copied();
         shards.extend(

@@ -17,7 +17,7 @@ use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::STRONG;
 use ringkeep_simulation::notices;
 
-use crate::archive::{SECOND, allow_usual_loss, keep_disks};
+use crate::archive::{SECOND, allow_usual_loss, keep_disks, with_three};
 use crate::planted::is_caught;
 use crate::seeds::{on_all_threads, seeds};
 
@@ -371,6 +371,27 @@ fn an_owner_sets_aside_the_shards_that_an_operator_has_loaded_over_it() {
         assert!(log.contains("an owner that does not answer"), "{log}");
         assert!(log.contains(&format!("{} has set aside", ids[2])), "{log}");
         check_data_and_archive(app).await;
+    });
+}
+
+#[test]
+fn clocks_that_were_once_ahead_hold_up_no_recovery() {
+    with_three(async |app| {
+        let span = app.span().await;
+        app.clock.set_ahead_ms(3_600_000);
+        app.env.sleep(SECOND * 60).await;
+        app.clock.set_ahead_ms(0);
+        app.env.sleep(SECOND * 90).await;
+        let head = app.head().await;
+        let reach = head.reach();
+        let latest_ms = reach
+            .strong_ms
+            .max(reach.eventual_ms)
+            .max(head.roster.worked_ms);
+        assert!(latest_ms <= head.written_ms, "{reach:?}");
+        allow_usual_loss(app).await;
+        app.lose(&[0, 1]);
+        app.await_recovery(span).await;
     });
 }
 
