@@ -152,7 +152,8 @@ fn put_roster(out: &mut Vec<u8>, roster: &Roster) {
         out.number(verdict.reach.strong_ms);
         out.number(verdict.reach.eventual_ms);
         out.bytes(&verdict.cluster.0);
-        put_epoch(out, verdict.forced);
+        put_epoch(out, *verdict.epochs.start());
+        put_epoch(out, *verdict.epochs.end());
     });
 }
 
@@ -196,7 +197,7 @@ fn verdict(input: &mut Decoder) -> Result<Verdict> {
             eventual_ms: input.number()?,
         },
         cluster: ClusterId(input.array()?),
-        forced: epoch(input)?,
+        epochs: epoch(input)?..=epoch(input)?,
     })
 }
 

@@ -1,5 +1,7 @@
 //! Decides what becomes of the directory of a former member: whether the cluster has its writes, or which it may lack.
 
+use std::ops::RangeInclusive;
+
 use crate::{Admission, HeadView, Proof, Reach, Roster, Unsaved};
 use ringkeep_base::{ClusterId, Epoch};
 
@@ -69,9 +71,11 @@ impl Former {
     /// The fate if this cluster has gone on without the member.
     fn according_to(&self, cluster: ClusterId, forced: Epoch, roster: Option<&Roster>) -> Fate {
         if let Some(verdict) = roster.and_then(|roster| roster.verdict_on(&self.id)) {
-            return self.given_since(verdict.cluster, verdict.forced, verdict.reach);
+            return self.by_archive(verdict.cluster, &verdict.epochs, verdict.reach);
         }
-        let was_lossless = self.knows(cluster, forced);
+        // A higher era has competed with that of the cluster.
+        let is_same_era = cluster == self.cluster && forced.era == self.epoch.era;
+        let was_lossless = is_same_era && forced <= self.epoch;
         match self.cause {
             Cause::Removed | Cause::Uploaded if was_lossless => Fate::Erase(Proof::TakenOver),
             Cause::RemovedWithSoleCopies if was_lossless => Fate::SetAside(Unsaved {
@@ -90,24 +94,17 @@ impl Former {
             return has_waited.then(|| self.given(Reach::default()));
         }
         if let Some(verdict) = roster.verdict_on(&self.id) {
-            return Some(self.given_since(verdict.cluster, verdict.forced, verdict.reach));
+            return Some(self.by_archive(verdict.cluster, &verdict.epochs, verdict.reach));
         }
         if !has_waited && !roster.is_closed() && !roster.predecessors.contains(&self.cluster) {
             return None;
         }
-        Some(self.given_since(roster.cluster, roster.forced, head.reach))
+        Some(self.by_archive(roster.cluster, &roster.epochs(), head.reach))
     }
 
-    /// Whether the member has taken this epoch of this cluster, and has stayed in its era. A higher one may have competed
-    /// with it.
-    fn knows(&self, cluster: ClusterId, epoch: Epoch) -> bool {
-        cluster == self.cluster && epoch.era == self.epoch.era && epoch <= self.epoch
-    }
-
-    /// The fate by the reach of an archive. That proves nothing to a member which has missed a recovery before it: the
-    /// archive has gone on without the writes that the recovery gave up.
-    fn given_since(&self, cluster: ClusterId, forced: Epoch, reach: Reach) -> Fate {
-        if self.knows(cluster, forced) {
+    /// The fate by the reach of an archive, which holds only for the members of these epochs.
+    fn by_archive(&self, cluster: ClusterId, epochs: &RangeInclusive<Epoch>, reach: Reach) -> Fate {
+        if cluster == self.cluster && epochs.contains(&self.epoch) {
             self.given(reach)
         } else {
             self.given(Reach::default())

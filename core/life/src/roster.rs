@@ -5,6 +5,7 @@
 //! *verdict* declares them dead.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use ringkeep_base::{ClusterId, Epoch};
@@ -74,8 +75,8 @@ pub struct Verdict {
     pub reach: Reach,
     /// Their cluster.
     pub cluster: ClusterId,
-    /// Its [`Roster::forced`] before the decision. The reach does not cover the writes that this has given up.
-    pub forced: Epoch,
+    /// Its [`Roster::epochs`] before the decision.
+    pub epochs: RangeInclusive<Epoch>,
 }
 
 /// The cluster that owns an archive, and its members.
@@ -125,6 +126,13 @@ impl Roster {
                 .members
                 .iter()
                 .all(|member| member.closed_start.is_some())
+    }
+
+    /// The epochs for whose members the reach of the archive holds. A recovery may have given up the writes of an earlier
+    /// one, and a later one may have buckets that the archive does not know.
+    #[must_use]
+    pub fn epochs(&self) -> RangeInclusive<Epoch> {
+        self.forced..=self.epoch
     }
 
     /// The last verdict, if it has declared this member dead.
@@ -256,7 +264,7 @@ impl Roster {
             dead,
             reach,
             cluster: self.cluster,
-            forced: self.forced,
+            epochs: self.epochs(),
         }
     }
 }

@@ -288,7 +288,7 @@ fn full_roster(epoch: Epoch) -> life::Roster {
                 eventual_ms: 24,
             },
             cluster: ClusterId([25; 16]),
-            forced: epoch,
+            epochs: Epoch::default()..=epoch,
         }),
     }
 }

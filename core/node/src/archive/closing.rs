@@ -136,9 +136,16 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
             }
         }
         if head.roster.is_closed() && head.restore.is_none() {
-            let now_ms = Some(writer.core.env.unix_ms());
-            head.strong_ms = now_ms.max(head.strong_ms);
-            head.eventual_ms = now_ms.max(head.eventual_ms);
+            // The others have raised their watermarks when they closed. They may have served again since, without the archive.
+            let others = head
+                .roster
+                .members
+                .iter()
+                .filter(|member| member.id != identity.id);
+            let closes = others.map(|member| member.watermark_ms);
+            let first_ms = Some(closes.fold(writer.core.env.unix_ms(), u64::min));
+            head.strong_ms = first_ms.max(head.strong_ms);
+            head.eventual_ms = first_ms.max(head.eventual_ms);
         }
         Ok(())
     };

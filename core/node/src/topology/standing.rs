@@ -155,29 +155,25 @@ impl NodeTopology {
     /// Notes a departure of this node in the batch that stores the next topology.
     ///
     /// # Errors
-    /// `Closed` if this node was removed, or lacks archived data that a new era relies on. It must not take that topology:
+    /// `Closed` if this node was removed, or cannot fill the place that a new era gives back to it. It must not take that topology:
     /// its engines would drop their replicas, or count with empty ones.
     pub(super) fn note_departure(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
         let Some(before) = self.current() else {
             return Ok(());
         };
-        let me = before.member_with_id(&self.id).map(|member| member.number);
-        // A node that has left is no member of `before`, but an era may undo that.
-        let is_relied_on = |me| !next.is_gone(me) && next.gives_back(&before, me);
-        if self.standing.life.config.has_archive && me.or(self.number()).is_some_and(is_relied_on) {
-            // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
-            let text = "a recovery relies on data that this node has dropped since";
+        if self.is_relied_on_in_vain(&before, next) {
+            let text = "a recovery relies on data or a place that this node has given up since";
             if self.standing.removal().is_none() {
                 let next_step = if self.standing.life.config.is_ephemeral {
                     ""
                 } else {
                     ": remove it by force"
                 };
-                notice::warn(&format!("{text}, so it gives up its membership{next_step}"));
+                notice::warn(&format!("{text}, so it ends its membership{next_step}"));
             }
             return Err(self.end_membership(&format!("{text}, so remove it by force")));
         }
-        let Some(me) = me else {
+        let Some(me) = before.member_with_id(&self.id).map(|member| member.number) else {
             return Ok(());
         };
         if !next.is_gone(me) {
@@ -200,6 +196,22 @@ impl NodeTopology {
             return Ok(());
         }
         Err(self.end_membership("this node was removed from the cluster"))
+    }
+
+    /// Whether a new era gives this node a place back that it cannot fill.
+    fn is_relied_on_in_vain(&self, before: &Topology, next: &Topology) -> bool {
+        let member = before.member_with_id(&self.id);
+        let Some(me) = member.map(|member| member.number).or(self.number()) else {
+            return false;
+        };
+        if next.epoch.era == before.epoch.era || next.is_gone(me) {
+            return false;
+        }
+        if before.is_gone(me) || self.standing.has_left() {
+            return true;
+        }
+        // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
+        self.standing.life.config.has_archive && next.gives_back(before, me)
     }
 
     fn end_membership(&self, cause: &str) -> Error {

@@ -5,7 +5,7 @@ use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::Load;
 use ringkeep_simulation::notices;
 
-use crate::archive::{SECOND, keep_disks};
+use crate::archive::{SECOND, keep_disks, with_three};
 use crate::life::notes;
 use crate::seeds::{on_all_threads, seeds};
 
@@ -122,6 +122,35 @@ fn a_later_verdict_does_not_cover_the_bucket_that_a_recovery_has_undone() {
             "{:?}",
             notices::lines()
         );
+    });
+}
+
+/// The reach is raised here as by survivors that have the majorities of all strong shards which they know.
+#[test]
+fn a_verdict_does_not_cover_a_bucket_that_the_archive_has_never_known() {
+    with_three(async |app| {
+        let id = app.node(1).id();
+        app.journal.set_load(Load::Idle);
+        app.split_off(&[0]);
+        app.cut_off_bucket(1, true);
+        app.cut_off_bucket(2, true);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        app.node(1).create_bucket(late).await.unwrap();
+        app.env.sleep(SECOND * 5).await;
+        app.node(1)
+            .bucket("late")
+            .put("key", "value")
+            .await
+            .unwrap();
+        app.env.sleep(SECOND * 120).await;
+        app.change_head(&|head| head.strong_ms = Some(head.written_ms))
+            .await;
+        app.node(0).recover().await.unwrap();
+        app.cut_off_bucket(1, false);
+        app.env.sleep(SECOND * 60).await;
+        let log = notices::lines();
+        let names_it = |line: &String| line.contains(&id) && line.contains("\"late\"");
+        assert!(log.iter().any(names_it), "{log:?}");
     });
 }
 

@@ -395,6 +395,24 @@ fn clocks_that_were_once_ahead_hold_up_no_recovery() {
     });
 }
 
+#[test]
+fn the_last_member_to_close_does_not_vouch_for_those_that_serve_again() {
+    Deployment::run_archived(0, 3, keep_disks, async |app| {
+        app.stop(&[1, 2]).await;
+        let closed_ms = app.head().await.written_ms;
+        app.isolate(0, &[1, 2]);
+        for replica in [1, 2] {
+            app.cut_off_bucket(replica, true);
+            app.start(replica).await;
+        }
+        app.env.sleep(SECOND * 120).await;
+        app.stop(&[0]).await;
+        let head = app.head().await;
+        assert!(head.roster.is_closed());
+        assert!(head.reach().strong_ms <= closed_ms + 5_000);
+    });
+}
+
 /// The member that has written a verdict dies. The others apply it to a topology that it has not seen.
 #[test]
 fn a_verdict_loads_the_shards_that_are_lost_when_it_is_applied() {
