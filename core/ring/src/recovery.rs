@@ -248,6 +248,13 @@ impl Topology {
         gone.count() >= majority(owners.len())
     }
 
+    /// Whether the voters lack a majority without these members.
+    #[must_use]
+    pub fn lacks_voters(&self, missing: &BTreeSet<NodeNumber>) -> bool {
+        let voters = self.voters.iter().filter(|voter| !missing.contains(voter));
+        voters.count() < majority(self.voters.len())
+    }
+
     /// The consequences if these members never answer again.
     #[must_use]
     pub fn loss(&self, missing: &BTreeSet<NodeNumber>) -> Loss {
@@ -257,9 +264,8 @@ impl Topology {
     /// Like `loss`, but an owner is no survivor if it reports that it may lack data.
     #[must_use]
     pub fn loss_by(&self, missing: &BTreeSet<NodeNumber>, reports: &Reports) -> Loss {
-        let voters = self.voters.iter().filter(|voter| !missing.contains(voter));
         let mut loss = Loss {
-            lacks_voters: voters.count() < majority(self.voters.len()),
+            lacks_voters: self.lacks_voters(missing),
             ..Loss::default()
         };
         for (shard, owners) in self.lost_shards_by(missing, reports) {

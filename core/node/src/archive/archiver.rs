@@ -473,6 +473,16 @@ impl Archiver {
         }
     }
 
+    fn check_voters_answer(&self) -> Result<()> {
+        let topology = self.writer.topology()?;
+        if topology.lacks_voters(&self.core.topology.missed_members(&topology)) {
+            let text =
+                "no majority of the voters answers: check the members with \"ringkeep status\"";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        Ok(())
+    }
+
     /// Archives all writes to the buckets of one kind that were acknowledged before this call. If a shard fails, the
     /// others are still archived.
     async fn pass(&self, kind: Kind, demand: u64, coverage: &mut Coverage) -> Result<()> {
@@ -487,7 +497,8 @@ impl Archiver {
             .core
             .topology
             .catch_up_or_refuse(base.roster.epoch)
-            .await;
+            .await
+            .and_then(|()| self.check_voters_answer());
         let trust = self.trust.get();
         let mut upload = Upload::new(&self.writer, Arc::clone(&base));
         match kind {
@@ -495,7 +506,7 @@ impl Archiver {
             Kind::Eventual => eventual::add_acknowledged(&self.writer, &mut upload, &trust).await?,
         }
         if caught_up.is_err() {
-            // The other side of a split has gone on. It may have buckets that this one does not know.
+            // The other side of a split has gone on, or can do so. It may have buckets that this one does not know.
             if upload.has_changes() {
                 upload.commit(&|_| Ok(())).await?;
             }

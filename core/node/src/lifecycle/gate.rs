@@ -126,7 +126,7 @@ impl ShutdownGate {
 
     /// Acts on a peer's word that this node is no longer a member. A node that leaves often learns of its end in this way.
     pub(crate) fn depart(&self, reason: &Error) {
-        if self.topology.standing.is_leaving() {
+        if self.topology.may_have_handed_over() {
             self.end_leave();
         } else {
             self.remove(reason);

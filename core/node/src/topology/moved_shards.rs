@@ -40,13 +40,15 @@ impl NodeTopology {
             return Ok(());
         };
         let mut shards = self.select_shards(next, Topology::moved_shards);
-        shards.retain(|shard| self.is_present_owner(&before, *shard));
+        // A change of plans may end the move to a next owner at any time. In epochs that it has missed, it may have taken over.
+        if next.epoch.number <= before.epoch.number + 1 {
+            shards.retain(|shard| self.is_present_owner(&before, *shard));
+        }
         if !shards.is_empty() {
             let doubtful = self.doubtful_members(&before, next);
             self.retain_unanswered(&mut shards, next, doubtful, peers)
                 .await;
         }
-        // A next owner may have missed the end of its move, so it counts here.
         shards.extend(self.select_shards(next, Topology::lost_meanwhile));
         // The intact records of a damaged replica may be the only copies, and another owner's are about to replace them.
         let waived = next.waived.difference(&before.waived).copied();
@@ -61,7 +63,6 @@ impl NodeTopology {
             .await
     }
 
-    /// A next owner does not count, because a change of plans may end its move at any time.
     fn is_present_owner(&self, topology: &Topology, shard: ShardId) -> bool {
         let (Some(bucket), Some(me)) = (topology.buckets.get(&shard.bucket), self.number()) else {
             return false;

@@ -191,11 +191,23 @@ impl NodeTopology {
         {
             self.standing.begin_leave();
         }
-        if self.standing.is_leaving() && !next.is_removed(me) && next.forced <= before.epoch {
+        if self.may_have_handed_over() && !next.is_removed(me) && next.forced <= before.epoch {
             marks::put_former(batch, Cause::HandedOver);
             return Ok(());
         }
         Err(self.end_membership("this node was removed from the cluster"))
+    }
+
+    /// Whether the end of this node's membership can be the end of its handover. That needs its own report that it owns
+    /// nothing any more. Otherwise, it was removed while it was leaving.
+    pub(crate) fn may_have_handed_over(&self) -> bool {
+        let has_data = |topology: Arc<Topology>| {
+            topology.sealed
+                && self
+                    .number()
+                    .is_some_and(|me| !topology.shards_of(me).is_empty())
+        };
+        self.standing.is_leaving() && !self.current().is_some_and(has_data)
     }
 
     /// Whether a new era gives this node a place back that it cannot fill.

@@ -125,7 +125,7 @@ fn a_later_verdict_does_not_cover_the_bucket_that_a_recovery_has_undone() {
     });
 }
 
-/// The reach is raised here as by survivors that have the majorities of all strong shards which they know.
+/// The reach is raised here as by survivors that have not yet noticed the split.
 #[test]
 fn a_verdict_does_not_cover_a_bucket_that_the_archive_has_never_known() {
     with_three(async |app| {

@@ -6,7 +6,7 @@ use std::panic::UnwindSafe;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use ringkeep::{AdminOperation, BucketChanges, Replicas};
+use ringkeep::{AdminOperation, BucketChanges, BucketSettings, Replicas};
 use ringkeep_archive::Restore;
 use ringkeep_ring::Recovery;
 
@@ -14,7 +14,7 @@ use ringkeep_base::planted::Bug;
 use ringkeep_base::{PartitionId, Time};
 
 use ringkeep_simulation::deployment::Deployment;
-use ringkeep_simulation::journal::STRONG;
+use ringkeep_simulation::journal::{Load, STRONG};
 use ringkeep_simulation::notices;
 
 use crate::archive::{SECOND, allow_usual_loss, keep_disks, with_three};
@@ -411,6 +411,46 @@ fn the_last_member_to_close_does_not_vouch_for_those_that_serve_again() {
         assert!(head.roster.is_closed());
         assert!(head.reach().strong_ms <= closed_ms + 5_000);
     });
+}
+
+#[test]
+fn a_member_that_is_declared_dead_while_it_leaves_sets_its_writes_aside() {
+    Deployment::run_archived(
+        0,
+        4,
+        |_| {},
+        async |app| {
+            let one = BucketSettings::named("one", Replicas::Count(1));
+            app.oldest().create_bucket(one).await.unwrap();
+            app.oldest().wait_archived(None).await.unwrap();
+            app.journal.set_load(Load::Idle);
+            let leaver = app.node(3);
+            let id = leaver.id();
+            let leave = leaver.start_task(AdminOperation::Leave { node_id: None });
+            let cut_off = async {
+                wait_for_a_while(app, &|| !leaver.topology().unwrap().departing.is_empty()).await;
+                app.split_off(&[3]);
+                app.cut_off_bucket(3, true);
+                app.list(3, false);
+            };
+            let (leave, ()) = join(leave, cut_off).await;
+            app.env.sleep(SECOND * 120).await;
+            let bucket = leaver.bucket("one");
+            let puts = (0..32).map(|key| bucket.put(format!("{key}"), "late").into_future());
+            assert!(join_all(puts).await.iter().any(Result::is_ok));
+            // No old connection brings it the topology.
+            app.lose(&[0, 1, 2]);
+            app.env.sleep(SECOND).await;
+            for replica in 0..3 {
+                app.start(replica).await;
+            }
+            app.network.heal_all();
+            app.env.sleep(SECOND * 90).await;
+            assert!(leave.unwrap().wait(None).await.is_err());
+            let log = notices::lines().join("\n");
+            assert!(log.contains(&format!("{id} has set aside")), "{log}");
+        },
+    );
 }
 
 /// The member that has written a verdict dies. The others apply it to a topology that it has not seen.

@@ -327,7 +327,7 @@ impl Plan {
                 dead.extend(member.ephemeral.then_some(member.number));
             }
         }
-        let needs_era = topology.loss(&absent).lacks_voters || above.era > topology.epoch.era;
+        let needs_era = topology.lacks_voters(&absent) || above.era > topology.epoch.era;
         if !needs_era && dead.is_empty() {
             // This fails with the reason why there is nothing to recover.
             topology.with_era(me, &reached)?;
@@ -370,7 +370,7 @@ impl Plan {
                 .iter()
                 .copied()
                 .filter(|voter| !reports.contains_key(voter));
-            if topology.loss(&absent.collect()).lacks_voters {
+            if topology.lacks_voters(&absent.collect()) {
                 return Err(overtaken(
                     "no majority of the voters can be reached: run \"ringkeep recover\" first",
                 ));
