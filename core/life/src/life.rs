@@ -52,6 +52,8 @@ pub struct Life {
     lacking: Duration,
     /// When this member last saw all majorities, in Unix milliseconds.
     worked_ms: u64,
+    /// The last such time in the directory.
+    noted_ms: u64,
     head: Option<Box<HeadView>>,
     access: Access,
     /// The duration of the last request for the head.
@@ -81,6 +83,7 @@ impl Life {
             view: None,
             lacking: Duration::ZERO,
             worked_ms: 0,
+            noted_ms: 0,
             head: None,
             access: Access::Unread,
             latency: Duration::ZERO,
@@ -343,6 +346,7 @@ impl Life {
             start,
             directory,
             worked_ms,
+            noted_ms: worked_ms,
             has_yielded: self.has_yielded,
             // They keep a node from founding the same needless cluster again.
             head: self.head.take(),
@@ -359,6 +363,8 @@ impl Life {
             self.lacking = Duration::ZERO;
         }
         self.view = Some(view);
+        // The clocks may have been corrected since.
+        self.worked_ms = self.worked_ms.min(now_ms);
         if self.has_majorities() {
             self.worked_ms = now_ms;
             self.voided = None;
@@ -432,7 +438,10 @@ impl Life {
         actions.extend(view.may_be_stranded.then_some(Action::Waive));
         let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
         let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;
-        if self.config.has_archive && is_lagging && self.has_majorities() {
+        // The clocks have been corrected since.
+        let is_noted_wrong = self.noted_ms > self.worked_ms;
+        if self.config.has_archive && (is_lagging || is_noted_wrong) && self.has_majorities() {
+            self.noted_ms = self.worked_ms;
             actions.push(Action::NoteWorked(self.worked_ms));
         }
         actions

@@ -192,17 +192,20 @@ impl Topology {
     /// have now. Their next owners may have begun empty, and it may be one of them.
     #[must_use]
     pub fn lost_meanwhile(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
-        // A recovery compares the archive with all present owners that answer. In further epochs, a shard may have moved.
-        let was_unheard = self.unheard.get(&member) > before.unheard.get(&member);
-        let has_missed_epochs =
-            self.forced > before.epoch && self.forced.number > before.epoch.number + 1;
-        if !was_unheard && !has_missed_epochs {
+        if self.forced <= before.epoch {
             return BTreeSet::new();
         }
+        // A recovery asks only the present owners that answer. In further epochs, a shard may have moved.
+        let was_unheard = self.unheard.get(&member) > before.unheard.get(&member);
+        let has_missed_epochs = self.forced.number > before.epoch.number + 1;
         let mut shards = before.shards_of(member);
         shards.retain(|shard| {
-            self.loaded.get(shard) > before.loaded.get(shard)
-                || self.lost.contains(&shard.partition)
+            let is_loaded = self.loaded.get(shard) > before.loaded.get(shard);
+            let is_lost = is_loaded || self.lost.contains(&shard.partition);
+            let is_next_owner = before
+                .present_owners(*shard)
+                .is_some_and(|owners| !owners.contains(&member));
+            is_lost && (was_unheard || has_missed_epochs || is_next_owner)
         });
         shards
     }

@@ -343,6 +343,9 @@ impl Archiver {
 
     /// Raises the times in a head to those that passes without changes have reached. Only a pass sets the first one.
     fn renew_times(&self, head: &mut Head) {
+        if self.is_in_future(head.roster.worked_ms) {
+            head.roster.worked_ms = self.core.life.look(Life::worked_ms);
+        }
         for kind in [Kind::Strong, Kind::Eventual] {
             let reached = self.progress.change(|progress| progress.of(kind).time_ms);
             let time_ms = time_of(head, kind);
@@ -352,14 +355,14 @@ impl Archiver {
         }
     }
 
-    /// Raises a time in the head. It also replaces one in the future, whose clock has been corrected since.
+    /// Whether a time comes from clocks that have been corrected since.
+    fn is_in_future(&self, time_ms: u64) -> bool {
+        time_ms.saturating_sub(self.core.env.unix_ms()) > self.core.settings.limits.clock_skew_ms
+    }
+
+    /// Raises a time in the head, or replaces one in the future.
     fn advance(&self, time_ms: &mut Option<u64>, reached: Option<u64>) {
-        let latest_ms = self
-            .core
-            .env
-            .unix_ms()
-            .saturating_add(self.core.settings.limits.clock_skew_ms);
-        let plausible = time_ms.filter(|time_ms| *time_ms <= latest_ms);
+        let plausible = time_ms.filter(|time_ms| !self.is_in_future(*time_ms));
         *time_ms = reached.max(plausible).or(*time_ms);
     }
 

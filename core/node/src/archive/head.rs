@@ -216,14 +216,10 @@ impl HeadWriter {
         head.roster
             .describe(topology.epoch, topology.forced, members);
         self.note_returns(head, &topology);
-        let has_majorities = life.look(Life::has_majorities);
-        let worked_ms = life.look(Life::worked_ms);
-        // The present time also replaces a later one, whose clock has been corrected since.
-        if has_majorities || worked_ms > head.roster.worked_ms {
-            head.roster.worked_ms = worked_ms;
-        }
+        head.roster.worked_ms = head.roster.worked_ms.max(life.look(Life::worked_ms));
         if life.phase() != Phase::Yielding {
-            head.roster.note_write(&identity.id, has_majorities);
+            head.roster
+                .note_write(&identity.id, life.look(Life::has_majorities));
         }
         Ok(())
     }

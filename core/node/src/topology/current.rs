@@ -85,7 +85,7 @@ pub(crate) struct NodeTopology {
     /// This node's number, once it is a member.
     number: OnceLock<NodeNumber>,
     /// Weak, because the engines hold the topology.
-    serving: Weak<OnceLock<Serving>>,
+    pub(super) serving: Weak<OnceLock<Serving>>,
     /// Held while `confirm` stores a topology and makes it current.
     pub(crate) confirming: tokio::sync::Mutex<()>,
 }

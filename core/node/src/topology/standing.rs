@@ -17,6 +17,7 @@ use ringkeep_base::CollectMap;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{Epoch, NodeNumber};
 use ringkeep_base::sync::Mutex;
+use ringkeep_engines::BucketEngine;
 use ringkeep_life::{Cause, Event, Phase};
 use ringkeep_membership::Members;
 use ringkeep_peers::TopologySource;
@@ -199,7 +200,7 @@ impl NodeTopology {
     }
 
     /// Whether the end of this node's membership can be the end of its handover. That needs its own report that it owns
-    /// nothing any more. Otherwise, it was removed while it was leaving.
+    /// and keeps nothing any more. Otherwise, it was removed while it was leaving.
     pub(crate) fn may_have_handed_over(&self) -> bool {
         let has_data = |topology: Arc<Topology>| {
             topology.sealed
@@ -207,7 +208,15 @@ impl NodeTopology {
                     .number()
                     .is_some_and(|me| !topology.shards_of(me).is_empty())
         };
-        self.standing.is_leaving() && !self.current().is_some_and(has_data)
+        if !self.standing.is_leaving() || self.current().is_some_and(has_data) {
+            return false;
+        }
+        let mut report = Report::default();
+        let serving = self.serving.upgrade();
+        if let Some(serving) = serving.as_ref().and_then(|serving| serving.get()) {
+            serving.eventual.report(&mut report);
+        }
+        !report.keeps
     }
 
     /// Whether a new era gives this node a place back that it cannot fill.

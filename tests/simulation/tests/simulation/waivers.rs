@@ -390,7 +390,9 @@ fn clocks_that_were_once_ahead_hold_up_no_recovery() {
             .max(head.roster.worked_ms);
         assert!(latest_ms <= head.written_ms, "{reach:?}");
         allow_usual_loss(app).await;
-        app.lose(&[0, 1]);
+        app.lose(&[0, 1, 2]);
+        app.env.sleep(SECOND).await;
+        app.start(2).await;
         app.await_recovery(span).await;
     });
 }

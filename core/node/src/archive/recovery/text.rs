@@ -2,12 +2,23 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::Arc;
 
 use super::Plan;
-use ringkeep_archive::Head;
 use ringkeep_base::dates::rfc3339;
 use ringkeep_ring::Kind;
+
+impl Plan {
+    /// Whether the archive has all that the dead had when they closed.
+    fn is_uploaded(&self) -> bool {
+        let Some(head) = &self.head else {
+            return false;
+        };
+        let have_closed =
+            !self.dead.is_empty() && self.dead.iter().all(|id| head.roster.has_closed(id));
+        let is_sound = head.is_complete() && !self.is_damaged;
+        have_closed && is_sound && self.absent.is_empty() && !self.has_lacking_owner
+    }
+}
 
 impl fmt::Display for Plan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -24,20 +35,14 @@ impl fmt::Display for Plan {
             f.write_str(". The members that answer become the voters. Changes that they have missed are undone, such as a new \
                  bucket or a move of partitions, with their data")?;
         }
-        let has_closed = |head: &&Arc<Head>| self.dead.iter().all(|id| head.roster.has_closed(id));
-        let head = self
-            .head
-            .as_ref()
-            .filter(|head| head.is_complete() && !self.is_damaged);
-        let is_uploaded =
-            head.filter(has_closed).is_some() && self.absent.is_empty() && !self.has_lacking_owner;
-
         let reach = if self.is_damaged { None } else { self.reach };
         let mut buckets = BTreeMap::new();
-        if !is_uploaded {
-            for shard in &self.at_risk {
-                *buckets.entry(shard.bucket).or_insert(0) += 1;
-            }
+        for shard in &self.at_risk {
+            *buckets.entry(shard.bucket).or_insert(0) += 1;
+        }
+        if !buckets.is_empty() && self.is_uploaded() {
+            f.write_str(". The dead have closed and uploaded everything, so the following losses arise only if they have served \
+                 again without the archive")?;
         }
         if self.is_damaged {
             f.write_str(". The archive is damaged")?;
