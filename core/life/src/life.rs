@@ -251,10 +251,12 @@ impl Life {
                 .is_some_and(|view| view.loss.is_none() && !view.is_loading)
     }
 
-    /// When this member last saw all majorities, in Unix milliseconds.
+    /// When this member last saw all majorities, in Unix milliseconds. It is not in the future, even if the clocks have
+    /// been corrected since.
     #[must_use]
     pub fn worked_ms(&self) -> u64 {
-        self.worked_ms
+        let now_ms = self.view.as_ref().map_or(u64::MAX, |view| view.now_ms);
+        self.worked_ms.min(now_ms)
     }
 
     /// Whether this node reads the head in time to object to a claim.
@@ -363,8 +365,6 @@ impl Life {
             self.lacking = Duration::ZERO;
         }
         self.view = Some(view);
-        // The clocks may have been corrected since.
-        self.worked_ms = self.worked_ms.min(now_ms);
         if self.has_majorities() {
             self.worked_ms = now_ms;
             self.voided = None;
@@ -573,7 +573,7 @@ impl Life {
     fn claim_wait(&self, needed: &Waits) -> Option<Wait> {
         let facts = self.facts()?;
         let left = facts.head.roster.time_left(needed);
-        let lag = facts.excessive_lag(needed, self.survivor(), self.worked_ms);
+        let lag = facts.excessive_lag(needed, self.survivor(), self.worked_ms());
         // In a split, each claim is voided soon. An operator must not be called while that may still happen.
         let is_recent = |age: Duration| lag.is_some() || age < 2 * self.config.times.renewal;
         if self.voided.is_some_and(is_recent) && !left.is_zero() {

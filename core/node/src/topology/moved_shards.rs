@@ -40,10 +40,6 @@ impl NodeTopology {
             return Ok(());
         };
         let mut shards = self.select_shards(next, Topology::moved_shards);
-        // A change of plans may end the move to a next owner at any time. In epochs that it has missed, it may have taken over.
-        if next.epoch.number <= before.epoch.number + 1 {
-            shards.retain(|shard| self.is_present_owner(&before, *shard));
-        }
         if !shards.is_empty() {
             let doubtful = self.doubtful_members(&before, next);
             self.retain_unanswered(&mut shards, next, doubtful, peers)
@@ -61,16 +57,6 @@ impl NodeTopology {
         self.set_aside
             .save_shards(&self.engine, self.id.clone(), shards)
             .await
-    }
-
-    fn is_present_owner(&self, topology: &Topology, shard: ShardId) -> bool {
-        let (Some(bucket), Some(me)) = (topology.buckets.get(&shard.bucket), self.number()) else {
-            return false;
-        };
-        topology
-            .replica_set(shard.partition, bucket)
-            .present()
-            .contains(&me)
     }
 
     /// The members of the next topology that may be dead. After a start, a pause or missed epochs, that is all of them.

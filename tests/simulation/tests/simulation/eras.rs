@@ -1,8 +1,9 @@
 //! An operator goes on without lost members, and the new era undoes what it has missed.
 
-use ringkeep::{AdminOperation, BucketSettings, Replicas, Settings};
+use ringkeep::{AdminOperation, BucketChanges, BucketSettings, Replicas, Settings};
+use ringkeep_base::PartitionId;
 use ringkeep_simulation::deployment::Deployment;
-use ringkeep_simulation::journal::Load;
+use ringkeep_simulation::journal::{Load, STRONG};
 use ringkeep_simulation::notices;
 
 use crate::archive::{SECOND, keep_disks, with_three};
@@ -152,6 +153,56 @@ fn a_verdict_does_not_cover_a_bucket_that_the_archive_has_never_known() {
         let names_it = |line: &String| line.contains(&id) && line.contains("\"late\"");
         assert!(log.iter().any(names_it), "{log:?}");
     });
+}
+
+#[test]
+fn a_next_owner_sets_its_copy_aside_if_the_only_present_one_dies() {
+    for is_cancelled in [false, true] {
+        let tune = |settings: &mut Settings| {
+            keep_disks(settings);
+            settings.archive = None;
+        };
+        Deployment::run_archived(1, 5, tune, async |app| {
+            let one = BucketSettings::named("one", Replicas::Count(1));
+            app.oldest().create_bucket(one).await.unwrap();
+            let bucket = app.oldest().bucket("one");
+            for index in 0..32 {
+                bucket.put(format!("{index}"), "value").await.unwrap();
+            }
+            let topology = app.oldest().topology().unwrap();
+            let owners = topology.owners(PartitionId(0), topology.bucket_named(STRONG).unwrap());
+            let ids = [0, 1, 2].map(|place| topology.members[&owners[place]].id.clone());
+            let replica_of = |id: &String| {
+                app.running()
+                    .into_iter()
+                    .find(|replica| app.node(*replica).id() == *id)
+            };
+            let [present, next, stalled] = ids.each_ref().map(|id| replica_of(id).unwrap());
+            let with_n = |n| BucketChanges {
+                n: Some(Replicas::Count(n)),
+                ..BucketChanges::default()
+            };
+            let operator = app.node(next);
+            let raise = operator.alter_bucket("one", with_n(3));
+            let stall = async {
+                while !operator.topology().unwrap().is_joint(PartitionId(0)) {
+                    app.env.sleep(SECOND / 1_000).await;
+                }
+                app.kill(stalled);
+                app.env.sleep(SECOND).await;
+                app.lose(&[present]);
+            };
+            let (_raised, ()) = tokio::join!(biased; raise, stall);
+            app.env.sleep(SECOND * 10).await;
+            if is_cancelled {
+                operator.alter_bucket("one", with_n(1)).await.unwrap();
+                app.env.sleep(SECOND * 10).await;
+            }
+            operator.remove(&ids[0], true).await.unwrap();
+            let log = notices::lines().join("\n");
+            assert!(log.contains(&format!("{} has set aside", ids[1])), "{log}");
+        });
+    }
 }
 
 #[test]
