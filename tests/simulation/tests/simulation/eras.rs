@@ -80,23 +80,25 @@ fn kept_disks_set_aside_the_buckets_that_a_recovery_has_undone() {
     });
 }
 
+/// The archive misses it, too.
+async fn write_to_a_bucket_that_the_first_member_misses(app: &Deployment) {
+    app.split_off(&[0]);
+    app.cut_off_bucket(1, true);
+    app.cut_off_bucket(2, true);
+    let late = BucketSettings::named("late", Replicas::Count(3));
+    app.node(1).create_bucket(late).await.unwrap();
+    app.env.sleep(SECOND * 5).await;
+    let bucket = app.node(1).bucket("late");
+    bucket.put("key", "value").await.unwrap();
+}
+
 #[test]
 fn a_later_verdict_does_not_cover_the_bucket_that_a_recovery_has_undone() {
     Deployment::run_archived(1, 3, keep_disks, async |app| {
         let ids = [1, 2].map(|replica| app.node(replica).id());
         app.journal.set_load(Load::Idle);
         app.node(0).wait_archived(None).await.unwrap();
-        app.split_off(&[0]);
-        app.cut_off_bucket(1, true);
-        app.cut_off_bucket(2, true);
-        let late = BucketSettings::named("late", Replicas::Count(3));
-        app.node(1).create_bucket(late).await.unwrap();
-        app.env.sleep(SECOND * 5).await;
-        app.node(1)
-            .bucket("late")
-            .put("key", "value")
-            .await
-            .unwrap();
+        write_to_a_bucket_that_the_first_member_misses(app).await;
         app.lose(&[1, 2]);
         app.network.heal_all();
         app.node(0).recover().await.unwrap();
@@ -132,17 +134,7 @@ fn a_verdict_does_not_cover_a_bucket_that_the_archive_has_never_known() {
     with_three(async |app| {
         let id = app.node(1).id();
         app.journal.set_load(Load::Idle);
-        app.split_off(&[0]);
-        app.cut_off_bucket(1, true);
-        app.cut_off_bucket(2, true);
-        let late = BucketSettings::named("late", Replicas::Count(3));
-        app.node(1).create_bucket(late).await.unwrap();
-        app.env.sleep(SECOND * 5).await;
-        app.node(1)
-            .bucket("late")
-            .put("key", "value")
-            .await
-            .unwrap();
+        write_to_a_bucket_that_the_first_member_misses(app).await;
         app.env.sleep(SECOND * 120).await;
         app.change_head(&|head| head.strong_ms = Some(head.written_ms))
             .await;

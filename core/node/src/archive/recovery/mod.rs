@@ -47,7 +47,6 @@ pub(crate) struct Plan {
     is_damaged: bool,
     /// The other members that do not answer, and stay members.
     absent: BTreeSet<NodeNumber>,
-
     /// The ids of the dead.
     dead: BTreeSet<String>,
 }
@@ -463,7 +462,6 @@ impl Plan {
             head,
             is_damaged: core.archive_status.damage().is_some(),
             absent: BTreeSet::new(),
-
             dead: ids,
         })
     }
