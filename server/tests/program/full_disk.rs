@@ -86,13 +86,14 @@ fn a_node_with_a_full_disk_still_accepts_deletes_and_restarts() {
         node.run(&["delete", &format!("k{key}")]).ok();
     }
     // The space returns table by table, so the first write can fill the disk again.
-    let written = |_| !refused(&put(&node, 0)) && !refused(&node.run(&["status"]));
-    assert!((0..2_000).any(written), "{:?}", node.run(&["status"]));
-    assert!(
-        !node
-            .run(&["status", "--json"])
-            .ok()
-            .contains("the disk is full")
-    );
-    contains(&node.fetch("/ready"), &["HTTP/1.1 200 "]);
+    let has_recovered = |_| {
+        let written = put(&node, 0);
+        let status = node.run(&["status", "--json"]);
+        let is_ready = node.fetch("/ready").contains("HTTP/1.1 200 ");
+        !refused(&written)
+            && !refused(&status)
+            && !status.out.contains("the disk is full")
+            && is_ready
+    };
+    assert!((0..2_000).any(has_recovered), "{:?}", node.run(&["status"]));
 }

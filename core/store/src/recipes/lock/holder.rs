@@ -150,6 +150,8 @@ impl Locks {
         }) {
             holder.abandon();
         }
+        // Those that wait end first, or one could get a lock that another releases here.
+        holders.sort_by_cached_key(|holder| holder.life.lock().stored().is_some());
         for holder in &holders {
             holder.end(
                 holder
