@@ -310,8 +310,8 @@ mod tests {
         let id = before.bucket_named("other").unwrap().id;
         let dropped = before.next().without_bucket(id).unwrap();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        assert!(after.gives_back(&dropped, NodeNumber(2)));
-        assert!(!after.gives_back(&before, NodeNumber(2)));
+        assert!(!after.regained_shards(&dropped, NodeNumber(2)).is_empty());
+        assert!(after.regained_shards(&before, NodeNumber(2)).is_empty());
     }
 
     #[test]

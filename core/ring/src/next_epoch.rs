@@ -40,6 +40,13 @@ impl NextEpoch {
         }
     }
 
+    /// Returns the next epoch, which reports that these partitions may lack data.
+    #[must_use]
+    pub fn with_loss_reported(mut self, partitions: &BTreeSet<PartitionId>) -> Topology {
+        self.lost.extend(partitions);
+        self.0
+    }
+
     /// Returns the next epoch, which no longer reports the data that was lost before it.
     #[must_use]
     pub fn with_loss_accepted(self) -> Topology {

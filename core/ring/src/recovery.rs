@@ -160,11 +160,14 @@ impl Topology {
         shards
     }
 
-    /// Whether this era makes a member a present owner of a shard again, by undoing a topology in which it is none. It may
-    /// have dropped that shard. One that is loaded needs no old copy.
+    /// The shards of which this era makes a member a present owner again, by undoing a topology in which it is none. It
+    /// may have dropped them. One that is loaded needs no old copy.
     #[must_use]
-    pub fn gives_back(&self, before: &Self, member: NodeNumber) -> bool {
-        planted!(RegainedShardsCount => return false);
+    pub fn regained_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
+        planted!(RegainedShardsCount => return BTreeSet::new());
+        if !self.gave_up(before) {
+            return BTreeSet::new();
+        }
         let is_regained = |shard: ShardId| {
             let owns = |topology: &Self| {
                 topology
@@ -174,7 +177,9 @@ impl Topology {
             let is_gone = owns(before) == Some(false) || before.has_dropped(shard.bucket);
             owns(self) == Some(true) && is_gone && !self.is_loading(shard)
         };
-        self.gave_up(before) && self.shards_of(member).into_iter().any(is_regained)
+        let mut shards = self.shards_of(member);
+        shards.retain(|shard| is_regained(*shard));
+        shards
     }
 
     /// The shards that a member has under an earlier topology, and that have only other owners here.

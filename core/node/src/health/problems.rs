@@ -65,7 +65,7 @@ pub(crate) enum ProblemKind {
     ReplicasMissing,
     /// Replicas lack writes: this node's own, those of shards that it leads, or those for which it holds hints.
     ReplicasBehind,
-    /// Some partitions lost all replicas when members were removed.
+    /// Some partitions lost all replicas in a removal or a recovery.
     DataLost,
     /// A restore runs or was interrupted, so keys may be missing.
     RestoreUnfinished,
@@ -343,7 +343,7 @@ impl ProblemMonitor {
         }
         if !topology.lost.is_empty() {
             let text = format!(
-                "{} partitions lost all replicas, or had incomplete ones, when members were removed: if writes are missing, load an \
+                "{} partitions lost all replicas, or had incomplete ones, in a removal or a recovery: if writes are missing, load an \
                 earlier point or a backup with \"ringkeep restore --merge\". Then run \"ringkeep repair\"",
                 topology.lost.len()
             );

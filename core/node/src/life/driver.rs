@@ -16,6 +16,7 @@ use ringkeep_archive::Head;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, Result};
 use ringkeep_life::{Action, Directory, Event, Phase, Unsaved};
+use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::TopologySource;
 
 /// The longest pause between two ticks.
@@ -233,6 +234,7 @@ async fn act(core: &Arc<NodeCore>, action: Action) {
         Action::Promote => core.arrival.end_probation().await,
         Action::RemoveSilent => core.departures.remove_silent().await,
         Action::EmptyCaches => drop(core.empty_caches().await),
+        Action::ReportLoss => drop(core.report_regained().await),
         Action::Waive => {
             // The status names what a waiver waits for.
             let _waived = Box::pin(core.waive_stranded()).await;
@@ -301,6 +303,20 @@ async fn set_aside(incarnations: &Incarnations, core: &NodeCore, unsaved: Unsave
 }
 
 impl NodeCore {
+    /// Reports the partitions that this member may serve without their data.
+    async fn report_regained(&self) -> Result<()> {
+        let partitions = marks::regained(self.engine.as_ref())?;
+        let count = partitions.len();
+        let deadline = self.env.deadline(self.settings.timeout());
+        let change = TopologyChange::ReportLoss(partitions);
+        self.agreement.propose(&change, deadline).await?;
+        notice::error(&format!(
+            "a recovery has given this member {count} partitions back whose data it may have dropped: the status \
+             reports them as lost"
+        ));
+        marks::clear(self.engine.as_ref(), marks::REGAINED).await
+    }
+
     /// Acts on a topology that this node could not take.
     fn notice_end(&self) {
         if let Some(error) = self.topology.outgrown() {

@@ -244,7 +244,7 @@ impl Incarnations {
         let set_aside = &self.host.set_aside;
         let saving = async {
             let Some(archive) = closed.archive_status.archive() else {
-                return Ok(());
+                return self.warn_of_directory(closed);
             };
             let former = self.former(closed)?;
             // A member has just read the head for its last upload. One that a peer has turned away may have an old one.
@@ -257,11 +257,9 @@ impl Incarnations {
                 _ => archive.known_head(),
             };
             let Some(head) = head else {
-                return Ok(());
+                return self.warn_of_directory(closed);
             };
-            let has_ended = matches!(closed.incarnation, Incarnation::Applicant(_))
-                || closed.topology.standing.removal().is_some();
-            let unsaved = former.unsaved_at_close(&head.roster, has_ended);
+            let unsaved = former.unsaved_at_close(&head.roster, has_ended(closed));
             if let Some(unsaved) = unsaved.or_else(|| closed.sole_writes(&head.roster)) {
                 set_aside
                     .save(self.disk().as_ref(), &former.id, unsaved)
@@ -274,14 +272,33 @@ impl Incarnations {
             .await
             .and_then(|saved| saved);
         if let Err(error) = &saved {
-            notice::error(&format!(
-                "this node closes without having set aside writes that the cluster may lack: {}. Keep its directory",
-                error.message()
-            ));
+            self.log_unsaved(error.message());
         } else if let Some(note) = set_aside.note() {
             notice::error(&format!("this node closes, but {note}"));
         }
         saved
+    }
+
+    /// Without an archive, no place outlasts the directory. The next process can still prove that it is not needed.
+    fn warn_of_directory(&self, closed: &NodeCore) -> Result<()> {
+        let may_be_needed = has_ended(closed) && self.host.set_aside.note().is_none();
+        if may_be_needed && self.former(closed)?.cause != Cause::HandedOver {
+            self.log_unsaved("it is no member any more, and has no archive");
+        }
+        Ok(())
+    }
+
+    fn log_unsaved(&self, reason: &str) {
+        let remedy = match &self.host.settings.path {
+            Some(path) => format!(
+                "Keep {}, and start the node there once more: it then sets them aside",
+                path.display()
+            ),
+            None => "It has no directory that could keep them".to_owned(),
+        };
+        notice::error(&format!(
+            "this node closes without having set aside writes that the cluster may lack: {reason}. {remedy}"
+        ));
     }
 
     /// The only place that deletes a directory.
@@ -397,6 +414,12 @@ impl Succession for Incarnations {
     fn abandon(&self) {
         self.stop();
     }
+}
+
+/// Whether the node knows that the member of its directory is none any more.
+fn has_ended(core: &NodeCore) -> bool {
+    matches!(core.incarnation, Incarnation::Applicant(_))
+        || core.topology.standing.removal().is_some()
 }
 
 fn no_disk(host: &Host) -> Result<Arc<dyn Engine>> {

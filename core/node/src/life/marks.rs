@@ -1,11 +1,13 @@
 //! The notes in a directory about the life of its member. The next process of the node goes on from them.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf, Bytes};
 
 use crate::lifecycle::Identity;
 use crate::topology::NodeTopology;
-use ringkeep_base::Result;
 use ringkeep_base::versions::Capabilities;
+use ringkeep_base::{PartitionId, Result};
 use ringkeep_life::{Cause, Former};
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
@@ -14,6 +16,8 @@ use ringkeep_storage::{Batch, Engine};
 pub(crate) const READY: &str = "node/ready";
 /// Exists if the member has uploaded its replicas, and has not served since.
 pub(crate) const UPLOADED: &str = "node/uploaded";
+/// The partitions that a new era has given back to the member, until the topology reports them as lost.
+pub(super) const REGAINED: &str = "node/regained";
 /// The `Cause`, once the node is no longer a member.
 const FORMER: &str = "node/former";
 /// When the member last saw all majorities, in Unix milliseconds. It is only stored while the archive is behind.
@@ -64,6 +68,19 @@ pub(super) fn set_worked_ms(engine: &dyn Engine, unix_ms: u64) {
         WORKED,
         Bytes::copy_from_slice(&unix_ms.to_be_bytes()),
     );
+}
+
+pub(crate) fn regained(engine: &dyn Engine) -> Result<BTreeSet<PartitionId>> {
+    let mut stored = engine.get(&meta_key(REGAINED))?.unwrap_or_default();
+    let numbers = std::iter::from_fn(|| stored.try_get_u16().ok());
+    Ok(numbers.map(PartitionId).collect())
+}
+
+pub(crate) fn put_regained(batch: &mut Batch, partitions: &BTreeSet<PartitionId>) {
+    let bytes = partitions
+        .iter()
+        .flat_map(|partition| partition.0.to_be_bytes());
+    batch.put(meta_key(REGAINED), bytes.collect());
 }
 
 /// Notes in a batch that the node is no longer a member.

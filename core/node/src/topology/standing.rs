@@ -232,7 +232,19 @@ impl NodeTopology {
             return true;
         }
         // It would serve those shards empty, and the archive would follow. Only the shards of the dead are loaded.
-        self.standing.life.config.has_archive && next.gives_back(before, me)
+        self.standing.life.config.has_archive && !next.regained_shards(before, me).is_empty()
+    }
+
+    /// Notes the shards that this node gets back without their data, in the batch that stores the next topology. No
+    /// archive has them, so it serves what is left.
+    pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
+        let shards = self.select_shards(next, Topology::regained_shards);
+        if !shards.is_empty() && self.current().is_some_and(|before| before.sealed) {
+            let mut partitions = marks::regained(self.engine.as_ref())?;
+            partitions.extend(shards.iter().map(|shard| shard.partition));
+            marks::put_regained(batch, &partitions);
+        }
+        Ok(())
     }
 
     fn end_membership(&self, cause: &str) -> Error {

@@ -269,6 +269,31 @@ fn kept_disks_set_aside_the_shards_whose_moves_a_recovery_has_undone() {
         app.env.sleep(SECOND * 20).await;
         let names_it = |line: &String| line.starts_with("ERROR") && line.contains("\"one\"");
         assert!(notices::lines().iter().any(names_it));
+        let problem = "lost all replicas";
+        assert!(notes(app, 0).await.contains(problem));
+        let repair = app.node(0).repair(None).await.unwrap();
+        repair.wait(None).await.unwrap();
+        app.env.sleep(SECOND * 5).await;
+        assert!(!notes(app, 1).await.contains(problem));
+    });
+}
+
+#[test]
+fn a_removed_member_that_closes_without_an_archive_names_its_directory() {
+    Deployment::run_archived(1, 4, eight_without_archive, async |app| {
+        app.journal.set_load(Load::Idle);
+        let id = app.node(3).id();
+        app.lose(&[3]);
+        app.env.sleep(SECOND * 20).await;
+        app.node(0).remove(&id, true).await.unwrap();
+        app.start(3).await;
+        while app.node(3).id() == id {
+            app.env.sleep(SECOND / 1_000).await;
+        }
+        app.split_off(&[3]);
+        app.stop(&[3]).await;
+        let log = notices::lines().join("\n");
+        assert!(log.contains("closes without having set aside"), "{log}");
     });
 }
 
