@@ -76,9 +76,13 @@ impl Topology {
                 "every number of a node or bucket has been used",
             ));
         };
+        // The undone epochs may have sealed the topology, and have had writes. If a cluster of ephemeral
+        // members is still opening, those that have gone on are removed, and set their writes aside.
+        let is_new = self.opening && self.members.values().all(|member| member.ephemeral);
         let mut next = Self {
             epoch,
             rebuilt_from: self.epoch,
+            sealed: self.sealed || !is_new,
             next_node,
             next_bucket,
             ..self.clone()
@@ -182,6 +186,15 @@ mod tests {
 
     fn nodes(numbers: &[u32]) -> BTreeSet<NodeNumber> {
         numbers.iter().map(|number| NodeNumber(*number)).collect()
+    }
+
+    #[test]
+    fn a_new_era_moves_the_writes_that_its_first_member_has_missed() {
+        let before = five();
+        assert!(!before.sealed);
+        let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
+        let (joined, _) = after.next().with_member(Member::named("node6")).unwrap();
+        assert!(!joined.moves.is_empty());
     }
 
     #[test]

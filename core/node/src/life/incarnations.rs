@@ -281,8 +281,7 @@ impl Incarnations {
 
     /// Without an archive, no place outlasts the directory. The next process can still prove that it is not needed.
     fn warn_of_directory(&self, closed: &NodeCore) -> Result<()> {
-        let may_be_needed = has_ended(closed) && self.host.set_aside.note().is_none();
-        if may_be_needed && self.former(closed)?.cause != Cause::HandedOver {
+        if has_ended(closed) && self.former(closed)?.cause != Cause::HandedOver {
             self.log_unsaved("it is no member any more, and has no archive");
         }
         Ok(())
@@ -291,7 +290,7 @@ impl Incarnations {
     fn log_unsaved(&self, reason: &str) {
         let remedy = match &self.host.settings.path {
             Some(path) => format!(
-                "Keep {}, and start the node there once more: it then sets them aside",
+                "Keep {}, and start the node there once more while a cluster runs: it then sets them aside",
                 path.display()
             ),
             None => "It has no directory that could keep them".to_owned(),

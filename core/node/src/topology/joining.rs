@@ -28,6 +28,9 @@ use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_wire::control::{self, Kind};
 use ringkeep_wire::{Request, Response, Role};
 
+/// The reason why an applicant without an archive keeps others from creating a cluster.
+pub(super) const FORMER_MEMBER: &str = "it was a member before, so it creates no cluster. If its cluster is gone, stop \
+    it until empty nodes have created a new one: it then sets its writes aside, and joins";
 /// Pause between attempts, times a random number from 1 to 3.
 const PAUSE: Duration = Duration::from_millis(60);
 /// A founder that is not the first address finishes a founding in one of this many attempts.
@@ -353,12 +356,12 @@ impl Joining {
             }
             Founding::Barred => {
                 self.paxos.see_addresses(0);
-                let cause = if self.is_applicant {
-                    "it was a member before"
-                } else {
-                    "the cluster of its archive still runs"
+                let text = match (self.is_applicant, self.life.config.has_archive) {
+                    (true, false) => FORMER_MEMBER,
+                    (true, true) => "it was a member before, so it creates no cluster",
+                    (false, _) => "the cluster of its archive still runs, so it creates no cluster",
                 };
-                return Err(format!("{cause}, so it creates no cluster"));
+                return Err(text.to_owned());
             }
         };
         let founded = self.found(lookup, &dead, round, outbid).await;

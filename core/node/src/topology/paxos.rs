@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 
 use super::NodeTopology;
 use super::founding::member;
+use super::joining::FORMER_MEMBER;
 use crate::life::Incarnation;
 use crate::lifecycle::NodeContext;
 use ringkeep_base::env::{Deadline, Env};
@@ -107,6 +108,8 @@ pub(crate) struct Paxos {
     id: String,
     /// The decree with which this node founds a cluster together with others.
     founding: Option<Decree>,
+    /// Whether this node is a former member without an archive, whose directory may be the last one of its cluster.
+    bars_founders: bool,
     /// Whether the founders are the addresses of a name. All of them must then agree.
     is_under_name: bool,
     /// The hash of these addresses as this node sees them. 0 while they cannot found a cluster.
@@ -134,6 +137,7 @@ impl Paxos {
             topology: Arc::clone(topology),
             id: context.identity.id.clone(),
             founding,
+            bars_founders: is_applicant && context.settings.archive.is_none(),
             is_under_name: founders.is_none(),
             addresses: AtomicU64::new(0),
             acceptor: tokio::sync::Mutex::new(acceptor),
@@ -389,6 +393,11 @@ impl Paxos {
     /// Answers a prepare or accept message.
     pub(crate) async fn answer(self: &Arc<Self>, kind: Kind) -> Result<Kind> {
         let (decree, ballot, value) = match kind {
+            Kind::Prepare(prepare)
+                if self.bars_founders && self.sees_other_addresses(prepare.addresses) =>
+            {
+                return Err(Error::new(ErrorKind::QuorumUnavailable, FORMER_MEMBER));
+            }
             Kind::Prepare(prepare) if self.sees_other_addresses(prepare.addresses) => {
                 let text = "this node has a different seed list, or its seeds have other addresses: give all first \
                     nodes the same seeds";
