@@ -7,8 +7,8 @@ use std::time::Duration;
 use crate::claims::{Facts, Stance};
 use crate::former::Fate;
 use crate::{
-    Action, Config, Directory, Event, Former, Founding, HeadView, Phase, Probe, Times, View, Wait,
-    Waits,
+    Action, Cause, Config, Directory, Event, Former, Founding, HeadView, Phase, Probe, Proof,
+    Times, View, Wait, Waits,
 };
 use ringkeep_base::planted;
 
@@ -407,6 +407,14 @@ impl Life {
                 if !actions.is_empty() {
                     return actions;
                 }
+            }
+            // Its cluster may be gone, and the founders of the next one wait for all addresses.
+            Phase::Applying
+                if !self.config.has_archive
+                    && self.former().cause == Cause::HandedOver
+                    && self.in_phase > times.absence =>
+            {
+                return vec![self.meet(Fate::Erase(Proof::TakenOver))];
             }
             Phase::Leaving => {}
             phase if phase == Phase::Joining || phase.is_member() => self.take_place(),

@@ -687,3 +687,17 @@ fn a_member_that_has_missed_a_bucket_admits_no_replacement_for_its_only_owner() 
         assert!(app.node(new).topology().is_none());
     });
 }
+
+#[test]
+fn a_replica_that_has_left_keeps_nobody_from_creating_a_cluster() {
+    Deployment::run_archived(1, 4, eight_without_archive, async |app| {
+        app.journal.set_load(Load::Idle);
+        app.stop(&[3]).await;
+        app.lose(&[0, 1, 2]);
+        app.env.sleep(SECOND).await;
+        app.start(3).await;
+        app.list(3, true);
+        app.add_many(3).await;
+        app.all_ready().await;
+    });
+}
