@@ -238,12 +238,7 @@ impl NodeTopology {
     /// Notes the shards that this node gets back without their data, in the batch that stores the next topology. No
     /// archive has them, so it serves what is left.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let mut shards = self.select_shards(next, Topology::regained_shards);
-        let is_cache = |shard: &ShardId| {
-            let bucket = next.buckets.get(&shard.bucket);
-            bucket.is_some_and(|bucket| bucket.max_bytes.is_some())
-        };
-        shards.retain(|shard| !is_cache(shard));
+        let shards = self.select_shards(next, Topology::regained_shards);
         if !shards.is_empty() && self.current().is_some_and(|before| before.sealed) {
             let mut partitions = marks::regained(self.engine.as_ref())?;
             partitions.extend(shards.iter().map(|shard| shard.partition));
