@@ -239,7 +239,7 @@ impl NodeTopology {
     /// archive has them, so it serves what is left.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
         let shards = self.select_shards(next, Topology::regained_shards);
-        if !shards.is_empty() && self.current().is_some_and(|before| before.sealed) {
+        if !shards.is_empty() {
             let mut partitions = marks::regained(self.engine.as_ref())?;
             partitions.extend(shards.iter().map(|shard| shard.partition));
             marks::put_regained(batch, &partitions);
