@@ -181,7 +181,8 @@ export interface ClusterAdmin {
   /**
    * Waits until the archive has all writes that were acknowledged before this call. They then survive the loss of all
    * replicas. Rejects with an InvalidArgumentError if the cluster has no archive, and with a TimeoutError after
-   * `timeout`, by default a minute.
+   * `timeout`, by default a minute. Rejects with a CorruptionError if a recovery may have lost a write of this store,
+   * until it writes again.
    */
   waitArchived(o?: { timeout?: number | undefined } & Abortable): Promise<void>
   /**

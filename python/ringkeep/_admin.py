@@ -323,7 +323,8 @@ class ClusterAdmin:
         """Waits until the archive has all writes that were acknowledged before this call.
 
         They then survive the loss of all replicas. Raises `InvalidArgument` if the cluster has no archive, and
-        `Timeout` after `timeout` seconds, by default a minute.
+        `Timeout` after `timeout` seconds, by default a minute. Raises `Corruption` if a recovery may have lost a write
+        of this store, until it writes again.
         """
         self._store._admin("wait_archived", to_json({"timeout_ms": milliseconds("timeout", timeout)}))
 
@@ -447,7 +448,8 @@ class AioClusterAdmin:
         """Waits until the archive has all writes that were acknowledged before this call.
 
         They then survive the loss of all replicas. Raises `InvalidArgument` if the cluster has no archive, and
-        `Timeout` after `timeout` seconds, by default a minute.
+        `Timeout` after `timeout` seconds, by default a minute. Raises `Corruption` if a recovery may have lost a write
+        of this store, until it writes again.
         """
         await self._store._admin("wait_archived", to_json({"timeout_ms": milliseconds("timeout", timeout)}))
 

@@ -12,6 +12,7 @@ use super::options::TimeLimit;
 use super::slow::timed;
 use super::strong::{self, Executed};
 use super::version::Version;
+use crate::unarchived::Timeline;
 use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -140,6 +141,7 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
+            let written_in = Timeline::of_calls(&resolved.topology, request.calls());
             let transacting = self.store.driver.run(
                 Effect::Writes,
                 Some(resolved.cluster()),
@@ -147,7 +149,13 @@ impl Bucket {
                 request,
                 Backend::transact,
             );
-            timed(self, "transact", trace, deadline, transacting).await
+            let results = timed(self, "transact", trace, deadline, transacting).await;
+            if let Some(timeline) = written_in
+                && results.is_ok()
+            {
+                self.store.unarchived.note(timeline);
+            }
+            results
         };
         match sending.await {
             Ok(results) => results

@@ -12,6 +12,7 @@ use super::options::check_timeout;
 use crate::recipes::feed::Feeds;
 use crate::recipes::lock::{Computations, Locks};
 use crate::recipes::waiters::Waiters;
+use crate::unarchived::Unarchived;
 use crate::{Driver, Readiness};
 use ringkeep_base::CollectMap;
 use ringkeep_base::env::{BoxFuture, Env};
@@ -49,6 +50,7 @@ pub(crate) struct StoreInner {
     pub(crate) computations: Computations,
     pub(crate) waiters: Waiters,
     pub(crate) feeds: Feeds,
+    pub(crate) unarchived: Unarchived,
     floor: AtomicU64,
     /// Whether the backend stops with the last handle.
     owns_backend: bool,
@@ -111,6 +113,7 @@ impl Store {
             computations: Computations::default(),
             waiters: Waiters::default(),
             feeds: Feeds::default(),
+            unarchived: Unarchived::default(),
             floor: AtomicU64::new(0),
             owns_backend,
         }))

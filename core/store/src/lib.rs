@@ -27,6 +27,7 @@ mod slow;
 mod strong;
 mod task;
 mod transaction;
+mod unarchived;
 mod version;
 
 pub use admin::{MemberInfo, MemberStatus, Status};

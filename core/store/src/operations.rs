@@ -15,6 +15,7 @@ use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
 use super::strong;
 use super::version::{Condition, Version};
+use crate::unarchived::Timeline;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_causality::{CausalContext, Payload, Record, encoding};
@@ -445,6 +446,10 @@ async fn store_eventual(
         may_repeat = false;
         request.floor = bucket.store.floor();
     };
+    bucket
+        .store
+        .unarchived
+        .note(Timeline::of(&resolved.topology));
     bucket.store.absorb(now);
     let seen = CausalContext {
         clock: seen,

@@ -18,6 +18,7 @@ use super::driver::Effect;
 use super::entry::{Entry, Receipt, Value};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
+use super::unarchived::Timeline;
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -153,6 +154,7 @@ pub(super) fn transact<'a>(
         .unwrap_or_default();
     let trace = request.trace;
     let deadline = request.deadline;
+    let written_in = Timeline::of_calls(&resolved.topology, calls.iter());
     let checked = match resolved.kind {
         Kind::Strong => bucket.check_calls(&calls),
         Kind::Eventual => Err(only_strong(
@@ -175,13 +177,13 @@ pub(super) fn transact<'a>(
             .instrument(span)
     });
     async move {
-        executed(
-            bucket,
-            timed(bucket, "transact", trace, deadline, doing?)
-                .await?
-                .only()?,
-            &calls,
-        )
+        let done = timed(bucket, "transact", trace, deadline, doing?)
+            .await?
+            .only()?;
+        if let Some(timeline) = written_in {
+            bucket.store.unarchived.note(timeline);
+        }
+        executed(bucket, done, &calls)
     }
 }
 

@@ -12,6 +12,7 @@ use super::restore::{
 use super::{RETRY_PAUSE, Retries};
 use crate::entry::Value;
 use crate::task::{Progress, Task, closed};
+use crate::unarchived::Timeline;
 use crate::{AdminOperation, RestoreArchive, Store, check_timeout};
 use ringkeep_archive::{Archive, Content, Point, Reader, open_objects};
 use ringkeep_base::dates::{rfc3339, rfc3339_ms};
@@ -19,6 +20,7 @@ use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::{Secret, check_archive_url};
 use ringkeep_causality::{Record, Sibling};
+use ringkeep_peers::no_cluster;
 use ringkeep_ring::{BucketSettings, Kind, Resolver};
 
 /// How long `wait_archived` waits by default.
@@ -45,8 +47,8 @@ impl Store {
     /// all replicas. The default timeout is one minute.
     ///
     /// # Errors
-    /// `InvalidArgument` if the cluster has no archive, and `Timeout`. `Corruption` if the cluster has recovered from a
-    /// loss during the wait: the writes may be gone.
+    /// `InvalidArgument` if the cluster has no archive, and `Timeout`. `Corruption` if a recovery may have lost a
+    /// write of this store since its last successful wait. Further waits then fail, too, until it writes again.
     #[must_use]
     pub fn wait_archived(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();
@@ -104,8 +106,8 @@ impl Store {
 
 /// Asks again if a member is busy or gone, because a later wait includes the same writes. Notes the last reason.
 async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()> {
-    let last_loss = || store.topology().map(|known| (known.cluster, known.forced));
-    let before = last_loss();
+    let timeline = || store.topology().as_deref().map(Timeline::of);
+    let wait = store.0.unarchived.begin_wait(timeline())?;
     loop {
         let waited = match store.start_task(AdminOperation::WaitArchived {}).await {
             Ok(task) => task.wait(None).await,
@@ -121,11 +123,8 @@ async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()
         store.env().sleep(RETRY_PAUSE).await;
     }
     store.refresh().await?;
-    if before.is_some() && last_loss() != before {
-        let text = "the cluster has gone on without lost members meanwhile, so the writes may be lost: read them again";
-        return Err(Error::new(ErrorKind::Corruption, text).during("wait_archived"));
-    }
-    Ok(())
+    let timeline = timeline().ok_or_else(no_cluster)?;
+    store.0.unarchived.end_wait(&wait, timeline)
 }
 
 async fn restore_archive(

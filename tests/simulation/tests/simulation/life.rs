@@ -231,25 +231,6 @@ fn a_removed_member_sets_aside_the_writes_that_only_it_has() {
 }
 
 #[test]
-fn wait_archived_fails_if_a_recovery_may_have_lost_the_writes() {
-    with_three(async |app| {
-        app.node(0)
-            .default_bucket()
-            .put("late", "value")
-            .await
-            .unwrap();
-        app.lose(&[1, 2]);
-        let error = app
-            .node(0)
-            .wait_archived(Some(SECOND * 120))
-            .await
-            .unwrap_err();
-        assert!(error.message().contains("may be lost"), "{error}");
-        app.node(0).wait_archived(None).await.unwrap();
-    });
-}
-
-#[test]
 fn survivors_that_have_missed_epochs_recover_in_place() {
     with_five(async |app| {
         let span = app.span().await;

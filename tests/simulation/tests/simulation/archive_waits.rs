@@ -1,0 +1,73 @@
+//! `wait_archived` and `close` keep their word: across recoveries, and with a bucket that fails for a while.
+
+use ringkeep::{ErrorKind, Node};
+use ringkeep_archive::ObjectFaults;
+use ringkeep_simulation::deployment::{Deployment, EVENTUAL, GRACE};
+use ringkeep_simulation::journal::{Load, STRONG};
+
+use crate::archive::{SECOND, with_three};
+use crate::life::notes;
+
+/// Neither a repetition nor a read ends the failure. A new write does.
+async fn expect_lasting_failure(node: &Node, bucket: &str) {
+    for _ in 0..3 {
+        let error = node.wait_archived(Some(SECOND * 120)).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Corruption, "{error}");
+        node.bucket(bucket).get("late").await.unwrap();
+    }
+    node.bucket(bucket).put("late", "again").await.unwrap();
+    node.wait_archived(None).await.unwrap();
+}
+
+/// Ends the writes of the journal, which uses the same stores.
+async fn rest(app: &Deployment) {
+    app.journal.set_load(Load::Idle);
+    app.env.sleep(SECOND * 5).await;
+    app.node(0).wait_archived(None).await.unwrap();
+}
+
+#[test]
+fn wait_archived_fails_if_a_recovery_may_have_lost_the_writes() {
+    for (bucket, pause) in [(STRONG, 0), (STRONG, 90), (EVENTUAL, 90)] {
+        with_three(async |app| {
+            rest(app).await;
+            let node = app.node(0);
+            node.bucket(bucket).put("late", "value").await.unwrap();
+            app.lose(&[1, 2]);
+            app.env.sleep(SECOND * pause).await;
+            expect_lasting_failure(&node, bucket).await;
+        });
+    }
+}
+
+#[test]
+fn wait_archived_fails_in_the_next_generation() {
+    with_three(async |app| {
+        rest(app).await;
+        let node = app.node(0);
+        node.bucket(STRONG).put("late", "value").await.unwrap();
+        app.pause_switch(0).begin();
+        app.list(0, false);
+        app.lose(&[1, 2]);
+        app.add_many(3).await;
+        app.await_head("a new cluster", &|head| head.generation == 2)
+            .await;
+        app.env.sleep(SECOND * 30).await;
+        app.pause_switch(0).end();
+        app.list(0, true);
+        app.env.sleep(SECOND * 60).await;
+        expect_lasting_failure(&node, STRONG).await;
+    });
+}
+
+#[test]
+fn a_recovery_after_a_successful_wait_fails_no_later_one() {
+    with_three(async |app| {
+        rest(app).await;
+        app.lose(&[1, 2]);
+        app.env.sleep(SECOND * 90).await;
+        let node = app.node(0);
+        node.bucket(STRONG).put("late", "value").await.unwrap();
+        node.wait_archived(None).await.unwrap();
+    });
+}
