@@ -1,6 +1,7 @@
 //! An archive: reads and swaps its head. After each unclear answer it reads the head back, and looks for its write.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -188,6 +189,17 @@ impl Archive {
         after: Option<(ShardId, Bytes)>,
     ) -> Reader {
         Reader::new(self, head, bucket, after)
+    }
+
+    /// Lets small requests time out within this time from now on, so that one of them does not use up a close.
+    pub fn hurry(&self, limit: Duration) {
+        self.requests.hurry(limit);
+    }
+
+    /// The error of the last request that has ended, if that got no answer. Its caller may still be repeating it.
+    #[must_use]
+    pub fn silence(&self) -> Option<Error> {
+        self.requests.silence()
     }
 
     /// The requests so far.

@@ -37,6 +37,10 @@ pub struct ObjectFaults {
     pub ignores_conditions: bool,
     /// A write with a version is stored if the object is absent.
     pub ignores_version_if_absent: bool,
+    /// The entity tag in a condition must lack the quotes that it has in answers.
+    pub refuses_quotes: bool,
+    /// The speed of the link that all downloads of parts share. 0 for no limit.
+    pub bytes_per_ms: u64,
 }
 
 /// The requests of all handles, including those that failed.
@@ -61,6 +65,8 @@ pub struct MemoryObjects {
     env: Env,
     bucket: Arc<Mutex<Bucket>>,
     is_cut_off: AtomicBool,
+    /// Held while a packet of a download is on the link.
+    link: tokio::sync::Mutex<()>,
     /// The further time that each request of this handle takes.
     delay: Mutex<Duration>,
 }
@@ -95,6 +101,7 @@ impl MemoryObjects {
             env: env.clone(),
             bucket: Arc::new(Mutex::new(bucket)),
             is_cut_off: AtomicBool::new(false),
+            link: tokio::sync::Mutex::default(),
             delay: Mutex::default(),
         })
     }
@@ -106,6 +113,7 @@ impl MemoryObjects {
             env: self.env.clone(),
             bucket: Arc::clone(&self.bucket),
             is_cut_off: AtomicBool::new(false),
+            link: tokio::sync::Mutex::default(),
             delay: Mutex::default(),
         })
     }
@@ -182,6 +190,15 @@ impl MemoryObjects {
         Ok(())
     }
 
+    async fn share_link(&self, bytes: u64) {
+        const PACKET_MS: u64 = 100;
+        let packet_bytes = self.faults().bytes_per_ms * PACKET_MS;
+        for _ in 0..bytes.checked_div(packet_bytes).unwrap_or(0) {
+            let _turn = self.link.lock().await;
+            self.env.sleep(Duration::from_millis(PACKET_MS)).await;
+        }
+    }
+
     fn request<'a, T: Send + 'a>(
         &'a self,
         effect: impl FnOnce(&mut Bucket) -> Result<T> + Send + 'a,
@@ -234,7 +251,13 @@ impl Bucket {
     fn put(&mut self, name: &str, bytes: Bytes, condition: &Condition) -> Put {
         let holds = match (condition, self.objects.get(name)) {
             (Condition::Absent, present) => present.is_none(),
-            (Condition::Version(version), Some(object)) => object.version == *version,
+            (Condition::Version(version), Some(object)) => {
+                let mut expected = object.version.clone();
+                if self.faults.refuses_quotes {
+                    expected.e_tag = expected.e_tag.map(|tag| tag.replace('"', ""));
+                }
+                expected == *version
+            }
             (Condition::Version(_), None) => self.faults.ignores_version_if_absent,
         };
         if holds || self.faults.ignores_conditions {
@@ -246,8 +269,9 @@ impl Bucket {
 
     fn store(&mut self, name: &str, bytes: Bytes) -> ObjectVersion {
         self.versions += 1;
+        let quote = if self.faults.refuses_quotes { "\"" } else { "" };
         let version = ObjectVersion {
-            e_tag: Some(self.versions.to_string()),
+            e_tag: Some(format!("{quote}{}{quote}", self.versions)),
             version: None,
         };
         let object = Object {
@@ -271,12 +295,17 @@ impl Objects for MemoryObjects {
         range: Range<u64>,
     ) -> BoxFuture<'a, Result<Option<Bytes>>> {
         self.bucket().counts.gets += 1;
-        self.request(move |bucket| {
+        let bytes = range.end - range.start;
+        let read = self.request(move |bucket| {
             Ok(bucket.objects.get(name).map(|object| {
                 let length = object.bytes.len();
                 let index = |offset: u64| usize::try_from(offset).unwrap_or(length).min(length);
                 object.bytes.slice(index(range.start)..index(range.end))
             }))
+        });
+        Box::pin(async move {
+            self.share_link(bytes).await;
+            read.await
         })
     }
 

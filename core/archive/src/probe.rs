@@ -1,5 +1,7 @@
 //! Tests the conditional writes of a server on a scratch object, before the head depends on them.
 
+use std::sync::atomic::Ordering;
+
 use bytes::Bytes;
 use futures_util::future::join_all;
 
@@ -65,11 +67,22 @@ impl Probe<'_> {
             return Err(ignores("created an object that existed"));
         }
         let condition = Condition::Version(created.version);
-        let swapped = self.store(&["swapped"], &condition).await?;
+        let swapped = self.swap(&condition).await?;
         if let Put::Stored(_) = self.put("stale", &condition).await? {
             return Err(ignores("accepted an outdated version"));
         }
         Ok(swapped.version)
+    }
+
+    /// Finds the form of an entity tag that the server accepts.
+    async fn swap(&self, condition: &Condition) -> Result<Object> {
+        let strips_quotes = &self.requests.strips_quotes;
+        strips_quotes.store(false, Ordering::Relaxed);
+        match self.store(&["swapped"], condition).await {
+            Err(error) if is_passing(&error) => strips_quotes.store(true, Ordering::Relaxed),
+            swapped => return swapped,
+        }
+        self.store(&["swapped"], condition).await
     }
 
     /// Sends these contents at the same time, until the object has one of them. A server may fail any of them.

@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -17,10 +18,16 @@ pub(crate) const ATTEMPTS: usize = 5;
 pub(crate) const RETRY: Backoff = Backoff::from_ms(100, 1_000);
 /// The time limit of a small request.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// A transfer gets further time, as if it had this speed.
+/// How often a request without an answer looks at its time limit, which may have changed.
+const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// A transfer gets further time, as if all that run shared a link of this speed.
 const BYTES_PER_MS_MIN: u64 = 128;
+/// Each transfer that runs out of time halves that speed, at most this often. Each one that was quick doubles it.
+const SLOWDOWNS_MAX: u32 = 6;
+/// A smaller request is no transfer: it says nothing about the speed of the link.
+const TRANSFER_BYTES_MIN: u64 = 256 << 10;
 /// The size that the time limit assumes for a whole object.
-const OBJECT_BYTES: u64 = 1 << 20;
+const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
@@ -42,6 +49,46 @@ pub(crate) struct Requests {
     pub(crate) env: Env,
     pub(crate) objects: Arc<dyn Objects>,
     traffic: Mutex<Traffic>,
+    link: Mutex<Link>,
+    /// The bytes of the requests that run.
+    in_flight: AtomicU64,
+    /// Whether the server accepts an entity tag in a condition only without its quotes. The probe finds that out.
+    pub(crate) strips_quotes: AtomicBool,
+}
+
+/// The lessons from earlier requests.
+#[derive(Debug)]
+struct Link {
+    /// The time limit of a small request.
+    patience: Duration,
+    slowdowns: u32,
+    /// The error of the last request that has ended, if that got no answer.
+    silence: Option<Error>,
+}
+
+/// The kind of a request, for its time limit.
+#[derive(Clone, Copy)]
+enum Size {
+    Bytes(u64),
+    Listing,
+}
+
+/// Counts the bytes of a request while it runs.
+struct InFlight<'a> {
+    total: &'a AtomicU64,
+    bytes: u64,
+}
+
+impl Drop for InFlight<'_> {
+    fn drop(&mut self) {
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
+    }
+}
+
+impl Link {
+    fn transfer_time(&self, bytes: u64) -> Duration {
+        Duration::from_millis((bytes / BYTES_PER_MS_MIN) << self.slowdowns)
+    }
 }
 
 /// Whether the error is temporary, so that another attempt may succeed.
@@ -53,12 +100,10 @@ pub(crate) fn is_passing(error: &Error) -> bool {
 pub(crate) fn keeps_refusing(name: &str) -> Error {
     Error::new(
         ErrorKind::Io,
-        format!("the archive keeps refusing to write {name}: check its server, and other writers"),
+        format!(
+            "the archive keeps refusing to write {name}: check the conditional writes of its server, and other writers"
+        ),
     )
-}
-
-fn time_limit(bytes: u64) -> Duration {
-    TIMEOUT + Duration::from_millis(bytes / BYTES_PER_MS_MIN)
 }
 
 impl Requests {
@@ -67,7 +112,22 @@ impl Requests {
             env,
             objects,
             traffic: Mutex::default(),
+            link: Mutex::new(Link {
+                patience: TIMEOUT,
+                slowdowns: 0,
+                silence: None,
+            }),
+            in_flight: AtomicU64::new(0),
+            strips_quotes: AtomicBool::new(false),
         }
+    }
+
+    pub(crate) fn hurry(&self, limit: Duration) {
+        self.link.lock().patience = limit.clamp(LOOK_INTERVAL, TIMEOUT);
+    }
+
+    pub(crate) fn silence(&self) -> Option<Error> {
+        self.link.lock().silence.clone()
     }
 
     pub(crate) fn traffic(&self) -> Traffic {
@@ -75,26 +135,36 @@ impl Requests {
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Object>> {
-        let limit = time_limit(OBJECT_BYTES);
-        let object = self.repeat(name, limit, || self.objects.get(name)).await?;
+        let size = Size::Bytes(OBJECT_BYTES);
+        let object = self.repeat(name, size, || self.objects.get(name)).await?;
         self.count_download(object.as_ref().map(|object| &object.bytes));
         Ok(object)
     }
 
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let limit = time_limit(range.end - range.start);
+        let size = Size::Bytes(range.end - range.start);
         let request = || self.objects.get_range(name, range.clone());
-        let bytes = self.repeat(name, limit, request).await?;
+        let bytes = self.repeat(name, size, request).await?;
         self.count_download(bytes.as_ref());
         Ok(bytes)
     }
 
     /// Sends a write once. After an error or a refusal, only a read tells whether it was stored.
-    pub(crate) async fn put(&self, name: &str, bytes: Bytes, condition: Condition) -> Result<Put> {
+    pub(crate) async fn put(
+        &self,
+        name: &str,
+        bytes: Bytes,
+        mut condition: Condition,
+    ) -> Result<Put> {
+        if let Condition::Version(version) = &mut condition
+            && self.strips_quotes.load(Ordering::Relaxed)
+        {
+            version.e_tag = version.e_tag.take().map(|tag| tag.replace('"', ""));
+        }
         let size = bytes.len() as u64;
         self.count_upload(size);
         let request = self.objects.put(name, bytes, condition);
-        self.attempt(name, time_limit(size), request).await
+        self.attempt(name, Size::Bytes(size), request).await
     }
 
     /// Creates an object whose name nobody else uses for other content.
@@ -122,23 +192,23 @@ impl Requests {
 
     pub(crate) async fn list(&self, directory: &str) -> Result<Vec<String>> {
         let request = || self.objects.list(directory);
-        self.repeat(directory, LIST_TIMEOUT, request).await
+        self.repeat(directory, Size::Listing, request).await
     }
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let request = || self.objects.delete(name);
-        self.repeat(name, TIMEOUT, request).await
+        self.repeat(name, Size::Bytes(0), request).await
     }
 
     async fn repeat<'a, T>(
         &self,
         name: &str,
-        limit: Duration,
+        size: Size,
         request: impl Fn() -> BoxFuture<'a, Result<T>>,
     ) -> Result<T> {
         let mut backoff = RETRY;
         for _ in 1..ATTEMPTS {
-            match self.attempt(name, limit, request()).await {
+            match self.attempt(name, size, request()).await {
                 Err(error) if is_passing(&error) => {
                     tracing::debug!(%error, name, "repeating a request to the archive");
                 }
@@ -146,21 +216,51 @@ impl Requests {
             }
             self.env.sleep(backoff.jittered(&self.env)).await;
         }
-        self.attempt(name, limit, request()).await
+        self.attempt(name, size, request()).await
     }
 
     async fn attempt<T>(
         &self,
         name: &str,
-        limit: Duration,
-        request: BoxFuture<'_, Result<T>>,
+        size: Size,
+        mut request: BoxFuture<'_, Result<T>>,
     ) -> Result<T> {
-        let answer = self.env.deadline(limit).limit(request).await;
-        answer.map_err(|_| {
-            let seconds = limit.as_secs();
-            let message = format!("the archive did not answer for {name} within {seconds} s");
-            Error::new(ErrorKind::Timeout, message)
-        })?
+        let bytes = match size {
+            Size::Bytes(bytes) => bytes,
+            Size::Listing => 0,
+        };
+        let mut shared_bytes = self.in_flight.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let _in_flight = InFlight {
+            total: &self.in_flight,
+            bytes,
+        };
+        let is_transfer = bytes >= TRANSFER_BYTES_MIN;
+        let began = self.env.now();
+        loop {
+            let answer = self.env.deadline(LOOK_INTERVAL).limit(&mut request).await;
+            let waited = self.env.now().saturating_duration_since(began);
+            shared_bytes = shared_bytes.max(self.in_flight.load(Ordering::Relaxed));
+            let mut link = self.link.lock();
+            if let Ok(answer) = answer {
+                link.silence = None;
+                if is_transfer && answer.is_ok() && waited < link.transfer_time(bytes) / 4 {
+                    link.slowdowns = link.slowdowns.saturating_sub(1);
+                }
+                return answer;
+            }
+            let limit = match size {
+                Size::Listing => LIST_TIMEOUT,
+                Size::Bytes(_) if is_transfer => link.patience + link.transfer_time(shared_bytes),
+                Size::Bytes(_) => link.patience + link.transfer_time(bytes),
+            };
+            if waited >= limit {
+                link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + u32::from(is_transfer));
+                let seconds = limit.as_secs();
+                let message = format!("the archive did not answer for {name} within {seconds} s");
+                let error = Error::new(ErrorKind::Timeout, message);
+                return Err(link.silence.insert(error).clone());
+            }
+        }
     }
 
     fn count_upload(&self, bytes: u64) {

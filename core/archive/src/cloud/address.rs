@@ -10,7 +10,9 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
-use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig};
+use object_store::{
+    BackoffConfig, Certificate, ClientConfigKey, ClientOptions, ObjectStore, RetryConfig,
+};
 use url::Url;
 
 use super::failure::shorten;
@@ -31,6 +33,14 @@ const RETRY: RetryConfig = RetryConfig {
 
 /// Shorter values of variables are no secrets, and may occur in a message by chance.
 const SECRET_BYTES_MIN: usize = 8;
+
+/// Each of these variables gives credentials for S3.
+const AWS_CREDENTIALS: [&str; 4] = [
+    "AWS_ACCESS_KEY_ID",
+    "AWS_WEB_IDENTITY_TOKEN_FILE",
+    "AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",
+    "AWS_CONTAINER_CREDENTIALS_FULL_URI",
+];
 
 /// The protocol of a server.
 #[derive(Clone, Copy)]
@@ -85,6 +95,41 @@ impl Variables {
             Some((name.into_string().ok()?, value.into_string().ok()?))
         });
         Self(variables.collect())
+    }
+
+    fn get(&self, name: &str) -> Option<&str> {
+        let value = self.0.get(name)?.trim();
+        (!value.is_empty()).then_some(value)
+    }
+
+    /// Refuses a profile, because the role of the machine would silently take its place.
+    fn check_profile(&self) -> Result<()> {
+        let has_credentials = AWS_CREDENTIALS.iter().any(|name| self.get(name).is_some());
+        if self.get("AWS_PROFILE").is_none() || has_credentials {
+            return Ok(());
+        }
+        Err(Error::invalid(
+            "AWS_PROFILE is set, but Ringkeep reads no profiles: set the variables that \
+             `aws configure export-credentials --format env` prints, or unset it to use the role of this machine",
+        ))
+    }
+
+    /// The options of a client of S3, which also trusts the authorities in `AWS_CA_BUNDLE`.
+    fn aws_options(&self) -> Result<ClientOptions> {
+        let Some(path) = self.get("AWS_CA_BUNDLE") else {
+            return Ok(client_options());
+        };
+        let pem = std::fs::read(path).map_err(|error| {
+            Error::invalid(format!("cannot read the file AWS_CA_BUNDLE: {error}"))
+        })?;
+        let authorities = Certificate::from_pem_bundle(&pem).unwrap_or_default();
+        if authorities.is_empty() {
+            return Err(Error::invalid(
+                "the file AWS_CA_BUNDLE has no certificate in the format PEM",
+            ));
+        }
+        let authorities = authorities.into_iter();
+        Ok(authorities.fold(client_options(), ClientOptions::with_root_certificate))
     }
 
     /// The variables that `object_store` knows for a service. Templates often leave some empty, and a secret from a
@@ -198,7 +243,8 @@ impl Address {
     }
 
     fn s3(&self, variables: &Variables, env: &Env) -> Result<AmazonS3Builder> {
-        let mut builder = AmazonS3Builder::new().with_client_options(client_options());
+        variables.check_profile()?;
+        let mut builder = AmazonS3Builder::new().with_client_options(variables.aws_options()?);
         for (key, value) in variables.config(self.service)? {
             builder = builder.with_config(key, value);
         }

@@ -123,6 +123,8 @@ async fn invalid_variables_are_refused_without_repeating_their_secrets() {
         ("s3://bucket", "AWS_SECRET_ACCESS_KEY", SECRET),
         ("s3://bucket", "AWS_SESSION_TOKEN", &lines),
         ("s3://bucket", "AWS_SKIP_SIGNATURE", SECRET),
+        ("s3://bucket", "AWS_PROFILE", SECRET),
+        ("s3://bucket", "AWS_CA_BUNDLE", SECRET),
         ("gs://bucket", "GOOGLE_APPLICATION_CREDENTIALS", &file),
         ("gs://bucket", "GOOGLE_SERVICE_ACCOUNT", &file),
         ("gs://bucket", "GOOGLE_SERVICE_ACCOUNT_KEY", &quoted),

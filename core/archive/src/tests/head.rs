@@ -243,3 +243,32 @@ async fn a_head_refuses_the_run_of_another_archive() {
     let error = Fixture::new(2).await.append(&run, 1).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::InvalidArgument);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_server_that_wants_entity_tags_without_quotes_works() {
+    let fixture = Fixture::absent(1);
+    fixture.objects.set_faults(ObjectFaults {
+        refuses_quotes: true,
+        ..ObjectFaults::default()
+    });
+    fixture.archive.create(complete()).await.unwrap();
+    let other = fixture.other(None);
+    other.change(&beat).await.unwrap();
+    let counter = other.known_head().unwrap().counter;
+    let head = fixture.archive.change(&beat).await.unwrap();
+    assert_eq!(head.counter, counter + 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn parallel_downloads_end_on_any_link_that_makes_progress() {
+    for bytes_per_ms in [600, 20] {
+        let fixture = Fixture::new(1).await;
+        fixture.objects.overwrite("large", fixture.noise(2 << 20));
+        fixture.objects.set_faults(ObjectFaults {
+            bytes_per_ms,
+            ..ObjectFaults::default()
+        });
+        let downloads = (0..16).map(|_| fixture.archive.requests.get_range("large", 0..2 << 20));
+        assert!(join_all(downloads).await.iter().all(Result::is_ok));
+    }
+}

@@ -220,6 +220,7 @@ impl Archiver {
         let cannot_read = self.core.life.look(Life::is_cut_off);
         let would_recover = self.core.life.look(Life::would_recover);
         let doubt = self.doubt();
+        let silence = self.writer.archive.silence();
         self.progress.look(|progress| {
             let failure = progress.failures.values().find(is_reported);
             let failure = failure.map(|(error, _)| error.clone());
@@ -238,7 +239,7 @@ impl Archiver {
                     progress.strong.demand.min(progress.eventual.demand)
                 },
                 activity,
-                failure: load_failure.or(failure).or(doubt),
+                failure: load_failure.or(failure).or(doubt).or(silence),
                 watches_head,
                 is_cut_off: cannot_read || cannot_write,
                 would_recover,

@@ -71,3 +71,13 @@ fn a_recovery_after_a_successful_wait_fails_no_later_one() {
         node.wait_archived(None).await.unwrap();
     });
 }
+
+#[test]
+fn the_status_names_a_bucket_that_does_not_answer() {
+    with_three(async |app| {
+        (0..3).for_each(|replica| app.slow_down_bucket(replica, SECOND * 3_600));
+        app.env.sleep(SECOND * 30).await;
+        let notes = notes(app, 1).await;
+        assert!(notes.contains("did not answer"), "{notes}");
+    });
+}
