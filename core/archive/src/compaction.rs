@@ -57,13 +57,14 @@ pub(crate) fn plan(runs: &[RunSize]) -> Option<Range<usize>> {
 }
 
 impl Archive {
-    /// Merges runs of the known head if there are too many, and returns whether it did. `stamp` runs in the change of
-    /// the head, and may refuse it. `throttle` sets the pace.
+    /// Merges runs of the known head if there are too many, unless they have more than `bytes_max`. Returns whether it
+    /// did. `stamp` runs in the change of the head, and may refuse it. `throttle` sets the pace.
     ///
     /// # Errors
     /// The errors of `Reader::next` and `change`.
     pub fn compact<'a>(
         self: &'a Arc<Self>,
+        bytes_max: u64,
         stamp: &'a (dyn Fn(&mut Head) -> Result<()> + Send + Sync),
         throttle: &'a Throttle,
     ) -> BoxFuture<'a, Result<bool>> {
@@ -76,7 +77,11 @@ impl Archive {
                 bytes: run.stored_bytes(),
             };
             let sizes: Vec<RunSize> = head.runs.iter().map(size).collect();
-            match plan(&sizes) {
+            let is_small = |range: &Range<usize>| {
+                let inputs = sizes.get(range.clone()).unwrap_or_default();
+                inputs.iter().map(|run| run.bytes).sum::<u64>() <= bytes_max
+            };
+            match plan(&sizes).filter(is_small) {
                 Some(range) => self.merge_runs(&head, range, stamp, throttle).await,
                 None => Ok(false),
             }

@@ -241,7 +241,11 @@ async fn a_busy_archive_needs_at_most_30_uploads_a_minute_and_no_listing() {
     let before = fixture.objects.counts();
     for _ in 0..12 * 12 {
         fixture.commit(&[("a", put("1"))]).await;
-        fixture.archive.compact(&beat, &throttle).await.unwrap();
+        fixture
+            .archive
+            .compact(u64::MAX, &beat, &throttle)
+            .await
+            .unwrap();
     }
     assert!(fixture.head().runs.len() < 64);
     let after = fixture.objects.counts();

@@ -610,9 +610,15 @@ impl Archiver {
         let keep = Duration::from_millis(self.core.settings.archive_keep_ms);
         let mut next_collection = self.core.env.deadline(FIRST_COLLECT_DELAY);
         let stamp = |head: &mut Head| self.writer.stamp(head);
+        let mut has_merged = false;
         loop {
-            self.core.env.sleep(self.writer.interval()).await;
-            let mut done = archive.compact(&stamp, &self.core.throttle).await.map(drop);
+            // Callers that wait for the archive may add runs faster than one merge in each interval removes them.
+            if !has_merged {
+                self.core.env.sleep(self.writer.interval()).await;
+            }
+            let merged = archive.compact(u64::MAX, &stamp, &self.core.throttle).await;
+            has_merged = matches!(merged, Ok(true));
+            let mut done = merged.map(drop);
             if done.is_ok() && next_collection.passed() {
                 done = archive.collect(keep).await;
                 if done.is_ok() {

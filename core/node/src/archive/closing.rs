@@ -20,6 +20,12 @@ use ringkeep_life::Phase;
 pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(5);
 /// The time for one attempt to upload the replicas of a member that yields. It must suffice for the largest shard.
 const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
+/// For this long, refused credentials may be a token that is just being renewed.
+const RENEWAL_TIME: Duration = Duration::from_secs(60);
+/// A close needs at least this many requests in a row, so none gets more than that share of its time.
+const REQUESTS_MIN: u32 = 3;
+/// The last member to close merges at most this many bytes.
+const MERGED_BYTES_MAX: u64 = 4 << 20;
 /// Pauses after a failure. Members that close together overtake each other.
 const BACKOFF: Backoff = Backoff::from_ms(10, 500);
 
@@ -41,7 +47,12 @@ impl NodeCore {
             return Ok(());
         }
         let mismatch = self.archive_status.mismatch();
+        writer.archive.hurry(deadline.remaining() / REQUESTS_MIN);
         let uploaded = upload_own(&writer, deadline).await;
+        if uploaded.is_ok() {
+            // The next process merges what is left.
+            let _merged = deadline.limit(merge_small_runs(&writer)).await;
+        }
         let head = writer.archive.known_head();
         let mut defect = self.archive_status.damage();
         // Members with another archive will never complete this one.
@@ -96,16 +107,34 @@ async fn release(writer: &HeadWriter) -> Result<()> {
     Ok(())
 }
 
+/// Processes that live briefly would otherwise leave more runs with each start.
+async fn merge_small_runs(writer: &HeadWriter) -> Result<()> {
+    let check = |head: &mut Head| writer.check_own(head);
+    let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
+    if writer.archive.known_head().is_some_and(is_last) {
+        let throttle = &writer.core.throttle;
+        writer
+            .archive
+            .compact(MERGED_BYTES_MAX, &check, throttle)
+            .await?;
+    }
+    Ok(())
+}
+
 /// Uploads this member's replicas and records that it has closed. It tries until the deadline.
 async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let env = &writer.core.env;
     let mut backoff = BACKOFF;
     let text = "the time ran out: raise timeouts.close_ms and the grace period of the platform";
     let mut failure = Error::new(ErrorKind::Timeout, text);
+    let may_pass = |error: &Error| {
+        let is_renewed = error.kind() == ErrorKind::Unauthorized && deadline.age() < RENEWAL_TIME;
+        is_renewed || !is_permanent(error)
+    };
     loop {
         match deadline.limit(Box::pin(attempt(writer))).await {
             Ok(Ok(())) => return Ok(()),
-            Ok(Err(error)) if is_permanent(&error) => return Err(error),
+            Ok(Err(error)) if !may_pass(&error) => return Err(error),
             Ok(Err(error)) => failure = error,
             Err(_) => return Err(failure),
         }
@@ -158,7 +187,7 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
     eventual::add_fallbacks(writer, &mut upload).await?;
     let mut upload = upload.begin_next().await?;
     eventual::add_own(writer, &mut upload).await?;
-    let mut upload = upload.begin_next().await?;
+    upload.end_run().await?;
     strong::add_own(writer, &mut upload).await?;
     upload.finish(&close).await?;
     marks::set(writer.core.engine.as_ref(), marks::UPLOADED);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::head::{HeadChange, HeadWriter};
-use ringkeep_archive::{Change, Head, Mark, RunWriter};
+use ringkeep_archive::{Change, Head, Mark, Run, RunWriter};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_ring::Topology;
@@ -17,7 +17,9 @@ pub(super) struct Upload<'a> {
     /// The head whose marks the changes continue.
     pub(super) base: Arc<Head>,
     run: RunWriter,
-    /// The new marks of the shards in the run.
+    /// The runs before it that are not committed yet.
+    ended: Vec<Run>,
+    /// The new marks of the shards in these runs.
     marks: Vec<(ShardId, Mark)>,
     /// When the run is committed, even if further shards follow.
     commit_due: Deadline,
@@ -39,6 +41,7 @@ impl<'a> Upload<'a> {
         Self {
             run: writer.archive.writer(&base),
             base,
+            ended: Vec::new(),
             marks: Vec::new(),
             commit_due: writer.core.env.deadline(writer.interval()),
             is_broken: false,
@@ -124,12 +127,19 @@ impl<'a> Upload<'a> {
         ))
     }
 
+    /// Lets other shards follow, from the first one again. That costs no write of the head.
+    pub(super) async fn end_run(&mut self) -> Result<()> {
+        let run = std::mem::replace(&mut self.run, self.writer.archive.writer(&self.base));
+        self.ended.extend(run.finish().await?);
+        Ok(())
+    }
+
     /// Commits the shards that have ended. `also` changes the head, too.
     pub(super) async fn commit(&mut self, also: HeadChange<'_>) -> Result<()> {
+        self.end_run().await?;
         let writer = self.writer;
         let base = &self.base;
-        let run = std::mem::replace(&mut self.run, writer.archive.writer(base));
-        let run = run.finish().await?;
+        let runs = std::mem::take(&mut self.ended);
         let marks = std::mem::take(&mut self.marks);
         let change = |head: &mut Head| {
             let topology = writer.topology()?;
@@ -155,7 +165,7 @@ impl<'a> Upload<'a> {
                 moved.push((*shard, mark.clone()));
             }
             head.marks.extend(moved);
-            if let Some(run) = &run {
+            for run in &runs {
                 head.append(run);
             }
             also(head)

@@ -1,11 +1,13 @@
 //! `wait_archived` and `close` keep their word: across recoveries, and with a bucket that fails for a while.
 
+use std::time::Duration;
+
 use ringkeep::{ErrorKind, Node};
 use ringkeep_archive::ObjectFaults;
-use ringkeep_simulation::deployment::{Deployment, EVENTUAL, GRACE};
+use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{Load, STRONG};
 
-use crate::archive::{SECOND, with_three};
+use crate::archive::{SECOND, keep_disks, with_three};
 use crate::life::notes;
 
 /// Neither a repetition nor a read ends the failure. A new write does.
@@ -79,5 +81,44 @@ fn the_status_names_a_bucket_that_does_not_answer() {
         app.env.sleep(SECOND * 30).await;
         let notes = notes(app, 1).await;
         assert!(notes.contains("did not answer"), "{notes}");
+    });
+}
+
+#[test]
+fn a_close_outlasts_an_expired_token_and_a_request_without_an_answer() {
+    for is_denied in [true, false] {
+        Deployment::run_archived(1, 1, keep_disks, async |app| {
+            rest(app).await;
+            let node = app.node(0);
+            node.bucket(STRONG).put("last", "value").await.unwrap();
+            app.objects.set_faults(ObjectFaults {
+                is_denied,
+                ..ObjectFaults::default()
+            });
+            app.slow_down_bucket(0, SECOND * if is_denied { 0 } else { 3_600 });
+            let mend = async {
+                app.env.sleep(SECOND).await;
+                app.objects.set_faults(ObjectFaults::default());
+                app.slow_down_bucket(0, Duration::ZERO);
+            };
+            let (closed, ()) = tokio::join!(biased; node.close(Some(SECOND * 9)), mend);
+            closed.unwrap();
+        });
+    }
+}
+
+#[test]
+fn processes_that_live_briefly_merge_their_uploads() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        rest(app).await;
+        for index in 0..80 {
+            let bucket = app.node(0).bucket(STRONG);
+            bucket.put("runs", format!("{index}")).await.unwrap();
+            app.stop(&[0]).await;
+            app.env.sleep(SECOND).await;
+            app.start(0).await;
+            app.ready(0).await;
+        }
+        assert!(app.head().await.runs.len() <= 64);
     });
 }
