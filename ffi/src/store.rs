@@ -88,11 +88,11 @@ impl rk_store {
 }
 
 /// Installs a fork hook. It closes inherited sockets in child processes. Also, operations need not ask the
-/// system for the process id. Installs an exit hook, too, which closes ephemeral nodes.
+/// system for the process id. Installs an exit hook, too, which closes the nodes that save their data.
 pub(crate) fn install_hooks() {
     static WATCH: std::sync::Once = std::sync::Once::new();
     extern "C" fn at_exit() {
-        guard_or((), ringkeep_surface::exit::close_ephemeral);
+        guard_or((), ringkeep_surface::exit::close_saving);
     }
     WATCH.call_once(|| {
         fork::watch();

@@ -1,5 +1,5 @@
 'use strict'
-// Lets the process of an ephemeral node hand over its data, however it ends. This is the only place where Ringkeep
+// Lets the process of a node hand over or archive its data, however it ends. This is the only place where Ringkeep
 // changes the state of its process. See decision 0061.
 
 const { constants } = require('node:os')
@@ -8,11 +8,11 @@ const { native } = require('./operations.js')
 
 // pm2 and Fly.io stop a process with SIGINT.
 const SIGNALS = ['SIGTERM', 'SIGINT']
-/** The ephemeral nodes that are open. */
+/** The open nodes that are ephemeral or have an archive. */
 const replicas = new Set()
 let isPrepared = false
 
-/** Called before an ephemeral node opens. Worker threads get no signals, and the addon closes their nodes. */
+/** Called before such a node opens. Worker threads get no signals, and the addon closes their nodes. */
 function prepare() {
   if (isPrepared || !isMainThread) return
   isPrepared = true
@@ -24,7 +24,7 @@ function prepare() {
 function handOver() {
   // The function of `logTo` cannot run any more, so a failure goes to standard error.
   native.logEnd()
-  native.closeEphemeral()
+  native.closeSaving()
 }
 
 async function terminate(signal) {

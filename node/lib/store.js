@@ -68,7 +68,7 @@ class Node extends Store {
     Object.defineProperty(this, 'id', { value: native.nodeId, enumerable: true })
     Object.defineProperty(this, 'address', { value: native.address ?? undefined, enumerable: true })
     if (this.address !== undefined) this.ref()
-    if (native.isEphemeral) {
+    if (native.savesAtClose) {
       prepare()
       replicas.add(this)
     }
@@ -152,7 +152,7 @@ async function fromEnv(path, o = {}) {
   // A test may have replaced `process.env` by an object with values of any type.
   const variables = Object.fromEntries(Object.entries(given(process.env)).map(([name, value]) => [name, String(value)]))
   if (o.wait !== undefined) variables.RINGKEEP_WAIT = String(o.wait)
-  if (addon.describesEphemeral(directory, variables)) prepare()
+  if (addon.wouldSaveAtClose(directory, variables)) prepare()
   return run((id) => loop.openFromEnv(id, directory, variables), signalOf(o), undefined, nodeOrClient)
 }
 

@@ -1,4 +1,4 @@
-"""Prepares the process of an ephemeral node, so that it hands over its data at SIGTERM and logs its losses.
+"""Prepares the process of a node that is ephemeral or has an archive, to save its data at SIGTERM and log its losses.
 
 This is the only place where Ringkeep changes the state of its process. See decision 0061.
 """
@@ -32,7 +32,7 @@ _forking = threading.local()
 
 
 def prepare() -> None:
-    """Called before an ephemeral node opens."""
+    """Called before such a node opens."""
     _log.log_deployment()
     if sys.modules.keys() & {"uvicorn", "gunicorn", "celery"}:
         _start_watching()

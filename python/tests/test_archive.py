@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import shutil
+import subprocess
+import sys
 from pathlib import Path
 
 import ringkeep
@@ -40,3 +42,19 @@ def test_a_node_that_has_lost_its_directory_returns_with_all_kinds_of_data(tmp_p
         assert values == [b"first", b"second"]
         with db.lock("report") as lock:
             assert lock.fence > fence
+
+
+def test_sigterm_archives_a_node_that_is_not_ephemeral(tmp_path: Path) -> None:
+    archive = (tmp_path / "archive").as_uri()
+    program = """
+import os, signal, sys, time, ringkeep
+db = ringkeep.open(archive=sys.argv[1], partitions=4, timeout_ms=60_000, timeouts={"close_ms": 60_000})
+db.ready()
+db.put("order", "paid")
+os.kill(os.getpid(), signal.SIGTERM)
+time.sleep(600)
+"""
+    assert subprocess.run([sys.executable, "-c", program, archive], timeout=120, check=False).returncode == 143
+    with ringkeep.open(archive=archive, partitions=4, timeout_ms=60_000) as db:
+        db.ready(TIMEOUT)
+        assert db["order"] == b"paid"

@@ -28,7 +28,7 @@ use crate::strong::{Lock, Transaction};
 use crate::task::Task;
 
 /// How long an ending thread waits for each node to close. Acknowledged data is safe even if this expires.
-/// Ephemeral nodes have their configured time.
+/// Nodes that save their data have their configured time.
 const EXIT_CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// State shared by all objects of a thread.
@@ -81,7 +81,7 @@ impl Shared {
         self.queue.close();
         let nodes = std::mem::take(&mut self.state.lock().nodes);
         for node in nodes.into_iter().filter(|node| !node.is_closed()) {
-            let timeout = (!node.is_ephemeral()).then_some(EXIT_CLOSE_TIMEOUT);
+            let timeout = (!node.saves_at_close()).then_some(EXIT_CLOSE_TIMEOUT);
             // No caller is left to receive an error.
             let _ignored = node.close(timeout).wait(|| Ok(()));
         }

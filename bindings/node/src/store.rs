@@ -40,10 +40,10 @@ impl Store {
         self.store.is_client()
     }
 
-    /// Whether the store is an ephemeral node.
+    /// Whether the store is a node that saves its data when it closes.
     #[napi(getter)]
-    pub fn is_ephemeral(&self) -> bool {
-        self.store.is_ephemeral()
+    pub fn saves_at_close(&self) -> bool {
+        self.store.saves_at_close()
     }
 
     /// The node's stable id.
@@ -132,10 +132,10 @@ impl Store {
     }
 }
 
-/// Closes all ephemeral nodes of the process, and blocks until they have closed.
+/// Closes all nodes of the process that save their data, and blocks until they have closed.
 #[napi]
-pub(crate) fn close_ephemeral() {
-    ringkeep_surface::exit::close_ephemeral();
+pub(crate) fn close_saving() {
+    ringkeep_surface::exit::close_saving();
 }
 
 /// Notes that the process ends because of a signal.
@@ -144,11 +144,11 @@ pub(crate) fn begin_termination() {
     ringkeep_surface::exit::begin_termination();
 }
 
-/// Whether `fromEnv` would open an ephemeral node.
+/// Whether `fromEnv` would open such a node.
 #[napi]
-pub(crate) fn describes_ephemeral(
+pub(crate) fn would_save_at_close(
     path: Option<String>,
     variables: BTreeMap<String, String>,
 ) -> bool {
-    StoreHandle::describes_ephemeral(path.as_deref(), &Variables::new(variables))
+    StoreHandle::would_save_at_close(path.as_deref(), &Variables::new(variables))
 }

@@ -9,7 +9,7 @@ use pyo3::prelude::*;
 use ringkeep_surface::sync::Mutex;
 use ringkeep_surface::{Error, ErrorKind, Result, StoreHandle};
 
-/// How long running operations may take at exit. Ephemeral nodes have their configured time.
+/// How long running operations may take at exit. Nodes that save their data have their configured time.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many milliseconds to wait for threads that need the GIL back. They notice the exit within 50 ms; the
 /// rest is reserve for a loaded machine.
@@ -91,7 +91,7 @@ pub(crate) fn close_all(py: Python<'_>) {
     EXITING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
     py.detach(|| {
-        ringkeep_surface::exit::close_ephemeral();
+        ringkeep_surface::exit::close_saving();
         // All stores refuse new work before the first wait. Stores inherited through a fork only return an error.
         let closing: Vec<_> = open
             .values()

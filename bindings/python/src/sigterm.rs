@@ -65,7 +65,7 @@ fn end_unless_python_does() {
         return;
     }
     exit::begin_termination();
-    exit::close_ephemeral();
+    exit::close_saving();
     // SAFETY: this ends the process, and runs none of its code.
     unsafe { libc::_exit(TERMINATED) }
 }

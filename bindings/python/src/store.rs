@@ -238,7 +238,7 @@ pub(crate) fn open_node(
     is_async: bool,
 ) -> PyResult<Py<PyAny>> {
     let settings = or_raise(py, options::settings_from_json(path, settings))?;
-    if settings.ephemeral {
+    if settings.saves_at_close() {
         prepare_replica(py)?;
     }
     open(py, StoreHandle::open(settings), is_async)
@@ -274,7 +274,7 @@ pub(crate) fn open_from_env(
     is_async: bool,
 ) -> PyResult<Py<PyAny>> {
     let variables = Variables::new(variables);
-    if StoreHandle::describes_ephemeral(path, &variables) {
+    if StoreHandle::would_save_at_close(path, &variables) {
         prepare_replica(py)?;
     }
     open(py, StoreHandle::from_env(path, &variables), is_async)

@@ -1,4 +1,4 @@
-//! Closes ephemeral nodes when the process ends, so that they hand over their data and leave. This includes
+//! Closes nodes when the process ends, so that they hand over or archive their data. This includes
 //! nodes that were dropped and are still closing. A forked child never closes those of its parent.
 
 use std::sync::Arc;
@@ -39,6 +39,11 @@ impl Remembered {
         Duration::from_millis(self.store.driver().settings().timeouts.close_ms)
     }
 
+    /// Only such a node leaves its cluster when the process ends.
+    fn is_ephemeral(&self) -> bool {
+        self.store.driver().settings().ephemeral
+    }
+
     /// Notes that this process is about to end. Returns whether another one keeps the node in the cluster.
     fn withdraw_and_check_shared(&self) -> bool {
         self.attached
@@ -63,7 +68,7 @@ impl Remembered {
             // This ends the wait of `from_env`.
             return self.close().await;
         }
-        while !self.scope.is_closed() {
+        while self.is_ephemeral() && !self.scope.is_closed() {
             let has_left =
                 (is_process_1() || !self.withdraw_and_check_shared()) && self.leave().await.is_ok();
             self.store
@@ -80,6 +85,7 @@ impl Remembered {
     async fn close(self) {
         // No caller is left to receive an error.
         if is_process_1()
+            && self.is_ephemeral()
             && self.withdraw_and_check_shared()
             && let Some(attached) = &self.attached
         {
@@ -101,7 +107,7 @@ type Nodes = Mutex<Vec<Remembered>>;
 static NODES: Generations<Nodes> = Generations::new();
 static IS_TERMINATING: AtomicBool = AtomicBool::new(false);
 
-/// Remembers a store until [`forget`], if it is ephemeral.
+/// Remembers a store until [`forget`], if it saves its data when it closes.
 pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
     let store = opened.store();
     let attached = if let Opened::Attached(attached, _) = opened {
@@ -110,7 +116,7 @@ pub(crate) fn remember(scope: &Arc<Scope>, opened: &Opened, is_starting: bool) {
         None
     };
     forget(scope);
-    if store.driver().settings().ephemeral
+    if store.driver().settings().saves_at_close()
         && let Ok(nodes) = NODES.get_or_make(|| Ok(Nodes::default()), drop)
     {
         nodes.lock().push(Remembered {
@@ -178,9 +184,9 @@ pub(crate) fn forget(scope: &Arc<Scope>) {
     }
 }
 
-/// Closes all ephemeral nodes of this process at once, and waits for them. The calling thread polls nothing: in
+/// Closes all remembered nodes of this process at once, and waits for them. The calling thread polls nothing: in
 /// `atexit`, its thread-local values are gone.
-pub fn close_ephemeral() {
+pub fn close_saving() {
     let Some(nodes) = NODES.get() else { return };
     let (closing, closed) = channel::<()>();
     let mut longest = Duration::ZERO;

@@ -222,11 +222,11 @@ impl StoreHandle {
         }
     }
 
-    /// Whether `from_env` would open an ephemeral node.
+    /// Whether `from_env` would open a node that saves its data when it closes.
     #[must_use]
-    pub fn describes_ephemeral(path: Option<&str>, variables: &Variables) -> bool {
+    pub fn would_save_at_close(path: Option<&str>, variables: &Variables) -> bool {
         let settings = StoreSettings::new(path.map(Path::new), variables);
-        matches!(settings, Ok(StoreSettings::Node(settings)) if settings.ephemeral)
+        matches!(settings, Ok(StoreSettings::Node(settings)) if settings.saves_at_close())
     }
 
     fn connect_by<F>(
@@ -329,12 +329,12 @@ impl StoreHandle {
         matches!(self.0.opened, Some(Opened::Client(_)))
     }
 
-    /// Whether the store is an ephemeral node, which hands over its data when it closes.
+    /// Whether the store is a node that hands over or archives its data when it closes.
     #[must_use]
-    pub fn is_ephemeral(&self) -> bool {
+    pub fn saves_at_close(&self) -> bool {
         self.0
             .store()
-            .is_ok_and(|store| store.driver().settings().ephemeral)
+            .is_ok_and(|store| store.driver().settings().saves_at_close())
     }
 
     /// The node's stable id; `None` for a client.

@@ -203,6 +203,12 @@ pub const CLUSTER_NAME_BYTES_MAX: usize = 64;
 pub const TIMEOUT_MS_MAX: u64 = 86_400_000;
 
 impl Settings {
+    /// Whether `close` brings data to safety: by a handover, or into the archive.
+    #[must_use]
+    pub fn saves_at_close(&self) -> bool {
+        self.ephemeral || self.archive.is_some()
+    }
+
     /// The default of `listen` for `from_env` and the program, if there are seeds.
     pub const LISTEN_WITH_SEEDS: &str = "0.0.0.0:7400";
 
