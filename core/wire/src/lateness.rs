@@ -8,6 +8,7 @@ use super::request::Request;
 use super::response::Response;
 use crate::ScanPageRequest;
 use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_commands::Call;
 
 /// The lower bits of a request id identify the request. The bits above them are the time stamp.
 pub(super) const ID_BITS: u32 = 40;
@@ -101,6 +102,17 @@ pub(super) fn spend(
             *timeout_ms =
                 timeout_ms.saturating_sub(u32::try_from(late.as_millis()).unwrap_or(u32::MAX));
             late.is_zero() || *timeout_ms > 0
+        }
+        Request::Transact(batch) if !late.is_zero() && batch.calls().any(Call::writes) => {
+            // The sender of several transactions waits twice as long as the leader may.
+            let share = if batch.transactions.len() > 1 {
+                late / 2
+            } else {
+                late
+            };
+            let spent_ms = u32::try_from(share.as_millis()).unwrap_or(u32::MAX);
+            batch.timeout_ms = batch.timeout_ms.saturating_sub(spent_ms);
+            batch.timeout_ms > 0
         }
         Request::Control(_) => late < patience,
         _ => true,

@@ -210,7 +210,13 @@ impl<'a> Routing<'a> {
         let maybe_applied =
             (error.maybe_applied() || self.transaction.again) && self.transaction.writes();
         let name = if maybe_applied {
-            Some(retry::name(self.cluster, self.request, &self.transaction))
+            // A cancellation lacks the key that the name of an update covers.
+            let earlier = self
+                .request
+                .retry
+                .clone()
+                .filter(|_| self.request.canceled.is_none());
+            earlier.or_else(|| Some(retry::name(self.cluster, self.request, &self.transaction)))
         } else {
             self.free_id();
             None

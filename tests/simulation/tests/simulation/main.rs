@@ -18,6 +18,7 @@ mod eras;
 mod feeds;
 mod joining;
 mod large;
+mod late_requests;
 mod levels;
 mod life;
 mod local_reads;
