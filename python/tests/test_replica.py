@@ -418,3 +418,17 @@ def test_a_merge_keeps_the_writes_that_an_eventual_bucket_gets_meanwhile(tmp_pat
             new.put(key, "new")
         task.wait()
         assert set(new.get_many(keys[1::2]).values()) == {b"new"}
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+def test_our_threads_leave_signals_to_the_application(platform: Platform) -> None:
+    main = """
+import glob, os, pathlib, re, signal
+def takers():
+  texts = [pathlib.Path(path).read_text() for path in glob.glob("/proc/self/task/*/status")]
+  ours = [text for text in texts if text.startswith("Name:\\tringkeep")]
+  assert ours
+  return [text for text in ours if not int(re.search(r"SigBlk:\\s(\\w+)", text)[1], 16) >> signal.SIGTERM - 1 & 1]
+while takers(): time.sleep(0.01)
+"""
+    assert platform.start("-c", OPEN + main).wait(TIMEOUT) == 0, platform.log()

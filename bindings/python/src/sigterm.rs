@@ -54,6 +54,7 @@ pub(crate) fn watch_sigterm() -> PyResult<()> {
 
 /// Needs no GIL, which the main thread may hold.
 fn end_unless_python_does() {
+    ringkeep_platform::signal::leave_to_application();
     while !HAS_COME.load(Ordering::Acquire) {
         std::thread::park_timeout(WATCH_INTERVAL);
     }

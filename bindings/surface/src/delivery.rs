@@ -39,7 +39,10 @@ impl Delivery {
         let signal_of_thread = Arc::clone(&signal);
         let thread = std::thread::Builder::new()
             .name("ringkeep-calls".to_owned())
-            .spawn(move || signal_of_thread.run(&queue_of_thread))
+            .spawn(move || {
+                ringkeep_platform::signal::leave_to_application();
+                signal_of_thread.run(&queue_of_thread);
+            })
             .map_err(|error| Error::io("the thread for callbacks could not be started", error))?;
         Ok(Self {
             queue,

@@ -29,7 +29,10 @@ fn build(threads: u32) -> Result<Runtime> {
     Builder::new_multi_thread()
         .worker_threads(threads)
         .thread_name("ringkeep")
-        .on_thread_start(log::capture_this_thread)
+        .on_thread_start(|| {
+            ringkeep_platform::signal::leave_to_application();
+            log::capture_this_thread();
+        })
         .enable_all()
         .build()
         .map_err(|error| Error::io("the runtime's threads could not be started", error))

@@ -1,8 +1,38 @@
-//! A file descriptor that can be made readable: an eventfd on Linux, a pipe elsewhere.
+//! A file descriptor that can be made readable: an eventfd on Linux, a pipe elsewhere. Also keeps the signals of the
+//! process from our threads.
 
 use std::ffi::c_int;
 use std::io;
 use std::os::fd::{AsRawFd, OwnedFd};
+
+/// Signals that concern the thread which gets them: its faults, and the ticks of a profiler.
+const OWN_SIGNALS: [c_int; 8] = [
+    libc::SIGABRT,
+    libc::SIGBUS,
+    libc::SIGFPE,
+    libc::SIGILL,
+    libc::SIGPROF,
+    libc::SIGSEGV,
+    libc::SIGSYS,
+    libc::SIGTRAP,
+];
+
+/// Blocks all other signals in this thread, so that a thread of the application gets them.
+#[expect(
+    unsafe_code,
+    reason = "rustix has no stable call for the mask of a thread"
+)]
+pub fn leave_to_application() {
+    // SAFETY: a set of signals consists of numbers, for which zero is valid. The calls use only that set.
+    unsafe {
+        let mut blocked: libc::sigset_t = std::mem::zeroed();
+        libc::sigfillset(&raw mut blocked);
+        for signal in OWN_SIGNALS {
+            libc::sigdelset(&raw mut blocked, signal);
+        }
+        libc::pthread_sigmask(libc::SIG_BLOCK, &raw const blocked, std::ptr::null_mut());
+    }
+}
 
 /// Readable between `raise` and `clear`. The two must not run at the same time.
 #[derive(Debug)]

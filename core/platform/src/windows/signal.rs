@@ -7,6 +7,9 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::os::windows::io::AsRawSocket;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Does nothing: Windows starts a thread of its own for each event of the console.
+pub fn leave_to_application() {}
+
 /// Readable between `raise` and `clear`. The two must not run at the same time.
 #[derive(Debug)]
 pub struct SignalFd {

@@ -270,6 +270,7 @@ fn paced<'a>(shared: &'a Shared, gives_way: &'a dyn Fn() -> bool) -> impl FnMut(
 impl Shared {
     /// Runs a thread function. A panic in it stops all writes and fails all waiters.
     pub(super) fn guarded(&self, body: Body) {
+        ringkeep_platform::signal::leave_to_application();
         if catch_unwind(AssertUnwindSafe(|| body(self))).is_err() {
             let error = Error::new(ErrorKind::Internal, "a thread of the engine panicked");
             self.set_status(Status::Failed);
