@@ -42,7 +42,7 @@ fn take_turn() -> Option<MutexGuard<'static, ()>> {
 #[derive(Debug)]
 pub struct Lock {
     lock: File,
-    _owner: File,
+    owner: File,
 }
 
 impl Lock {
@@ -75,11 +75,14 @@ impl Lock {
             {
                 Err(error.into())
             }
-            _ => Ok(Self {
-                lock,
-                _owner: owner,
-            }),
+            _ => Ok(Self { lock, owner }),
         }
+    }
+
+    /// Whether the files of the lock were deleted. It then excludes nobody.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        self.owner.metadata().is_ok_and(|file| file.nlink() == 0)
     }
 }
 

@@ -45,6 +45,12 @@ impl Lock {
             _ => Ok(lock),
         }
     }
+
+    /// Whether the files of the lock were deleted. Windows does not tell.
+    #[must_use]
+    pub fn is_deleted(&self) -> bool {
+        false
+    }
 }
 
 impl Drop for Lock {

@@ -188,6 +188,7 @@ impl Ticks {
             return Ok(());
         }
         self.last = Instant::now();
+        shared.check_directory();
         if let Some(id) = self.scrub.step(&shared.tables) {
             shared.suspect_table(id);
         }

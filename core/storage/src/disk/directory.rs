@@ -48,7 +48,7 @@ pub(super) enum LastRun {
 pub(super) struct Directory {
     path: PathBuf,
     /// Held for the lifetime of this value.
-    _lock: Lock,
+    pub(super) lock: Lock,
     /// Batches may be missing, and the caller has not confirmed yet that it has handled this.
     in_doubt: bool,
     /// Whether everything found at the start, and everything acknowledged since, is durable.
@@ -92,7 +92,7 @@ impl Directory {
         let lock = Lock::take(&path).map_err(|error| lock_error(&path, error))?;
         let directory = Self {
             path,
-            _lock: lock,
+            lock,
             in_doubt: false,
             synced: false,
         };

@@ -453,7 +453,8 @@ impl Log {
         Ok(())
     }
 
-    fn fail(&self, error: &Error) {
+    /// Refuses all further writes.
+    pub(super) fn fail(&self, error: &Error) {
         self.waiting.lock().failed = Some(error.clone());
         self.broken.store(true, Ordering::Release);
         self.abandon(error);

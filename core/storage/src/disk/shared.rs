@@ -426,6 +426,15 @@ impl Shared {
         self.changed.notify_all();
     }
 
+    /// Refuses further writes once the directory is deleted. They would be lost, and another engine may have its place.
+    pub(super) fn check_directory(&self) {
+        let is_deleted = |directory: &Directory| directory.lock.is_deleted();
+        if self.directory.lock().as_ref().is_some_and(is_deleted) {
+            let text = "the data directory was deleted while the store was open: restart all processes that use it";
+            self.log.fail(&Error::new(ErrorKind::Io, text));
+        }
+    }
+
     pub(super) fn record_failure(&self, error: Option<Error>) {
         self.notify(|progress| {
             progress.failures += 1;

@@ -566,3 +566,17 @@ fn an_erased_engine_is_empty_and_keeps_its_lock_and_an_interrupted_erasure_is_co
     let engine = open(folder.path()).unwrap();
     assert!(engine.opening().clean && engine.get(&key(3)).unwrap().is_none());
 }
+
+#[cfg(unix)]
+#[test]
+fn an_engine_whose_directory_is_deleted_refuses_writes() {
+    let folder = TempDir::new().unwrap();
+    let engine = open(folder.path()).unwrap();
+    engine.shared.check_directory();
+    put(&engine, 1).unwrap();
+    fs::remove_dir_all(folder.path()).unwrap();
+    engine.shared.check_directory();
+    let error = put(&engine, 2).unwrap_err();
+    assert!(error.message().contains("was deleted"), "{error}");
+    assert!(engine.stats().is_failing);
+}
