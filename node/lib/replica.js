@@ -62,6 +62,6 @@ function stopWorkers(signal) {
 }
 
 // The primary of a cluster usually loads this package, but opens no store.
-if (['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL)) require('node:cluster').once('fork', prepare)
+if (['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL?.toLowerCase())) require('node:cluster').once('fork', prepare)
 
 module.exports = { prepare, replicas }

@@ -492,7 +492,7 @@ pub fn parse_pairs(text: &str) -> Result<Vec<(String, String)>> {
 /// Converts a text to the type of the field's default. An absent field is a text.
 pub(super) fn coerce(field: &Value, text: &str) -> Result<Value, &'static str> {
     match field {
-        Value::Bool(_) => match text {
+        Value::Bool(_) => match text.to_ascii_lowercase().as_str() {
             "1" | "true" | "yes" => Ok(Value::Bool(true)),
             "0" | "false" | "no" => Ok(Value::Bool(false)),
             _ => Err("0, 1, true or false"),

@@ -34,12 +34,16 @@ const SIMILARITY_MIN: f64 = 0.7;
 pub struct Variables(BTreeMap<String, OsString>);
 
 impl Variables {
-    /// Copies the variables of Ringkeep from an environment, such as `std::env::vars_os()`.
+    /// Copies the variables of Ringkeep from an environment, such as `std::env::vars_os()`. Templates leave
+    /// some empty, and those count as not set. An empty path is an error, because the data would stay in memory.
     pub fn new(all: impl IntoIterator<Item = (impl Into<OsString>, impl Into<OsString>)>) -> Self {
         let all = all
             .into_iter()
             .map(|(name, value)| (name.into().to_string_lossy().into_owned(), value.into()));
-        Self(all.filter(|(name, _)| name.starts_with(PREFIX)).collect())
+        let is_set = |(name, value): &(String, OsString)| {
+            name.starts_with(PREFIX) && (!value.is_empty() || *name == Self::name("path"))
+        };
+        Self(all.filter(is_set).collect())
     }
 
     /// The name of the variable for a setting: `RINGKEEP_TLS_CA` for `tls.ca`.
@@ -115,10 +119,7 @@ impl Variables {
             // Kubernetes, ECS and gunicorn all wait 30 seconds by default.
             builder.set_default("timeouts.close_ms", "25000");
         }
-        if given.ephemeral
-            && given.archive.is_none()
-            && self.get("archive").is_none_or(str::is_empty)
-        {
+        if given.ephemeral && given.archive.is_none() && self.get("archive").is_none() {
             builder.fault("", "RINGKEEP_EPHEMERAL needs RINGKEEP_ARCHIVE, such as s3://bucket/app. Without an archive, all data is \
                  lost if all replicas stop at once, and a lost majority needs an operator. To accept that, set \
                  RINGKEEP_ARCHIVE=none");
@@ -236,6 +237,16 @@ mod tests {
         assert!(error.message().contains("RINGKEEP_ARCHIVE=none"), "{error}");
         let accepted = settings(None, &[ephemeral, ("RINGKEEP_ARCHIVE", "none")]);
         assert_eq!(accepted.unwrap().archive, None);
+    }
+
+    #[test]
+    fn empty_variables_count_as_not_set_and_a_flag_has_any_case() {
+        let mut variables = Vec::from_iter(
+            ["RINGKEEP_SEEDS", "RINGKEEP_SECRET", "RINGKEEP_ARCHIVE"].map(|name| (name, "")),
+        );
+        variables.push(("RINGKEEP_EPHEMERAL", "False"));
+        assert_eq!(settings(None, &variables).unwrap(), Settings::default());
+        assert!(settings(None, &[("RINGKEEP_PATH", "")]).is_err());
     }
 
     #[test]
