@@ -55,7 +55,7 @@ async fn update(node: &Node, request: Option<&str>, before_commit: impl Fn()) ->
         return Ok(());
     }
     let old = update.get("key").await?.unwrap_or_default();
-    update.put("key", Bytes::from([&old[..], b"b"].concat()))?;
+    update.put("key", Bytes::from([&old[..], b"b"].concat()));
     before_commit();
     assert!(update.commit().await?);
     Ok(())
@@ -69,7 +69,7 @@ fn an_update_is_repeated_after_several_failures_in_a_row() {
         let pause = || {
             [1, 2]
                 .into_iter()
-                .for_each(|other| app.pause_switch(other).begin())
+                .for_each(|other| app.pause_switch(other).begin());
         };
         let mut error = update(&node, None, pause).await.unwrap_err();
         for _ in 0..3 {
