@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep::{Node, Secret, Settings};
+use ringkeep::{Node, Secret, Settings, Store};
 use ringkeep_archive::{Archive, Head, MemoryObjects};
 use ringkeep_ring::Topology;
 
@@ -108,6 +108,12 @@ impl Deployment {
         for replica in self.running() {
             self.ready(replica).await;
         }
+    }
+
+    /// A store of the oldest member that has written nothing, so that no earlier recovery fails its `wait_archived`.
+    #[must_use]
+    pub fn new_store(&self) -> Store {
+        Store::borrowing(Arc::clone(self.oldest().store().driver()))
     }
 
     /// Writes this many bytes that cannot be compressed.

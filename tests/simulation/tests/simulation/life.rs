@@ -461,7 +461,7 @@ fn shards_without_an_owner_keep_their_loaded_keys_while_a_replacement_joins() {
             }
             for lost in [2, 0] {
                 let span = app.span().await;
-                app.oldest().wait_archived(None).await.unwrap();
+                app.new_store().wait_archived(None).await.unwrap();
                 allow_usual_loss(app).await;
                 app.lose(&[lost]);
                 app.add().await;

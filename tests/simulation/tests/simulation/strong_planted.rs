@@ -188,11 +188,16 @@ fn a_forgotten_refusal_is_caught() {
         let jobs = create(&client, "jobs", 3).await;
         let key = key_of(&client, &jobs, 0);
         jobs.put(key.clone(), "1").await.unwrap();
-        let slow = LinkQuality {
-            delay: Duration::from_secs(3),
+        let slow = |ms| LinkQuality {
+            delay: Duration::from_millis(ms),
             ..LinkQuality::default()
         };
-        cluster.network().set_link("c7", "m0", slow);
+        // The leader gets used to half of the delay. It would refuse a request that is later than its timeout.
+        cluster.network().set_link("c7", "m0", slow(1_500));
+        for _ in 0..6 {
+            jobs.get(key.clone()).await.unwrap();
+        }
+        cluster.network().set_link("c7", "m0", slow(3_000));
         let put = jobs
             .put(key.clone(), "2")
             .if_absent()

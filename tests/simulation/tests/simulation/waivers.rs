@@ -107,7 +107,7 @@ async fn owners_of_which_one_is_stale(app: &Deployment, stop: fn(&Deployment, u3
 async fn check_data_and_archive(app: &Deployment) {
     app.env.sleep(SECOND * 60).await;
     app.settle_and_check("the partition has moved").await;
-    let waited = app.oldest().wait_archived(None).await;
+    let waited = app.new_store().wait_archived(None).await;
     app.require(
         waited.is_ok(),
         &format!("the archive follows all shards: {waited:?}"),
