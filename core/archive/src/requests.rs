@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::envelope::HEAD;
 use crate::{Condition, Object, Objects, Put};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::{BoxFuture, Env};
@@ -23,9 +24,7 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A transfer gets further time, as if all that run shared a link of this speed.
 const BYTES_PER_MS_MIN: u64 = 128;
 /// Each transfer that runs out of time halves that speed, at most this often. Each one that was quick doubles it.
-const SLOWDOWNS_MAX: u32 = 6;
-/// A smaller request is no transfer: it says nothing about the speed of the link.
-const TRANSFER_BYTES_MIN: u64 = 256 << 10;
+const SLOWDOWNS_MAX: u32 = 3;
 /// The size that the time limit assumes for a whole object.
 const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
@@ -69,7 +68,10 @@ struct Link {
 /// The kind of a request, for its time limit.
 #[derive(Clone, Copy)]
 enum Size {
-    Bytes(u64),
+    /// One with about this many bytes, such as for the head. Others wait for it, so transfers do not extend its time.
+    Small(u64),
+    /// An upload or a download of this many bytes.
+    Transfer(u64),
     Listing,
 }
 
@@ -135,14 +137,14 @@ impl Requests {
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Object>> {
-        let size = Size::Bytes(OBJECT_BYTES);
+        let size = Size::Small(OBJECT_BYTES);
         let object = self.repeat(name, size, || self.objects.get(name)).await?;
         self.count_download(object.as_ref().map(|object| &object.bytes));
         Ok(object)
     }
 
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let size = Size::Bytes(range.end - range.start);
+        let size = Size::Transfer(range.end - range.start);
         let request = || self.objects.get_range(name, range.clone());
         let bytes = self.repeat(name, size, request).await?;
         self.count_download(bytes.as_ref());
@@ -164,7 +166,12 @@ impl Requests {
         let size = bytes.len() as u64;
         self.count_upload(size);
         let request = self.objects.put(name, bytes, condition);
-        self.attempt(name, Size::Bytes(size), request).await
+        let size = if name == HEAD {
+            Size::Small(size)
+        } else {
+            Size::Transfer(size)
+        };
+        self.attempt(name, size, request).await
     }
 
     /// Creates an object whose name nobody else uses for other content.
@@ -197,7 +204,7 @@ impl Requests {
 
     pub(crate) async fn delete(&self, name: &str) -> Result<()> {
         let request = || self.objects.delete(name);
-        self.repeat(name, Size::Bytes(0), request).await
+        self.repeat(name, Size::Small(0), request).await
     }
 
     async fn repeat<'a, T>(
@@ -226,7 +233,7 @@ impl Requests {
         mut request: BoxFuture<'_, Result<T>>,
     ) -> Result<T> {
         let bytes = match size {
-            Size::Bytes(bytes) => bytes,
+            Size::Small(bytes) | Size::Transfer(bytes) => bytes,
             Size::Listing => 0,
         };
         let mut shared_bytes = self.in_flight.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -234,7 +241,7 @@ impl Requests {
             total: &self.in_flight,
             bytes,
         };
-        let is_transfer = bytes >= TRANSFER_BYTES_MIN;
+        let is_transfer = matches!(size, Size::Transfer(_));
         let began = self.env.now();
         loop {
             let answer = self.env.deadline(LOOK_INTERVAL).limit(&mut request).await;
@@ -250,8 +257,8 @@ impl Requests {
             }
             let limit = match size {
                 Size::Listing => LIST_TIMEOUT,
-                Size::Bytes(_) if is_transfer => link.patience + link.transfer_time(shared_bytes),
-                Size::Bytes(_) => link.patience + link.transfer_time(bytes),
+                Size::Transfer(_) => link.patience + link.transfer_time(shared_bytes),
+                Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
             if waited >= limit {
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + u32::from(is_transfer));

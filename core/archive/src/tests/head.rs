@@ -260,7 +260,7 @@ async fn a_server_that_wants_entity_tags_without_quotes_works() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn parallel_downloads_end_on_any_link_that_makes_progress() {
+async fn parallel_downloads_end_on_a_slow_link() {
     for bytes_per_ms in [600, 20] {
         let fixture = Fixture::new(1).await;
         fixture.objects.overwrite("large", fixture.noise(2 << 20));
