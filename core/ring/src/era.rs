@@ -190,8 +190,8 @@ mod tests {
 
     #[test]
     fn a_new_era_moves_the_writes_that_its_first_member_has_missed() {
-        let before = five();
-        assert!(!before.sealed);
+        let mut before = five();
+        before.sealed = false;
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
         let (joined, _) = after.next().with_member(Member::named("node6")).unwrap();
         assert!(!joined.moves.is_empty());

@@ -12,7 +12,7 @@ use super::options::TimeLimit;
 use super::slow::timed;
 use super::strong::{self, Executed};
 use super::version::Version;
-use crate::unarchived::Timeline;
+use crate::unarchived::{Timeline, changes_data};
 use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -141,7 +141,7 @@ impl Bucket {
                 has_independent_calls: true,
                 ..new
             };
-            let written_in = Timeline::of_calls(&resolved.topology, request.calls());
+            let writes = changes_data(request.calls());
             let transacting = self.store.driver.run(
                 Effect::Writes,
                 Some(resolved.cluster()),
@@ -150,10 +150,8 @@ impl Bucket {
                 Backend::transact,
             );
             let results = timed(self, "transact", trace, deadline, transacting).await;
-            if let Some(timeline) = written_in
-                && results.is_ok()
-            {
-                self.store.unarchived.note(timeline);
+            if writes && results.is_ok() {
+                self.store.unarchived.note(Timeline::of(&resolved.topology));
             }
             results
         };

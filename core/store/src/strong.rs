@@ -18,7 +18,7 @@ use super::driver::Effect;
 use super::entry::{Entry, Receipt, Value};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
-use super::unarchived::Timeline;
+use super::unarchived::{Timeline, changes_data};
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -154,7 +154,8 @@ pub(super) fn transact<'a>(
         .unwrap_or_default();
     let trace = request.trace;
     let deadline = request.deadline;
-    let written_in = Timeline::of_calls(&resolved.topology, calls.iter());
+    // A timeline would make the future too large.
+    let written_in = changes_data(calls.iter()).then(|| Arc::clone(&resolved.topology));
     let checked = match resolved.kind {
         Kind::Strong => bucket.check_calls(&calls),
         Kind::Eventual => Err(only_strong(
@@ -180,8 +181,8 @@ pub(super) fn transact<'a>(
         let done = timed(bucket, "transact", trace, deadline, doing?)
             .await?
             .only()?;
-        if let Some(timeline) = written_in {
-            bucket.store.unarchived.note(timeline);
+        if let Some(topology) = &written_in {
+            bucket.store.unarchived.note(Timeline::of(topology));
         }
         executed(bucket, done, &calls)
     }

@@ -23,22 +23,17 @@ impl Timeline {
             cluster: topology.cluster,
         }
     }
+}
 
-    /// `None` unless the application changes data with these calls. A store tends its locks and claims by itself.
-    pub(crate) fn of_calls<'a>(
-        topology: &Topology,
-        mut calls: impl Iterator<Item = &'a Call>,
-    ) -> Option<Self> {
-        let is_upkeep = |call: &Call| {
-            matches!(
-                call.command,
-                Command::Renew | Command::Release | Command::Extend | Command::Leave
-            )
-        };
-        calls
-            .any(|call| call.writes() && !is_upkeep(call))
-            .then(|| Self::of(topology))
-    }
+/// Whether the application changes data with these calls. A store tends its locks and claims by itself.
+pub(crate) fn changes_data<'a>(mut calls: impl Iterator<Item = &'a Call>) -> bool {
+    let is_upkeep = |call: &Call| {
+        matches!(
+            call.command,
+            Command::Renew | Command::Release | Command::Extend | Command::Leave
+        )
+    };
+    calls.any(|call| call.writes() && !is_upkeep(call))
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
