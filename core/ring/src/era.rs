@@ -193,8 +193,15 @@ mod tests {
         let mut before = five();
         before.sealed = false;
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        let (joined, _) = after.next().with_member(Member::named("node6")).unwrap();
-        assert!(!joined.moves.is_empty());
+        let keeps_owners = |mut topology: Topology| {
+            for id in ["node6", "node7", "node8"] {
+                topology = topology.next().with_member(Member::named(id)).unwrap().0;
+            }
+            let mut shards = before.shards_of(NodeNumber(1)).into_iter();
+            shards.all(|shard| topology.present_owners(shard) == before.present_owners(shard))
+        };
+        assert!(keeps_owners(after));
+        assert!(!keeps_owners(before.clone()));
     }
 
     #[test]
