@@ -8,7 +8,7 @@ import sys
 import threading
 from collections.abc import Callable
 
-from . import _gevent, _ringkeep
+from . import _gevent, _ringkeep, _signals
 from ._types import LogLevel
 
 _LEVELS = {"error": logging.ERROR, "warn": logging.WARNING, "info": logging.INFO, "debug": logging.DEBUG}
@@ -56,6 +56,7 @@ def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) ->
 
 
 def _forward(listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None]) -> None:
+    _signals.leave_to_application()
     # If gevent has patched `threading`, this is a greenlet. It must not block the others.
     hub = _gevent.hub() if "gevent" in sys.modules else None
     take = listener.take if hub is None else functools.partial(hub.threadpool.apply, listener.take)

@@ -18,7 +18,7 @@ import traceback
 from types import CodeType, FrameType
 from typing import Any
 
-from . import _exit, _log, _ringkeep
+from . import _exit, _log, _ringkeep, _signals
 
 #: The exit code with which a shell reports SIGTERM.
 _TERMINATED = 128 + signal.SIGTERM
@@ -74,6 +74,7 @@ def _start_watching() -> None:
 
 def _watch_server(listeners: set[str]) -> None:
     """Begins the handover once the server has got SIGTERM. It waits for open streams or tasks until it is killed."""
+    _signals.leave_to_application()
     while not _is_stopping() or _is_replaced(listeners):
         time.sleep(_WATCH_INTERVAL)
     _ringkeep.begin_termination()

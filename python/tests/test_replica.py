@@ -426,7 +426,7 @@ def test_our_threads_leave_signals_to_the_application(platform: Platform) -> Non
 import glob, os, pathlib, re, signal
 def takers():
   texts = [pathlib.Path(path).read_text() for path in glob.glob("/proc/self/task/*/status")]
-  ours = [text for text in texts if text.startswith("Name:\\tringkeep")]
+  ours = [text for text in texts if f"\\nPid:\\t{os.getpid()}\\n" not in text]
   assert ours
   return [text for text in ours if not int(re.search(r"SigBlk:\\s(\\w+)", text)[1], 16) >> signal.SIGTERM - 1 & 1]
 while takers(): time.sleep(0.01)
