@@ -326,6 +326,16 @@ impl Topology {
         self.opening || self.loading.contains(&shard) || self.emptying.contains(&shard)
     }
 
+    /// Whether a shard is known to lack writes, or its bucket is gone.
+    #[must_use]
+    pub fn reports_loss(&self, shard: ShardId) -> bool {
+        match self.buckets.get(&shard.bucket) {
+            Some(bucket) if bucket.max_bytes.is_some() => self.emptying.contains(&shard),
+            Some(_) => self.lost.contains(&shard.partition),
+            None => true,
+        }
+    }
+
     /// Whether a shard takes restored keys: from the archive, or in an operator's restore.
     #[must_use]
     pub fn is_restoring(&self, shard: ShardId) -> bool {

@@ -111,15 +111,10 @@ impl NextEpoch {
     /// Lets shards go on with what is left. Caches start empty, and the others count as lost.
     pub(super) fn waive(&mut self, shards: &BTreeSet<ShardId>) {
         for &shard in shards {
-            let Some(bucket) = self.buckets.get(&shard.bucket) else {
-                continue;
-            };
-            if bucket.max_bytes.is_some() {
-                self.emptying.insert(shard);
-            } else {
-                self.lost.insert(shard.partition);
+            if self.buckets.contains_key(&shard.bucket) {
+                self.report_loss(shard);
+                self.waived.insert(shard);
             }
-            self.waived.insert(shard);
         }
     }
 }

@@ -124,6 +124,9 @@ impl Joining {
         let reasons = reasons(&self.turned_away.lock());
         let advice = match self.life.waits_for() {
             Some(wait) => format!("It waits for {wait}"),
+            None if missing.contains(FORMER_MEMBER) => {
+                "If its cluster runs, check its seeds".to_owned()
+            }
             None => "Check its seeds, and that they are running".to_owned(),
         };
         let missing = if missing.is_empty() {

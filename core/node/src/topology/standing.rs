@@ -238,11 +238,10 @@ impl NodeTopology {
     /// Notes the shards that this node gets back without their data, in the batch that stores the next topology. No
     /// archive has them, so it serves what is left.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let shards = self.select_shards(next, Topology::regained_shards);
+        let mut shards = self.select_shards(next, Topology::regained_shards);
         if !shards.is_empty() {
-            let mut partitions = marks::regained(self.engine.as_ref())?;
-            partitions.extend(shards.iter().map(|shard| shard.partition));
-            marks::put_regained(batch, &partitions);
+            shards.extend(marks::regained(self.engine.as_ref())?);
+            marks::put_regained(batch, &shards);
         }
         Ok(())
     }

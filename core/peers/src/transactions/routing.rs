@@ -210,13 +210,11 @@ impl<'a> Routing<'a> {
         let maybe_applied =
             (error.maybe_applied() || self.transaction.again) && self.transaction.writes();
         let name = if maybe_applied {
-            // A cancellation lacks the key that the name of an update covers.
-            let earlier = self
-                .request
-                .retry
-                .clone()
-                .filter(|_| self.request.canceled.is_none());
-            earlier.or_else(|| Some(retry::name(self.cluster, self.request, &self.transaction)))
+            match &self.request.retry {
+                // A cancellation lacks the key that the name of an update covers.
+                Some(earlier) if self.request.canceled.is_none() => Some(earlier.clone()),
+                _ => Some(retry::name(self.cluster, self.request, &self.transaction)),
+            }
         } else {
             self.free_id();
             None

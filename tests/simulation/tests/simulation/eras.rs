@@ -279,6 +279,52 @@ fn kept_disks_set_aside_the_shards_whose_moves_a_recovery_has_undone() {
 }
 
 #[test]
+fn a_cache_serves_no_replaced_value_after_a_recovery_has_undone_its_move() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let cache = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(3))
+        };
+        app.oldest().create_bucket(cache).await.unwrap();
+        let keys = Vec::from_iter((0..32).map(|index| format!("{index}")));
+        let fill = async |app: &Deployment, value: &'static str| {
+            let cache = app.node(1).bucket("cache");
+            let mut written = Vec::new();
+            for key in &keys {
+                if cache.put(key.clone(), value).await.is_ok() {
+                    written.push(key.clone());
+                }
+            }
+            written
+        };
+        fill(app, "old").await;
+        app.env.sleep(SECOND).await;
+        app.split_off(&[0]);
+        let lowered = BucketChanges {
+            n: Some(Replicas::Count(1)),
+            ..BucketChanges::default()
+        };
+        app.node(1).alter_bucket("cache", lowered).await.unwrap();
+        app.env.sleep(SECOND * 30).await;
+        let replaced = fill(app, "new").await;
+        assert!(!replaced.is_empty());
+        app.kill(1);
+        app.node(0).recover().await.unwrap();
+        app.network.heal_all();
+        app.env.sleep(SECOND * 30).await;
+        for key in replaced {
+            let value = app.node(0).bucket("cache").get(key).await.unwrap();
+            assert!(value.is_none_or(|value| value == "new"));
+        }
+    });
+}
+
+#[test]
 fn a_removed_member_that_closes_without_an_archive_names_its_directory() {
     Deployment::run_archived(1, 4, eight_without_archive, async |app| {
         app.journal.set_load(Load::Idle);
