@@ -113,7 +113,11 @@ impl NodeCore {
             }
             _ => Err(Error::invalid("a reply where a request was expected")),
         };
-        Ok(control::encode(reply.unwrap_or_else(Kind::Error)))
+        match reply {
+            // The port repeats the request with more room.
+            Err(error) if error.needed_room().is_some() => Err(error),
+            reply => Ok(control::encode(reply.unwrap_or_else(Kind::Error))),
+        }
     }
 
     async fn answer_status(&self, status: control::AskStatus) -> Result<Kind> {

@@ -108,6 +108,17 @@ async fn explain_shows_what_each_owner_holds() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn explain_answers_a_client_for_a_large_value() {
+    let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
+    let bucket = cluster.client().await.unwrap().default_bucket();
+    for size in [5_000, 1_000_000] {
+        bucket.put("k", vec![0; size]).await.unwrap();
+        assert_eq!(reads(&bucket.explain("k").await.unwrap()), ["value"]);
+    }
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn explain_names_the_leader_of_a_strong_key() {
     let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let client = cluster.client().await.unwrap();
