@@ -58,8 +58,8 @@ pub(super) enum Tried {
 /// Next candidate for a hedged request.
 enum HedgeTarget<F> {
     Next(F),
-    /// The calling node comes next.
-    Mine,
+    /// The calling node or a fallback comes next. It is used only after a failure.
+    LastResort,
     Nobody,
 }
 
@@ -153,9 +153,16 @@ impl Router {
                     }
                 };
                 let tried = if R::REPEATABLE {
-                    let next_target = || match nodes.next_if(|node| Some(*node) != me) {
+                    // A fallback would answer before a slow owner, and without its value.
+                    let is_owner = |node: &NodeNumber| {
+                        !sloppy || topology.owners(partition, settings).contains(node)
+                    };
+                    let may_hedge = |next: &NodeNumber| {
+                        Some(*next) != me && (is_owner(next) || !is_owner(&node))
+                    };
+                    let next_target = || match nodes.next_if(may_hedge) {
                         Some(node) => HedgeTarget::Next(ask(node)),
-                        None if nodes.peek().is_some() => HedgeTarget::Mine,
+                        None if nodes.peek().is_some() => HedgeTarget::LastResort,
                         None => HedgeTarget::Nobody,
                     };
                     self.hedged(node, ask(node), next_target, &mut failures)
@@ -260,9 +267,8 @@ impl Router {
             }
             let second = match next_target() {
                 HedgeTarget::Next(second) => second,
-                // All other members have failed, so the calling node takes over.
-                HedgeTarget::Mine if failed => return late(),
-                HedgeTarget::Mine | HedgeTarget::Nobody => break,
+                HedgeTarget::LastResort if failed => return late(),
+                HedgeTarget::LastResort | HedgeTarget::Nobody => break,
             };
             let mut second = std::pin::pin!(second);
             let tried = tokio::select! {

@@ -153,6 +153,31 @@ fn holders(world: &World, key: Key) -> BTreeSet<u32> {
 }
 
 #[test]
+fn a_sloppy_read_waits_for_an_owner_that_is_briefly_slow() {
+    in_a_ring_of_three(async |world| {
+        let node = world.cluster.node(0);
+        let single = BucketSettings::eventual("single", Replicas::Count(1));
+        node.create_bucket(single).await.unwrap();
+        let single = node.bucket("single");
+        let keys = Vec::from_iter((0..32).map(|number| format!("k{number}")));
+        for key in &keys {
+            single.put(key.clone(), "value").await.unwrap();
+        }
+        for key in keys {
+            world.cluster.apply(&Fault::Pause { node: 1 });
+            let resume = async {
+                world.env.sleep(Duration::from_millis(150)).await;
+                world.cluster.apply(&Fault::Resume { node: 1 });
+            };
+            let read = async { single.get(key).sloppy(true).await };
+            let (read, ()) = tokio::join!(read, resume);
+            assert!(read.unwrap().is_some());
+            world.env.sleep(Duration::from_secs(1)).await;
+        }
+    });
+}
+
+#[test]
 fn a_sloppy_write_outlives_the_disk_of_the_only_owner_that_took_it() {
     World::run(Plan::new(1, 4, Durability::Sync), async |world| {
         scenes::start_cluster(&world).await;
