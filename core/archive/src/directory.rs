@@ -1,5 +1,8 @@
-//! Objects as the files of a directory (`file://`). A write is a synced file that is renamed under a lock, so its
-//! condition holds across processes. The version of a file is the hash of its content.
+//! Objects as the files of a directory (`file://`). A write is a synced *draft* that is renamed. The version of a file
+//! is the hash of its content.
+//!
+//! A writer deletes all other drafts of its object before it checks its condition. So of two writers, one either fails
+//! to rename, or sees the other's file. A lock lets them take turns, and can be broken if its holder is paused.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -22,9 +25,9 @@ use ringkeep_base::hex;
 use ringkeep_platform::files::{open_directory, path_of_url, rename, unlock};
 
 const LOCK: &str = "lock";
-/// A write polls for the lock, so that a paused process cannot block its thread for good.
+/// A write polls for the lock, and breaks it after two seconds.
 const LOCK_POLL: Duration = Duration::from_millis(2);
-const LOCK_POLLS_MAX: usize = 2_500;
+const LOCK_POLLS_MAX: usize = 1_000;
 
 #[derive(Debug)]
 pub(crate) struct Directory {
@@ -122,15 +125,15 @@ impl Objects for Directory {
         bytes: Bytes,
         condition: Condition,
     ) -> BoxFuture<'a, Result<Put>> {
-        let temporary = self.files.root.join(scratch_name(&self.env));
+        let draft = self.files.root.join(draft_name(&self.env, name));
         self.run(name, move |files, path| {
             create_directories(parent(path))?;
-            create_directories(parent(&temporary))?;
-            let file = File::create_new(&temporary)?;
-            let renamed = write_synced(file, &bytes)
-                .and_then(|()| files.rename_if(&temporary, path, &condition));
+            create_directories(parent(&draft))?;
+            let file = File::create_new(&draft)?;
+            let renamed =
+                write_synced(file, &bytes).and_then(|()| files.rename_if(&draft, path, &condition));
             if !matches!(renamed, Ok(true)) {
-                let _left_to_the_collector = fs::remove_file(&temporary);
+                let _left_to_the_collector = fs::remove_file(&draft);
             }
             if renamed? {
                 Ok(Put::Stored(version_of(&bytes)))
@@ -172,27 +175,59 @@ impl Files {
         Ok(())
     }
 
-    /// Returns whether the condition held.
-    fn rename_if(&self, temporary: &Path, path: &Path, condition: &Condition) -> io::Result<bool> {
+    /// Returns whether the condition held, and no other writer came between.
+    fn rename_if(&self, draft: &Path, path: &Path, condition: &Condition) -> io::Result<bool> {
         let _lock = Lock::take(&self.root.join(LOCK))?;
-        let holds = match condition {
-            Condition::Absent => !path.try_exists()?,
-            Condition::Version(version) => {
-                unless_absent(fs::read(path))?.is_some_and(|old| version_of(&old) == *version)
-            }
-        };
-        if holds {
-            rename(temporary, path)?;
-            open_directory(parent(path))?.sync_all()?;
+        if !draft.try_exists()? || !holds(condition, path)? {
+            return Ok(false);
         }
-        Ok(holds)
+        delete_other_drafts(draft)?;
+        if !holds(condition, path)? || unless_absent(rename(draft, path))?.is_none() {
+            return Ok(false);
+        }
+        open_directory(parent(path))?.sync_all()?;
+        Ok(true)
     }
+}
+
+/// A unique name, whose extension stands for the object.
+pub(crate) fn draft_name(env: &Env, object: &str) -> String {
+    let hash = digest(&SHA256, object.as_bytes());
+    format!("{}.{}", scratch_name(env), hex::encode(hash.as_ref()))
+}
+
+fn delete_other_drafts(own: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(parent(own))? {
+        let other = entry?.path();
+        if other != own && other.extension() == own.extension() {
+            unless_absent(fs::remove_file(other))?;
+        }
+    }
+    Ok(())
+}
+
+fn holds(condition: &Condition, path: &Path) -> io::Result<bool> {
+    Ok(match condition {
+        Condition::Absent => !path.try_exists()?,
+        Condition::Version(version) => {
+            unless_absent(fs::read(path))?.is_some_and(|old| version_of(&old) == *version)
+        }
+    })
 }
 
 struct Lock(File);
 
 impl Lock {
     fn take(path: &Path) -> io::Result<Self> {
+        if let Some(lock) = Self::wait_for(path)? {
+            return Ok(lock);
+        }
+        unless_absent(fs::remove_file(path))?;
+        Self::wait_for(path)?
+            .ok_or_else(|| io::Error::other("other processes keep the archive locked"))
+    }
+
+    fn wait_for(path: &Path) -> io::Result<Option<Self>> {
         let file = File::options()
             .write(true)
             .create(true)
@@ -200,12 +235,12 @@ impl Lock {
             .open(path)?;
         for _ in 0..LOCK_POLLS_MAX {
             match file.try_lock() {
-                Ok(()) => return Ok(Self(file)),
+                Ok(()) => return Ok(Some(Self(file))),
                 Err(TryLockError::WouldBlock) => std::thread::sleep(LOCK_POLL),
                 Err(TryLockError::Error(error)) => return Err(error),
             }
         }
-        Err(io::Error::other("another process keeps the archive locked"))
+        Ok(None)
     }
 }
 

@@ -27,10 +27,11 @@ pub(crate) fn scratch_name(env: &Env) -> String {
     format!("{SCRATCH}/{:013}-{:016x}", env.unix_ms(), env.random())
 }
 
-/// The Unix time in a name from `scratch_name`.
+/// The Unix time in a name from `scratch_name`, which may have an extension.
 pub(crate) fn scratch_ms(name: &str) -> Option<u64> {
     let file = name.strip_prefix(SCRATCH)?.strip_prefix('/')?;
-    let (unix_ms, random) = file.split_once('-')?;
+    let stem = file.split('.').next()?;
+    let (unix_ms, random) = stem.split_once('-')?;
     u64::from_str_radix(random, 16).ok()?;
     unix_ms.parse().ok()
 }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use futures_util::future::join_all;
 
 use super::{MEMORY_BYTES, beat, complete, drain, mark, put, shard};
+use crate::directory::draft_name;
+use crate::envelope::HEAD;
 use crate::{Archive, Head, open_objects};
 use ringkeep_base::{Env, ErrorKind};
 
@@ -45,6 +47,19 @@ async fn concurrent_writers_of_a_directory_lose_no_run() {
     let items = drain(archive.reader(&head, None, None)).await.unwrap();
     assert_eq!(items.len(), 12);
     assert_eq!(path.join("scratch").read_dir().unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn a_paused_writer_neither_holds_up_the_next_nor_overwrites_it() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = open(directory.path());
+    archive.create(complete()).await.unwrap();
+    let draft = directory.path().join(draft_name(&env(), HEAD));
+    std::fs::write(&draft, "late").unwrap();
+    let lock = std::fs::File::open(directory.path().join("lock")).unwrap();
+    lock.lock().unwrap();
+    archive.change(&beat).await.unwrap();
+    assert!(!draft.exists());
 }
 
 #[tokio::test]
