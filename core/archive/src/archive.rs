@@ -191,7 +191,8 @@ impl Archive {
         Reader::new(self, head, bucket, after)
     }
 
-    /// Lets small requests time out within this time from now on, so that one of them does not use up a close.
+    /// Lets small requests time out within this time, so that one of them does not use up a close. Each that does
+    /// doubles it.
     pub fn hurry(&self, limit: Duration) {
         self.requests.hurry(limit);
     }

@@ -23,7 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// A transfer gets further time, as if all that run shared a link of this speed.
 const BYTES_PER_MS_MIN: u64 = 128;
-/// Each transfer that runs out of time halves that speed, at most this often. Each one that was quick doubles it.
+/// Each request that runs out of time halves that speed, at most this often. Each quick transfer doubles it.
 const SLOWDOWNS_MAX: u32 = 3;
 /// The size that the time limit assumes for a whole object.
 const OBJECT_BYTES: u64 = 128 << 10;
@@ -261,7 +261,9 @@ impl Requests {
                 Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
             if waited >= limit {
-                link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + u32::from(is_transfer));
+                link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + 1);
+                // In a hurry, the next attempt gets more time: the server may just be slow.
+                link.patience = TIMEOUT.min(2 * link.patience);
                 let seconds = limit.as_secs();
                 let message = format!("the archive did not answer for {name} within {seconds} s");
                 let error = Error::new(ErrorKind::Timeout, message);

@@ -260,6 +260,16 @@ async fn a_server_that_wants_entity_tags_without_quotes_works() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_request_that_was_too_slow_gets_more_time() {
+    for (patience, delay) in [(1, 9), (10, 15)] {
+        let fixture = Fixture::new(1).await;
+        fixture.archive.hurry(Duration::from_secs(patience));
+        fixture.objects.set_delay(Duration::from_secs(delay));
+        fixture.archive.read_head().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn parallel_downloads_end_on_a_slow_link() {
     for bytes_per_ms in [600, 20] {
         let fixture = Fixture::new(1).await;
