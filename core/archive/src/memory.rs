@@ -33,6 +33,8 @@ pub struct ObjectFaults {
     pub is_down: bool,
     /// All requests are `Unauthorized`.
     pub is_denied: bool,
+    /// Reads of parts are `Unauthorized`, as for objects in cold storage.
+    pub denies_parts: bool,
     /// All writes are stored.
     pub ignores_conditions: bool,
     /// A write with a version is stored if the object is absent.
@@ -295,6 +297,9 @@ impl Objects for MemoryObjects {
         range: Range<u64>,
     ) -> BoxFuture<'a, Result<Option<Bytes>>> {
         self.bucket().counts.gets += 1;
+        if self.bucket().faults.denies_parts {
+            return self.request(|_| Err(Error::new(ErrorKind::Unauthorized, "access is denied")));
+        }
         let bytes = range.end - range.start;
         let read = self.request(move |bucket| {
             Ok(bucket.objects.get(name).map(|object| {

@@ -275,6 +275,16 @@ impl Life {
         matches!(self.stance(), Stance::Claims(needed) if self.claim_wait(&needed) == Some(Wait::Load))
     }
 
+    /// Whether this node's claim is about to end. Each upload would spoil an objection that is under way.
+    #[must_use]
+    pub fn awaits_objections(&self) -> bool {
+        let (Some(head), Stance::Claims(needed)) = (&self.head, self.stance()) else {
+            return false;
+        };
+        let left = head.roster.time_left(&needed);
+        head.roster.claim.is_some() && !left.is_zero() && left <= self.config.times.absence
+    }
+
     /// Whether the member that loads the archive has stopped, so that none of its writes is under way.
     #[must_use]
     pub fn has_loader_stopped(&self) -> bool {

@@ -450,6 +450,7 @@ impl Archiver {
             self.trust
                 .wait(|trust| (*trust != Trust::NOBODY).then_some(()))
                 .await;
+            self.let_others_object().await;
             let demand = demands.get();
             let epoch = self.writer.topology()?.epoch;
             let mut next_tick = self.core.env.deadline(self.writer.interval());
@@ -474,6 +475,13 @@ impl Archiver {
                 }
                 next_tick = self.core.env.deadline(self.writer.interval());
             }
+        }
+    }
+
+    /// Leaves the head alone during the last part of a claim.
+    async fn let_others_object(&self) {
+        while self.core.life.look(Life::awaits_objections) {
+            self.core.env.sleep(self.writer.interval() / 4).await;
         }
     }
 
@@ -582,16 +590,20 @@ impl Archiver {
             .look(|progress| progress.failures.contains_key(&Duty::Verification))
     }
 
-    /// Finds missing segments while the cluster still has their data.
+    /// Finds missing and unreadable segments while the cluster still has their data.
     async fn check_segments(&self) -> Result<()> {
         let mut start = 0;
         loop {
             let checked = self.writer.archive.check_some(start).await;
             // The other duties report an archive that is unreachable.
-
-            if checked.as_ref().err().is_none_or(is_damage) {
+            if checked.as_ref().err().is_none_or(is_permanent) {
                 self.note(Duty::Check, &checked);
             }
+            let intervals = match &checked {
+                // A token may just be renewed.
+                Err(error) if error.kind() == ErrorKind::Unauthorized => 1,
+                _ => CHECK_INTERVALS,
+            };
             start = checked.unwrap_or(start);
             if self.has_found_damage()
                 && let Some(head) = self.writer.archive.known_head()
@@ -599,7 +611,7 @@ impl Archiver {
                 // An operator may have put back a good copy.
                 let _unreachable = self.verify(&head).await;
             }
-            let pause = CHECK_INTERVALS * self.writer.interval();
+            let pause = intervals * self.writer.interval();
             self.core.env.sleep(pause).await;
         }
     }
@@ -616,6 +628,7 @@ impl Archiver {
             if !has_merged {
                 self.core.env.sleep(self.writer.interval()).await;
             }
+            self.let_others_object().await;
             let merged = archive.compact(u64::MAX, &stamp, &self.core.throttle).await;
             has_merged = matches!(merged, Ok(true));
             let mut done = merged.map(drop);

@@ -666,12 +666,20 @@ fn a_cache_waits_for_a_replacement_instead_of_shrinking_a_cluster_of_three() {
 fn members_with_a_slow_archive_still_object() {
     for delay_ms in [1_000, 2_000] {
         with_three(async |app| {
+            let own = BucketSettings::named("own", Replicas::Count(1));
+            app.node(0).create_bucket(own).await.unwrap();
             app.split_off(&[0]);
             for replica in [1, 2] {
                 app.slow_down_bucket(replica, Duration::from_millis(delay_ms));
                 app.list(replica, false);
             }
-            app.env.sleep(SECOND * 180).await;
+            // The claimant has something to upload in each interval.
+            let own = app.node(0).bucket("own");
+            for index in 0..1_800 {
+                let put = own.put(format!("{index}"), "value").timeout(SECOND / 10);
+                let _few_succeed =
+                    tokio::join!(biased; put.into_future(), app.env.sleep(SECOND / 10));
+            }
             app.require(app.head().await.roster.verdict.is_none(), "no verdict")
                 .await;
         });
