@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum AdminOperation {
-    /// Creates a bucket. Has no effect if it exists with the same settings.
+    /// Creates a bucket, unless it exists.
     CreateBucket(BucketSettings),
     /// Changes the settings of a bucket.
     AlterBucket {
@@ -154,6 +154,18 @@ impl AdminOperation {
             Self::WaitArchived {} => "wait_archived",
             Self::Restoring { .. } => "restoring",
         }
+    }
+
+    /// Whether the operation changes what an archive has: the buckets, or their keys.
+    #[must_use]
+    pub fn changes_data(&self) -> bool {
+        matches!(
+            self,
+            Self::CreateBucket(_)
+                | Self::AlterBucket { .. }
+                | Self::DropBucket { .. }
+                | Self::Restoring { .. }
+        )
     }
 
     /// Returns the name of the only bucket that the operation affects. `None` if it affects all, or members.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::{Store, StoreInner};
+use super::unarchived::Timeline;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::NodeNumber;
@@ -222,9 +223,18 @@ impl Store {
         Box::pin(async move {
             let kind = operation.kind();
             let deadline = deadline_of(&store);
+            let timeline = || store.driver.topology().as_deref().map(Timeline::of);
+            let sent_in = timeline();
+            let changes_data = operation.changes_data();
             let started = store.driver.start_task(operation, deadline);
             let late = |late: Error| Err(late.maybe_applied_if(true));
             let watch = deadline.limit(started).await.unwrap_or_else(late);
+            if changes_data
+                && watch.is_ok()
+                && let Some(timeline) = sent_in.or_else(timeline)
+            {
+                store.unarchived.note(timeline);
+            }
             watch
                 .map(|watch| Task {
                     store,

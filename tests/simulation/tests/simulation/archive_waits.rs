@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ringkeep::{ErrorKind, Node};
+use ringkeep::{BucketSettings, ErrorKind, Node, Replicas};
 use ringkeep_archive::ObjectFaults;
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{Load, STRONG};
@@ -40,6 +40,19 @@ fn wait_archived_fails_if_a_recovery_may_have_lost_the_writes() {
             expect_lasting_failure(&node, bucket).await;
         });
     }
+}
+
+#[test]
+fn wait_archived_fails_if_a_recovery_may_have_lost_a_new_bucket() {
+    with_three(async |app| {
+        rest(app).await;
+        let node = app.node(0);
+        let late = BucketSettings::named("late", Replicas::Count(3));
+        node.create_bucket(late).await.unwrap();
+        app.lose(&[1, 2]);
+        app.env.sleep(SECOND * 90).await;
+        expect_lasting_failure(&node, STRONG).await;
+    });
 }
 
 #[test]
@@ -105,6 +118,21 @@ fn a_close_outlasts_an_expired_token_and_a_request_without_an_answer() {
             closed.unwrap();
         });
     }
+}
+
+#[test]
+fn the_status_reports_segments_that_the_bucket_refuses_to_read() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        rest(app).await;
+        for denies_parts in [true, false] {
+            app.objects.set_faults(ObjectFaults {
+                denies_parts,
+                ..ObjectFaults::default()
+            });
+            app.env.sleep(SECOND * 90).await;
+            assert_eq!(notes(app, 0).await.contains("denied"), denies_parts);
+        }
+    });
 }
 
 #[test]
