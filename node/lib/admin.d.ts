@@ -141,7 +141,7 @@ export interface ClusterAdmin {
   /** Returns the owner ids of each partition, in preference order. */
   ring(o?: Abortable): Promise<string[][]>
   /**
-   * Creates a bucket, by default a strong one. Does nothing if it exists with the same settings. Only eventual buckets
+   * Creates a bucket, by default a strong one. One that exists keeps its settings. Only eventual buckets
    * take `r`, `w`, `sloppy` and `resolver`. `kind` and `colocated` never change.
    */
   createBucket(

@@ -352,7 +352,7 @@ class ClusterAdmin:
         self._store._admin("finish_upgrade", "{}")
 
     def create_bucket(self, name: str, **settings: Unpack[BucketSettings]) -> None:
-        """Creates a bucket. Does nothing if it exists with the same settings.
+        """Creates a bucket. One that exists keeps its settings: `alter_bucket` changes them.
 
         By default it is strong: each operation takes effect at one moment, and fails if no majority of the
         key's owners answers. With `kind="eventual"`, the bucket can accept writes even while most replicas are
@@ -477,7 +477,7 @@ class AioClusterAdmin:
         await self._store._admin("finish_upgrade", "{}")
 
     async def create_bucket(self, name: str, **settings: Unpack[BucketSettings]) -> None:
-        """Creates a bucket. Does nothing if it exists with the same settings.
+        """Creates a bucket. One that exists keeps its settings: `alter_bucket` changes them.
 
         By default it is strong: each operation takes effect at one moment, and fails if no majority of the
         key's owners answers. With `kind="eventual"`, the bucket can accept writes even while most replicas are

@@ -232,7 +232,7 @@ pub enum Action {
     RemoveSilent,
     /// Empty the shards of caches that have lost their majority, and let them serve again.
     EmptyCaches,
-    /// Let the topology report that the shards which this member has regained may lack writes.
+    /// Let the topology report the partitions that this member has regained as lost.
     ReportLoss,
     /// Let stranded shards go on with what is left, or with the archive if that has more.
     Waive,

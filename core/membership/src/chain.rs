@@ -9,7 +9,7 @@ use xxhash_rust::xxh3::xxh3_128;
 use crate::consensus::{Acceptor, Ballot, Promise};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
-use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber};
+use ringkeep_base::ids::{BucketId, ClusterId, Epoch, NodeNumber, PartitionId};
 use ringkeep_base::versions::Capabilities;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::turnover::Turnover;
@@ -47,8 +47,8 @@ pub enum TopologyChange {
     Turnover(Turnover),
     /// Records whether the member with this id is ephemeral after a restart. If so, it no longer leaves.
     Restart(String, bool),
-    /// Reports that these shards may lack writes. Those of caches start empty.
-    ReportLoss(BTreeSet<ShardId>),
+    /// Reports that these partitions may lack data.
+    ReportLoss(BTreeSet<PartitionId>),
     /// Ends the report of lost data.
     AcceptLoss,
     /// Begins a restore of the backup that this number identifies. `None` ends it. Later versions
@@ -164,12 +164,10 @@ impl TopologyChange {
             Self::Turnover(turnover) if turnover.base != topology.epoch => Ok(None),
             Self::Turnover(turnover) => topology.next().with_turnover(turnover).map(Some),
             Self::Restart(id, ephemeral) => Ok(topology.next().with_restart(id, *ephemeral)),
-            Self::ReportLoss(shards)
-                if shards.iter().all(|shard| topology.reports_loss(*shard)) =>
-            {
-                Ok(None)
+            Self::ReportLoss(partitions) if topology.lost.is_superset(partitions) => Ok(None),
+            Self::ReportLoss(partitions) => {
+                Ok(Some(topology.next().with_loss_reported(partitions)))
             }
-            Self::ReportLoss(shards) => Ok(Some(topology.next().with_loss_reported(shards))),
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
             Self::Restoring(backup, _) if topology.restoring == *backup => Ok(None),
@@ -230,11 +228,7 @@ impl TopologyChange {
             Self::Seal if topology.sealed => Ok(None),
             Self::Seal => Ok(Some(topology.next().with_seal())),
             Self::CreateBucket(settings) => match topology.bucket_named(&settings.name) {
-                Some(known) if known.same_as(settings) => Ok(None),
-                Some(_) => Err(Error::invalid(format!(
-                    "bucket {:?} exists with other settings: alter it, or choose another name",
-                    settings.name
-                ))),
+                Some(known) => known.check_serves(settings).map(|()| None),
                 None => Ok(Some(topology.next().with_bucket(settings.clone())?)),
             },
             Self::AlterBucket { name, changes } => {

@@ -359,6 +359,31 @@ impl BucketSettings {
         Ok(())
     }
 
+    /// Checks that this bucket can serve a caller that wants to create it with other settings.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if those are invalid, or would treat values in another way.
+    pub fn check_serves(&self, wanted: &Self) -> Result<()> {
+        wanted.validate()?;
+        let difference = if self.kind != wanted.kind {
+            "another kind"
+        } else if self.colocated != wanted.colocated {
+            "another value of colocated"
+        } else if self.resolver != wanted.resolver {
+            "another resolver"
+        } else {
+            match (self.max_bytes, wanted.max_bytes) {
+                (Some(_), None) => "max_bytes, so it evicts",
+                (None, Some(_)) => "no max_bytes",
+                _ => return Ok(()),
+            }
+        };
+        Err(Error::invalid(format!(
+            "bucket {:?} exists, and has {difference}: give the same here, or choose another name",
+            self.name
+        )))
+    }
+
     /// Whether another bucket has the same settings, regardless of number and age.
     #[must_use]
     pub fn same_as(&self, other: &Self) -> bool {

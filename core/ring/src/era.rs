@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use super::level::majority;
 use super::moves::Departure;
 use super::next_epoch::NextEpoch;
+use super::shard::ShardId;
 use super::topology::Topology;
 use super::voters::{self, VOTERS_MAX};
 use ringkeep_base::{Epoch, Error, NodeNumber, Result};
@@ -111,6 +112,25 @@ impl Topology {
         // Requests with an epoch of an older era are stale, however high its number.
         next.changed.fill(epoch);
         Ok(next)
+    }
+
+    /// Lets all caches start empty in the first epoch of an era. Under the epochs that it undoes, other owners may have
+    /// replaced their values.
+    pub fn empty_caches(&mut self) {
+        if self.opening {
+            return;
+        }
+        let mut shards = BTreeSet::new();
+        for cache in self
+            .buckets
+            .values()
+            .filter(|bucket| bucket.max_bytes.is_some())
+        {
+            let bucket = cache.id;
+            let partitions = self.partitions_with(bucket, b"");
+            shards.extend(partitions.map(|partition| ShardId { partition, bucket }));
+        }
+        self.emptying = shards;
     }
 
     /// Replaces the voters if they differ from `before` and no majority of them is likely to answer. Members
@@ -330,7 +350,8 @@ mod tests {
         let id = before.bucket_named("other").unwrap().id;
         let dropped = before.next().without_bucket(id).unwrap();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
-        assert!(!after.regained_shards(&dropped, NodeNumber(2)).is_empty());
+        let regained = after.regained_shards(&dropped, NodeNumber(2));
+        assert!(after.may_have_lost(&dropped, *regained.first().unwrap()));
         assert!(after.regained_shards(&before, NodeNumber(2)).is_empty());
     }
 

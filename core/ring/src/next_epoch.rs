@@ -40,25 +40,11 @@ impl NextEpoch {
         }
     }
 
-    /// Returns the next epoch, in which these shards may lack writes.
+    /// Returns the next epoch, which reports that these partitions may lack data.
     #[must_use]
-    pub fn with_loss_reported(mut self, shards: &BTreeSet<ShardId>) -> Topology {
-        for &shard in shards {
-            self.report_loss(shard);
-        }
+    pub fn with_loss_reported(mut self, partitions: &BTreeSet<PartitionId>) -> Topology {
+        self.lost.extend(partitions);
         self.0
-    }
-
-    /// A shard of a cache starts empty, because it may have replaced values. Any other counts as lost.
-    pub(super) fn report_loss(&mut self, shard: ShardId) {
-        let Some(bucket) = self.buckets.get(&shard.bucket) else {
-            return;
-        };
-        if bucket.max_bytes.is_some() {
-            self.emptying.insert(shard);
-        } else {
-            self.lost.insert(shard.partition);
-        }
     }
 
     /// Returns the next epoch, which no longer reports the data that was lost before it.

@@ -161,7 +161,7 @@ impl Topology {
     }
 
     /// The shards of which this era makes a member a present owner again, by undoing a topology in which it is none. It
-    /// may have dropped them. One that is loaded needs no old copy.
+    /// may have dropped them. One that is loaded or emptied needs no old copy.
     #[must_use]
     pub fn regained_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
         planted!(RegainedShardsCount => return BTreeSet::new());
@@ -239,11 +239,14 @@ impl Topology {
     /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
     #[must_use]
     pub fn may_have_lost(&self, before: &Self, shard: ShardId) -> bool {
-        if self.cluster != before.cluster {
+        if self.cluster != before.cluster || self.gave_up(before) {
             return true;
         }
         if self.forced == before.forced {
             return false;
+        }
+        if self.lost.contains(&shard.partition) && !before.lost.contains(&shard.partition) {
+            return true;
         }
         if self.waived.contains(&shard) && !before.waived.contains(&shard) {
             return true;
@@ -251,6 +254,9 @@ impl Topology {
         let Some(bucket) = before.buckets.get(&shard.bucket) else {
             return false;
         };
+        if bucket.max_bytes.is_some() && self.epoch.era != before.epoch.era {
+            return true;
+        }
         let owners = before.replica_set(shard.partition, bucket).present();
         let gone = owners.iter().filter(|owner| self.is_gone(**owner));
         gone.count() >= majority(owners.len())
@@ -305,7 +311,8 @@ impl Topology {
     }
 
     /// `None` for a shard that does not exist.
-    pub(super) fn present_owners(&self, shard: ShardId) -> Option<Nodes> {
+    #[must_use]
+    pub fn present_owners(&self, shard: ShardId) -> Option<Nodes> {
         if u32::from(shard.partition.0) >= self.partitions {
             return None;
         }
@@ -324,16 +331,6 @@ impl Topology {
     #[must_use]
     pub fn is_loading(&self, shard: ShardId) -> bool {
         self.opening || self.loading.contains(&shard) || self.emptying.contains(&shard)
-    }
-
-    /// Whether a shard is known to lack writes, or its bucket is gone.
-    #[must_use]
-    pub fn reports_loss(&self, shard: ShardId) -> bool {
-        match self.buckets.get(&shard.bucket) {
-            Some(bucket) if bucket.max_bytes.is_some() => self.emptying.contains(&shard),
-            Some(_) => self.lost.contains(&shard.partition),
-            None => true,
-        }
     }
 
     /// Whether a shard takes restored keys: from the archive, or in an operator's restore.

@@ -111,10 +111,15 @@ impl NextEpoch {
     /// Lets shards go on with what is left. Caches start empty, and the others count as lost.
     pub(super) fn waive(&mut self, shards: &BTreeSet<ShardId>) {
         for &shard in shards {
-            if self.buckets.contains_key(&shard.bucket) {
-                self.report_loss(shard);
-                self.waived.insert(shard);
+            let Some(bucket) = self.buckets.get(&shard.bucket) else {
+                continue;
+            };
+            if bucket.max_bytes.is_some() {
+                self.emptying.insert(shard);
+            } else {
+                self.lost.insert(shard.partition);
             }
+            self.waived.insert(shard);
         }
     }
 }

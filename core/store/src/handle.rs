@@ -184,7 +184,8 @@ impl Store {
         self.0.driver.topology()
     }
 
-    /// Creates a bucket. Has no effect if the bucket exists with the same settings.
+    /// Creates a bucket. One that exists keeps its settings. It must have the same `kind`, `colocated` and `resolver`,
+    /// and `max_bytes` only if these settings have it.
     #[must_use]
     pub fn create_bucket(&self, settings: BucketSettings) -> BoxFuture<'static, Result<()>> {
         self.run(AdminOperation::CreateBucket(settings))

@@ -194,9 +194,11 @@ impl Poll {
         for (node, vote) in &self.votes {
             let reason = match vote.replica_state {
                 ReplicaState::Doubted if self.is_stranded() => {
-                    "it lost power, and another owner was removed"
+                    "it lost power or had dropped the key, and another owner was removed"
                 }
-                ReplicaState::Doubted => "it lost power and waits for all other owners of the key",
+                ReplicaState::Doubted => {
+                    "it lost power or had dropped the key, and waits for all other owners"
+                }
                 ReplicaState::Incomplete => "its data is damaged",
                 ReplicaState::Whole if vote.is_partial => {
                     "it is catching up, and needs an owner that has all data"

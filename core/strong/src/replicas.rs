@@ -98,10 +98,7 @@ impl LocalReplicas {
         };
         if replicas.deps.engine.opening().may_have_lost() {
             for shard in replicas.stored()? {
-                replicas
-                    .shard(shard)?
-                    .doubt(ReplicaState::Doubted, replicas.deps.engine())?;
-                replicas.incomplete.lock().insert(shard);
+                replicas.doubt(shard)?;
             }
         }
         for lost in replicas.deps.engine().lost_at_opening() {
@@ -109,6 +106,14 @@ impl LocalReplicas {
         }
         replicas.end_salvage();
         Ok(Arc::new(replicas))
+    }
+
+    /// Records that a replica may lack batches which it has acknowledged. It then votes only together with all owners.
+    pub(crate) fn doubt(&self, id: ShardId) -> Result<()> {
+        self.shard(id)?
+            .doubt(ReplicaState::Doubted, self.deps.engine())?;
+        self.note_incomplete(id);
+        Ok(())
     }
 
     /// The replica of a shard, if it is loaded.

@@ -137,7 +137,7 @@ pub(super) async fn run(client: Client, out: Output, buckets: Buckets) -> Outcom
                 colocated,
                 ..settings.convert()?
             };
-            client.create_bucket(bucket_settings).await?;
+            create(&client, bucket_settings).await?;
             done(out, "create")
         }
         BucketCommand::Alter { name, settings } => {
@@ -186,6 +186,19 @@ impl Drop for Clearing {
             ));
         }
     }
+}
+
+/// An operator is told if the bucket keeps other settings.
+async fn create(client: &Client, wanted: BucketSettings) -> Result<()> {
+    client.create_bucket(wanted.clone()).await?;
+    let differs = |bucket: &BucketSettings| bucket.name == wanted.name && !bucket.same_as(&wanted);
+    if client.buckets()?.iter().any(differs) {
+        return Err(Error::invalid(format!(
+            "bucket {:?} exists with other settings: alter it, or choose another name",
+            wanted.name
+        )));
+    }
+    Ok(())
 }
 
 async fn clear(client: &Client, out: Output, name: &str) -> Outcome {

@@ -20,6 +20,7 @@ use crate::NodeCore;
 use crate::archive::{ArchiveStatus, await_archived};
 use crate::ephemeral::Departures;
 use crate::lifecycle::{NodeContext, Serving, ShutdownGate};
+use crate::notice;
 pub(super) use audit::{AuditLog, THIS_PROCESS};
 pub(crate) use restoring::version_floor;
 use ringkeep_base::env::{Deadline, Env};
@@ -31,6 +32,7 @@ use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{
     AdminOperation, Peers, TaskId, TaskReport, TaskWatch, TopologySource, no_cluster,
 };
+use ringkeep_ring::BucketSettings;
 use ringkeep_storage::Engine;
 use ringkeep_wire::control::{self, Kind};
 use tasks::{Body, Tasks, body};
@@ -115,6 +117,20 @@ impl Administration {
             .await
     }
 
+    async fn create_bucket(&self, wanted: BucketSettings, deadline: Deadline) -> Result<()> {
+        let change = TopologyChange::CreateBucket(wanted.clone());
+        let topology = self.agreement.propose(&change, deadline).await?;
+        let bucket = topology.bucket_named(&wanted.name);
+        if bucket.is_some_and(|bucket| !bucket.same_as(&wanted)) {
+            notice::warn(&format!(
+                "bucket {:?} exists with other settings than create_bucket has given, and keeps them: to change \
+                 them, use alter_bucket",
+                wanted.name
+            ));
+        }
+        Ok(())
+    }
+
     async fn begin(
         self: &Arc<Self>,
         operation: AdminOperation,
@@ -136,9 +152,7 @@ impl Administration {
         }
         let work = match operation {
             AdminOperation::CreateBucket(settings) => {
-                self.agreement
-                    .propose(&TopologyChange::CreateBucket(settings), deadline)
-                    .await?;
+                self.create_bucket(settings, deadline).await?;
                 return self.ended_task(kind);
             }
             AdminOperation::AlterBucket { name, changes } => {

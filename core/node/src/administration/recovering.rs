@@ -32,7 +32,7 @@ impl Administration {
         if !topology.loading.is_empty() && !obstacle.retryable() {
             return Ok(Remedy::EndLoad(topology.forced, obstacle));
         }
-        Ok(Remedy::Recover(Box::new(Plan::of_recovery(&core).await?)))
+        Ok(Remedy::Recover(Box::new(Plan::of_operator(&core).await?)))
     }
 }
 

@@ -11,26 +11,30 @@ use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_commands::{Command, Outcome, Reply, pack};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{TransactRequest, current};
-use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
+use ringkeep_ring::{Topology, majority};
 
 /// The records that one transaction looks at. A power of four.
 const RECORDS_MAX: u64 = 256;
 
 impl NodeCore {
-    /// The shards of caches that this member owns, and has to empty.
+    /// The shards of caches that this member owns, and has to empty. Those without a majority must not hold up the rest.
     pub(super) fn stale_caches(&self, topology: &Topology) -> BTreeSet<ShardId> {
-        let is_owned = |shard: &ShardId| {
-            let bucket = topology.buckets.get(&shard.bucket);
-            let mine = bucket.zip(self.topology.number());
-            mine.is_some_and(|(bucket, me)| {
-                topology
-                    .replica_set(shard.partition, bucket)
-                    .present()
-                    .contains(&me)
-            })
+        let Some(me) = self.topology.number() else {
+            return BTreeSet::new();
         };
-        topology.emptying.iter().copied().filter(is_owned).collect()
+        let can_empty = |shard: &ShardId| {
+            let mut owners = topology.present_owners(*shard).unwrap_or_default();
+            owners.retain(|owner| !topology.is_removed(*owner));
+            let running = owners.iter().filter(|owner| !self.peers.is_down(**owner));
+            owners.contains(&me) && running.count() >= majority(owners.len())
+        };
+        topology
+            .emptying
+            .iter()
+            .copied()
+            .filter(can_empty)
+            .collect()
     }
 
     /// Empties those shards, and lets them serve again.
@@ -50,7 +54,7 @@ impl NodeCore {
                 .propose(&TopologyChange::Emptied(emptied), deadline)
                 .await?;
             notice::warn(&format!(
-                "{count} shards of caches have lost most of their owners, and start empty"
+                "{count} shards of caches start empty, because their latest values may be lost"
             ));
         }
         failure

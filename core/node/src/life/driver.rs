@@ -303,16 +303,16 @@ async fn set_aside(incarnations: &Incarnations, core: &NodeCore, unsaved: Unsave
 }
 
 impl NodeCore {
-    /// Reports the shards that this member may serve without their data.
+    /// Reports the partitions that this member may serve without their data.
     async fn report_regained(&self) -> Result<()> {
-        let shards = marks::regained(self.engine.as_ref())?;
-        let count = shards.len();
+        let partitions = marks::regained(self.engine.as_ref())?;
+        let count = partitions.len();
         let deadline = self.env.deadline(self.settings.timeout());
-        let change = TopologyChange::ReportLoss(shards);
+        let change = TopologyChange::ReportLoss(partitions);
         self.agreement.propose(&change, deadline).await?;
         notice::error(&format!(
-            "a recovery has given this member {count} shards back whose data it may have dropped: those of caches \
-             start empty, and the status reports the others as lost"
+            "a recovery has undone changes of {count} partitions, whose data may have been dropped: the status \
+             reports them as lost"
         ));
         marks::clear(self.engine.as_ref(), marks::REGAINED).await
     }

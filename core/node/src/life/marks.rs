@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use bytes::{Buf, BufMut, Bytes};
+use bytes::{Buf, Bytes};
 
 use crate::lifecycle::Identity;
 use crate::topology::NodeTopology;
 use ringkeep_base::versions::Capabilities;
-use ringkeep_base::{BucketId, PartitionId, Result};
+use ringkeep_base::{PartitionId, Result};
 use ringkeep_life::{Cause, Former};
-use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::key::meta_key;
 use ringkeep_storage::{Batch, Engine};
 
@@ -17,7 +16,7 @@ use ringkeep_storage::{Batch, Engine};
 pub(crate) const READY: &str = "node/ready";
 /// Exists if the member has uploaded its replicas, and has not served since.
 pub(crate) const UPLOADED: &str = "node/uploaded";
-/// The shards that a new era has given back to the member, until the topology reports their loss.
+/// The partitions that a new era has given back to the member, until the topology reports them as lost.
 pub(super) const REGAINED: &str = "node/regained";
 /// The `Cause`, once the node is no longer a member.
 const FORMER: &str = "node/former";
@@ -71,23 +70,17 @@ pub(super) fn set_worked_ms(engine: &dyn Engine, unix_ms: u64) {
     );
 }
 
-pub(crate) fn regained(engine: &dyn Engine) -> Result<BTreeSet<ShardId>> {
+pub(crate) fn regained(engine: &dyn Engine) -> Result<BTreeSet<PartitionId>> {
     let mut stored = engine.get(&meta_key(REGAINED))?.unwrap_or_default();
-    let shards = std::iter::from_fn(|| {
-        let partition = PartitionId(stored.try_get_u16().ok()?);
-        let bucket = BucketId(stored.try_get_u32().ok()?);
-        Some(ShardId { partition, bucket })
-    });
-    Ok(shards.collect())
+    let numbers = std::iter::from_fn(|| stored.try_get_u16().ok());
+    Ok(numbers.map(PartitionId).collect())
 }
 
-pub(crate) fn put_regained(batch: &mut Batch, shards: &BTreeSet<ShardId>) {
-    let mut bytes = Vec::new();
-    for shard in shards {
-        bytes.put_u16(shard.partition.0);
-        bytes.put_u32(shard.bucket.0);
-    }
-    batch.put(meta_key(REGAINED), Bytes::from(bytes));
+pub(crate) fn put_regained(batch: &mut Batch, partitions: &BTreeSet<PartitionId>) {
+    let bytes = partitions
+        .iter()
+        .flat_map(|partition| partition.0.to_be_bytes());
+    batch.put(meta_key(REGAINED), bytes.collect());
 }
 
 /// Notes in a batch that the node is no longer a member.

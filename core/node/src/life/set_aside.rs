@@ -202,7 +202,7 @@ impl SetAside {
         {
             notice::error(&format!(
                 "this node cannot set aside writes that the cluster may lack: {reason}. It takes no part in the \
-                 cluster until it has. Keep its directory"
+                 cluster until it has. Keep its directory: if that is damaged, start the node on another one"
             ));
         }
         attempt.outcome = outcome;

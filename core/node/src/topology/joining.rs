@@ -21,7 +21,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result, reasons};
 use ringkeep_base::ids::NodeNumber;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::Mutex;
-use ringkeep_life::{Admission, Event, Founding, Life};
+use ringkeep_life::{Admission, Event, Founding, Life, Phase};
 use ringkeep_membership::chain::{Founders, TopologyChange};
 use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource};
@@ -124,6 +124,9 @@ impl Joining {
         let reasons = reasons(&self.turned_away.lock());
         let advice = match self.life.waits_for() {
             Some(wait) => format!("It waits for {wait}"),
+            None if self.life.phase() == Phase::SettingAside => {
+                "If that fails, its log says why".to_owned()
+            }
             None if missing.contains(FORMER_MEMBER) => {
                 "If its cluster runs, check its seeds".to_owned()
             }

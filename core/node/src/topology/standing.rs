@@ -235,13 +235,17 @@ impl NodeTopology {
         self.standing.life.config.has_archive && !next.regained_shards(before, me).is_empty()
     }
 
-    /// Notes the shards that this node gets back without their data, in the batch that stores the next topology. No
-    /// archive has them, so it serves what is left.
+    /// Notes the partitions that this node gets back without their data, in the batch that stores the next topology. No
+    /// archive has them, so it serves what is left. It also notes those whose report a new era has undone.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let mut shards = self.select_shards(next, Topology::regained_shards);
-        if !shards.is_empty() {
-            shards.extend(marks::regained(self.engine.as_ref())?);
-            marks::put_regained(batch, &shards);
+        let shards = self.select_shards(next, Topology::regained_shards);
+        let mut partitions = BTreeSet::from_iter(shards.iter().map(|shard| shard.partition));
+        if let Some(before) = self.current().filter(|before| next.gave_up(before)) {
+            partitions.extend(before.lost.difference(&next.lost));
+        }
+        if !partitions.is_empty() {
+            partitions.extend(marks::regained(self.engine.as_ref())?);
+            marks::put_regained(batch, &partitions);
         }
         Ok(())
     }

@@ -286,11 +286,13 @@ fn a_cache_serves_no_replaced_value_after_a_recovery_has_undone_its_move() {
     };
     Deployment::run_archived(1, 3, tune, async |app| {
         app.journal.set_load(Load::Idle);
-        let cache = BucketSettings {
-            max_bytes: Some(64 << 20),
-            ..BucketSettings::named("cache", Replicas::Count(3))
-        };
-        app.oldest().create_bucket(cache).await.unwrap();
+        for (name, owners) in [("lone", 1), ("cache", 3)] {
+            let cache = BucketSettings {
+                max_bytes: Some(64 << 20),
+                ..BucketSettings::named(name, Replicas::Count(owners))
+            };
+            app.oldest().create_bucket(cache).await.unwrap();
+        }
         let keys = Vec::from_iter((0..32).map(|index| format!("{index}")));
         let fill = async |app: &Deployment, value: &'static str| {
             let cache = app.node(1).bucket("cache");
@@ -318,8 +320,41 @@ fn a_cache_serves_no_replaced_value_after_a_recovery_has_undone_its_move() {
         app.network.heal_all();
         app.env.sleep(SECOND * 30).await;
         for key in replaced {
-            let value = app.node(0).bucket("cache").get(key).await.unwrap();
-            assert!(value.is_none_or(|value| value == "new"));
+            assert_eq!(app.node(0).bucket("cache").get(key).await.unwrap(), None);
+        }
+    });
+}
+
+#[test]
+fn owners_that_have_dropped_a_shard_do_not_outvote_the_one_that_has_it() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 5, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let mut kept = Vec::new();
+        for key in (0..128).map(|index| format!("key {index}")) {
+            let bucket = app.node(0).bucket(STRONG);
+            bucket.put(key.clone(), "value").await.unwrap();
+            let replicas = bucket.explain(key.clone()).await.unwrap().replicas;
+            if replicas.iter().any(|owner| owner.id == app.node(0).id()) {
+                kept.push(key);
+            }
+        }
+        app.stop(&[0, 1]).await;
+        app.add_many(6).await;
+        app.env.sleep(SECOND * 60).await;
+        app.lose(&app.running());
+        app.start(1).await;
+        app.node(1).recover().await.unwrap();
+        for replica in [2, 3, 4, 0] {
+            app.start(replica).await;
+            app.env.sleep(SECOND * 20).await;
+        }
+        for key in kept {
+            let value = app.node(1).bucket(STRONG).get(key).await.unwrap();
+            assert!(value.is_some());
         }
     });
 }

@@ -303,11 +303,24 @@ impl HeadWriter {
 }
 
 impl Plan {
+    /// Plans the recovery that an operator orders. No claim has shown that the other members did not go on.
+    ///
+    /// # Errors
+    /// Those of `of_recovery`.
+    pub(crate) async fn of_operator(core: &Arc<NodeCore>) -> Result<Self> {
+        let mut plan = Self::of_recovery(core).await?;
+        if let Some(era) = &mut plan.era {
+            era.empty_caches();
+            plan.caches = era.emptying.len();
+        }
+        Ok(plan)
+    }
+
     /// Plans to go on with the members that answer. Those with kept disks stay members, but lose their votes.
     ///
     /// # Errors
     /// `InvalidArgument` if there is nothing to do, and errors of the archive.
-    pub(crate) async fn of_recovery(core: &Arc<NodeCore>) -> Result<Self> {
+    async fn of_recovery(core: &Arc<NodeCore>) -> Result<Self> {
         let me = core.topology.number().ok_or_else(no_cluster)?;
         let head = own_head(core).await?;
         let (topology, reports) = core.agreement.survey().await?;
