@@ -258,7 +258,7 @@ impl Requests {
             let limit = match size {
                 Size::Listing => LIST_TIMEOUT,
                 Size::Transfer(_) => link.patience + link.transfer_time(shared_bytes),
-                Size::Small(_) => link.patience + link.transfer_time(bytes),
+                Size::Small(_) => link.patience + link.transfer_time(bytes).min(link.patience),
             };
             if waited >= limit {
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + 1);

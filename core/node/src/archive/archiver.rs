@@ -595,13 +595,10 @@ impl Archiver {
         let mut start = 0;
         loop {
             let checked = self.writer.archive.check_some(start).await;
-            // The other duties report an archive that is unreachable.
-            if checked.as_ref().err().is_none_or(is_permanent) {
-                self.note(Duty::Check, &checked);
-            }
+            self.note(Duty::Check, &checked);
             let intervals = match &checked {
-                // A token may just be renewed.
-                Err(error) if error.kind() == ErrorKind::Unauthorized => 1,
+                // The failure may pass soon.
+                Err(error) if !is_damage(error) => 1,
                 _ => CHECK_INTERVALS,
             };
             start = checked.unwrap_or(start);
