@@ -114,9 +114,10 @@ impl Topology {
         Ok(next)
     }
 
-    /// Lets all caches start empty in the first epoch of an era. Under the epochs that it undoes, other owners may have
-    /// replaced their values.
-    pub fn empty_caches(&mut self) {
+    /// Notes in the first epoch of an era that an operator begins it. Under the epochs that it undoes, any shard may have
+    /// had other owners. So all caches start empty.
+    pub fn note_operator(&mut self) {
+        self.operator_era = self.epoch.era;
         if self.opening {
             return;
         }
@@ -351,7 +352,11 @@ mod tests {
         let dropped = before.next().without_bucket(id).unwrap();
         let after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
         let regained = after.regained_shards(&dropped, NodeNumber(2));
-        assert!(after.may_have_lost(&dropped, *regained.first().unwrap()));
+        let shard = *regained.first().unwrap();
+        assert!(after.may_have_lost(&dropped, shard));
+        let mut ordered = after.clone();
+        ordered.note_operator();
+        assert!(ordered.may_have_lost(&before, shard));
         assert!(after.regained_shards(&before, NodeNumber(2)).is_empty());
     }
 

@@ -239,14 +239,14 @@ impl Topology {
     /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
     #[must_use]
     pub fn may_have_lost(&self, before: &Self, shard: ShardId) -> bool {
-        if self.cluster != before.cluster || self.gave_up(before) {
+        if self.cluster != before.cluster {
+            return true;
+        }
+        if self.gave_up(before) || self.operator_era > before.epoch.era {
             return true;
         }
         if self.forced == before.forced {
             return false;
-        }
-        if self.lost.contains(&shard.partition) && !before.lost.contains(&shard.partition) {
-            return true;
         }
         if self.waived.contains(&shard) && !before.waived.contains(&shard) {
             return true;
@@ -254,9 +254,6 @@ impl Topology {
         let Some(bucket) = before.buckets.get(&shard.bucket) else {
             return false;
         };
-        if bucket.max_bytes.is_some() && self.epoch.era != before.epoch.era {
-            return true;
-        }
         let owners = before.replica_set(shard.partition, bucket).present();
         let gone = owners.iter().filter(|owner| self.is_gone(**owner));
         gone.count() >= majority(owners.len())

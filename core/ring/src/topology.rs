@@ -116,6 +116,8 @@ pub struct Topology {
     pub epoch: Epoch,
     /// Epoch from which the current era was rebuilt. Default in the first era.
     pub rebuilt_from: Epoch,
+    /// The last era that an operator has begun, or 0.
+    pub operator_era: u32,
     /// Number of partitions: a power of two that never changes.
     pub partitions: u32,
     /// All members.
@@ -236,6 +238,7 @@ impl Topology {
             context_key,
             epoch,
             rebuilt_from: Epoch::default(),
+            operator_era: 0,
             partitions,
             placement: place(&Placement::default(), &founders, partitions),
             target: None,

@@ -10,8 +10,8 @@ use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{Epoch, PartitionId};
 use ringkeep_engines::{BucketEngine, Doubted, Topologies};
+use ringkeep_ring::Topology;
 use ringkeep_ring::moves::Report;
-use ringkeep_ring::{Kind, Topology};
 use ringkeep_storage::key::Bounds;
 
 impl BucketEngine for Strong {
@@ -32,13 +32,7 @@ impl BucketEngine for Strong {
         current: &'a Topology,
         next: &'a Topology,
     ) -> BoxFuture<'a, Result<()>> {
-        let mut regained = next.regained_shards(current, self.replicas.deps.number);
-        regained.retain(|id| next.buckets[&id.bucket].kind == Kind::Strong);
-        Box::pin(async move {
-            regained
-                .into_iter()
-                .try_for_each(|id| self.replicas.doubt(id))
-        })
+        Box::pin(async move { self.replicas.doubt_regained(current, next) })
     }
 
     fn doubt<'a>(&'a self, ranges: &'a [Bounds]) -> BoxFuture<'a, Result<Doubted>> {

@@ -211,6 +211,10 @@ impl Maintenance {
             {
                 if seen == ClusterView::default() {
                     work.unconfirmed.extend(&stored);
+                } else if seen.epoch.era != now.epoch.era {
+                    // The other owners of a regained shard may have no replica, and then elect nobody.
+                    let is_doubted = |id: &&ShardId| !self.replicas.is_whole(**id).unwrap_or(false);
+                    work.unconfirmed.extend(stored.iter().filter(is_doubted));
                 }
                 work.due.extend(
                     stored

@@ -23,7 +23,7 @@ use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
-use ringkeep_ring::{BucketSettings, Topology, majority};
+use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 use ringkeep_storage::key::Bounds;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::strong::FoundValue;
@@ -61,6 +61,8 @@ pub struct LocalReplicas {
     damaged_shards: Mutex<BTreeSet<ShardId>>,
     /// Shards whose local replica may lack data, and perhaps some that have become complete since.
     incomplete: Mutex<BTreeSet<ShardId>>,
+    /// The last epoch that gives this node shards back. No replica is deleted under an earlier one.
+    regaining: Mutex<Epoch>,
     /// Shards that wait for a waiver, and perhaps some that have got one since.
     stranded: Mutex<BTreeSet<ShardId>>,
 }
@@ -94,6 +96,7 @@ impl LocalReplicas {
             has_dropped: AtomicBool::new(false),
             damaged_shards: Mutex::default(),
             incomplete: Mutex::default(),
+            regaining: Mutex::default(),
             stranded: Mutex::default(),
         };
         if replicas.deps.engine.opening().may_have_lost() {
@@ -109,10 +112,22 @@ impl LocalReplicas {
     }
 
     /// Records that a replica may lack batches which it has acknowledged. It then votes only together with all owners.
-    pub(crate) fn doubt(&self, id: ShardId) -> Result<()> {
+    fn doubt(&self, id: ShardId) -> Result<()> {
         self.shard(id)?
             .doubt(ReplicaState::Doubted, self.deps.engine())?;
         self.note_incomplete(id);
+        Ok(())
+    }
+
+    /// Doubts the replicas that a new era gives back to this node, which may have dropped them. A cache may lack values.
+    pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
+        for id in next.regained_shards(current, self.deps.number) {
+            let bucket = &next.buckets[&id.bucket];
+            if bucket.kind == Kind::Strong && bucket.max_bytes.is_none() {
+                *self.regaining.lock() = next.epoch;
+                self.doubt(id)?;
+            }
+        }
         Ok(())
     }
 
@@ -282,14 +297,15 @@ impl LocalReplicas {
         // The topology may have changed since the caller read it, so check again.
         let topology = current(self.deps.source.as_ref())?;
         let bucket = topology.buckets.get(&id.bucket);
-        if bucket.is_some_and(|bucket| {
+        let is_owner = bucket.is_some_and(|bucket| {
             topology
                 .owners(id.partition, bucket)
                 .contains(&self.deps.number)
-        }) {
+        });
+        if is_owner || topology.epoch < *self.regaining.lock() {
             return Err(Error::new(
                 ErrorKind::QuorumUnavailable,
-                "this node owns the shard again",
+                "this node may own the shard again",
             ));
         }
         if let Some(shard) = shards.get(&id) {

@@ -42,7 +42,16 @@ impl NodeCore {
         let mut emptied = BTreeSet::new();
         let mut failure = Ok(());
         for shard in self.stale_caches(&*current(self.topology.as_ref())?) {
-            match self.discard(shard, Time(u64::MAX), &|| Ok(())).await {
+            let check = || {
+                if current(self.topology.as_ref())?.emptying.contains(&shard) {
+                    return Ok(());
+                }
+                Err(Error::new(
+                    ErrorKind::ConditionFailed,
+                    "another owner has emptied the shard",
+                ))
+            };
+            match self.discard(shard, Time(u64::MAX), &check).await {
                 Ok(()) => drop(emptied.insert(shard)),
                 Err(error) => failure = Err(error),
             }

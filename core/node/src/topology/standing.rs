@@ -236,9 +236,11 @@ impl NodeTopology {
     }
 
     /// Notes the partitions that this node gets back without their data, in the batch that stores the next topology. No
-    /// archive has them, so it serves what is left. It also notes those whose report a new era has undone.
+    /// archive has them, so it serves what is left. Caches have been emptied instead. It also notes the partitions whose
+    /// report a new era has undone.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let shards = self.select_shards(next, Topology::regained_shards);
+        let mut shards = self.select_shards(next, Topology::regained_shards);
+        shards.retain(|shard| next.buckets[&shard.bucket].max_bytes.is_none());
         let mut partitions = BTreeSet::from_iter(shards.iter().map(|shard| shard.partition));
         if let Some(before) = self.current().filter(|before| next.gave_up(before)) {
             partitions.extend(before.lost.difference(&next.lost));

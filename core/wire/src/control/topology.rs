@@ -28,6 +28,7 @@ extensible! {
         context_key,
         epoch,
         rebuilt_from,
+        operator_era,
         version,
         partitions,
         members: (MEMBERS_MAX, (), ()),

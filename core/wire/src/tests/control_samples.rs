@@ -120,6 +120,7 @@ pub(super) fn topology() -> Topology {
         context_key: *b"fedcba9876543210",
         epoch: EPOCH,
         rebuilt_from: EARLIER,
+        operator_era: EPOCH.era,
         partitions: 2,
         members: members.map(|member| (member.number, member)).into(),
         placement: placement(

@@ -333,6 +333,8 @@ fn owners_that_have_dropped_a_shard_do_not_outvote_the_one_that_has_it() {
     };
     Deployment::run_archived(1, 5, tune, async |app| {
         app.journal.set_load(Load::Idle);
+        let unused = BucketSettings::named("unused", Replicas::Count(3));
+        app.node(0).create_bucket(unused).await.unwrap();
         let mut kept = Vec::new();
         for key in (0..128).map(|index| format!("key {index}")) {
             let bucket = app.node(0).bucket(STRONG);
@@ -355,6 +357,10 @@ fn owners_that_have_dropped_a_shard_do_not_outvote_the_one_that_has_it() {
         for key in kept {
             let value = app.node(1).bucket(STRONG).get(key).await.unwrap();
             assert!(value.is_some());
+        }
+        app.kill(2);
+        for key in (0..128).map(|index| format!("key {index}")) {
+            app.node(1).bucket("unused").get(key).await.unwrap();
         }
     });
 }

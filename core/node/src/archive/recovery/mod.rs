@@ -310,7 +310,7 @@ impl Plan {
     pub(crate) async fn of_operator(core: &Arc<NodeCore>) -> Result<Self> {
         let mut plan = Self::of_recovery(core).await?;
         if let Some(era) = &mut plan.era {
-            era.empty_caches();
+            era.note_operator();
             plan.caches = era.emptying.len();
         }
         Ok(plan)
