@@ -125,7 +125,10 @@ impl Requests {
     }
 
     pub(crate) fn hurry(&self, limit: Duration) {
-        self.link.lock().patience = limit.clamp(LOOK_INTERVAL, TIMEOUT);
+        let mut link = self.link.lock();
+        link.patience = limit.clamp(LOOK_INTERVAL, TIMEOUT);
+        // They may date from an outage.
+        link.slowdowns = 0;
     }
 
     pub(crate) fn silence(&self) -> Option<Error> {
@@ -258,7 +261,7 @@ impl Requests {
             let limit = match size {
                 Size::Listing => LIST_TIMEOUT,
                 Size::Transfer(_) => link.patience + link.transfer_time(shared_bytes),
-                Size::Small(_) => link.patience + link.transfer_time(bytes).min(link.patience),
+                Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
             if waited >= limit {
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + 1);

@@ -248,7 +248,12 @@ impl Topology {
         if self.forced == before.forced {
             return false;
         }
-        if self.waived.contains(&shard) && !before.waived.contains(&shard) {
+        // The shard may have moved before it lost its owners.
+        let is_waived = self.waived.contains(&shard) && !before.waived.contains(&shard);
+        let is_lost =
+            self.lost.contains(&shard.partition) && !before.lost.contains(&shard.partition);
+        let is_loaded = self.loaded.get(&shard) > before.loaded.get(&shard);
+        if is_waived || is_lost || is_loaded {
             return true;
         }
         let Some(bucket) = before.buckets.get(&shard.bucket) else {

@@ -358,11 +358,18 @@ impl Holder {
 
     /// Whether a recovery may have lost the lock. A node that is no longer a member cannot tell.
     fn may_be_forgotten(&self) -> bool {
-        let Some((before, shard)) = self.progress.lock().stored.clone() else {
+        let topology = self.bucket.store.driver.topology();
+        let Some((before, shard)) = &mut self.progress.lock().stored else {
             return false;
         };
-        let topology = self.bucket.store.driver.topology();
-        topology.is_none_or(|now| now.may_have_lost(&before, shard))
+        match topology {
+            Some(now) if !now.may_have_lost(before, *shard) => {
+                // The lock moves with its shard.
+                *before = now;
+                false
+            }
+            _ => true,
+        }
     }
 
     /// Stops the holder without a release.
