@@ -240,7 +240,10 @@ impl NodeTopology {
     /// report a new era has undone.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
         let mut shards = self.select_shards(next, Topology::regained_shards);
-        shards.retain(|shard| next.buckets[&shard.bucket].max_bytes.is_none());
+        shards.retain(|shard| {
+            let bucket = next.buckets.get(&shard.bucket);
+            bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
+        });
         let mut partitions = BTreeSet::from_iter(shards.iter().map(|shard| shard.partition));
         if let Some(before) = self.current().filter(|before| next.gave_up(before)) {
             partitions.extend(before.lost.difference(&next.lost));

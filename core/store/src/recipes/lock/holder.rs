@@ -75,7 +75,7 @@ struct Holder {
 struct Progress {
     /// Whether the next attempt may take a place in the line.
     waits: bool,
-    /// The topology under which the lock was last stored, and its shard.
+    /// The last topology under which the lock is known to be stored, and its shard.
     stored: Option<(Arc<Topology>, ShardId)>,
     /// Whether the background task runs.
     is_maintained: bool,
