@@ -101,8 +101,8 @@ pub struct Head {
     pub next_bucket: u32,
     /// Whether the cluster uses the commands of Redis.
     pub uses_redis: bool,
-    /// Identifies an operator's restore that has begun but not ended.
-    pub unfinished_restore: Option<u64>,
+    /// Identifies an operator's restores that have begun but not ended.
+    pub unfinished_restores: BTreeSet<u64>,
     /// The runs have all writes to strong buckets before this time, in Unix milliseconds. `None` while some are
     /// missing from the first base.
     pub strong_ms: Option<u64>,

@@ -39,7 +39,10 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     out.number(head.next_bucket);
     out.number(head.uses_redis);
     out.number(head.is_suspect);
-    out.optional(head.unfinished_restore);
+    out.count(head.unfinished_restores.len());
+    for backup in &head.unfinished_restores {
+        out.number(*backup);
+    }
     out.bytes(&head.topology);
     out.optional(head.strong_ms);
     out.optional(head.eventual_ms);
@@ -77,7 +80,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         next_bucket: input.number()?,
         uses_redis: input.flag()?,
         is_suspect: input.flag()?,
-        unfinished_restore: input.optional()?,
+        unfinished_restores: BTreeSet::from_iter(input.list(Decoder::number)?),
         topology: input.bytes()?,
         strong_ms: input.optional()?,
         eventual_ms: input.optional()?,

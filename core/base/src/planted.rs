@@ -188,6 +188,8 @@ bugs! {
         OvertakenRemovalsApply,
     /// An owner counts with a shard that it has dropped in epochs which a new era undoes.
     RegainedShardsCount,
+    /// A replica that has gone on after a loss keeps its later term in an era that undoes the loss.
+    ForkedReplicasCount,
 }
 
 impl Bug {

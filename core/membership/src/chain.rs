@@ -51,9 +51,10 @@ pub enum TopologyChange {
     ReportLoss(BTreeSet<PartitionId>),
     /// Ends the report of lost data.
     AcceptLoss,
-    /// Begins a restore of the backup that this number identifies. `None` ends it. Later versions
-    /// exceed the time.
-    Restoring(Option<u64>, Time),
+    /// Begins a restore of the backup that this number identifies. Later versions exceed the time.
+    BeginRestore(u64, Time),
+    /// Ends such restores, or gives them up.
+    EndRestores(BTreeSet<u64>, Time),
     /// Gives a cluster that is opening the buckets of its archive.
     Inherit(Box<Inheritance>),
     /// Lets all shards serve, because they are loaded from the archive. Only valid while the topology has this `forced`.
@@ -170,9 +171,14 @@ impl TopologyChange {
             }
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
-            Self::Restoring(backup, _) if topology.restoring == *backup => Ok(None),
-            Self::Restoring(backup, floor) => {
-                Ok(Some(topology.next().with_restoring(*backup, *floor)))
+            Self::BeginRestore(backup, _) if topology.restoring.contains(backup) => Ok(None),
+            Self::BeginRestore(backup, floor) => topology
+                .next()
+                .with_restore_begun(*backup, *floor)
+                .map(Some),
+            Self::EndRestores(backups, _) if topology.restoring.is_disjoint(backups) => Ok(None),
+            Self::EndRestores(backups, floor) => {
+                Ok(Some(topology.next().with_restores_ended(backups, *floor)))
             }
             Self::Inherit(_) if !topology.may_inherit() => Ok(None),
             Self::Inherit(inheritance) => topology.next().with_inheritance(inheritance).map(Some),

@@ -97,8 +97,10 @@ pub enum AdminOperation {
     /// The members' part of a restore: they note that it has begun or ended, and issue later versions than
     /// the old cluster.
     Restoring {
-        /// Identifies the file or the point in time. `None` at the end.
-        checksum: Option<u64>,
+        /// Identifies the file or the point in time.
+        checksum: u64,
+        /// Whether all its keys are loaded.
+        has_ended: bool,
         /// When the backup was taken, in Unix milliseconds.
         taken_ms: u64,
     },

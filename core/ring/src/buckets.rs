@@ -108,6 +108,7 @@ impl NextEpoch {
             .remove(&bucket)
             .ok_or_else(|| no_such_bucket(bucket))?;
         next.emptying.retain(|shard| shard.bucket != bucket);
+        next.losses.retain(|shard, _| shard.bucket != bucket);
         // Cancel moves that only this bucket needed.
         next.take_over();
         Ok(next.0)

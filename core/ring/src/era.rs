@@ -354,11 +354,7 @@ mod tests {
         let regained = after.regained_shards(&dropped, NodeNumber(2));
         let shard = *regained.first().unwrap();
         assert!(after.may_have_lost(&dropped, shard));
-        let mut lost = before.clone();
-        lost.forced = after.epoch;
-        assert!(!lost.may_have_lost(&before, shard));
-        lost.lost.insert(shard.partition);
-        assert!(lost.may_have_lost(&before, shard));
+        assert!(!after.may_have_lost(&before, shard));
         let mut ordered = after.clone();
         ordered.note_operator();
         assert!(ordered.may_have_lost(&before, shard));

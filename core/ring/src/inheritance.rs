@@ -1,6 +1,6 @@
 //! The state that a new cluster takes over from the one that has written its archive.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::bucket::BucketSettings;
 use super::next_epoch::NextEpoch;
@@ -28,7 +28,7 @@ pub struct Inheritance {
     /// See [`Topology::uses_redis`].
     pub uses_redis: bool,
     /// See [`Topology::restoring`].
-    pub restoring: Option<u64>,
+    pub restoring: BTreeSet<u64>,
     /// A time above all versions of the earlier generations.
     pub floor: Time,
 }
@@ -67,7 +67,7 @@ impl NextEpoch {
             self.buckets.insert(bucket.id, bucket);
         }
         self.next_bucket = inheritance.next_bucket.saturating_add(BUCKETS_SKIPPED);
-        self.restoring = inheritance.restoring;
+        self.restoring.clone_from(&inheritance.restoring);
         self.origin = inheritance.origin;
         self.generation = inheritance.generation;
         self.version_floor = self.version_floor.max(inheritance.floor);

@@ -71,7 +71,7 @@ impl NextEpoch {
         let relocates = next.relocating.remove(&old).is_some();
         let departs = next.departing.insert(old, Departure::Removed).is_some() || relocates;
         next.excuse(old);
-        next.empty_caches_of(&BTreeSet::from([old]));
+        next.note_dead(&BTreeSet::from([old]));
         next.forced = next.epoch;
         next.choose_voters();
         if departs {
@@ -161,7 +161,7 @@ impl NextEpoch {
         let lost: Vec<_> = next.partition_ids().filter(is_lost).collect();
         next.lost.extend(lost);
         next.excuse_leavers_without_owners();
-        next.empty_caches_of(dead);
+        next.note_dead(dead);
         next.replan();
         Ok(next.0)
     }

@@ -7,10 +7,10 @@ use std::ops::{Deref, DerefMut};
 use super::moves::{MoveStep, Stage, alike};
 use super::placement::Placement;
 use super::shard::ShardId;
-use super::topology::Topology;
+use super::topology::{RESTORES_MAX, Topology};
 use super::{BucketSettings, Replicas};
 use ringkeep_base::ids::Time;
-use ringkeep_base::{BucketId, NodeNumber, PartitionId};
+use ringkeep_base::{BucketId, Error, NodeNumber, PartitionId, Result};
 
 /// The topology of the next epoch, while it is changed. Each public method makes one change, and returns the result.
 #[derive(Debug)]
@@ -56,14 +56,27 @@ impl NextEpoch {
         }
     }
 
-    /// Returns the next epoch, in which a restore has begun or ended.
-    #[must_use]
-    pub fn with_restoring(self, restoring: Option<u64>, floor: Time) -> Topology {
-        Topology {
-            restoring,
-            version_floor: self.version_floor.max(floor),
-            ..self.0
+    /// Returns the next epoch, in which the restore of a backup has begun.
+    ///
+    /// # Errors
+    /// `InvalidArgument` if too many are unfinished.
+    pub fn with_restore_begun(mut self, backup: u64, floor: Time) -> Result<Topology> {
+        if self.restoring.len() >= RESTORES_MAX {
+            return Err(Error::invalid(format!(
+                "{RESTORES_MAX} restores have not finished: give them up with \"ringkeep repair\""
+            )));
         }
+        self.restoring.insert(backup);
+        self.version_floor = self.version_floor.max(floor);
+        Ok(self.0)
+    }
+
+    /// Returns the next epoch, in which the restores of these backups have ended or are given up.
+    #[must_use]
+    pub fn with_restores_ended(mut self, backups: &BTreeSet<u64>, floor: Time) -> Topology {
+        self.restoring.retain(|backup| !backups.contains(backup));
+        self.version_floor = self.version_floor.max(floor);
+        self.0
     }
 
     /// Returns the next epoch after this step, or `None` if the step is outdated or empty.

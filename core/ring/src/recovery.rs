@@ -143,7 +143,7 @@ impl Topology {
     }
 
     /// The shards of a topology that this era has given up, whose data a member would drop. It owned them, and their owners
-    /// differ here. Or their bucket is gone, of which it may also have copies as a fallback.
+    /// differ here. Or their bucket is gone, of which it may also have copies as a fallback. Or they have forked.
     #[must_use]
     pub fn undone_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
         if !self.gave_up(before) {
@@ -151,12 +151,32 @@ impl Topology {
         }
         let mut shards = before.shards_of(member);
         shards.retain(|shard| self.owners_of(*shard) != before.owners_of(*shard));
+        shards.extend(self.forked_shards(before, member));
         for &bucket in before.buckets.keys() {
             if !self.buckets.contains_key(&bucket) {
                 let partitions = before.partitions_with(bucket, b"");
                 shards.extend(partitions.map(|partition| ShardId { partition, bucket }));
             }
         }
+        shards
+    }
+
+    /// A member's strong shards that have gone on after a loss which this era undoes. Its replicas have later terms
+    /// than those of the owners that it took for dead, but may have fewer writes. Caches are emptied anyway.
+    #[must_use]
+    pub fn forked_shards(&self, before: &Self, member: NodeNumber) -> BTreeSet<ShardId> {
+        planted!(ForkedReplicasCount => return BTreeSet::new());
+        if !self.gave_up(before) {
+            return BTreeSet::new();
+        }
+        let is_forked = |shard: &ShardId| {
+            let loss = before.losses.get(shard);
+            let is_undone = loss > Some(&self.rebuilt_from) || loss > self.losses.get(shard);
+            let bucket = self.buckets.get(&shard.bucket);
+            is_undone && bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
+        };
+        let mut shards = self.shards_of(member);
+        shards.retain(is_forked);
         shards
     }
 
@@ -239,29 +259,10 @@ impl Topology {
     /// Whether a shard may lack writes that it has acknowledged under an earlier topology.
     #[must_use]
     pub fn may_have_lost(&self, before: &Self, shard: ShardId) -> bool {
-        if self.cluster != before.cluster {
-            return true;
-        }
-        if self.gave_up(before) || self.operator_era > before.epoch.era {
-            return true;
-        }
-        if self.forced == before.forced {
-            return false;
-        }
-        // The shard may have moved before it lost its owners.
-        let is_waived = self.waived.contains(&shard) && !before.waived.contains(&shard);
-        let is_lost =
-            self.lost.contains(&shard.partition) && !before.lost.contains(&shard.partition);
-        let is_loaded = self.loaded.get(&shard) > before.loaded.get(&shard);
-        if is_waived || is_lost || is_loaded {
-            return true;
-        }
-        let Some(bucket) = before.buckets.get(&shard.bucket) else {
-            return false;
-        };
-        let owners = before.replica_set(shard.partition, bucket).present();
-        let gone = owners.iter().filter(|owner| self.is_gone(**owner));
-        gone.count() >= majority(owners.len())
+        self.cluster != before.cluster
+            || self.gave_up(before)
+            || self.operator_era > before.epoch.era
+            || self.losses.get(&shard) > Some(&before.epoch)
     }
 
     /// Whether the voters lack a majority without these members.
@@ -338,7 +339,7 @@ impl Topology {
     /// Whether a shard takes restored keys: from the archive, or in an operator's restore.
     #[must_use]
     pub fn is_restoring(&self, shard: ShardId) -> bool {
-        self.restoring.is_some() || self.is_loading(shard)
+        !self.restoring.is_empty() || self.is_loading(shard)
     }
 
     /// Whether this new cluster has still to take the buckets of its archive.
@@ -430,6 +431,7 @@ impl NextEpoch {
             .retain(|_, floor| floor.unix_ms().saturating_add(REMEMBERED_MS) > floor_ms);
         for shard in next.loading.clone() {
             next.loaded.insert(shard, recovery.floor);
+            next.note_loss(shard);
             // Requests must know that the shard is loading.
             let epoch = next.epoch;
             if let Some(changed) = next.changed.get_mut(usize::from(shard.partition.0)) {
@@ -450,11 +452,22 @@ impl NextEpoch {
         unheard.retain(|owner, _| members.contains_key(owner));
     }
 
-    /// Notes which shards of caches must be emptied, because their remaining or next owners may have replaced values.
-    pub(super) fn empty_caches_of(&mut self, dead: &BTreeSet<NodeNumber>) {
+    /// Notes the shards that may lack writes without the dead. Those of caches must be emptied, because their remaining
+    /// or next owners may have replaced values.
+    pub(super) fn note_dead(&mut self, dead: &BTreeSet<NodeNumber>) {
         if self.sealed {
-            let lost = self.lost_cache_shards(dead, &Reports::new());
-            self.emptying.extend(lost.into_keys());
+            let caches = self.lost_cache_shards(dead, &Reports::new());
+            for shard in self.lost_shards(dead).keys().chain(caches.keys()) {
+                self.note_loss(*shard);
+            }
+            self.emptying.extend(caches.into_keys());
+        }
+    }
+
+    pub(super) fn note_loss(&mut self, shard: ShardId) {
+        let bucket = self.buckets.get(&shard.bucket);
+        if bucket.is_some_and(|bucket| bucket.kind == Kind::Strong) {
+            self.0.losses.insert(shard, self.0.epoch);
         }
     }
 

@@ -23,6 +23,8 @@ use super::voters::{self, VOTERS_MAX};
 
 /// Maximum number of members, to bound the memory that a hostile record can use. Tests cover a quarter of it.
 pub const MEMBERS_MAX: usize = 4_096;
+/// The most restores that are unfinished at a time.
+pub const RESTORES_MAX: usize = 1_024;
 
 /// Maximum number of an epoch, so that there is always a next one.
 pub const EPOCH_MAX: u64 = 1 << 62;
@@ -149,8 +151,8 @@ pub struct Topology {
     /// Partitions that a removal has left without owners, or with too few that have kept their data. Empty again once an
     /// operator has accepted the loss.
     pub lost: BTreeSet<PartitionId>,
-    /// Identifies the backup of a restore that has begun but not ended. Some of its keys may be missing.
-    pub restoring: Option<u64>,
+    /// Identifies the backups of the restores that have begun but not ended. Some of their keys may be missing.
+    pub restoring: BTreeSet<u64>,
     /// Whether the cluster has still to load its archive. It serves no application until then.
     pub opening: bool,
     /// The shards that a recovery loads from the archive. They serve no application until then.
@@ -162,6 +164,8 @@ pub struct Topology {
     /// The shards of recent recoveries, each with a time above its earlier versions. They do not know the outcomes of
     /// requests from before it.
     pub loaded: BTreeMap<ShardId, Time>,
+    /// The strong shards that have gone on without writes which they may have acknowledged, each with the last such epoch.
+    pub losses: BTreeMap<ShardId, Epoch>,
     /// The members that did not answer when shards of theirs were to be loaded, each with the last such epoch.
     pub unheard: BTreeMap<NodeNumber, Epoch>,
     /// The last epoch that has removed a member whose writes the others may have lacked.
@@ -261,10 +265,11 @@ impl Topology {
             next_bucket: 1,
             sealed,
             lost: BTreeSet::new(),
-            restoring: None,
+            restoring: BTreeSet::new(),
             opening: false,
             loading: BTreeSet::new(),
             emptying: BTreeSet::new(),
+            losses: BTreeMap::new(),
             waived: BTreeSet::new(),
             loaded: BTreeMap::new(),
             unheard: BTreeMap::new(),

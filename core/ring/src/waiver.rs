@@ -120,6 +120,7 @@ impl NextEpoch {
                 self.lost.insert(shard.partition);
             }
             self.waived.insert(shard);
+            self.note_loss(shard);
         }
     }
 }

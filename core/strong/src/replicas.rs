@@ -22,11 +22,13 @@ use ringkeep_base::planted;
 use ringkeep_base::settings::Settings;
 use ringkeep_base::sync::{Mutex, RwLock};
 use ringkeep_peers::current;
-use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
+use ringkeep_ring::shard::{Position, ReplicaState, ShardId, Term};
 use ringkeep_ring::{BucketSettings, Kind, Topology, majority};
 use ringkeep_storage::key::Bounds;
 use ringkeep_storage::{Batch, Engine};
 use ringkeep_wire::strong::FoundValue;
+
+type Shards = HashMap<ShardId, Arc<Shard>, FxBuildHasher>;
 
 /// The first replicas leave room for the backlogs of this many.
 const USUAL_SHARDS: usize = 256;
@@ -51,7 +53,7 @@ pub struct LocalReplicas {
     /// See `Countdown::timer`.
     pub(crate) timer: u64,
     /// The replicas that are in use. The others are on disk. The order of this map is never used.
-    shards: RwLock<HashMap<ShardId, Arc<Shard>, FxBuildHasher>>,
+    shards: RwLock<Shards>,
     /// Whether the engine has found damage, and may still remove records because of it.
     is_salvaging: AtomicBool,
     is_closing: AtomicBool,
@@ -120,7 +122,17 @@ impl LocalReplicas {
     }
 
     /// Doubts the replicas that a new era gives back to this node, which may have dropped them. A cache may lack values.
+    /// Forked replicas were set aside, and start empty. An archive has kept them from falling behind by more than its lag.
     pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
+        for id in next.forked_shards(current, self.deps.number) {
+            if !self.is_archived(id) {
+                *self.regaining.lock() = next.epoch;
+                self.start_empty(
+                    id,
+                    next.changed_for(id.partition, &next.buckets[&id.bucket]),
+                )?;
+            }
+        }
         for id in next.regained_shards(current, self.deps.number) {
             let bucket = &next.buckets[&id.bucket];
             if bucket.kind == Kind::Strong && bucket.max_bytes.is_none() {
@@ -128,6 +140,24 @@ impl LocalReplicas {
                 self.doubt(id)?;
             }
         }
+        Ok(())
+    }
+
+    /// Replaces a replica with a doubted, empty one, which follows no leader from before an epoch.
+    fn start_empty(&self, id: ShardId, epoch: Epoch) -> Result<()> {
+        let engine = self.deps.engine();
+        // The lock keeps others from finding the replica empty and whole.
+        let mut shards = self.shards.write();
+        self.delete(&mut shards, id)?;
+        let empty = Shard::load(id, engine, &self.outcomes)?;
+        empty.doubt(ReplicaState::Doubted, engine)?;
+        let term = Term {
+            epoch,
+            ..Term::default()
+        };
+        empty.writable()?.promise(id, term, engine)?;
+        drop(shards);
+        self.note_incomplete(id);
         Ok(())
     }
 
@@ -308,6 +338,10 @@ impl LocalReplicas {
                 "this node may own the shard again",
             ));
         }
+        self.delete(&mut shards, id)
+    }
+
+    fn delete(&self, shards: &mut Shards, id: ShardId) -> Result<()> {
         if let Some(shard) = shards.get(&id) {
             shard.end();
         }

@@ -208,8 +208,6 @@ fn an_interrupted_restore_names_its_point_and_can_be_repeated() {
     other.run(&["put", "k", "default"]).ok();
     let refused = site.restore(&other, &["--at", &before]);
     assert_fails(&refused, 2, &["Repeat the unfinished restore"]);
-    let partial = site.restore(&other, &["--bucket", "carts"]);
-    assert_fails(&partial, 2, &["another restore has not finished"]);
     let (_, at) = refused.err.trim_end().split_once("--at ").unwrap();
     site.restore(&other, &["--at", at]).ok();
     assert_has_keys(&other);
@@ -234,7 +232,7 @@ fn an_interrupted_merge_outlives_the_disk_and_is_repeated_only_as_a_merge() {
 
     let other = site.serve();
     let refused = source.restore(&other, &[]);
-    assert_fails(&refused, 2, &["unfinished restore with --merge --at"]);
+    assert_fails(&refused, 2, &["unfinished restore with --merge"]);
     source.restore(&other, &["--merge"]).ok();
     assert_eq!(get(&other, "default", "k"), "newer");
     other.until_healthy(1);

@@ -290,6 +290,34 @@ fn a_truncated_or_damaged_file_changes_nothing() {
     );
 }
 
+fn reports_a_restore(node: &Serving) -> bool {
+    (0..2_000).any(|_| {
+        node.run(&["status"])
+            .out
+            .contains("a restore has not finished")
+    })
+}
+
+#[tokio::test]
+async fn an_unfinished_merge_is_reported_after_another_one_until_a_repair() {
+    let old = Serving::start(&SMALL);
+    old.run(&["put", "short", "v"]).ok();
+    let fitting = old.run(&["backup", "-"]).ok();
+    old.run(&["put", "long", "a long value"]).ok();
+    let failing = old.run(&["backup", "-"]).ok();
+    let folder = tempfile::tempdir().unwrap();
+    let path = folder.path().to_str().unwrap();
+    let new = Serving::start(&["--create", "--path", path, "--set", "limits.value_bytes=8"]);
+    let merge = |file: &str| new.run_with(&["restore", "--merge", "-"], file.as_bytes());
+    assert_eq!(merge(&failing).code, 2);
+    merge(&fitting).ok();
+    let topology = connect(&new).await.topology().unwrap();
+    assert_eq!(topology.restoring.len(), 1);
+    assert!(reports_a_restore(&new));
+    new.run(&["repair"]).ok();
+    new.until_healthy(1);
+}
+
 #[test]
 fn an_unfinished_restore_of_a_file_is_reported_and_can_be_repeated() {
     let old = Serving::start(&SMALL);
@@ -313,11 +341,7 @@ fn an_unfinished_restore_of_a_file_is_reported_and_can_be_repeated() {
     // The last bucket fails, because the program does not know this limit.
     let mut new = Serving::start(&["--create", "--path", path, "--set", "limits.value_bytes=8"]);
     assert_eq!(new.run_with(&["restore", "-"], file.as_bytes()).code, 2);
-    assert!((0..2_000).any(|_| {
-        new.run(&["status"])
-            .out
-            .contains("a restore has not finished")
-    }));
+    assert!(reports_a_restore(&new));
     assert_eq!(new.terminate(), Some(0));
     let new = Serving::start(&["--path", path]);
     old.run(&["put", "k", "later"]).ok();

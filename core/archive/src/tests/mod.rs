@@ -253,7 +253,7 @@ pub(crate) fn full_head() -> Head {
         next_bucket: 14,
         uses_redis: true,
         is_suspect: true,
-        unfinished_restore: Some(u64::MAX),
+        unfinished_restores: [1, u64::MAX].into(),
         topology: "encoded".into(),
         marks: [(shard(0), Mark::Position(position)), (shard(1), mark())].into(),
         ..complete()

@@ -112,9 +112,11 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         | AdminOperation::RestoreFile { .. }
         | AdminOperation::RestoreArchive(_) => return None,
         AdminOperation::Restoring {
-            checksum: Some(_), ..
+            has_ended: false, ..
         } => "begin restore_file".to_owned(),
-        AdminOperation::Restoring { checksum: None, .. } => "end restore_file".to_owned(),
+        AdminOperation::Restoring {
+            has_ended: true, ..
+        } => "end restore_file".to_owned(),
     })
 }
 

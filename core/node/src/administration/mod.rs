@@ -205,9 +205,13 @@ impl Administration {
                 self.remove_body(&node_id, force, deadline).await?
             }
             AdminOperation::WaitArchived {} => self.wait_archived_body()?,
-            AdminOperation::Restoring { checksum, taken_ms } => {
+            AdminOperation::Restoring {
+                checksum,
+                has_ended,
+                taken_ms,
+            } => {
                 self.agreement
-                    .propose(&self.restoring(checksum, taken_ms)?, deadline)
+                    .propose(&self.restoring(checksum, has_ended, taken_ms)?, deadline)
                     .await?;
                 return self.ended_task(kind);
             }

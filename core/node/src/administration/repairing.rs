@@ -9,7 +9,7 @@ use super::tasks::{Body, Progress, body};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{BucketId, PartitionId};
+use ringkeep_base::ids::{BucketId, PartitionId, Time};
 use ringkeep_engines::DAMAGE_UNREPAIRED;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::{AdminOperation, TopologySource};
@@ -19,7 +19,7 @@ use ringkeep_storage::key::meta_key;
 
 impl Administration {
     /// Prepares a repair of one eventual bucket or of all, at every member. A repair of all also accepts the
-    /// loss of data that was reported when it began.
+    /// loss of data that was reported when it began, and gives up the restores that were unfinished then.
     ///
     /// # Errors
     /// `NoSuchBucket`, and `InvalidArgument` for a strong bucket.
@@ -30,15 +30,15 @@ impl Administration {
     ) -> Result<Body> {
         self.bucket_to_compare(bucket.as_deref(), deadline).await?;
         let admin = Arc::clone(self);
-        let lost = if bucket.is_none() {
-            self.lost()
-        } else {
-            BTreeSet::new()
-        };
+        let reported = self.topology.current().filter(|_| bucket.is_none());
         Ok(body(async move |progress: Progress| {
             let operation = AdminOperation::Compare { bucket };
             admin.run_parts(&operation, "compared", &progress).await?;
-            admin.accept_loss(&lost).await
+            if let Some(reported) = reported {
+                admin.accept_loss(&reported.lost).await?;
+                admin.give_up_restores(&reported.restoring).await?;
+            }
+            Ok(())
         }))
     }
 
@@ -60,6 +60,15 @@ impl Administration {
             .propose(&TopologyChange::AcceptLoss, deadline)
             .await
             .map(drop)
+    }
+
+    async fn give_up_restores(self: &Arc<Self>, backups: &BTreeSet<u64>) -> Result<()> {
+        if backups.is_empty() {
+            return Ok(());
+        }
+        let deadline = self.env.deadline(self.settings.timeout());
+        let change = TopologyChange::EndRestores(backups.clone(), Time::default());
+        self.agreement.propose(&change, deadline).await.map(drop)
     }
 
     /// Prepares this member's part of a repair.

@@ -13,7 +13,12 @@ impl Administration {
     ///
     /// # Errors
     /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
-    pub(super) fn restoring(&self, checksum: Option<u64>, taken_ms: u64) -> Result<TopologyChange> {
+    pub(super) fn restoring(
+        &self,
+        checksum: u64,
+        has_ended: bool,
+        taken_ms: u64,
+    ) -> Result<TopologyChange> {
         let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
         if ahead_ms > self.settings.limits.clock_skew_ms {
             let text =
@@ -21,7 +26,10 @@ impl Administration {
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
         let floor = version_floor(&self.settings, &self.env, taken_ms);
-        Ok(TopologyChange::Restoring(checksum, floor))
+        if has_ended {
+            return Ok(TopologyChange::EndRestores([checksum].into(), floor));
+        }
+        Ok(TopologyChange::BeginRestore(checksum, floor))
     }
 }
 

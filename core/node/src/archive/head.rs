@@ -270,7 +270,7 @@ impl HeadWriter {
         head.buckets = topology.archived_buckets();
         head.next_bucket = topology.next_bucket;
         head.uses_redis = topology.uses_redis;
-        head.unfinished_restore = topology.restoring;
+        head.unfinished_restores.clone_from(&topology.restoring);
         head.marks
             .retain(|shard, _| self.kind_of(topology, shard.bucket).is_some());
     }

@@ -116,7 +116,7 @@ fn inheritance(head: &Head) -> Inheritance {
         next_bucket: head.next_bucket,
         version: head.version,
         uses_redis: head.uses_redis,
-        restoring: head.unfinished_restore,
+        restoring: head.unfinished_restores.clone(),
         floor: head
             .restore
             .as_ref()

@@ -354,9 +354,10 @@ impl ProblemMonitor {
         {
             found.insert(ProblemKind::ArchiveBehind, text);
         }
-        if topology.restoring.is_some() {
+        if !topology.restoring.is_empty() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \
-                interrupted, run \"ringkeep restore\" again with the same backup and options";
+                interrupted, run \"ringkeep restore\" again with the same backup and options. To give it up, \
+                run \"ringkeep repair\"";
             found.insert(ProblemKind::RestoreUnfinished, text.to_owned());
         }
     }

@@ -70,7 +70,7 @@ impl Agreement {
         let shards = next.shards_per_member();
         let shards_max = self.settings.memory().shards;
         // A restore must not stop halfway.
-        let is_refusable = topology.restoring.is_none() && shards > topology.shards_per_member();
+        let is_refusable = topology.restoring.is_empty() && shards > topology.shards_per_member();
         if shards > shards_max && is_refusable {
             return Err(Error::invalid(format!(
                 "each node would have {shards} shards of strong buckets, but has room for {shards_max}: drop a \

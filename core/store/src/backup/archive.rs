@@ -148,8 +148,10 @@ async fn restore_archive(
             break;
         }
     }
+    // A merge of the latest point is repeated by a merge of the point that is the latest by then.
+    let is_latest = wanted.merge && wanted.at_ms.is_none();
     let checked = Checked {
-        checksum: first_reading.checksum(point.time_ms),
+        checksum: first_reading.checksum(if is_latest { 0 } else { point.time_ms }),
         buckets: first_reading.buckets,
         is_partial: wanted.bucket.is_some(),
         taken_ms: point.time_ms,
@@ -233,6 +235,7 @@ impl ArchivedKeys {
             (self.checksum(time_ms) == checksum).then(|| rfc3339_ms(time_ms))
         };
         match time_of(unfinished) {
+            None if unfinished == for_merge(self.checksum(0)) => Some("--merge".to_owned()),
             Some(time) => Some(format!("--at {time}")),
             None => time_of(for_merge(unfinished)).map(|time| format!("--merge --at {time}")),
         }

@@ -125,8 +125,11 @@ pub(super) async fn restore(
     let (topology, now_ms) = topology_and_time(store).await?;
     check_buckets(&checked.buckets, &topology)?;
     // An interrupted restore may be repeated: loading a key twice does no harm.
-    if !merges && topology.restoring != Some(checked.checksum) {
-        let remedy = topology.restoring.map(|other| source.remedy(other));
+    if !merges && !topology.restoring.contains(&checked.checksum) {
+        let remedy = topology
+            .restoring
+            .first()
+            .map(|other| source.remedy(*other));
         check_empty(store, &topology, checked, remedy.as_deref()).await?;
     }
     let checksum = if merges {
@@ -134,7 +137,17 @@ pub(super) async fn restore(
     } else {
         checked.checksum
     };
-    announce(store, Some(checksum), checked.taken_ms).await?;
+    let announce = |checksum, has_ended| {
+        let taken_ms = checked.taken_ms;
+        retry(store, move || {
+            store.run(AdminOperation::Restoring {
+                checksum,
+                has_ended,
+                taken_ms,
+            })
+        })
+    };
+    announce(checksum, false).await?;
     let restored = async {
         for bucket in &checked.buckets {
             if !merges || topology.bucket_named(&bucket.name).is_none() {
@@ -143,13 +156,18 @@ pub(super) async fn restore(
         }
         // Beside a partial restore, the application may run. A lock that it takes or a key that it writes must stay.
         let keeps_keys = merges || checked.is_partial;
-        let merge = keeps_keys.then(|| Merge::new(topology.restoring == Some(checksum)));
-        load_all(store, checked, source, progress, merge, now_ms).await
+        let merge = keeps_keys.then(|| Merge::new(topology.restoring.contains(&checksum)));
+        load_all(store, checked, source, progress, merge, now_ms).await?;
+        // A merge also completes an interrupted restore of the same source.
+        if topology.restoring.contains(&for_merge(checksum)) {
+            announce(for_merge(checksum), true).await?;
+        }
+        announce(checksum, true).await
     };
     restored.await.map_err(|error| error.maybe_applied_if(true))
 }
 
-/// Loads the keys of a source, and ends the restore.
+/// Loads the keys of a source.
 async fn load_all(
     store: &Store,
     checked: &Checked,
@@ -168,17 +186,9 @@ async fn load_all(
         let done = CHECK_SHARE + (1.0 - CHECK_SHARE) * chunk.done;
         progress.set(done, format!("{keys} keys from {}", chunk.origin));
         if chunk.is_last {
-            return announce(store, None, checked.taken_ms).await;
+            return Ok(());
         }
     }
-}
-
-/// Tells the members that a restore begins, or without a checksum that it has ended.
-async fn announce(store: &Store, checksum: Option<u64>, taken_ms: u64) -> Result<()> {
-    retry(store, || {
-        store.run(AdminOperation::Restoring { checksum, taken_ms })
-    })
-    .await
 }
 
 /// Checks that a key and its values are within the limits of the store.
@@ -323,14 +333,6 @@ async fn check_empty(
     checked: &Checked,
     unfinished: Option<&str>,
 ) -> Result<()> {
-    if checked.is_partial
-        && let Some(remedy) = unfinished
-    {
-        // The end of this restore would hide that the other one is unfinished.
-        return Err(Error::invalid(format!(
-            "another restore has not finished. {remedy}, or go on without it with --merge"
-        )));
-    }
     let scope = if checked.is_partial {
         "bucket"
     } else {

@@ -405,7 +405,7 @@ async fn only_requests_change_records_while_the_archive_is_loaded() {
     for opening in [true, false] {
         let (strong, clock) = alone_in(&MemoryDisk::new(), Durability::Sync, |topology| {
             topology.opening = opening;
-            topology.restoring = (!opening).then_some(1);
+            topology.restoring.extend((!opening).then_some(1));
             topology.buckets.get_mut(&BucketId(0)).unwrap().max_bytes = Some(1_000);
         });
         let restore = |key: String, expiry| Call {

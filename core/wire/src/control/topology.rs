@@ -7,7 +7,7 @@ use ringkeep_ring::bucket::REPLICA_DATA_CENTRES_MAX;
 use ringkeep_ring::buckets::{BUCKETS_MAX, RESIZES_MAX};
 use ringkeep_ring::members::DEPARTED_MAX;
 use ringkeep_ring::placement::POSITIONS_MAX;
-use ringkeep_ring::topology::{DATA_CENTRES_MAX, MEMBERS_MAX};
+use ringkeep_ring::topology::{DATA_CENTRES_MAX, MEMBERS_MAX, RESTORES_MAX};
 use ringkeep_ring::{
     BucketSettings, Consistency, Departure, Kind, Level, Location, Member, Placement, Replicas,
     Resolver, Stage, Topology,
@@ -45,7 +45,7 @@ extensible! {
         next_bucket,
         sealed,
         lost: PARTITIONS,
-        restoring,
+        restoring: (RESTORES_MAX, ()),
         opening,
         loading: (SHARDS_MAX, ()),
         emptying: (SHARDS_MAX, ()),
@@ -60,6 +60,7 @@ extensible! {
         upgrade_waited_ms,
         waived: (SHARDS_MAX, ()),
         unheard: (MEMBERS_MAX, (), ()),
+        losses: (SHARDS_MAX, (), ()),
     }
     check Topology::validate
 }

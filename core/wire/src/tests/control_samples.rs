@@ -147,7 +147,7 @@ pub(super) fn topology() -> Topology {
         next_bucket: 3,
         sealed: true,
         lost: [PartitionId(3), PartitionId(7)].into(),
-        restoring: Some(0x1122_3344),
+        restoring: [0x1122_3344].into(),
         opening: true,
         loading: [ShardId {
             partition: PartitionId(1),
@@ -173,6 +173,14 @@ pub(super) fn topology() -> Topology {
         )]
         .into(),
         unheard: [(NodeNumber(1), EARLIER)].into(),
+        losses: [(
+            ShardId {
+                partition: PartitionId(3),
+                bucket: BucketId(1),
+            },
+            EARLIER,
+        )]
+        .into(),
         forced: EARLIER,
         origin: CLUSTER,
         generation: 1,

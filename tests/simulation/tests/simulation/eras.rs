@@ -561,7 +561,7 @@ async fn heirs_of(app: &Deployment, replica: u32, leave: impl Future<Output = ()
     running
 }
 
-fn eight_without_archive(settings: &mut Settings) {
+pub(crate) fn eight_without_archive(settings: &mut Settings) {
     settings.partitions = 32;
     settings.archive = None;
 }

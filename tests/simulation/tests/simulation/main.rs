@@ -22,6 +22,7 @@ mod late_requests;
 mod levels;
 mod life;
 mod local_reads;
+mod losses;
 mod planted;
 mod platform;
 mod recover;

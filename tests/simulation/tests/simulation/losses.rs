@@ -1,0 +1,119 @@
+//! Shards that go on without some of their writes: who learns of that, and what an era does that undoes it.
+
+use ringkeep::{AdminOperation, BucketChanges, BucketSettings, Replicas, Settings};
+use ringkeep_base::planted::Bug;
+use ringkeep_simulation::deployment::Deployment;
+use ringkeep_simulation::journal::{Load, STRONG};
+use ringkeep_simulation::notices;
+
+use crate::archive::{SECOND, keep_disks};
+use crate::eras::eight_without_archive;
+use crate::planted::is_caught;
+
+fn kept_without_archive(settings: &mut Settings) {
+    eight_without_archive(settings);
+    keep_disks(settings);
+}
+
+fn keys(prefix: &str) -> Vec<String> {
+    Vec::from_iter((0..128).map(|index| format!("{prefix} {index}")))
+}
+
+async fn begin_removal(app: &Deployment, node_id: String) {
+    let remove = AdminOperation::Remove {
+        node_id,
+        force: true,
+    };
+    app.oldest().start_task(remove).await.unwrap();
+    app.env.sleep(SECOND * 40).await;
+}
+
+/// Returns whether all keys survive that the stale member had.
+async fn recover_on_a_member_that_has_missed_a_loss(app: &Deployment) -> bool {
+    app.journal.set_load(Load::Idle);
+    let mut kept = Vec::new();
+    for key in keys("old") {
+        let bucket = app.node(0).bucket(STRONG);
+        bucket.put(key.clone(), "value").await.unwrap();
+        let replicas = bucket.explain(key.clone()).await.unwrap().replicas;
+        if replicas.iter().any(|owner| owner.id == app.node(0).id()) {
+            kept.push(key);
+        }
+    }
+    app.env.sleep(SECOND * 5).await;
+    app.stop(&[0]).await;
+    let lowered = BucketChanges {
+        n: Some(Replicas::Count(1)),
+        ..BucketChanges::default()
+    };
+    app.node(1).alter_bucket(STRONG, lowered).await.unwrap();
+    app.env.sleep(SECOND * 40).await;
+    let dead = app.node(2).id();
+    app.lose(&[2]);
+    app.env.sleep(SECOND * 10).await;
+    begin_removal(app, dead.clone()).await;
+    for key in keys("new") {
+        // The stopped member owns some of them.
+        let _written = app.node(1).bucket(STRONG).put(key, "value").await;
+    }
+    app.stop(&[1, 3, 4]).await;
+    app.start(0).await;
+    app.node(0).recover().await.unwrap();
+    for replica in [1, 3, 4] {
+        app.start(replica).await;
+    }
+    app.env.sleep(SECOND * 30).await;
+    begin_removal(app, dead).await;
+    assert!(notices::lines().join("\n").contains("has set aside"));
+    let mut values = Vec::new();
+    for key in kept {
+        values.push(app.node(0).bucket(STRONG).get(key).await.unwrap());
+    }
+    values.iter().all(Option::is_some)
+}
+
+#[test]
+fn an_owner_that_has_begun_empty_does_not_outvote_the_one_that_was_away() {
+    is_caught(Bug::ForkedReplicasCount, |seed| {
+        let scene = async |app: &Deployment| {
+            assert!(recover_on_a_member_that_has_missed_a_loss(app).await);
+        };
+        std::panic::catch_unwind(|| Deployment::run_archived(seed, 5, kept_without_archive, scene))
+            .is_err()
+    });
+}
+
+#[test]
+fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
+    Deployment::run_archived(1, 3, eight_without_archive, async |app| {
+        app.journal.set_load(Load::Idle);
+        let settings = BucketSettings {
+            max_bytes: Some(64 << 20),
+            ..BucketSettings::named("cache", Replicas::Count(1))
+        };
+        app.node(0).create_bucket(settings).await.unwrap();
+        let take = |replica, key: &String| {
+            let cache = app.node(replica).bucket("cache");
+            cache.lock(key.clone()).ttl(SECOND * 3_600)
+        };
+        let mut held = Vec::new();
+        for key in keys("lock") {
+            held.push((take(0, &key).await.unwrap(), key));
+        }
+        let added = app.add().await;
+        app.ready(added).await;
+        app.env.sleep(SECOND * 90).await;
+        assert!(held.iter().all(|(lock, _)| lock.check().is_ok()));
+
+        app.lose(&[added]);
+        app.env.sleep(SECOND * 120).await;
+        assert_eq!(app.node(0).topology().unwrap().members.len(), 3);
+        let mut lost = 0;
+        for (lock, key) in &held {
+            let second = take(1, key).wait(SECOND / 10).await;
+            assert_ne!(lock.check().is_ok(), second.is_ok(), "{key}");
+            lost += usize::from(second.is_ok());
+        }
+        assert!(0 < lost && lost < held.len(), "{lost}");
+    });
+}
