@@ -255,6 +255,19 @@ impl NodeTopology {
         Ok(())
     }
 
+    /// Notes the unfinished restores whose report a new era has undone, in the batch that stores the next topology.
+    pub(super) fn note_restores(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
+        let Some(before) = self.current().filter(|before| next.gave_up(before)) else {
+            return Ok(());
+        };
+        let mut backups = &before.restoring - &next.restoring;
+        if !backups.is_empty() {
+            backups.extend(marks::restores(self.engine.as_ref())?);
+            marks::put_restores(batch, &backups);
+        }
+        Ok(())
+    }
+
     fn end_membership(&self, cause: &str) -> Error {
         if self.standing.removal().is_none() {
             let mut batch = Batch::new();

@@ -137,7 +137,7 @@ pub(super) async fn restore(
     } else {
         checked.checksum
     };
-    let announce = |checksum, has_ended| {
+    let announce = |has_ended| {
         let taken_ms = checked.taken_ms;
         retry(store, move || {
             store.run(AdminOperation::Restoring {
@@ -147,7 +147,7 @@ pub(super) async fn restore(
             })
         })
     };
-    announce(checksum, false).await?;
+    announce(false).await?;
     let restored = async {
         for bucket in &checked.buckets {
             if !merges || topology.bucket_named(&bucket.name).is_none() {
@@ -158,11 +158,7 @@ pub(super) async fn restore(
         let keeps_keys = merges || checked.is_partial;
         let merge = keeps_keys.then(|| Merge::new(topology.restoring.contains(&checksum)));
         load_all(store, checked, source, progress, merge, now_ms).await?;
-        // A merge also completes an interrupted restore of the same source.
-        if topology.restoring.contains(&for_merge(checksum)) {
-            announce(for_merge(checksum), true).await?;
-        }
-        announce(checksum, true).await
+        announce(true).await
     };
     restored.await.map_err(|error| error.maybe_applied_if(true))
 }

@@ -117,3 +117,25 @@ fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
         assert!(0 < lost && lost < held.len(), "{lost}");
     });
 }
+
+#[test]
+fn an_unfinished_restore_is_still_reported_after_an_era_that_has_missed_it() {
+    Deployment::run_archived(1, 3, kept_without_archive, async |app| {
+        app.journal.set_load(Load::Idle);
+        app.stop(&[0]).await;
+        let begin = AdminOperation::Restoring {
+            checksum: 7,
+            has_ended: false,
+            taken_ms: 0,
+        };
+        app.node(1).start_task(begin).await.unwrap();
+        app.env.sleep(SECOND).await;
+        app.stop(&[1, 2]).await;
+        app.start(0).await;
+        app.node(0).recover().await.unwrap();
+        assert!(app.node(0).topology().unwrap().restoring.is_empty());
+        app.start(1).await;
+        app.env.sleep(SECOND * 20).await;
+        assert_eq!(app.node(0).topology().unwrap().restoring, [7].into());
+    });
+}
