@@ -122,10 +122,12 @@ impl LocalReplicas {
     }
 
     /// Doubts the replicas that a new era gives back to this node, which may have dropped them. A cache may lack values.
-    /// Forked replicas were set aside, and start empty. An archive has kept them from falling behind by more than its lag.
+    /// Forked replicas were set aside, and start empty. An archive must not follow owners that are all empty, so with one
+    /// this needs an owner that was taken for dead. If that does not return, the shard is loaded.
     pub(crate) fn doubt_regained(&self, current: &Topology, next: &Topology) -> Result<()> {
         for id in next.forked_shards(current, self.deps.number) {
-            if !self.is_archived(id) {
+            let owners = next.present_owners(id).unwrap_or_default();
+            if !self.is_archived(id) || owners.iter().any(|owner| current.is_gone(*owner)) {
                 *self.regaining.lock() = next.epoch;
                 self.start_empty(
                     id,
