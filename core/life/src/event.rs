@@ -52,8 +52,8 @@ pub struct View {
     pub is_loading: bool,
     /// Whether it owns shards of caches that have lost their majority.
     pub has_stale_caches: bool,
-    /// Whether a new era has given it back shards that it may have dropped, or lacks a report of missing keys.
-    pub has_unreported_loss: bool,
+    /// Whether a new era has given it back shards that it may have dropped, and the topology does not report that yet.
+    pub has_regained: bool,
     /// Whether it may lack data of shards that have also lost an owner.
     pub may_be_stranded: bool,
     /// Whether the member is on probation.
@@ -232,7 +232,7 @@ pub enum Action {
     RemoveSilent,
     /// Empty the shards of caches that have lost their majority, and let them serve again.
     EmptyCaches,
-    /// Let the topology report the missing keys that only this member knows of.
+    /// Let the topology report the partitions that this member has regained as lost.
     ReportLoss,
     /// Let stranded shards go on with what is left, or with the archive if that has more.
     Waive,

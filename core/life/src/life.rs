@@ -453,7 +453,7 @@ impl Life {
         }
         actions.push(Action::RemoveSilent);
         actions.extend(view.has_stale_caches.then_some(Action::EmptyCaches));
-        actions.extend(view.has_unreported_loss.then_some(Action::ReportLoss));
+        actions.extend(view.has_regained.then_some(Action::ReportLoss));
         actions.extend(view.may_be_stranded.then_some(Action::Waive));
         let reach_ms = view.reach.strong_ms.min(view.reach.eventual_ms);
         let is_lagging = Duration::from_millis(view.now_ms.saturating_sub(reach_ms)) > times.loss;

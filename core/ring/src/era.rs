@@ -175,6 +175,12 @@ impl Topology {
         (next.voters.len() > self.voters.len()).then_some(next)
     }
 
+    /// Whether this era has discarded an epoch of an earlier one.
+    #[must_use]
+    pub fn has_undone(&self, epoch: Epoch) -> bool {
+        epoch > self.rebuilt_from && epoch.era < self.epoch.era
+    }
+
     /// Whether a node with topology `before` may have acted on epochs that this era discarded. Its data may
     /// then not match this topology.
     #[must_use]

@@ -60,6 +60,8 @@ pub struct Recovery {
     pub loading: Option<BTreeSet<ShardId>>,
     /// Their owners that have not answered, and may have more than the archive.
     pub unheard: BTreeSet<NodeNumber>,
+    /// Their owners that may have other writes than the archive, whose copy is from epochs that an era has undone.
+    pub forked: BTreeSet<NodeNumber>,
     /// A time above all versions that the dead may have issued.
     pub floor: Time,
 }
@@ -171,7 +173,8 @@ impl Topology {
         }
         let is_forked = |shard: &ShardId| {
             let loss = before.losses.get(shard);
-            let is_undone = loss > Some(&self.rebuilt_from) || loss > self.losses.get(shard);
+            let is_undone =
+                loss.is_some_and(|loss| self.has_undone(*loss)) || loss > self.losses.get(shard);
             let bucket = self.buckets.get(&shard.bucket);
             is_undone && bucket.is_some_and(|bucket| bucket.max_bytes.is_none())
         };
@@ -425,7 +428,7 @@ impl NextEpoch {
         // Data may exist from now on.
         next.sealed = true;
         next.loading.extend(loading);
-        next.note_unheard(&recovery.unheard);
+        next.note_unheard(&(&recovery.unheard | &recovery.forked));
         let floor_ms = recovery.floor.unix_ms();
         next.loaded
             .retain(|_, floor| floor.unix_ms().saturating_add(REMEMBERED_MS) > floor_ms);

@@ -166,7 +166,7 @@ pub struct Topology {
     pub loaded: BTreeMap<ShardId, Time>,
     /// The strong shards that have gone on without writes which they may have acknowledged, each with the last such epoch.
     pub losses: BTreeMap<ShardId, Epoch>,
-    /// The members that did not answer when shards of theirs were to be loaded, each with the last such epoch.
+    /// The members whose copies were not compared when shards of theirs were to be loaded, each with the last such epoch.
     pub unheard: BTreeMap<NodeNumber, Epoch>,
     /// The last epoch that has removed a member whose writes the others may have lacked.
     pub forced: Epoch,

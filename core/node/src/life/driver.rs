@@ -14,7 +14,7 @@ use crate::notice;
 use crate::topology::REMOVED_REMEDY;
 use ringkeep_archive::Head;
 use ringkeep_base::env::{BoxFuture, Deadline};
-use ringkeep_base::{Error, Result, Time};
+use ringkeep_base::{Error, Result};
 use ringkeep_life::{Action, Directory, Event, Phase, Unsaved};
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::TopologySource;
@@ -234,10 +234,7 @@ async fn act(core: &Arc<NodeCore>, action: Action) {
         Action::Promote => core.arrival.end_probation().await,
         Action::RemoveSilent => core.departures.remove_silent().await,
         Action::EmptyCaches => drop(core.empty_caches().await),
-        Action::ReportLoss => {
-            let _repeated_later = core.report_restores().await;
-            let _repeated_later = core.report_regained().await;
-        }
+        Action::ReportLoss => drop(core.report_regained().await),
         Action::Waive => {
             // The status names what a waiver waits for.
             let _waived = Box::pin(core.waive_stranded()).await;
@@ -310,9 +307,6 @@ impl NodeCore {
     async fn report_regained(&self) -> Result<()> {
         let partitions = marks::regained(self.engine.as_ref())?;
         let count = partitions.len();
-        if count == 0 {
-            return Ok(());
-        }
         let deadline = self.env.deadline(self.settings.timeout());
         let change = TopologyChange::ReportLoss(partitions);
         self.agreement.propose(&change, deadline).await?;
@@ -321,16 +315,6 @@ impl NodeCore {
              reports them as lost"
         ));
         marks::clear(self.engine.as_ref(), marks::REGAINED).await
-    }
-
-    /// Reports the restores again that have begun in undone epochs, and have not finished.
-    async fn report_restores(&self) -> Result<()> {
-        for backup in marks::restores(self.engine.as_ref())? {
-            let deadline = self.env.deadline(self.settings.timeout());
-            let change = TopologyChange::BeginRestore(backup, Time::default());
-            self.agreement.propose(&change, deadline).await?;
-        }
-        marks::clear(self.engine.as_ref(), marks::RESTORES).await
     }
 
     /// Acts on a topology that this node could not take.

@@ -18,8 +18,6 @@ pub(crate) const READY: &str = "node/ready";
 pub(crate) const UPLOADED: &str = "node/uploaded";
 /// The partitions that a new era has given back to the member, until the topology reports them as lost.
 pub(super) const REGAINED: &str = "node/regained";
-/// The unfinished restores that a new era has not known, until the topology reports them again.
-pub(super) const RESTORES: &str = "node/restores";
 /// The `Cause`, once the node is no longer a member.
 const FORMER: &str = "node/former";
 /// When the member last saw all majorities, in Unix milliseconds. It is only stored while the archive is behind.
@@ -83,16 +81,6 @@ pub(crate) fn put_regained(batch: &mut Batch, partitions: &BTreeSet<PartitionId>
         .iter()
         .flat_map(|partition| partition.0.to_be_bytes());
     batch.put(meta_key(REGAINED), bytes.collect());
-}
-
-pub(crate) fn restores(engine: &dyn Engine) -> Result<BTreeSet<u64>> {
-    let mut stored = engine.get(&meta_key(RESTORES))?.unwrap_or_default();
-    Ok(std::iter::from_fn(|| stored.try_get_u64().ok()).collect())
-}
-
-pub(crate) fn put_restores(batch: &mut Batch, backups: &BTreeSet<u64>) {
-    let bytes = backups.iter().flat_map(|backup| backup.to_be_bytes());
-    batch.put(meta_key(RESTORES), bytes.collect());
 }
 
 /// Notes in a batch that the node is no longer a member.

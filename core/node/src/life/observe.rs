@@ -32,9 +32,7 @@ impl NodeCore {
             is_new: topology.opening,
             is_loading: topology.is_loading_any(),
             has_stale_caches: !self.stale_caches(&topology).is_empty(),
-            has_unreported_loss: [marks::REGAINED, marks::RESTORES]
-                .into_iter()
-                .any(|mark| marks::has(self.engine.as_ref(), mark)),
+            has_regained: marks::has(self.engine.as_ref(), marks::REGAINED),
             may_be_stranded: self.may_be_stranded(&topology),
             is_on_probation: me.on_probation,
             is_closing: self.topology.standing.is_closing() || self.gate.is_closed(),

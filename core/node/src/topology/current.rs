@@ -184,7 +184,6 @@ impl NodeTopology {
         batch.put(meta_key(TOPOLOGY), encode_topology(&topology));
         self.note_departure(&topology, &mut batch)?;
         self.note_regained(&topology, &mut batch)?;
-        self.note_restores(&topology, &mut batch)?;
         self.save_moved_shards(&topology, peers).await?;
         self.save_undone_shards(&topology).await?;
         let stored = async {

@@ -237,7 +237,7 @@ impl NodeTopology {
 
     /// Notes the partitions that this node gets back without their data, in the batch that stores the next topology. No
     /// archive has them, so it serves what is left. Caches have been emptied instead. It also notes the partitions whose
-    /// report a new era has undone.
+    /// report a new era has undone: all of them, if that was the report of an unfinished restore.
     pub(super) fn note_regained(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
         let mut shards = self.select_shards(next, Topology::regained_shards);
         shards.retain(|shard| {
@@ -247,23 +247,14 @@ impl NodeTopology {
         let mut partitions = BTreeSet::from_iter(shards.iter().map(|shard| shard.partition));
         if let Some(before) = self.current().filter(|before| next.gave_up(before)) {
             partitions.extend(before.lost.difference(&next.lost));
+            // Such a restore may have been repeated since, so it must not count as one that may be repeated.
+            if !before.restoring.is_subset(&next.restoring) {
+                partitions.extend(next.partition_ids());
+            }
         }
         if !partitions.is_empty() {
             partitions.extend(marks::regained(self.engine.as_ref())?);
             marks::put_regained(batch, &partitions);
-        }
-        Ok(())
-    }
-
-    /// Notes the unfinished restores whose report a new era has undone, in the batch that stores the next topology.
-    pub(super) fn note_restores(&self, next: &Topology, batch: &mut Batch) -> Result<()> {
-        let Some(before) = self.current().filter(|before| next.gave_up(before)) else {
-            return Ok(());
-        };
-        let mut backups = &before.restoring - &next.restoring;
-        if !backups.is_empty() {
-            backups.extend(marks::restores(self.engine.as_ref())?);
-            marks::put_restores(batch, &backups);
         }
         Ok(())
     }

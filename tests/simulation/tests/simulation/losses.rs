@@ -119,7 +119,7 @@ fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
 }
 
 #[test]
-fn an_unfinished_restore_is_still_reported_after_an_era_that_has_missed_it() {
+fn an_unfinished_restore_that_an_era_has_missed_is_reported_as_a_loss() {
     Deployment::run_archived(1, 3, kept_without_archive, async |app| {
         app.journal.set_load(Load::Idle);
         app.stop(&[0]).await;
@@ -136,6 +136,7 @@ fn an_unfinished_restore_is_still_reported_after_an_era_that_has_missed_it() {
         assert!(app.node(0).topology().unwrap().restoring.is_empty());
         app.start(1).await;
         app.env.sleep(SECOND * 20).await;
-        assert_eq!(app.node(0).topology().unwrap().restoring, [7].into());
+        let topology = app.node(0).topology().unwrap();
+        assert!(topology.restoring.is_empty() && !topology.lost.is_empty());
     });
 }

@@ -445,6 +445,14 @@ impl Plan {
                 .shards_to_load(&topology, reports, head, &recovery.lost)
                 .await?;
             recovery.unheard = loading.values().flatten().copied().collect();
+            for (shard, owners) in &recovery.lost {
+                if let Some(Mark::Position(mark)) = head.marks.get(shard)
+                    && topology.has_undone(mark.term.epoch)
+                    && loading.contains_key(shard)
+                {
+                    recovery.forked.extend(owners);
+                }
+            }
             recovery.loading = Some(loading.into_keys().collect());
             // An earlier floor may have lifted the versions above the clocks.
             let lifted_ms = head
