@@ -30,7 +30,11 @@ impl Administration {
     ) -> Result<Body> {
         self.bucket_to_compare(bucket.as_deref(), deadline).await?;
         let admin = Arc::clone(self);
-        let reported = self.topology.current().filter(|_| bucket.is_none());
+        let reported = if bucket.is_none() {
+            self.topology.current()
+        } else {
+            None
+        };
         Ok(body(async move |progress: Progress| {
             let operation = AdminOperation::Compare { bucket };
             admin.run_parts(&operation, "compared", &progress).await?;
