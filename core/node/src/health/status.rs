@@ -24,6 +24,8 @@ use ringkeep_store::{MemberInfo, Readiness, Status};
 
 /// The application is told about a member that has been silent for this long. A restart takes less.
 const SILENCE_ANNOUNCED: Duration = Duration::from_secs(5);
+/// The same for a replica that has not been ready yet. On a busy machine, it needs this long to connect to all.
+const NEWCOMER_SILENCE_ANNOUNCED: Duration = Duration::from_secs(20);
 
 /// Reports the status of the cluster as this node sees it, and whether it is ready.
 pub(crate) struct Health {
@@ -125,6 +127,9 @@ impl Health {
         if available {
             notes.extend(shortage_note(&topology, &reachable, &self.context.settings));
         }
+        if all_up {
+            notes.extend(seats_note(&topology));
+        }
         let moving = topology.moving();
         let health = match (all_up && notes.is_empty() && moving == 0, available) {
             (true, true) => "healthy",
@@ -199,11 +204,14 @@ impl Health {
         if !self.context.settings.ephemeral || self.topology.standing.has_left() {
             return;
         }
+        let silence = if self.context.life.phase().was_ready() {
+            SILENCE_ANNOUNCED
+        } else {
+            NEWCOMER_SILENCE_ANNOUNCED
+        };
         let mut missed = self.topology.missed();
         missed.retain(|node, time| {
-            *time >= SILENCE_ANNOUNCED
-                && !topology.is_on_probation(*node)
-                && !topology.is_removed(*node)
+            *time >= silence && !topology.is_on_probation(*node) && !topology.is_removed(*node)
         });
         let silent: BTreeSet<_> = missed.into_keys().collect();
         let announced = std::mem::replace(&mut *self.announced.lock(), silent.clone());
@@ -567,6 +575,16 @@ impl Health {
             },
         }
     }
+}
+
+/// Reports that the cluster has fewer voters than it can have. It drops those that seem to be down during a change.
+fn seats_note(topology: &Topology) -> Option<String> {
+    let complete = topology.with_seats_taken(&|_| true)?;
+    Some(format!(
+        "only {} of {} voters are chosen: the cluster adds the others by itself",
+        topology.voters.len(),
+        complete.voters.len()
+    ))
 }
 
 /// Warns about a cluster of two members: a majority of two replicas is both.
