@@ -6,7 +6,11 @@ use std::time::Duration;
 
 use ringkeep::{AdminOperation, Settings};
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL, NAME};
+use ringkeep_simulation::journal::Load;
+use ringkeep_simulation::notices;
 
+use crate::archive::keep_disks;
+use crate::eras::eight_without_archive;
 use crate::seeds::{on_all_threads, seeds};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -590,4 +594,51 @@ fn a_newcomer_that_was_removed_during_a_pause_joins_again() {
             assert_ne!(app.node(newcomer).id(), first_id);
         },
     );
+}
+
+#[test]
+fn a_newcomer_that_is_slow_to_connect_reports_no_lost_majority() {
+    Deployment::run_archived(1, 3, eight_without_archive, async |app| {
+        let is_alarmed = || notices::lines().join("\n").contains("the majority is lost");
+        let newcomer = app.create();
+        app.isolate(newcomer, &[1, 2]);
+        app.start(newcomer).await;
+        while app.node(newcomer).topology().is_none() {
+            app.env.sleep(SECOND).await;
+        }
+        app.env.sleep(SECOND * 12).await;
+        assert!(!is_alarmed());
+        app.lose(&[0, 1, 2]);
+        app.env.sleep(SECOND * 30).await;
+        assert!(is_alarmed());
+    });
+}
+
+#[test]
+fn a_cluster_is_not_healthy_before_it_has_all_voters_again() {
+    let tune = |settings: &mut Settings| {
+        eight_without_archive(settings);
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 3, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        app.stop(&[1, 2]).await;
+        app.node(0).recover().await.unwrap();
+        app.start(1).await;
+        app.start(2).await;
+        let mut was_reported = false;
+        while app.node(0).topology().unwrap().voters.len() < 3 {
+            let status = app.node(0).status().await.unwrap();
+            if status
+                .notes
+                .iter()
+                .any(|note| note.contains("1 of 3 voters are chosen"))
+            {
+                assert_ne!(status.health, "healthy");
+                was_reported = true;
+            }
+            app.env.sleep(SECOND / 100).await;
+        }
+        assert!(was_reported);
+    });
 }

@@ -83,6 +83,74 @@ fn an_owner_that_has_begun_empty_does_not_outvote_the_one_that_was_away() {
     });
 }
 
+/// Puts a value under the keys `key N`, as far as they have a quorum.
+async fn put_all(app: &Deployment, replica: u32, value: &'static str) {
+    let bucket = app.node(replica).bucket(STRONG);
+    for key in keys("key") {
+        let _written = bucket.put(key, value).await;
+    }
+}
+
+#[test]
+fn an_owner_sets_its_copy_aside_before_the_archive_of_an_undone_era_replaces_it() {
+    let tune = |settings: &mut Settings| {
+        settings.partitions = 32;
+        keep_disks(settings);
+    };
+    Deployment::run_archived(1, 7, tune, async |app| {
+        app.journal.set_load(Load::Idle);
+        let topology = app.node(0).topology().unwrap();
+        let votes = |replica: &u32| {
+            let member = topology.member_with_id(&app.node(*replica).id()).unwrap();
+            topology.voters.contains(&member.number)
+        };
+        let (voting, dead): (Vec<_>, Vec<_>) = (0..7).partition(votes);
+        let (stale, lagging) = (voting[0], voting[1]);
+        let dead_ids = Vec::from_iter(dead.iter().map(|replica| app.node(*replica).id()));
+        let cut_off_bucket =
+            |is_cut_off| (0..7).for_each(|replica| app.cut_off_bucket(replica, is_cut_off));
+        put_all(app, stale, "old").await;
+        app.env.sleep(SECOND * 10).await;
+        cut_off_bucket(true);
+        app.kill(lagging);
+        put_all(app, stale, "new").await;
+        app.lose(&[stale, dead[0], dead[1]]);
+
+        // The archive gets shards that go on from the old values.
+        cut_off_bucket(false);
+        app.start(lagging).await;
+        app.env.sleep(SECOND * 10).await;
+        for id in &dead_ids {
+            begin_removal(app, id.clone()).await;
+        }
+        for key in keys("fork") {
+            let _written = app.node(lagging).bucket(STRONG).put(key, "value").await;
+        }
+        app.env.sleep(SECOND * 10).await;
+        app.lose(&voting[1..]);
+
+        // An era without that archive undoes the removals.
+        let mut archive = None;
+        app.configure(|settings| archive = settings.archive.take());
+        app.start(stale).await;
+        app.env.sleep(SECOND * 5).await;
+        app.node(stale).recover().await.unwrap();
+        app.stop(&[stale]).await;
+        app.configure(|settings| settings.archive = archive);
+        for replica in &voting {
+            app.start(*replica).await;
+        }
+        app.env.sleep(SECOND * 30).await;
+        // The archive's head still declares the other one dead, so the cluster recovers by itself.
+        app.start(dead[0]).await;
+        app.env.sleep(SECOND * 60).await;
+
+        let saved = format!("{} has set aside", dead_ids[0]);
+        let saves_strong = |line: &String| line.contains(&saved) && line.contains(STRONG);
+        assert!(notices::lines().iter().any(saves_strong));
+    });
+}
+
 #[test]
 fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
     Deployment::run_archived(1, 3, eight_without_archive, async |app| {
