@@ -13,6 +13,8 @@ use ringkeep_base::{Epoch, Error, NodeNumber, Result};
 
 /// The low bits of an era hold the node that started it, so that eras started concurrently differ.
 const NODE_BITS: u32 = 20;
+/// The most eras of a cluster, with its first one.
+pub const ERAS_MAX: usize = 1 << (u32::BITS - NODE_BITS);
 
 /// Node and bucket numbers that a new era skips, multiplied by the rank of the node that starts it. Nodes
 /// that continue the old era may assign the skipped numbers.
@@ -47,7 +49,7 @@ impl Topology {
         above: Epoch,
     ) -> Result<Self> {
         let begun = (self.epoch.max(above).era >> NODE_BITS) + 1;
-        if begun >= 1 << (u32::BITS - NODE_BITS) {
+        if begun as usize >= ERAS_MAX {
             return Err(Error::invalid(
                 "this cluster cannot be recovered again: the maximum number of recoveries is reached. \
                     Restore a backup into a new cluster",
@@ -82,12 +84,12 @@ impl Topology {
         let is_new = self.opening && self.members.values().all(|member| member.ephemeral);
         let mut next = Self {
             epoch,
-            rebuilt_from: self.epoch,
             sealed: self.sealed || !is_new,
             next_node,
             next_bucket,
             ..self.clone()
         };
+        next.rebuilt_from.insert(self.epoch);
         if !self
             .remaining_members()
             .keys()
@@ -115,11 +117,16 @@ impl Topology {
     }
 
     /// Notes in the first epoch of an era that an operator begins it. Under the epochs that it undoes, any shard may have
-    /// had other owners. So all caches start empty.
+    /// had other owners. So all caches start empty. And a restore may have ended, so it must not be repeated over newer
+    /// writes: it counts as a loss.
     pub fn note_operator(&mut self) {
         self.operator_era = self.epoch.era;
         if self.opening {
             return;
+        }
+        if !self.restoring.is_empty() {
+            self.restoring.clear();
+            self.lost = self.partition_ids().collect();
         }
         let mut shards = BTreeSet::new();
         for cache in self
@@ -175,19 +182,23 @@ impl Topology {
         (next.voters.len() > self.voters.len()).then_some(next)
     }
 
-    /// Whether this era has discarded an epoch of an earlier one.
+    /// Whether an epoch belongs to this era, or has led to it.
+    fn keeps(&self, epoch: Epoch) -> bool {
+        let last_kept = self.rebuilt_from.range(epoch..).next();
+        epoch.era == self.epoch.era || last_kept.is_some_and(|last| last.era == epoch.era)
+    }
+
+    /// Whether this era or one before it has discarded an epoch.
     #[must_use]
     pub fn has_undone(&self, epoch: Epoch) -> bool {
-        epoch > self.rebuilt_from && epoch.era < self.epoch.era
+        epoch.era < self.epoch.era && !self.keeps(epoch)
     }
 
     /// Whether a node with topology `before` may have acted on epochs that this era discarded. Its data may
     /// then not match this topology.
     #[must_use]
     pub fn gave_up(&self, before: &Self) -> bool {
-        let from = self.rebuilt_from;
-        let was = before.epoch;
-        was.era != self.epoch.era && (was.era != from.era || was.number > from.number)
+        !self.keeps(before.epoch)
     }
 }
 
@@ -195,7 +206,7 @@ impl Topology {
 mod tests {
     use super::*;
     use crate::{BucketSettings, Member, Replicas};
-    use ringkeep_base::ClusterId;
+    use ringkeep_base::{ClusterId, Time};
 
     fn five() -> Topology {
         let member = |index: u32| Member::named(format!("node{index}"));
@@ -378,6 +389,18 @@ mod tests {
         assert!(after.gave_up(&before.next().with_removal("node1").unwrap()));
         assert!(!after.next().with_removal("node2").unwrap().gave_up(&after));
         let second = after.with_era(NodeNumber(4), &nodes(&[4])).unwrap();
-        assert!(second.gave_up(&before), "the missed epochs are unknown");
+        let undone = before.next().with_removal("node1").unwrap();
+        assert!(!second.gave_up(&before) && !second.has_undone(before.epoch));
+        assert!(second.gave_up(&undone) && second.has_undone(undone.epoch));
+    }
+
+    #[test]
+    fn an_operators_era_lets_no_restore_be_repeated() {
+        let before = five().next().with_restore_begun(7, Time(0)).unwrap();
+        let mut after = before.with_era(NodeNumber(1), &nodes(&[1, 4])).unwrap();
+        after.note_operator();
+        after.validate().unwrap();
+        assert!(after.restoring.is_empty());
+        assert_eq!(after.lost.len(), 8);
     }
 }

@@ -6,7 +6,7 @@
 mod admin;
 pub mod bucket;
 pub mod buckets;
-mod era;
+pub mod era;
 pub mod hash;
 mod inheritance;
 mod level;

@@ -116,8 +116,9 @@ pub struct Topology {
     pub context_key: [u8; 16],
     /// Epoch of this record.
     pub epoch: Epoch,
-    /// Epoch from which the current era was rebuilt. Default in the first era.
-    pub rebuilt_from: Epoch,
+    /// The epochs from which this era and its ancestors were rebuilt. All other epochs of earlier eras, apart from those
+    /// that have led to one of these, are undone.
+    pub rebuilt_from: BTreeSet<Epoch>,
     /// The last era that an operator has begun, or 0.
     pub operator_era: u32,
     /// Number of partitions: a power of two that never changes.
@@ -241,7 +242,7 @@ impl Topology {
             cluster,
             context_key,
             epoch,
-            rebuilt_from: Epoch::default(),
+            rebuilt_from: BTreeSet::new(),
             operator_era: 0,
             partitions,
             placement: place(&Placement::default(), &founders, partitions),
@@ -411,10 +412,12 @@ impl Topology {
                 self.epoch
             )));
         }
-        if self.rebuilt_from.era > self.epoch.era || self.rebuilt_from.number >= self.epoch.number {
+        if let Some(from) = self.rebuilt_from.last()
+            && (from.era >= self.epoch.era || from.number >= self.epoch.number)
+        {
             return Err(Error::invalid(format!(
-                "epoch {} rebuilt from {}",
-                self.epoch, self.rebuilt_from
+                "epoch {} rebuilt from {from}",
+                self.epoch
             )));
         }
         let partitions = usize::try_from(self.partitions).unwrap_or(usize::MAX);

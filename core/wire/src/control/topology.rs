@@ -5,6 +5,7 @@ use crate::layout::extensible::{extensible, put, read, values};
 use ringkeep_base::{Capabilities, Error, Result, VersionRange};
 use ringkeep_ring::bucket::REPLICA_DATA_CENTRES_MAX;
 use ringkeep_ring::buckets::{BUCKETS_MAX, RESIZES_MAX};
+use ringkeep_ring::era::ERAS_MAX;
 use ringkeep_ring::members::DEPARTED_MAX;
 use ringkeep_ring::placement::POSITIONS_MAX;
 use ringkeep_ring::topology::{DATA_CENTRES_MAX, MEMBERS_MAX, RESTORES_MAX};
@@ -27,7 +28,7 @@ extensible! {
         cluster,
         context_key,
         epoch,
-        rebuilt_from,
+        rebuilt_from: (ERAS_MAX, ()),
         operator_era,
         version,
         partitions,
@@ -255,7 +256,7 @@ mod tests {
             |t| default_bucket(t).r = Level::Count(0),
             |t| set_earlier(t, 2, 8),
             |t| set_earlier(t, 3, 0),
-            |t| t.rebuilt_from = t.epoch,
+            |t| t.rebuilt_from = [t.epoch].into(),
             |t| t.voters = vec![NodeNumber(1); 2],
             |t| t.next_node = 0,
             |t| t.moves = [(PartitionId(0), Stage::Joint)].into(),

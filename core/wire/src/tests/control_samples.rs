@@ -119,7 +119,7 @@ pub(super) fn topology() -> Topology {
         cluster: CLUSTER,
         context_key: *b"fedcba9876543210",
         epoch: EPOCH,
-        rebuilt_from: EARLIER,
+        rebuilt_from: [EARLIER].into(),
         operator_era: EPOCH.era,
         partitions: 2,
         members: members.map(|member| (member.number, member)).into(),

@@ -129,11 +129,17 @@ fn an_owner_sets_its_copy_aside_before_the_archive_of_an_undone_era_replaces_it(
         app.env.sleep(SECOND * 10).await;
         app.lose(&voting[1..]);
 
-        // An era without that archive undoes the removals.
+        // An era without that archive undoes the removals. A second one must remember that.
         let mut archive = None;
         app.configure(|settings| archive = settings.archive.take());
         app.start(stale).await;
         app.env.sleep(SECOND * 5).await;
+        app.node(stale).recover().await.unwrap();
+        for replica in &voting[1..3] {
+            app.start(*replica).await;
+        }
+        app.env.sleep(SECOND * 20).await;
+        app.lose(&voting[1..3]);
         app.node(stale).recover().await.unwrap();
         app.stop(&[stale]).await;
         app.configure(|settings| settings.archive = archive);
