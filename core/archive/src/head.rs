@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::ledger::Ledger;
 use crate::seal::DataKey;
 use crate::segment::Segment;
-use ringkeep_base::ids::{ClusterId, Time};
+use ringkeep_base::ids::{ClusterId, PartitionId, Time};
 use ringkeep_life::{Loader, Reach, Roster};
 use ringkeep_ring::BucketSettings;
 use ringkeep_ring::shard::{Position, ShardId};
@@ -103,6 +103,8 @@ pub struct Head {
     pub uses_redis: bool,
     /// Identifies an operator's restores that have begun but not ended.
     pub unfinished_restores: BTreeSet<u64>,
+    /// The partitions that may lack writes, until an operator has accepted that.
+    pub lost: BTreeSet<PartitionId>,
     /// The runs have all writes to strong buckets before this time, in Unix milliseconds. `None` while some are
     /// missing from the first base.
     pub strong_ms: Option<u64>,

@@ -43,6 +43,10 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     for backup in &head.unfinished_restores {
         out.number(*backup);
     }
+    out.count(head.lost.len());
+    for partition in &head.lost {
+        out.number(partition.0);
+    }
     out.bytes(&head.topology);
     out.optional(head.strong_ms);
     out.optional(head.eventual_ms);
@@ -81,6 +85,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         uses_redis: input.flag()?,
         is_suspect: input.flag()?,
         unfinished_restores: BTreeSet::from_iter(input.list(Decoder::number)?),
+        lost: BTreeSet::from_iter(input.list(|input| input.number().map(PartitionId))?),
         topology: input.bytes()?,
         strong_ms: input.optional()?,
         eventual_ms: input.optional()?,

@@ -53,6 +53,8 @@ pub enum TopologyChange {
     AcceptLoss,
     /// Begins a restore of the backup that this number identifies. Later versions exceed the time.
     BeginRestore(u64, Time),
+    /// Begins a further attempt of such a restore, and fails if it has ended.
+    RepeatRestore(u64, Time),
     /// Ends such restores, or gives them up.
     EndRestores(BTreeSet<u64>, Time),
     /// Gives a cluster that is opening the buckets of its archive.
@@ -172,7 +174,13 @@ impl TopologyChange {
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
             Self::BeginRestore(backup, _) if topology.restoring.contains(backup) => Ok(None),
-            Self::BeginRestore(backup, floor) => topology
+            Self::RepeatRestore(backup, _) if !topology.restoring.contains(backup) => {
+                Err(Error::invalid(
+                    "this restore has ended or was given up, so the cluster may have newer keys: see \"ringkeep status\"",
+                ))
+            }
+            Self::RepeatRestore(_, floor) if topology.version_floor >= *floor => Ok(None),
+            Self::BeginRestore(backup, floor) | Self::RepeatRestore(backup, floor) => topology
                 .next()
                 .with_restore_begun(*backup, *floor)
                 .map(Some),

@@ -99,11 +99,23 @@ pub enum AdminOperation {
     Restoring {
         /// Identifies the file or the point in time.
         checksum: u64,
-        /// Whether all its keys are loaded.
-        has_ended: bool,
+        /// How far the restore is.
+        step: RestoreStep,
         /// When the backup was taken, in Unix milliseconds.
         taken_ms: u64,
     },
+}
+
+/// What a restore tells the members.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RestoreStep {
+    /// Its first attempt begins.
+    Begin,
+    /// A further attempt begins. The voters refuse it if the restore has ended.
+    Repeat,
+    /// All its keys are loaded.
+    End,
 }
 
 /// The arguments of a restore from an archive.

@@ -6,7 +6,7 @@ use super::bucket::BucketSettings;
 use super::next_epoch::NextEpoch;
 use super::topology::Topology;
 use ringkeep_base::ids::Time;
-use ringkeep_base::{ClusterId, Epoch, Result};
+use ringkeep_base::{ClusterId, Epoch, PartitionId, Result};
 
 /// Bucket numbers that a generation skips. The previous generation may have given them out after it last wrote the
 /// archive, and its clients would take a new bucket for the lost one.
@@ -29,6 +29,8 @@ pub struct Inheritance {
     pub uses_redis: bool,
     /// See [`Topology::restoring`].
     pub restoring: BTreeSet<u64>,
+    /// See [`Topology::lost`].
+    pub lost: BTreeSet<PartitionId>,
     /// A time above all versions of the earlier generations.
     pub floor: Time,
 }
@@ -68,6 +70,7 @@ impl NextEpoch {
         }
         self.next_bucket = inheritance.next_bucket.saturating_add(BUCKETS_SKIPPED);
         self.restoring.clone_from(&inheritance.restoring);
+        self.lost = &BTreeSet::from_iter(self.partition_ids()) & &inheritance.lost;
         self.origin = inheritance.origin;
         self.generation = inheritance.generation;
         self.version_floor = self.version_floor.max(inheritance.floor);

@@ -61,7 +61,7 @@ impl NextEpoch {
     /// # Errors
     /// `InvalidArgument` if too many are unfinished.
     pub fn with_restore_begun(mut self, backup: u64, floor: Time) -> Result<Topology> {
-        if self.restoring.len() >= RESTORES_MAX {
+        if self.restoring.len() >= RESTORES_MAX && !self.restoring.contains(&backup) {
             return Err(Error::invalid(format!(
                 "{RESTORES_MAX} restores have not finished: give them up with \"ringkeep repair\""
             )));

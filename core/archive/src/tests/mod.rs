@@ -254,6 +254,7 @@ pub(crate) fn full_head() -> Head {
         uses_redis: true,
         is_suspect: true,
         unfinished_restores: [1, u64::MAX].into(),
+        lost: [PartitionId(3)].into(),
         topology: "encoded".into(),
         marks: [(shard(0), Mark::Position(position)), (shard(1), mark())].into(),
         ..complete()

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::Mutex;
 use ringkeep_peers::AdminOperation;
+use ringkeep_ring::RestoreStep;
 
 /// The caller's name for actions that come from the node's own process.
 pub(crate) const THIS_PROCESS: &str = "this process";
@@ -112,11 +113,10 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         | AdminOperation::RestoreFile { .. }
         | AdminOperation::RestoreArchive(_) => return None,
         AdminOperation::Restoring {
-            has_ended: false, ..
-        } => "begin restore_file".to_owned(),
-        AdminOperation::Restoring {
-            has_ended: true, ..
+            step: RestoreStep::End,
+            ..
         } => "end restore_file".to_owned(),
+        AdminOperation::Restoring { .. } => "begin restore_file".to_owned(),
     })
 }
 

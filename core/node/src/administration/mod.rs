@@ -207,11 +207,11 @@ impl Administration {
             AdminOperation::WaitArchived {} => self.wait_archived_body()?,
             AdminOperation::Restoring {
                 checksum,
-                has_ended,
+                step,
                 taken_ms,
             } => {
                 self.agreement
-                    .propose(&self.restoring(checksum, has_ended, taken_ms)?, deadline)
+                    .propose(&self.restoring(checksum, step, taken_ms)?, deadline)
                     .await?;
                 return self.ended_task(kind);
             }

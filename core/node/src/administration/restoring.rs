@@ -7,16 +7,18 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::settings::Settings;
 use ringkeep_membership::chain::TopologyChange;
+use ringkeep_peers::TopologySource;
+use ringkeep_ring::RestoreStep;
 
 impl Administration {
-    /// The change that begins or ends the restore of a file.
+    /// The change that begins, repeats or ends the restore of a file.
     ///
     /// # Errors
     /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
     pub(super) fn restoring(
         &self,
         checksum: u64,
-        has_ended: bool,
+        step: RestoreStep,
         taken_ms: u64,
     ) -> Result<TopologyChange> {
         let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
@@ -26,10 +28,16 @@ impl Administration {
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
         let floor = version_floor(&self.settings, &self.env, taken_ms);
-        if has_ended {
-            return Ok(TopologyChange::EndRestores([checksum].into(), floor));
-        }
-        Ok(TopologyChange::BeginRestore(checksum, floor))
+        Ok(match step {
+            RestoreStep::Begin => TopologyChange::BeginRestore(checksum, floor),
+            RestoreStep::Repeat => {
+                // A higher floor needs a new epoch. So the voters decide, and not this node's topology, which may be stale.
+                let known = self.topology.current().map(|now| now.version_floor);
+                let raised = Time(known.unwrap_or_default().0.saturating_add(1));
+                TopologyChange::RepeatRestore(checksum, floor.max(raised))
+            }
+            RestoreStep::End => TopologyChange::EndRestores([checksum].into(), floor),
+        })
     }
 }
 

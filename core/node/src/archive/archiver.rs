@@ -527,7 +527,8 @@ impl Archiver {
         let before = self.progress.change(|progress| *progress.of(kind));
         let topology = self.writer.topology()?;
         let is_described = base.buckets == topology.archived_buckets()
-            && base.unfinished_restores == topology.restoring;
+            && base.unfinished_restores == topology.restoring
+            && base.lost == topology.lost;
         let this_pass = Reached {
             time_ms: Some(began_ms),
             demand,

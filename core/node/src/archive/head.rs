@@ -271,6 +271,7 @@ impl HeadWriter {
         head.next_bucket = topology.next_bucket;
         head.uses_redis = topology.uses_redis;
         head.unfinished_restores.clone_from(&topology.restoring);
+        head.lost.clone_from(&topology.lost);
         head.marks
             .retain(|shard, _| self.kind_of(topology, shard.bucket).is_some());
     }

@@ -117,6 +117,7 @@ fn inheritance(head: &Head) -> Inheritance {
         version: head.version,
         uses_redis: head.uses_redis,
         restoring: head.unfinished_restores.clone(),
+        lost: head.lost.clone(),
         floor: head
             .restore
             .as_ref()

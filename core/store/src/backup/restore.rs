@@ -16,7 +16,7 @@ use crate::{AdminOperation, Bucket, ScanOptions, Store};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_commands::is_inner_key;
 use ringkeep_platform::files;
-use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, Topology};
+use ringkeep_ring::{BucketChanges, BucketSettings, Kind, Resolver, RestoreStep, Topology};
 
 /// Bytes of the source that are loaded at a time.
 pub(super) const CHUNK_BYTES: u64 = 2 << 20;
@@ -137,17 +137,22 @@ pub(super) async fn restore(
     } else {
         checked.checksum
     };
-    let announce = |has_ended| {
+    let announce = |step| {
         let taken_ms = checked.taken_ms;
         retry(store, move || {
             store.run(AdminOperation::Restoring {
                 checksum,
-                has_ended,
+                step,
                 taken_ms,
             })
         })
     };
-    announce(false).await?;
+    let is_repeated = topology.restoring.contains(&checksum);
+    if is_repeated {
+        announce(RestoreStep::Repeat).await?;
+    } else {
+        announce(RestoreStep::Begin).await?;
+    }
     let restored = async {
         for bucket in &checked.buckets {
             if !merges || topology.bucket_named(&bucket.name).is_none() {
@@ -156,9 +161,9 @@ pub(super) async fn restore(
         }
         // Beside a partial restore, the application may run. A lock that it takes or a key that it writes must stay.
         let keeps_keys = merges || checked.is_partial;
-        let merge = keeps_keys.then(|| Merge::new(topology.restoring.contains(&checksum)));
+        let merge = keeps_keys.then(|| Merge::new(is_repeated));
         load_all(store, checked, source, progress, merge, now_ms).await?;
-        announce(true).await
+        announce(RestoreStep::End).await
     };
     restored.await.map_err(|error| error.maybe_applied_if(true))
 }

@@ -1,7 +1,8 @@
 //! Shards that go on without some of their writes: who learns of that, and what an era does that undoes it.
 
-use ringkeep::{AdminOperation, BucketChanges, BucketSettings, Replicas, Settings};
+use ringkeep::{AdminOperation, BucketChanges, BucketSettings, ErrorKind, Replicas, Settings};
 use ringkeep_base::planted::Bug;
+use ringkeep_ring::RestoreStep;
 use ringkeep_simulation::deployment::Deployment;
 use ringkeep_simulation::journal::{Load, STRONG};
 use ringkeep_simulation::notices;
@@ -147,8 +148,18 @@ fn an_owner_sets_its_copy_aside_before_the_archive_of_an_undone_era_replaces_it(
             app.start(*replica).await;
         }
         app.env.sleep(SECOND * 30).await;
-        // The archive's head still declares the other one dead, so the cluster recovers by itself.
+        // The archive's head still declares the other one dead, so the cluster recovers by itself. Further epochs
+        // overtake its first plan.
         app.start(dead[0]).await;
+        for _ in 0..50 {
+            let settings = BucketSettings::named("brief", Replicas::Count(1));
+            let _created = app.node(stale).create_bucket(settings).await;
+            let name = "brief".to_owned();
+            let _dropped = app
+                .node(stale)
+                .start_task(AdminOperation::DropBucket { name })
+                .await;
+        }
         app.env.sleep(SECOND * 60).await;
 
         let saved = format!("{} has set aside", dead_ids[0]);
@@ -192,17 +203,60 @@ fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
     });
 }
 
+async fn announce(app: &Deployment, replica: u32, step: RestoreStep) -> Result<(), ErrorKind> {
+    let operation = AdminOperation::Restoring {
+        checksum: 7,
+        step,
+        taken_ms: 0,
+    };
+    let task = app.node(replica).start_task(operation).await;
+    task.map(drop).map_err(|error| error.kind())
+}
+
+#[test]
+fn a_member_that_has_missed_the_end_of_a_restore_does_not_repeat_it() {
+    Deployment::run_archived(1, 3, kept_without_archive, async |app| {
+        app.journal.set_load(Load::Idle);
+        announce(app, 0, RestoreStep::Begin).await.unwrap();
+        announce(app, 0, RestoreStep::Repeat).await.unwrap();
+        app.split_off(&[0]);
+        announce(app, 1, RestoreStep::End).await.unwrap();
+        assert!(announce(app, 0, RestoreStep::Repeat).await.is_err());
+        app.network.heal_all();
+        app.env.sleep(SECOND * 10).await;
+        let repeated = announce(app, 0, RestoreStep::Repeat).await;
+        assert_eq!(repeated, Err(ErrorKind::InvalidArgument));
+    });
+}
+
+#[test]
+fn a_cold_start_still_reports_the_restore_that_recover_has_given_up() {
+    Deployment::run_archived(
+        1,
+        3,
+        |_| {},
+        async |app| {
+            app.journal.set_load(Load::Idle);
+            announce(app, 0, RestoreStep::Begin).await.unwrap();
+            app.lose(&[1, 2]);
+            app.node(0).recover().await.unwrap();
+            app.env.sleep(SECOND * 60).await;
+            app.lose(&[0]);
+            app.add_many(3).await;
+            app.all_ready().await;
+            let topology = app.oldest().topology().unwrap();
+            assert_eq!(topology.generation, 2);
+            assert!(topology.restoring.is_empty() && !topology.lost.is_empty());
+        },
+    );
+}
+
 #[test]
 fn an_unfinished_restore_that_an_era_has_missed_is_reported_as_a_loss() {
     Deployment::run_archived(1, 3, kept_without_archive, async |app| {
         app.journal.set_load(Load::Idle);
         app.stop(&[0]).await;
-        let begin = AdminOperation::Restoring {
-            checksum: 7,
-            has_ended: false,
-            taken_ms: 0,
-        };
-        app.node(1).start_task(begin).await.unwrap();
+        announce(app, 1, RestoreStep::Begin).await.unwrap();
         app.env.sleep(SECOND).await;
         app.stop(&[1, 2]).await;
         app.start(0).await;

@@ -445,11 +445,12 @@ impl Plan {
                 .shards_to_load(&topology, reports, head, &recovery.lost)
                 .await?;
             recovery.unheard = loading.values().flatten().copied().collect();
-            for (shard, owners) in &recovery.lost {
+            for shard in loading.keys().filter(|shard| !topology.is_loading(**shard)) {
                 if let Some(Mark::Position(mark)) = head.marks.get(shard)
                     && topology.has_undone(mark.term.epoch)
-                    && loading.contains_key(shard)
+                    && let Some(bucket) = topology.buckets.get(&shard.bucket)
                 {
+                    let owners = topology.remaining_owners(shard.partition, bucket);
                     recovery.forked.extend(owners);
                 }
             }
