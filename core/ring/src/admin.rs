@@ -106,7 +106,7 @@ pub enum AdminOperation {
     },
 }
 
-/// What a restore tells the members.
+/// The step of which a restore tells the members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreStep {
