@@ -106,7 +106,8 @@ fn an_owner_sets_its_copy_aside_before_the_archive_of_an_undone_era_replaces_it(
             topology.voters.contains(&member.number)
         };
         let (voting, dead): (Vec<_>, Vec<_>) = (0..7).partition(votes);
-        let (stale, lagging) = (voting[0], voting[1]);
+        let stale = voting[0];
+        let lagging = voting[1];
         let dead_ids = Vec::from_iter(dead.iter().map(|replica| app.node(*replica).id()));
         let cut_off_bucket =
             |is_cut_off| (0..7).for_each(|replica| app.cut_off_bucket(replica, is_cut_off));
