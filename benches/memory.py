@@ -90,10 +90,10 @@ class Application:
         self.db.cluster.repair().wait()
 
     def backup(self, path):
-        self.db.cluster.backup_file(path).wait()
+        self.db.cluster.backup(path).wait()
 
     def restore(self, path):
-        self.db.cluster.restore_file(path).wait()
+        self.db.cluster.restore(path).wait()
 
     def keys_to_read(self):
         return (key for key in self.keys() if key.startswith(READ_PREFIX))
@@ -226,7 +226,7 @@ def paused(case, kind, shape):
 
 
 def restore(case, kind, shape):
-    """A single node writes a backup file, and a replica of a new cluster restores it."""
+    """A single node writes a backup, and a replica of a new cluster restores it."""
     with tempfile.TemporaryDirectory(prefix="ringkeep-memory-") as directory:
         path = os.path.join(directory, "backup")
         with Cluster(case, kind, shape) as cluster:

@@ -60,14 +60,22 @@ async fn measure(kind: Kind, megabytes: u32) -> Duration {
         }
     }
     let file = directory.path().join("backup");
-    let backup = old.node(0).unwrap().backup_file(&file).await.unwrap();
+    let backup = old
+        .node(0)
+        .unwrap()
+        .backup(ringkeep::BackupOptions::new(file.to_str().unwrap()))
+        .await
+        .unwrap();
     backup.wait(None).await.unwrap();
     old.close().await.unwrap();
 
     let new = cluster(kind, &directory.path().join("new")).await;
     let began = Instant::now();
     let node = new.node(0).unwrap();
-    let restore = node.restore_file(&file).await.unwrap();
+    let restore = node
+        .restore(ringkeep::RestoreOptions::new(file.to_str().unwrap()))
+        .await
+        .unwrap();
     restore.wait(None).await.unwrap();
     let took = began.elapsed();
     let keys = node.default_bucket().count(ScanOptions::default()).await;

@@ -723,8 +723,9 @@ rk_status rk_admin(rk_store *s, const char *command, const char *json, rk_entry 
    - drop_bucket {"name": "carts"}: deletes a bucket and its data.
    - leave {"node_id": "..."}: the member hands over its data and leaves the cluster; json NULL: this node.
    - remove {"node_id": "...", "force": false}: removes a dead member permanently.
-   - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
-   - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster. */
+   - backup {"target": "..."}: reads the whole cluster into a new directory or URL. Runs in this process.
+   - restore {"source": "..."}: loads a backup or an archive. Further fields: at_ms, bucket, prefix, into, replace,
+     dry_run and secret. */
 rk_status rk_task_start(rk_store *s, const char *command, const char *json, rk_task **out, rk_error *err);
 
 /* The task's id; "" if task is NULL. Borrowed until the task is freed. Any store of the cluster can query the

@@ -586,7 +586,7 @@ class Store : public Bucket {
   void wait_archived(std::chrono::milliseconds timeout = std::chrono::minutes(1)) const {
     admin("wait_archived", "{\"timeout_ms\": " + std::to_string(timeout.count()) + "}");
   }
-  // Starts a long operation, such as repair, backup_file or restore_file. Arguments in JSON, as for rk_task_start.
+  // Starts a long operation, such as repair, backup or restore. Arguments in JSON, as for rk_task_start.
   Task start_task(const std::string &command, const std::string &json = "") const {
     rk_task *raw = nullptr;
     detail::check(

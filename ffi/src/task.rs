@@ -20,8 +20,9 @@ pub struct rk_task {
 /// - drop_bucket {"name": "carts"}: deletes a bucket and its data.
 /// - leave {"node_id": "..."}: the member hands over its data and leaves the cluster; json NULL: this node.
 /// - remove {"node_id": "...", "force": false}: removes a dead member permanently.
-/// - backup_file {"path": "..."}: reads the whole cluster into one file. Runs in this process.
-/// - restore_file {"path": "...", "merge": false}: loads such a file; without merge, only into an empty cluster.
+/// - backup {"target": "..."}: reads the whole cluster into a new directory or URL. Runs in this process.
+/// - restore {"source": "..."}: loads a backup or an archive. Further fields: at_ms, bucket, prefix, into, replace,
+///   dry_run and secret.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn rk_task_start(
     s: *mut rk_store,

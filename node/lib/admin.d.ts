@@ -132,7 +132,25 @@ export interface ClusterEvent {
   /** Id and number of the affected member. */
   node: string | undefined
   nodeNumber: number | undefined
-  /** Details for people. */
+  /** The options of `restore`. */
+export interface RestoreOptions extends Abortable {
+  /** Loads the last point at or before this time. By default the newest. */
+  at?: Date | undefined
+  /** Loads only this bucket. By default all, or with `prefix` or `into` the default bucket. */
+  bucket?: string | undefined
+  /** Loads only the keys and queues whose names begin with this. */
+  prefix?: string | undefined
+  /** Loads the bucket under this name, beside its present data. */
+  into?: string | undefined
+  /** Makes the keys and queues equal to the point. Otherwise there must be none. */
+  replace?: boolean | undefined
+  /** Changes nothing, but counts what would change. */
+  dryRun?: boolean | undefined
+  /** Opens the source. By default the store's `archive_secret`, or else its `secret`. */
+  secret?: string | undefined
+}
+
+/** Details for people. */
   detail: string
 }
 
@@ -191,16 +209,16 @@ export interface ClusterAdmin {
    */
   repair(bucket?: string, o?: Abortable): Promise<Task>
   /**
-   * Backs up the whole cluster to one file, while writes go on. Transactions are whole in it. The task runs in
-   * this process, and ends if the store closes. The file appears when the task is done.
+   * Backs up the whole cluster to a new directory or URL, while writes go on. Transactions are whole in it. `secret`
+   * encrypts it: by default the store's `archive_secret`, or else its `secret`. The task runs in this process, and ends
+   * if the store closes.
    */
-  backupFile(path: string | URL, o?: Abortable): Promise<Task>
+  backup(target: string | URL, o?: Abortable & { secret?: string | undefined }): Promise<Task>
   /**
-   * Loads a file of `backupFile` into this cluster, which must have no keys. The task runs in this process. It
-   * refuses a truncated or damaged file before it changes anything. With `merge`, the cluster may be in use: its keys
-   * keep their values, and its queues get the jobs of the file.
+   * Loads a backup, or a point in time of an archive: by default that of the store. The task runs in this process, and
+   * its `detail` counts the changes. It refuses damaged data before it changes anything.
    */
-  restoreFile(path: string | URL, o?: Abortable & { merge?: boolean }): Promise<Task>
+  restore(source?: string | URL, o?: RestoreOptions): Promise<Task>
   /**
    * Changes the given bucket settings; `ttl: null` removes the TTL. All members apply them within a second. A
    * new `n` moves partitions in the background; see `status`.

@@ -63,13 +63,17 @@ class ClusterAdmin {
     return this.#start('repair', bucket === undefined ? {} : { bucket }, o)
   }
 
-  async backupFile(path, o) {
-    return this.#start('backup_file', { path: pathText(path) }, o)
+  async backup(target, o = {}) {
+    checkNames(o, ['secret', 'signal'])
+    return this.#start('backup', { target: placeText(target), secret: o.secret }, { signal: o.signal })
   }
 
-  async restoreFile(path, o = {}) {
-    const { merge = false, ...rest } = checkObject(o)
-    return this.#start('restore_file', { path: pathText(path), merge }, rest)
+  async restore(source, o = {}) {
+    checkNames(o, ['at', 'bucket', 'prefix', 'into', 'replace', 'dryRun', 'secret', 'signal'])
+    const { at, dryRun, signal, ...rest } = o
+    if (at !== undefined && !(at instanceof Date && at.getTime() >= 0)) throw invalid(`at must be a valid Date, not ${typeName(at)}`)
+    const place = source === undefined ? undefined : placeText(source)
+    return this.#start('restore', { ...rest, source: place, at_ms: at?.getTime(), dry_run: dryRun }, { signal })
   }
 
   async waitArchived(o = {}) {
@@ -103,6 +107,11 @@ class ClusterAdmin {
     checkNames(o, ['signal'])
     return run((id) => this.#native.admin(id, command, json), signalOf(o), undefined, JSON.parse)
   }
+}
+
+/** The text of a directory, or of the URL of an archive. */
+function placeText(place) {
+  return place instanceof URL && place.protocol !== 'file:' ? place.href : pathText(place)
 }
 
 function checkName(name) {

@@ -104,9 +104,9 @@ test('bytes_of_another_realm_are_accepted', async () => {
 
 test('a_file_url_is_a_path_and_other_urls_are_refused', async () => {
   const node = await open(pathToFileURL(path.join(dir, 'data')).href)
-  await (await node.cluster.backupFile(pathToFileURL(path.join(dir, 'backup')).href)).done()
+  await (await node.cluster.backup(pathToFileURL(path.join(dir, 'backup')).href)).done()
   for (const url of ['s3://x/y', new URL('s3://x/y')]) {
-    for (const call of [() => open(url), () => node.cluster.backupFile(url), () => TestCluster.start(1, { path: url })]) {
+    for (const call of [() => open(url), () => TestCluster.start(1, { path: url })]) {
       await assert.rejects(call, { code: 'RINGKEEP_INVALID_ARGUMENT', message: /is a URL/ })
     }
   }

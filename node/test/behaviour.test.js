@@ -160,8 +160,8 @@ const TASKS = {
   drop_bucket: (store, { name }) => store.cluster.dropBucket(name),
   leave: (store) => store.cluster.leave(),
   remove: (store, { node_id, ...options }) => store.cluster.remove(node_id, options),
-  backup_file: (store, { path }) => store.cluster.backupFile(path),
-  restore_file: (store, { path, merge }) => store.cluster.restoreFile(path, { merge })
+  backup: (store, { target }) => store.cluster.backup(target),
+  restore: (store, { source, dry_run, ...options }) => store.cluster.restore(source, { ...options, dryRun: dry_run })
 }
 
 /** Returns the bounds, the limit and the options of a scan. */

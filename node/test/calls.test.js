@@ -261,8 +261,8 @@ describe('errors', () => {
       [() => db.cluster.leave(), /last/],
       [() => db.cluster.remove('nobody'), /nobody/],
       [() => db.cluster.remove(7), /must be a string/],
-      [() => db.cluster.backupFile(''), /empty/],
-      [() => db.cluster.backupFile(), /must be a string/]
+      [() => db.cluster.backup(''), /empty/],
+      [() => db.cluster.backup(), /must be a string/]
     ]) {
       await assert.rejects(call(), (error) => error instanceof InvalidArgumentError && says.test(error.message), String(call))
     }

@@ -61,6 +61,7 @@ if TYPE_CHECKING:
         Member,
         ReadAnswer,
         Replica,
+        RestoreOptions,
         Status,
     )
     from ._events import ClusterEvent
@@ -101,6 +102,7 @@ __all__ = [
     "Receipt",
     "Replica",
     "Resolver",
+    "RestoreOptions",
     "Scan",
     "Status",
     "Store",
@@ -212,6 +214,7 @@ _LAZY_IMPORTS = {
     "Member": "_admin",
     "ReadAnswer": "_admin",
     "Replica": "_admin",
+    "RestoreOptions": "_admin",
     "Status": "_admin",
     "log_to": "_log",
 }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, Unpack
 
 from ._events import AioEvents, ClusterEvent, Events, time_of
@@ -259,6 +259,41 @@ def _member_changes(node_id: str, capacity: float | None, location: str | None) 
     return to_json({name: value for name, value in fields.items() if value is not None})
 
 
+class RestoreOptions(TypedDict, total=False):
+    """The options of `restore`.
+
+    - `at`: loads the last point at or before this time. A `timedelta` counts back from now. By default the newest.
+    - `bucket`: loads only this bucket. By default all, or with `prefix` or `into` the default bucket.
+    - `prefix`: loads only the keys and queues whose names begin with this.
+    - `into`: loads the bucket under this name, beside its present data.
+    - `replace`: makes the keys and queues equal to the point. Otherwise there must be none.
+    - `dry_run`: changes nothing, but counts what would change.
+    - `secret`: opens the source. By default the store's `archive_secret`, or else its `secret`.
+    """
+
+    at: datetime | timedelta | None
+    bucket: str | None
+    prefix: str | None
+    into: str | None
+    replace: bool
+    dry_run: bool
+    secret: str | None
+
+
+def _restore(source: PathLike | None, options: RestoreOptions) -> str:
+    arguments: dict[str, Any] = {**options, "source": None if source is None else path_text(source)}
+    at = arguments.pop("at", None)
+    if isinstance(at, timedelta):
+        if at < timedelta(0):
+            raise InvalidArgument("restore: at is negative: a timedelta counts back from now")
+        at = datetime.now(UTC) - at
+    if isinstance(at, datetime) and at.tzinfo is not None:
+        arguments["at_ms"] = (at - datetime.fromtimestamp(0, UTC)) // timedelta(milliseconds=1)
+    elif at is not None:
+        raise InvalidArgument(f"restore: at is {at!r}: pass a datetime with its zone, or a timedelta")
+    return to_json(arguments)
+
+
 def _repair(bucket: str | None) -> str:
     return to_json({} if bucket is None else {"bucket": bucket})
 
@@ -304,20 +339,21 @@ class ClusterAdmin:
         """
         return self._store._start_task("repair", _repair(bucket))
 
-    def backup_file(self, path: PathLike) -> Task:
-        """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
+    def backup(self, target: PathLike, *, secret: str | None = None) -> Task:
+        """Backs up the whole cluster to a new directory or URL, while writes go on. Transactions are whole in it.
 
-        The task runs in this process, and ends if the store closes. The file appears when the task is done.
+        `secret` encrypts it: by default the store's `archive_secret`, or else its `secret`. The task runs in this
+        process, and ends if the store closes.
         """
-        return self._store._start_task("backup_file", to_json({"path": path_text(path)}))
+        return self._store._start_task("backup", to_json({"target": path_text(target), "secret": secret}))
 
-    def restore_file(self, path: PathLike, *, merge: bool = False) -> Task:
-        """Loads a file of `backup_file` into this cluster, which must have no keys.
+    def restore(self, source: PathLike | None = None, **options: Unpack[RestoreOptions]) -> Task:
+        """Loads a backup, or a point in time of an archive: by default that of the store.
 
-        With `merge`, the cluster may be in use: its keys keep their values, and its queues get the jobs of the file.
-        The task runs in this process. It refuses a truncated or damaged file before it changes anything.
+        See `RestoreOptions`. The task runs in this process, and its `detail` counts the changes. It refuses damaged
+        data before it changes anything.
         """
-        return self._store._start_task("restore_file", to_json({"path": path_text(path), "merge": merge}))
+        return self._store._start_task("restore", _restore(source, options))
 
     def wait_archived(self, timeout: Seconds | None = None) -> None:
         """Waits until the archive has all writes that were acknowledged before this call.
@@ -429,20 +465,21 @@ class AioClusterAdmin:
         """
         return await self._store._start_task("repair", _repair(bucket))
 
-    async def backup_file(self, path: PathLike) -> AioTask:
-        """Backs up the whole cluster to one file, while writes go on. Transactions are whole in it.
+    async def backup(self, target: PathLike, *, secret: str | None = None) -> AioTask:
+        """Backs up the whole cluster to a new directory or URL, while writes go on. Transactions are whole in it.
 
-        The task runs in this process, and ends if the store closes. The file appears when the task is done.
+        `secret` encrypts it: by default the store's `archive_secret`, or else its `secret`. The task runs in this
+        process, and ends if the store closes.
         """
-        return await self._store._start_task("backup_file", to_json({"path": path_text(path)}))
+        return await self._store._start_task("backup", to_json({"target": path_text(target), "secret": secret}))
 
-    async def restore_file(self, path: PathLike, *, merge: bool = False) -> AioTask:
-        """Loads a file of `backup_file` into this cluster, which must have no keys.
+    async def restore(self, source: PathLike | None = None, **options: Unpack[RestoreOptions]) -> AioTask:
+        """Loads a backup, or a point in time of an archive: by default that of the store.
 
-        With `merge`, the cluster may be in use: its keys keep their values, and its queues get the jobs of the file.
-        The task runs in this process. It refuses a truncated or damaged file before it changes anything.
+        See `RestoreOptions`. The task runs in this process, and its `detail` counts the changes. It refuses damaged
+        data before it changes anything.
         """
-        return await self._store._start_task("restore_file", to_json({"path": path_text(path), "merge": merge}))
+        return await self._store._start_task("restore", _restore(source, options))
 
     async def wait_archived(self, timeout: Seconds | None = None) -> None:
         """Waits until the archive has all writes that were acknowledged before this call.

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 import ringkeep
+import ringkeep.testing
 from conftest import TIMEOUT, Run
 
 PAGE = bytes(10_000)
@@ -54,9 +55,9 @@ def test_max_bytes_counts_earlier_values_and_those_of_a_backup(tmp_path: Path) -
         pages.put_many((str(number), PAGE) for number in range(2000))
         db.cluster.alter_bucket("pages", max_bytes=1_000_000)
         until(lambda: 900_000 < db.metrics()["cache_bytes"] == size(pages) <= 1_000_000)
-        db.cluster.backup_file(tmp_path / "backup").wait()
+        db.cluster.backup(tmp_path / "backup").wait()
     with ringkeep.open(timeout_ms=60_000) as db:
-        db.cluster.restore_file(tmp_path / "backup").wait()
+        db.cluster.restore(tmp_path / "backup").wait()
         until(lambda: 900_000 < db.metrics()["cache_bytes"] == size(db.bucket("pages")))
 
 
@@ -232,3 +233,14 @@ def test_a_scan_reads_each_large_value_only_a_few_times(run: Run, tmp_path: Path
         print(read() - before)
     """
     assert int(run(code, str(tmp_path), kind).stdout) < 25 * 400 * 250_000
+
+
+def test_all_leaders_make_room_for_a_large_value() -> None:
+    with ringkeep.testing.Cluster(3, n=3) as cluster:
+        db = cluster.client()
+        db.cluster.create_bucket("cache", max_bytes=1_000_000)
+        cache = db.bucket("cache")
+        cache.put_many((f"old:{number}", bytes(1_000)) for number in range(950))
+        cache["report"] = bytes(400_000)
+        until(lambda: "report" not in cache or cache.count(prefix="old:") < 650)
+        assert "report" in cache

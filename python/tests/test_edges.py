@@ -106,7 +106,7 @@ def test_a_url_is_refused_as_a_path(tmp_path: Path, monkeypatch: pytest.MonkeyPa
     monkeypatch.chdir(tmp_path)
     with ringkeep.open("data") as db:
         for url in ["s3://x/y", Path("s3://x/y"), "file:///x"]:
-            for call in [ringkeep.open, db.cluster.backup_file, lambda url: Cluster(1, path=url)]:
+            for call in [ringkeep.open, lambda url: Cluster(1, path=url)]:
                 with pytest.raises(errors.InvalidArgument, match="is a URL"):
                     call(url)
     assert [path.name for path in tmp_path.iterdir()] == ["data"]

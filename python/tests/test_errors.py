@@ -86,9 +86,9 @@ def test_a_missing_bucket_is_its_own_error(db: ringkeep.Node) -> None:
         (lambda db: db.cluster.leave(), "leave: .*last"),
         (lambda db: db.cluster.remove("nobody"), "remove: .*nobody"),
         (lambda db: db.cluster.remove(7), "remove: "),
-        (lambda db: db.cluster.backup_file(""), "backup_file: .*empty"),
-        (lambda db: db.cluster.backup_file(b"s3://x/y"), "backup_file: .*is a URL"),
-        (lambda db: db.cluster.backup_file(7), "path is int"),
+        (lambda db: db.cluster.backup(""), "backup: .*empty"),
+        (lambda db: db.cluster.backup(b"s3:/x/y"), "backup: .*is a URL"),
+        (lambda db: db.cluster.backup(7), "path is int"),
     ],
 )
 def test_an_operation_that_a_node_cannot_begin_is_refused_at_once(db: ringkeep.Node, call: object, says: str) -> None:

@@ -133,16 +133,12 @@ def test_a_script_catches_its_own_error() -> None:
             assert replies.readline().startswith(b"-ERR")
 
 
-def test_a_backup_passes_through_pipes_and_replaces_a_file(node: ringkeep.Node, tmp_path: Path) -> None:
+def test_a_backup_goes_to_a_relative_directory(node: ringkeep.Node, tmp_path: Path) -> None:
     node["key"] = b"\r\n\x1a"
-    piped = subprocess.run(command(node, "backup", "-"), capture_output=True, check=True, timeout=TIMEOUT).stdout
+    subprocess.run(command(node, "backup", "a b"), cwd=tmp_path, capture_output=True, check=True, timeout=TIMEOUT)
     del node["key"]
-    subprocess.run(command(node, "restore", "-"), input=piped, capture_output=True, check=True, timeout=TIMEOUT)
+    subprocess.run(command(node, "restore", "a b"), cwd=tmp_path, capture_output=True, check=True, timeout=TIMEOUT)
     assert node["key"] == b"\r\n\x1a"
-    file = tmp_path / "backup"
-    file.write_text("old")
-    subprocess.run(command(node, "backup", str(file)), capture_output=True, check=True, timeout=TIMEOUT)
-    assert file.read_bytes()[:8] == piped[:8]
 
 
 def test_the_program_runs_a_command_under_a_lock(node: ringkeep.Node) -> None:

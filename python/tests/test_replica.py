@@ -9,6 +9,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -378,46 +379,39 @@ def test_a_system_check_of_django_asks_for_the_line_in_wsgi_py(tmp_path: Path) -
     assert check() == ""
 
 
-def test_a_merged_backup_adds_its_jobs_to_a_queue_that_is_in_use(tmp_path: Path) -> None:
-    backup = tmp_path / "backup"
-    with ringkeep.open() as old:
-        queue = old.queue("mail", max_attempts=1)
+def test_a_restore_gives_a_queue_that_is_in_use_the_jobs_of_its_point(tmp_path: Path) -> None:
+    with ringkeep.open(tmp_path / "data", archive=(tmp_path / "archive").as_uri(), partitions=4) as db:
+        db.ready(TIMEOUT)
+        queue = db.queue("mail", max_attempts=1)
         for value in ("dead", "claimed", "waiting"):
             queue.push(value)
         queue.push("delayed", delay=3600)
         claims = [queue.claim(lease=600), queue.claim(lease=600)]
         assert claims[0] is not None
         claims[0].release()
-        old.cluster.backup_file(backup).wait()
-    with ringkeep.open() as new:
-        queue = new.queue("mail")
-        queue.push("new")
+        db.cluster.wait_archived()
+        at = datetime.now(UTC)
+        queue.push("later")
+        db.cluster.wait_archived()
         for _ in range(2):
-            new.cluster.restore_file(backup, merge=True).wait()
+            db.cluster.restore(at=at, replace=True).wait()
         values = []
         while job := queue.claim():
             with job:
                 values.append(job.value)
-        assert values == [b"claimed", b"waiting", b"new"]
+        assert values == [b"claimed", b"waiting"]
         assert [job.value for job in queue.dead()] == [b"dead"]
         assert (queue.stats().waiting, queue.stats().dead) == (1, 1)
 
 
-def test_a_merge_keeps_the_writes_that_an_eventual_bucket_gets_meanwhile(tmp_path: Path) -> None:
-    keys = [f"{number:04}" for number in range(2000)]
-    with ringkeep.open(kind="eventual") as old:
-        old.put_many(dict.fromkeys(keys, "old"))
-        old.cluster.backup_file(tmp_path / "backup").wait()
-    with ringkeep.open(kind="eventual", timeout_ms=60_000) as new:
-        task = new.cluster.restore_file(tmp_path / "backup", merge=True)
-        # Each write aims at the key that the merge reaches next.
-        for before, key in zip(keys[::2], keys[1::2]):
-            deadline = time.monotonic() + TIMEOUT
-            while before not in new:
-                assert time.monotonic() < deadline
-            new.put(key, "new")
-        task.wait()
-        assert set(new.get_many(keys[1::2]).values()) == {b"new"}
+@pytest.mark.skipif(sys.platform == "win32" or os.geteuid() != 0, reason="needs root")
+def test_files_that_root_creates_belong_to_the_owner_of_their_directory(tmp_path: Path) -> None:
+    os.chown(tmp_path, 65534, 65534)
+    for _ in range(2):
+        with ringkeep.open(tmp_path / "data", archive=(tmp_path / "archive").as_uri(), partitions=4) as db:
+            db.ready(TIMEOUT)
+            db.incr("runs")
+    assert [path for path in tmp_path.rglob("*") if path.lstat().st_uid != 65534] == []
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")

@@ -257,7 +257,7 @@ class Application:
         time.sleep(20)
         if self.client.call("status")["members"] != self.replicas:
             raise Failed("a job has become a member")
-        self.kubectl("exec killed-1 -- ringkeep backup /tmp/backup.jsonl --timeout 60s")
+        self.kubectl("exec killed-1 -- ringkeep backup /tmp/backup --timeout 60s")
         self.kubectl("delete pods killed-1 killed-2 --force")
         self.kubectl("wait --for jsonpath={.status.phase}=Failed --timeout 120s pod/patient")
         if "RINGKEEP_CONNECT" not in self.kubectl("logs patient"):

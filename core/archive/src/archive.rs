@@ -1,6 +1,7 @@
 //! An archive: reads and swaps its head. After each unclear answer it reads the head back, and looks for its write.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -42,6 +43,7 @@ pub struct Archive {
     pub(crate) memory_bytes: u64,
     secrets: Arc<Secrets>,
     known: Mutex<Option<StoredHead>>,
+    rewinds: AtomicU64,
     /// The result of the probe. Each write of the head holds this lock, so that a process does not race itself.
     conditions: tokio::sync::Mutex<Option<Conditions>>,
 }
@@ -60,6 +62,7 @@ impl Archive {
             memory_bytes,
             secrets: Arc::new(Secrets::new(secret)),
             known: Mutex::new(None),
+            rewinds: AtomicU64::new(0),
             conditions: tokio::sync::Mutex::new(None),
         })
     }
@@ -71,6 +74,7 @@ impl Archive {
             memory_bytes: self.memory_bytes,
             secrets: Arc::clone(&self.secrets),
             known: Mutex::new(None),
+            rewinds: AtomicU64::new(0),
             conditions: tokio::sync::Mutex::new(None),
         })
     }
@@ -99,6 +103,12 @@ impl Archive {
     pub fn known_head(&self) -> Option<Arc<Head>> {
         let known = self.known.lock();
         known.as_ref().map(|stored| Arc::clone(&stored.head))
+    }
+
+    /// How often a head was older than the one before it, because the objects were put back to an earlier state.
+    #[must_use]
+    pub fn rewinds(&self) -> u64 {
+        self.rewinds.load(Ordering::Relaxed)
     }
 
     /// Creates the archive with a new data key, unless it exists. Returns the head that it has then.
@@ -192,7 +202,7 @@ impl Archive {
     }
 
     /// Lets small requests time out within this time, so that one of them does not use up a close. Each that does
-    /// doubles it.
+    /// extends it by half.
     pub fn hurry(&self, limit: Duration) {
         self.requests.hurry(limit);
     }
@@ -330,8 +340,15 @@ impl Archive {
             let is_overtaken = before.is_none_or(|before| !Arc::ptr_eq(before, &known.head));
             is_overtaken && known.head.counter > stored.head.counter
         });
-        if !is_late {
-            *known = Some(stored);
+        if is_late {
+            return;
         }
+        if known
+            .as_ref()
+            .is_some_and(|known| known.head.counter > stored.head.counter)
+        {
+            self.rewinds.fetch_add(1, Ordering::Relaxed);
+        }
+        *known = Some(stored);
     }
 }

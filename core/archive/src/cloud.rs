@@ -12,6 +12,7 @@ mod tests;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -21,6 +22,7 @@ use object_store::{GetOptions, ObjectStore, ObjectStoreExt, PutMode, UpdateVersi
 use crate::{Condition, Object, ObjectVersion, Objects, Put};
 use address::{Address, Variables};
 use failure::Failure;
+use http::Connector;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, Result};
 
@@ -35,6 +37,7 @@ pub(crate) fn open(url: &str, env: &Env) -> Result<Arc<dyn Objects>> {
 struct Cloud {
     address: Address,
     store: Box<dyn ObjectStore>,
+    received: Arc<AtomicU64>,
 }
 
 impl fmt::Debug for Cloud {
@@ -47,8 +50,13 @@ impl fmt::Debug for Cloud {
 impl Cloud {
     fn open(url: &str, variables: &Variables, env: &Env) -> Result<Self> {
         let address = Address::parse(url)?;
-        let store = address.connect(variables, env)?;
-        Ok(Self { address, store })
+        let received = Arc::default();
+        let store = address.connect(variables, Connector::new(env, &received))?;
+        Ok(Self {
+            address,
+            store,
+            received,
+        })
     }
 
     fn path(&self, name: &str) -> Result<Path> {
@@ -82,6 +90,10 @@ impl Cloud {
 }
 
 impl Objects for Cloud {
+    fn received_bytes(&self) -> Option<u64> {
+        Some(self.received.load(Ordering::Relaxed))
+    }
+
     fn get<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<Option<Object>>> {
         Box::pin(async move {
             match self.download(&self.path(name)?, None).await {

@@ -312,14 +312,25 @@ pub(crate) async fn fetch(
     segment: Segment,
     range: Range<u64>,
 ) -> Result<Bytes> {
-    let name = segment.id.name();
-    let length = range.end - range.start;
-    match requests.get_range(&name, range).await? {
-        Some(bytes) if bytes.len() as u64 == length => Ok(bytes),
-        Some(_) => Err(damaged(&name, "it is truncated")),
-        None => Err(Error::corrupt(format!(
-            "the object {name} of the archive is missing: put it back. If you cannot, give a running cluster a \
-            new prefix, or restore an earlier point"
-        ))),
+    let spool = requests.spool.lock().upgrade();
+    if let Some(spool) = &spool
+        && let Some(bytes) = spool.read(segment.id, range.clone()).await
+    {
+        return Ok(bytes);
     }
+    let name = segment.id.name();
+    let bytes = match requests.get_range(&name, range.clone()).await? {
+        Some(bytes) if bytes.len() as u64 == range.end - range.start => bytes,
+        Some(_) => return Err(damaged(&name, "it is truncated")),
+        None => {
+            return Err(Error::corrupt(format!(
+                "the object {name} of the archive is missing: put it back, or restore an earlier point. A running \
+                cluster uploads its data again"
+            )));
+        }
+    };
+    if let Some(spool) = spool {
+        spool.write(segment.id, range.start, bytes.clone()).await;
+    }
+    Ok(bytes)
 }

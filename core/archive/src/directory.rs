@@ -22,7 +22,7 @@ use crate::{Condition, Object, ObjectVersion, Objects, Put};
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hex;
-use ringkeep_platform::files::{open_directory, path_of_url, rename, unlock};
+use ringkeep_platform::files::{inherit_owner, open_directory, path_of_url, rename, unlock};
 
 const LOCK: &str = "lock";
 /// A write polls for the lock, and breaks it after two seconds.
@@ -60,14 +60,18 @@ impl Directory {
             .as_deref()
             .and_then(path_of_url)
             .ok_or_else(refusal)?;
+        Ok(Self::at(root.to_owned(), env))
+    }
+
+    pub(crate) fn at(root: PathBuf, env: &Env) -> Self {
         let files = Files {
-            root: root.to_owned(),
+            root,
             was_present: AtomicBool::new(false),
         };
-        Ok(Self {
+        Self {
             env: env.clone(),
             files: Arc::new(files),
-        })
+        }
     }
 
     /// Runs blocking work on the file or directory with this name.
@@ -130,6 +134,7 @@ impl Objects for Directory {
             create_directories(parent(path))?;
             create_directories(parent(&draft))?;
             let file = File::create_new(&draft)?;
+            inherit_owner(&draft);
             let renamed =
                 write_synced(file, &bytes).and_then(|()| files.rename_if(&draft, path, &condition));
             if !matches!(renamed, Ok(true)) {
@@ -233,6 +238,7 @@ impl Lock {
             .create(true)
             .truncate(false)
             .open(path)?;
+        inherit_owner(path);
         for _ in 0..LOCK_POLLS_MAX {
             match file.try_lock() {
                 Ok(()) => return Ok(Some(Self(file))),
@@ -267,6 +273,7 @@ fn create_directories(path: &Path) -> io::Result<()> {
     }
     create_directories(parent(path))?;
     fs::create_dir_all(path)?;
+    inherit_owner(path);
     open_directory(parent(path))?.sync_all()
 }
 

@@ -85,6 +85,8 @@ pub struct Head {
     pub restore: Option<Restore>,
     /// Whether a recovery could not use the archive, and nobody has read all of it since.
     pub is_suspect: bool,
+    /// Whether it has only some shards of its buckets, as the writes that a member has set aside do.
+    pub is_partial: bool,
     /// Counts the writes of the head. `Archive` sets it.
     pub counter: u64,
     /// When the head was written, in Unix milliseconds. `Archive` sets it.

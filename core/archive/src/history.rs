@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 
 use crate::codec::damaged;
-use crate::cursor::{Cursor, fetch};
 use crate::envelope::open_copy;
 use crate::ledger::DAY_MS;
 use crate::probe::{SCRATCH, scratch_ms};
@@ -16,12 +15,12 @@ use crate::segment::{SEGMENTS, Segment, SegmentId};
 use crate::{Archive, Head};
 use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_base::env::BoxFuture;
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::{Error, Result};
 
 /// The directory of the copies.
 pub(crate) const HISTORY: &str = "history";
 /// The requests in flight for many small objects.
-const PARALLEL: usize = 16;
+pub(crate) const PARALLEL: usize = 16;
 
 /// One state of an archive.
 #[derive(Clone, Debug)]
@@ -185,7 +184,7 @@ impl Archive {
                     rfc3339_ms(at_ms),
                     rfc3339_ms(first.first_ms)
                 ),
-                None => "the archive has no complete point yet: wait until its cluster has written all data"
+                None => "the archive has no complete point yet: wait until its cluster has written all data, or repeat the backup"
                     .to_owned(),
             }))
         })
@@ -216,10 +215,10 @@ impl Archive {
             let mut verified = 0;
             while !pending.is_empty() {
                 let batch: Vec<Segment> = pending.values().take(PARALLEL).copied().collect();
-                if let Err(error) = self.verify_segments(&head, &batch).await {
-                    if error.kind() != ErrorKind::Corruption
-                        || !self.drop_expired(&mut copies).await?
-                    {
+                if let Some((_, error)) =
+                    self.damaged_among(&head, &batch).await?.into_iter().next()
+                {
+                    if !self.drop_expired(&mut copies).await? {
                         return Err(error);
                     }
                     // The collector has deleted some points meanwhile.
@@ -239,37 +238,6 @@ impl Archive {
         })
     }
 
-    /// Checks that some segments of the known head still exist: the oldest, and the next ones from `start` on.
-    /// Returns where to go on. A rule of the bucket may let objects expire.
-    ///
-    /// # Errors
-    /// `Corruption` for a missing or truncated segment, and errors of `Objects`.
-    pub fn check_some(&self, start: usize) -> BoxFuture<'_, Result<usize>> {
-        Box::pin(async move {
-            let Some(head) = self.known_head() else {
-                return Ok(0);
-            };
-            let next = head.segments().skip(1 + start).take(PARALLEL);
-            let mut reads = Vec::new();
-            for segment in head.segments().take(1).chain(next) {
-                let last_byte = segment.bytes.saturating_sub(1)..segment.bytes;
-                reads.push(fetch(&self.requests, *segment, last_byte));
-            }
-            let has_more = try_join_all(reads).await?.len() > PARALLEL;
-            Ok(if has_more { start + PARALLEL } else { 0 })
-        })
-    }
-
-    async fn verify_segments(&self, head: &Head, segments: &[Segment]) -> Result<()> {
-        let key = head.ledger.key()?;
-        let share = self.memory_bytes / PARALLEL as u64;
-        let mut checks = Vec::new();
-        for segment in segments {
-            checks.push(Cursor::new(&self.requests, key, vec![*segment], share).verify());
-        }
-        join_all(checks).await.into_iter().collect()
-    }
-
     /// Removes the copies that no longer exist, and returns whether there were any.
     async fn drop_expired(&self, copies: &mut Vec<CopyId>) -> Result<bool> {
         let count = copies.len();
@@ -282,7 +250,9 @@ impl Archive {
 
     async fn existing_head(&self) -> Result<Arc<Head>> {
         let head = self.read_head().await?;
-        head.ok_or_else(|| Error::invalid("there is no archive at this URL: check it"))
+        head.ok_or_else(|| {
+            Error::invalid("there is no archive or backup at this place: check its URL or path")
+        })
     }
 
     /// The copies, oldest first.

@@ -39,6 +39,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     out.number(head.next_bucket);
     out.number(head.uses_redis);
     out.number(head.is_suspect);
+    out.number(head.is_partial);
     out.count(head.unfinished_restores.len());
     for backup in &head.unfinished_restores {
         out.number(*backup);
@@ -84,6 +85,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         next_bucket: input.number()?,
         uses_redis: input.flag()?,
         is_suspect: input.flag()?,
+        is_partial: input.flag()?,
         unfinished_restores: BTreeSet::from_iter(input.list(Decoder::number)?),
         lost: BTreeSet::from_iter(input.list(|input| input.number().map(PartitionId))?),
         topology: input.bytes()?,

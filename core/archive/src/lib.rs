@@ -25,9 +25,11 @@ mod objects;
 mod probe;
 mod reader;
 mod requests;
+mod scrub;
 mod seal;
 mod segment;
 mod set_aside;
+mod spool;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -38,8 +40,10 @@ pub use history::{Point, Span};
 pub use ledger::Ledger;
 #[doc(hidden)]
 pub use memory::{MemoryObjects, ObjectCounts, ObjectFaults};
-pub use objects::{Condition, Object, ObjectVersion, Objects, Put, open_objects};
+pub use objects::{Condition, Object, ObjectVersion, Objects, Put, open_directory, open_objects};
 pub use reader::{Item, Reader};
 pub use requests::Traffic;
+pub use scrub::{Damage, Scrub};
 pub use set_aside::set_aside_url;
+pub use spool::Spool;
 pub use writer::{Change, Content, RunWriter};

@@ -2,6 +2,7 @@
 
 use std::fmt::Debug;
 use std::ops::Range;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -73,6 +74,20 @@ pub trait Objects: Send + Sync + Debug + 'static {
     fn list<'a>(&'a self, directory: &'a str) -> BoxFuture<'a, Result<Vec<String>>>;
     /// Deletes an object, if it exists.
     fn delete<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Result<()>>;
+    /// The bytes of parts that have arrived so far, including those of unfinished reads. `None` if the objects are on
+    /// this machine.
+    fn received_bytes(&self) -> Option<u64> {
+        None
+    }
+}
+
+/// Opens the objects in a directory. Reads nothing.
+///
+/// # Errors
+/// `Io` if the path is relative, and the working directory is gone.
+pub fn open_directory(path: &Path, env: &Env) -> Result<Arc<dyn Objects>> {
+    let root = std::path::absolute(path).map_err(|error| Error::io(path.display(), error))?;
+    Ok(Arc::new(Directory::at(root, env)))
 }
 
 /// Opens the objects below a URL: `file://`, `s3://`, `gs://` or `az://`. Sends no request.

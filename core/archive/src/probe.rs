@@ -6,8 +6,8 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 
 use crate::requests::{ATTEMPTS, RETRY, Requests, is_passing, keeps_refusing};
-use crate::{Condition, Object, ObjectVersion, Put};
-use ringkeep_base::env::Env;
+use crate::{Archive, Condition, Object, ObjectVersion, Put};
+use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, Result};
 
 /// The directory of short-lived objects. The collector deletes those that a crash has left.
@@ -34,6 +34,67 @@ pub(crate) fn scratch_ms(name: &str) -> Option<u64> {
     let (unix_ms, random) = stem.split_once('-')?;
     u64::from_str_radix(random, 16).ok()?;
     unix_ms.parse().ok()
+}
+
+impl Archive {
+    /// Tries each kind of request that an archive needs, on objects of its own. Returns their names and results. It ends
+    /// early if an object cannot be written.
+    pub fn check(&self) -> BoxFuture<'_, Vec<(&'static str, Result<()>)>> {
+        Box::pin(async move {
+            let requests = &self.requests;
+            let name = &scratch_name(&requests.env);
+            let content = Bytes::from_static(b"a trial of Ringkeep");
+            let written = requests.put_new(name, content.clone()).await;
+            if written.is_err() {
+                return vec![("write", written)];
+            }
+            let read = requests.get(name).await;
+            let read = read.map(|object| object.is_some_and(|object| object.bytes == content));
+            let part = requests.get_range(name, 2..7).await;
+            let part = part.map(|part| part == Some(content.slice(2..7)));
+            let listed = requests
+                .list(SCRATCH)
+                .await
+                .map(|names| names.contains(name));
+            let deleted = async {
+                requests.delete(name).await?;
+                Ok(requests.get(name).await?.is_none())
+            };
+            vec![
+                ("write", written),
+                (
+                    "read",
+                    expect(read, "does not return the object that was written"),
+                ),
+                (
+                    "read a part",
+                    expect(part, "returns other bytes than those of the range"),
+                ),
+                (
+                    "list",
+                    expect(listed, "does not list the object that was written"),
+                ),
+                (
+                    "delete",
+                    expect(deleted.await, "still has the object that was deleted"),
+                ),
+                ("conditional writes", probe(requests).await.map(drop)),
+                (
+                    "open the archive, if there is one",
+                    self.read_head().await.map(drop),
+                ),
+            ]
+        })
+    }
+}
+
+fn expect(holds: Result<bool>, fault: &str) -> Result<()> {
+    if holds? {
+        return Ok(());
+    }
+    Err(Error::invalid(format!(
+        "the server {fault}: use another one"
+    )))
 }
 
 /// Fails with `InvalidArgument` if the server stores a write whose condition does not hold.

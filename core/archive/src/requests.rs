@@ -1,14 +1,14 @@
 //! Requests to object storage with time limits, a few repetitions, and counters.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use crate::envelope::HEAD;
-use crate::{Condition, Object, Objects, Put};
+use crate::{Condition, Object, Objects, Put, Spool};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::{BoxFuture, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
@@ -20,12 +20,14 @@ pub(crate) const RETRY: Backoff = Backoff::from_ms(100, 1_000);
 /// The time limit of a small request.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a request without an answer looks at its time limit, which may have changed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// The shortest time limit in a hurry.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
 /// A transfer gets further time, as if all that run shared a link of this speed.
 const BYTES_PER_MS_MIN: u64 = 128;
 /// Each request that runs out of time halves that speed, at most this often. Each quick transfer doubles it.
 const SLOWDOWNS_MAX: u32 = 3;
-/// The size that the time limit assumes for a whole object.
+/// The size that the time limit assumes for a whole object, unless in a hurry.
 const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -53,6 +55,7 @@ pub(crate) struct Requests {
     in_flight: AtomicU64,
     /// Whether the server accepts an entity tag in a condition only without its quotes. The probe finds that out.
     pub(crate) strips_quotes: AtomicBool,
+    pub(crate) spool: Mutex<Weak<Spool>>,
 }
 
 /// The lessons from earlier requests.
@@ -121,12 +124,13 @@ impl Requests {
             }),
             in_flight: AtomicU64::new(0),
             strips_quotes: AtomicBool::new(false),
+            spool: Mutex::default(),
         }
     }
 
     pub(crate) fn hurry(&self, limit: Duration) {
         let mut link = self.link.lock();
-        link.patience = limit.clamp(LOOK_INTERVAL, TIMEOUT);
+        link.patience = limit.clamp(PATIENCE_MIN, TIMEOUT);
         // They may date from an outage.
         link.slowdowns = 0;
     }
@@ -140,7 +144,11 @@ impl Requests {
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Object>> {
-        let size = Size::Small(OBJECT_BYTES);
+        let size = Size::Small(if self.link.lock().patience < TIMEOUT {
+            0
+        } else {
+            OBJECT_BYTES
+        });
         let object = self.repeat(name, size, || self.objects.get(name)).await?;
         self.count_download(object.as_ref().map(|object| &object.bytes));
         Ok(object)
@@ -246,8 +254,16 @@ impl Requests {
         };
         let is_transfer = matches!(size, Size::Transfer(_));
         let began = self.env.now();
+        let mut moved = began;
+        let mut received = self.objects.received_bytes();
         loop {
             let answer = self.env.deadline(LOOK_INTERVAL).limit(&mut request).await;
+            // A transfer that hangs beside others times out once those have ended.
+            if is_transfer
+                && std::mem::replace(&mut received, self.objects.received_bytes()) != received
+            {
+                moved = self.env.now();
+            }
             let waited = self.env.now().saturating_duration_since(began);
             shared_bytes = shared_bytes.max(self.in_flight.load(Ordering::Relaxed));
             let mut link = self.link.lock();
@@ -263,10 +279,10 @@ impl Requests {
                 Size::Transfer(_) => link.patience + link.transfer_time(shared_bytes),
                 Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
-            if waited >= limit {
+            if self.env.now().saturating_duration_since(moved) >= limit {
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + 1);
                 // In a hurry, the next attempt gets more time: the server may just be slow.
-                link.patience = TIMEOUT.min(2 * link.patience);
+                link.patience = TIMEOUT.min(link.patience * 3 / 2);
                 let seconds = limit.as_secs();
                 let message = format!("the archive did not answer for {name} within {seconds} s");
                 let error = Error::new(ErrorKind::Timeout, message);

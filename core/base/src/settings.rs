@@ -160,6 +160,8 @@ define_settings! {
         archive_interval_ms: u64 = 5_000, 20..=TIMEOUT_MS_MAX;
         /// How far back in time the archive reaches. It stores all changes of this time, about three times.
         archive_keep_ms: u64 = 604_800_000, 0..=3_650 * TIMEOUT_MS_MAX;
+        /// The cluster reads all segments of its archive once within this time, and uploads damaged ones again.
+        archive_scrub_ms: u64 = 86_400_000, 1_000..=3_650 * TIMEOUT_MS_MAX;
         /// Scales the waits before missing members are declared dead: 4/9 of it with evidence that their processes are
         /// gone, and 40/3 of it without. A shorter time recovers sooner, but may replace members that only pause.
         archive_silence_ms: u64 = 45_000, 300..=TIMEOUT_MS_MAX;

@@ -139,7 +139,7 @@ impl Call {
     #[must_use]
     pub fn values(&self) -> &[Bytes] {
         match self.command {
-            Command::Push | Command::Put | Command::Fill | Command::Restore | Command::Merge => {
+            Command::Push | Command::Put | Command::Fill | Command::Restore | Command::Revert => {
                 self.arguments.get(1..2).unwrap_or_default()
             }
             Command::Set
@@ -179,7 +179,7 @@ impl Call {
             RateLimit | Push | Claim | Extend | Finish | QueueStats | DeadJobs | Revive
         ) || matches!(
             self.command,
-            Command::ExtensionRead | Command::ExtensionWrite | Command::Merge | Command::Collect
+            Command::ExtensionRead | Command::ExtensionWrite | Command::Revert | Command::Collect
         ) || matches!(self.command, Command::DeleteQueue | Command::Discard)
     }
 
@@ -207,10 +207,10 @@ impl Call {
             )));
         }
         let is_allowed = |key: &Bytes| {
-            use Command::{Acquire, Collect, Merge, Release, Renew, Restore};
+            use Command::{Acquire, Collect, Release, Renew, Restore, Revert};
             matches!(
                 self.command,
-                Restore | Merge | Acquire | Renew | Release | Collect
+                Restore | Revert | Acquire | Renew | Release | Collect
             ) && is_inner_key(key)
         };
         for key in self.keys() {

@@ -2,7 +2,7 @@
 
 use super::call::{Call, number};
 use super::collections::{release_pages, type_name};
-use super::packed::{Inner, unpack};
+use super::packed::unpack;
 use super::reply::{Done, Reply, Stop};
 use super::view::View;
 use ringkeep_base::error::Error;
@@ -104,27 +104,6 @@ pub(crate) fn discard(view: &mut dyn View, call: &Call) -> Done {
         Some((last, _)) if records.len() == limit => Reply::Bulk([last, &[0][..]].concat().into()),
         _ => Reply::Null,
     })
-}
-
-/// Unless the record belongs to a queue, the reply is 1 if the key has the value of the backup afterwards.
-pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
-    let key = call.key();
-    if [
-        Inner::Queue,
-        Inner::Job,
-        Inner::Timer,
-        Inner::Lease,
-        Inner::Dead,
-    ]
-    .iter()
-    .any(|kind| kind.has(key))
-    {
-        return super::queues::merge(view, call);
-    }
-    match view.get(key)? {
-        Some(found) => Ok(Reply::Integer((found.value == call.argument(1)).into())),
-        None => restore(view, call).map(|_| Reply::Integer(1)),
-    }
 }
 
 /// The leader does the work of `Cancel` and `Measure` after the commands of their transaction.

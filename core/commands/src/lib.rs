@@ -17,6 +17,7 @@ mod packed;
 mod queues;
 mod rate;
 mod reply;
+pub mod revert;
 mod strings;
 mod table;
 mod view;

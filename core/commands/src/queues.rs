@@ -693,14 +693,11 @@ pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
     Ok(Reply::count(deleted))
 }
 
-/// Adds a record from the backup of another queue with this name. A job keeps its id, so a repetition finds it. The mark
-/// of a dead job comes before the job. Counts, timers and leases belong to the other queue, and are left out.
-pub(crate) fn merge(view: &mut dyn View, call: &Call) -> Done {
+/// Adds a job of a backup, or the mark of a dead one, which must come before its job. A job keeps its id, so a
+/// repetition finds it.
+pub(crate) fn restore_job(view: &mut dyn View, call: &Call) -> Done {
     let key = call.key();
     let value = call.argument(1);
-    if !Inner::Job.has(key) && !Inner::Dead.has(key) {
-        return Ok(Reply::Ok);
-    }
     let Some(name) = inner::name(key) else {
         return Ok(Reply::Ok);
     };

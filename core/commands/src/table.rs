@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::call::{Call, number};
 use super::reply::Done;
 use super::view::View;
-use super::{expiry, keys, lines, locks, queues, rate, strings};
+use super::{expiry, keys, lines, locks, queues, rate, revert, strings};
 
 /// The properties of a command.
 #[derive(Debug)]
@@ -229,7 +229,7 @@ table! {
     Type("type", 2, First, Read, keys::type_of),
     /// Deletes keys.
     Unlink("unlink", -2, All, Write, keys::del),
-    /// Writes a value from a backup, which may be an inner record.
+    /// Writes any record while its shard is loaded from the archive.
     Restore("restore", 3, First, Write, keys::restore),
     /// Fetches the signals for the waiters of a store. As the only command of its request, it waits for some.
     Poll("poll", 2, None, Read, lines::poll),
@@ -273,8 +273,8 @@ table! {
     /// Frees pages of an anchor that no key has, at most as many as the packed number says. The reply is 1 if
     /// more may be left.
     Collect("collect", 3, First, Write, keys::extension),
-    /// Like `Restore`, but a key that exists keeps its value, and a job is added to its queue.
-    Merge("merge", 3, First, Write, keys::merge),
+    /// Gives a key its state in a backup, while the shard serves. See `Revert`.
+    Revert("revert", 4, First, Write, revert::run),
     /// Deletes some jobs of a queue, and the queue with the last of them.
     DeleteQueue("deletequeue", 2, First, Write, queues::delete),
     /// Stores a computed value, unless its key was written or deleted meanwhile.

@@ -57,6 +57,14 @@ pub trait View {
     /// `InvalidArgument` if the transaction reads too much, and errors of the disk.
     fn get(&mut self, key: &Bytes) -> Result<Option<FoundValue>>;
 
+    /// Whether a key is a lock that somebody holds.
+    ///
+    /// # Errors
+    /// The same as for `get`.
+    fn is_held(&mut self, _key: &Bytes) -> Result<bool> {
+        Ok(false)
+    }
+
     /// Returns the first keys with `from <= key < to` and their values, at most `limit`.
     ///
     /// # Errors
@@ -149,8 +157,6 @@ pub struct ShardRules<'a> {
     pub colocated: bool,
     /// Whether the bucket allows scripts.
     pub scripts: bool,
-    /// Whether a restore has not finished, so that records may be missing.
-    pub is_restoring: bool,
     /// The most bytes of a key.
     pub key_bytes_max: usize,
     /// The most memory of a script's interpreter, and the most bytes that it may copy out of it.

@@ -51,10 +51,10 @@ pub enum TopologyChange {
     ReportLoss(BTreeSet<PartitionId>),
     /// Ends the report of lost data.
     AcceptLoss,
-    /// Begins a restore of the backup that this number identifies. Later versions exceed the time.
+    /// Begins the restore with this id. Later versions exceed the time.
     BeginRestore(u64, Time),
-    /// Begins a further attempt of such a restore, and fails if it has ended.
-    RepeatRestore(u64, Time),
+    /// Lets such a restore go on after a pause, and fails if it has ended.
+    ResumeRestore(u64, Time),
     /// Ends such restores, or gives them up.
     EndRestores(BTreeSet<u64>, Time),
     /// Gives a cluster that is opening the buckets of its archive.
@@ -174,13 +174,13 @@ impl TopologyChange {
             Self::AcceptLoss if topology.lost.is_empty() => Ok(None),
             Self::AcceptLoss => Ok(Some(topology.next().with_loss_accepted())),
             Self::BeginRestore(backup, _) if topology.restoring.contains(backup) => Ok(None),
-            Self::RepeatRestore(backup, _) if !topology.restoring.contains(backup) => {
+            Self::ResumeRestore(backup, _) if !topology.restoring.contains(backup) => {
                 Err(Error::invalid(
-                    "this restore has ended or was given up, so the cluster may have newer keys: see \"ringkeep status\"",
+                    "this restore was given up, or another one has taken its place: see \"ringkeep status\"",
                 ))
             }
-            Self::RepeatRestore(_, floor) if topology.version_floor >= *floor => Ok(None),
-            Self::BeginRestore(backup, floor) | Self::RepeatRestore(backup, floor) => topology
+            Self::ResumeRestore(_, floor) if topology.version_floor >= *floor => Ok(None),
+            Self::BeginRestore(backup, floor) | Self::ResumeRestore(backup, floor) => topology
                 .next()
                 .with_restore_begun(*backup, *floor)
                 .map(Some),

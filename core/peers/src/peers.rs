@@ -540,11 +540,13 @@ impl Peers {
         let Some(Member { address, circuit }) = self.member(node) else {
             return;
         };
+        let mut is_sent = self.pool.is_open(&address);
         loop {
             let began = self.nanos();
             self.env.sleep(PROBE_AFTER).await;
             // Without a connection, the request has not been sent yet. The dial has its own timeout.
-            if circuit.has_answered_since(began) || !self.pool.is_open(&address) {
+            is_sent |= self.pool.is_open(&address);
+            if circuit.has_answered_since(began) || !is_sent {
                 continue;
             }
             drop(self.probe(node, WRITE_LATE_MAX));

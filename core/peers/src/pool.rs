@@ -301,7 +301,11 @@ impl Pool {
     /// Reports the end of a connection to `lost`.
     fn watch(&self, address: String, connection: Arc<Connection>) {
         let lost = Arc::clone(&self.lost);
+        let backs_off = self.transport.backs_off();
         self.env.spawn(async move {
+            if backs_off {
+                connection.retire_if_silent().await;
+            }
             connection.closed().await;
             lost.addresses.lock().insert(address);
             lost.added.notify_one();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::arguments::index;
 use super::page::{Page, Place, Reader, SLOTS_MAX, Slot, damaged, is_full};
-use ringkeep_base::error::{Error, ErrorKind, Result};
+use ringkeep_base::error::Result;
 use ringkeep_commands::collections::Pages;
 use ringkeep_commands::{Expiry, View};
 
@@ -53,15 +53,12 @@ pub(crate) struct Pager {
     cache: BTreeMap<u64, Cached>,
     /// The roots of large subtrees that were removed. They are freed later.
     detached: Vec<u64>,
-    /// Whether a page that is missing may still arrive.
-    is_restoring: bool,
 }
 
 impl Pager {
-    pub(crate) fn new(pages: Option<Pages>, last: u64, is_restoring: bool) -> Self {
+    pub(crate) fn new(pages: Option<Pages>, last: u64) -> Self {
         Self {
             pages,
-            is_restoring,
             // A damaged head must not make `allocate` overflow.
             last: last.min(1 << 62),
             ..Self::default()
@@ -80,7 +77,7 @@ impl Pager {
             Some(Cached::Read(page) | Cached::Changed(page)) => page.clone(),
             _ => {
                 let key = self.pages.as_ref().ok_or_else(damaged)?.page(slot.child)?;
-                let found = view.get(&key)?.ok_or_else(|| self.missing())?;
+                let found = view.get(&key)?.ok_or_else(damaged)?;
                 let page = Page::decode(&mut Reader::new(&found.value))?;
                 if keeps {
                     self.cache.insert(slot.child, Cached::Read(page.clone()));
@@ -94,16 +91,6 @@ impl Pager {
         } else {
             Err(damaged())
         }
-    }
-
-    /// The error for a page that has no record.
-    fn missing(&self) -> Error {
-        if !self.is_restoring {
-            return damaged();
-        }
-        let text =
-            "the collection has not been restored completely yet: try again after the restore";
-        Error::new(ErrorKind::QuorumUnavailable, text)
     }
 
     fn allocate(&mut self) -> u64 {

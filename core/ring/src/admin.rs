@@ -1,8 +1,6 @@
 //! Admin operations. Their names and JSON arguments are the same in every language, and in requests to
 //! members.
 
-use std::path::PathBuf;
-
 use crate::{BucketChanges, BucketSettings, Location};
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::settings::Secret;
@@ -77,62 +75,94 @@ pub enum AdminOperation {
         #[serde(default)]
         force: bool,
     },
-    /// Reads the whole cluster into one file. The task runs in the process that starts it.
-    BackupFile {
-        /// The file, or `-` for standard output.
-        path: PathBuf,
-    },
-    /// Loads such a file into an empty cluster. The task runs in the process that starts it.
-    RestoreFile {
-        /// The file, or `-` for standard input.
-        path: PathBuf,
-        /// Allows a cluster that is in use. Its keys keep their values.
-        #[serde(default)]
-        merge: bool,
-    },
-    /// Loads a point in time of an archive in the same way.
-    RestoreArchive(RestoreArchive),
+    /// Reads the whole cluster into an archive with one point. The task runs in the process that starts it.
+    Backup(BackupOptions),
+    /// Loads a backup, or a point in time of an archive. The task runs in the process that starts it.
+    Restore(RestoreOptions),
     /// Waits until the archive has all writes that were acknowledged before.
     WaitArchived {},
     /// The members' part of a restore: they note that it has begun or ended, and issue later versions than
     /// the old cluster.
     Restoring {
-        /// Identifies the file or the point in time.
-        checksum: u64,
-        /// How far the restore is.
+        /// Identifies the restore.
+        id: RestoreId,
+        /// How far it is.
         step: RestoreStep,
-        /// When the backup was taken, in Unix milliseconds.
-        taken_ms: u64,
+        /// When another cluster has written the data, in Unix milliseconds. `None` if it is this cluster's own.
+        taken_ms: Option<u64>,
     },
+}
+
+/// Identifies one run of a restore. The upper half stands for the keys that it writes, and the lower half is random.
+pub type RestoreId = u64;
+
+/// Whether two restores write the same keys. The later one then takes the place of the earlier one.
+pub(crate) fn have_same_keys(one: RestoreId, other: RestoreId) -> bool {
+    one >> u32::BITS == other >> u32::BITS
 }
 
 /// The step of which a restore tells the members.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RestoreStep {
-    /// Its first attempt begins.
+    /// It begins.
     Begin,
-    /// A further attempt begins. The voters refuse it if the restore has ended.
-    Repeat,
+    /// It goes on after a pause. The voters refuse that if it was given up or replaced.
+    Resume,
     /// All its keys are loaded.
     End,
 }
 
-/// The arguments of a restore from an archive.
+/// The arguments of a backup.
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct RestoreArchive {
-    /// The archive, as in the setting `archive`.
-    pub url: String,
-    /// The secret that encrypts it.
+pub struct BackupOptions {
+    /// A directory, or a URL as in the setting `archive`. It must have no archive or backup yet.
+    pub target: String,
+    /// Encrypts the backup. By default, the store's `archive_secret`, or else its `secret`.
+    pub secret: Option<Secret>,
+}
+
+/// The arguments of a restore.
+#[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RestoreOptions {
+    /// The directory or the URL of a backup or an archive. By default, the store's setting `archive`.
+    pub source: Option<String>,
+    /// The secret that encrypts it. The default is that of a backup.
     pub secret: Option<Secret>,
     /// Loads the last point at or before this time, in Unix milliseconds. `None` loads the newest.
     pub at_ms: Option<u64>,
-    /// Loads only this bucket. The others may then have keys.
+    /// Loads only this bucket. With `prefix` or `into`, the default is the default bucket.
     pub bucket: Option<String>,
-    /// Allows buckets that are in use. Their keys keep their values.
-    #[serde(default)]
-    pub merge: bool,
+    /// Loads only the keys and queues whose names begin with this.
+    pub prefix: Option<String>,
+    /// Loads the bucket under this name.
+    pub into: Option<String>,
+    /// Makes the keys and queues equal to the point. Otherwise there must be none.
+    pub replace: bool,
+    /// Changes nothing, but counts what would change.
+    pub dry_run: bool,
+}
+
+impl BackupOptions {
+    /// A backup to this directory or URL, with the default secret.
+    pub fn new(target: impl Into<String>) -> Self {
+        Self {
+            target: target.into(),
+            secret: None,
+        }
+    }
+}
+
+impl RestoreOptions {
+    /// A restore of the newest point in this directory or URL, with all its buckets.
+    pub fn new(source: impl Into<String>) -> Self {
+        Self {
+            source: Some(source.into()),
+            ..Self::default()
+        }
+    }
 }
 
 impl AdminOperation {
@@ -162,9 +192,8 @@ impl AdminOperation {
             Self::Leave { .. } => "leave",
             Self::Remove { .. } => "remove",
             Self::PlanRemoval { .. } => "plan_removal",
-            Self::BackupFile { .. } => "backup_file",
-            Self::RestoreFile { .. } => "restore_file",
-            Self::RestoreArchive(_) => "restore_archive",
+            Self::Backup(_) => "backup",
+            Self::Restore(_) => "restore",
             Self::WaitArchived {} => "wait_archived",
             Self::Restoring { .. } => "restoring",
         }
@@ -199,12 +228,10 @@ impl AdminOperation {
             Self::Leave { node_id: None } => Err(Error::invalid(
                 "a client is not a member: call leave in the process of the node that should leave",
             )),
-            Self::BackupFile { .. } | Self::RestoreFile { .. } | Self::RestoreArchive(_) => {
-                Err(Error::invalid(format!(
-                    "{} runs only in the process that starts it",
-                    self.kind()
-                )))
-            }
+            Self::Backup(_) | Self::Restore(_) => Err(Error::invalid(format!(
+                "{} runs only in the process that starts it",
+                self.kind()
+            ))),
             _ => Ok(()),
         }
     }

@@ -29,7 +29,7 @@ pub mod versions;
 pub mod voters;
 mod waiver;
 
-pub use admin::{AdminOperation, RestoreArchive, RestoreStep};
+pub use admin::{AdminOperation, BackupOptions, RestoreId, RestoreOptions, RestoreStep};
 pub use bucket::{BucketChanges, BucketSettings, Kind, Replicas, Resolver};
 pub use hash::{partition, token};
 pub use inheritance::Inheritance;

@@ -9,6 +9,7 @@ use super::placement::Placement;
 use super::shard::ShardId;
 use super::topology::{RESTORES_MAX, Topology};
 use super::{BucketSettings, Replicas};
+use crate::admin::{RestoreId, have_same_keys};
 use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, Error, NodeNumber, PartitionId, Result};
 
@@ -56,25 +57,26 @@ impl NextEpoch {
         }
     }
 
-    /// Returns the next epoch, in which the restore of a backup has begun.
+    /// Returns the next epoch, in which a restore has begun. It takes the place of one that writes the same keys.
     ///
     /// # Errors
     /// `InvalidArgument` if too many are unfinished.
-    pub fn with_restore_begun(mut self, backup: u64, floor: Time) -> Result<Topology> {
-        if self.restoring.len() >= RESTORES_MAX && !self.restoring.contains(&backup) {
+    pub fn with_restore_begun(mut self, id: RestoreId, floor: Time) -> Result<Topology> {
+        self.restoring.retain(|other| !have_same_keys(id, *other));
+        if self.restoring.len() >= RESTORES_MAX {
             return Err(Error::invalid(format!(
                 "{RESTORES_MAX} restores have not finished: give them up with \"ringkeep repair\""
             )));
         }
-        self.restoring.insert(backup);
+        self.restoring.insert(id);
         self.version_floor = self.version_floor.max(floor);
         Ok(self.0)
     }
 
-    /// Returns the next epoch, in which the restores of these backups have ended or are given up.
+    /// Returns the next epoch, in which these restores have ended or are given up.
     #[must_use]
-    pub fn with_restores_ended(mut self, backups: &BTreeSet<u64>, floor: Time) -> Topology {
-        self.restoring.retain(|backup| !backups.contains(backup));
+    pub fn with_restores_ended(mut self, ids: &BTreeSet<RestoreId>, floor: Time) -> Topology {
+        self.restoring.retain(|id| !ids.contains(id));
         self.version_floor = self.version_floor.max(floor);
         self.0
     }

@@ -152,7 +152,7 @@ pub struct Topology {
     /// Partitions that a removal has left without owners, or with too few that have kept their data. Empty again once an
     /// operator has accepted the loss.
     pub lost: BTreeSet<PartitionId>,
-    /// Identifies the backups of the restores that have begun but not ended. Some of their keys may be missing.
+    /// Identifies the restores that have begun but not ended. Some of their keys may be missing.
     pub restoring: BTreeSet<u64>,
     /// Whether the cluster has still to load its archive. It serves no application until then.
     pub opening: bool,

@@ -17,11 +17,11 @@ pub use ringkeep_ring::{
 };
 pub use ringkeep_store::remote::Client;
 pub use ringkeep_store::{
-    AdminOperation, Bucket, Cached, Change, Claim, ClusterEvent, ClusterEvents, Condition, Context,
-    DeadJob, Entry, EventsRequest, Explanation, Jobs, Lock, MemberInfo, Message, Mirror,
-    MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt, RestoreArchive, Scan,
-    ScanItem, ScanOptions, Status, Store, Subscription, Task, TaskId, Transaction, Ttl, Value,
-    Version, Watch, WatchOptions, WriteOptions,
+    AdminOperation, BackupOptions, Bucket, Cached, Change, Claim, ClusterEvent, ClusterEvents,
+    Condition, Context, DeadJob, Entry, EventsRequest, Explanation, Jobs, Lock, MemberInfo,
+    Message, Mirror, MirrorOptions, Queue, QueueStats, RateLimit, ReadOptions, Receipt,
+    RestoreOptions, Scan, ScanItem, ScanOptions, Status, Store, Subscription, Task, TaskId,
+    Transaction, Ttl, Value, Version, Watch, WatchOptions, WriteOptions,
 };
 
 /// Runs the samples of the guide for Rust as documentation tests.

@@ -59,7 +59,7 @@ pub use ringkeep_peers::{
     AdminOperation, ClusterEvent, EventsPage, EventsRequest, Explanation, HeldRecord, ReadAnswer,
     ReplicaInfo, TaskId, TaskReport,
 };
-pub use ringkeep_ring::RestoreArchive;
+pub use ringkeep_ring::{BackupOptions, RestoreOptions};
 pub use scan::{Scan, ScanItem};
 pub use strong::{Append, Incr, Touch, Update};
 pub use task::Task;

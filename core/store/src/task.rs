@@ -35,11 +35,6 @@ impl Progress {
             report.detail = detail;
         });
     }
-
-    /// Whether the task has ended, so that its threads should stop.
-    pub(crate) fn has_ended(&self) -> bool {
-        self.0.look(|report| report.outcome.is_some())
-    }
 }
 
 /// Ends a task as `Closed` if its future is dropped.
@@ -192,9 +187,8 @@ fn name_of(watch: &TaskWatch) -> &'static str {
         "drop_bucket" => "drop_bucket",
         "leave" => "leave",
         "remove" => "remove",
-        "backup_file" => "backup_file",
-        "restore_file" => "restore_file",
-        "restore_archive" => "restore_archive",
+        "backup" => "backup",
+        "restore" => "restore",
         "wait_archived" => "wait_archived",
         _ => "task",
     })
@@ -213,10 +207,8 @@ impl Store {
     #[must_use]
     pub fn start_task(&self, operation: AdminOperation) -> BoxFuture<'static, Result<Task>> {
         match &operation {
-            AdminOperation::BackupFile { path } => return self.backup_file(path),
-            AdminOperation::RestoreFile { path, merge: false } => return self.restore_file(path),
-            AdminOperation::RestoreFile { path, merge: true } => return self.merge_file(path),
-            AdminOperation::RestoreArchive(wanted) => return self.restore_archive(wanted.clone()),
+            AdminOperation::Backup(options) => return self.backup(options.clone()),
+            AdminOperation::Restore(options) => return self.restore(options.clone()),
             _ => {}
         }
         let store = Arc::clone(&self.0);

@@ -290,6 +290,11 @@ impl View for ShardView<'_> {
         Ok(self.record(key)?.map(Record::into_found))
     }
 
+    fn is_held(&mut self, key: &Bytes) -> Result<bool> {
+        let expiry = self.record(key)?.and_then(|record| record.expiry);
+        Ok(expiry.is_some_and(|expiry| expiry.countdown.is_some()))
+    }
+
     fn range(
         &mut self,
         from: &Bytes,

@@ -90,9 +90,8 @@ mod tests {
     fn a_node_starts_its_own_operations_for_no_other() {
         for operation in [
             r#"{"leave":{}}"#,
-            r#"{"backup_file":{"path":"/there"}}"#,
-            r#"{"restore_file":{"path":"/there"}}"#,
-            r#"{"restore_archive":{"url":"file:///there"}}"#,
+            r#"{"backup":{"target":"/there"}}"#,
+            r#"{"restore":{"source":"file:///there"}}"#,
         ] {
             let message = StartTask {
                 operation: operation.to_owned(),

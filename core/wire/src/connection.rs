@@ -43,6 +43,9 @@ mod charging;
 /// Minimum time between two checks for expired deadlines, so that one check handles many of them.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(2);
 
+/// A connection is silent once a request has expired, and nothing was answered for this long since it was sent.
+const SILENCE: Duration = Duration::from_millis(1_500);
+
 /// Number of requests that a connection handles before it yields to other tasks.
 const REQUESTS_PER_TURN: usize = 32;
 /// Pauses in reading from a client that overloads the node.
@@ -70,6 +73,7 @@ pub struct Connection {
     /// Set once the connection accepts no new requests, and closes after the pending ones.
     retired: AtomicBool,
     closing: Latch,
+    silent: Latch,
     /// The error that ended the connection, if any.
     reason: Mutex<Option<Error>>,
     /// Number of requests from the peer that are being handled.
@@ -160,6 +164,7 @@ impl Connection {
             open: AtomicBool::new(true),
             retired: AtomicBool::new(false),
             closing: Latch::default(),
+            silent: Latch::default(),
             reason: Mutex::new(None),
             answering: AtomicU32::new(0),
         });
@@ -522,6 +527,10 @@ impl Connection {
                 .pending
                 .lock()
                 .expire(self.env.deadline(Duration::ZERO));
+            let unheard = self.pending.lock().unheard.take();
+            if unheard.is_some_and(|id| lateness::age_of(id, self.age()) >= SILENCE) {
+                self.silent.set();
+            }
             for done in expired {
                 let text = format!("{} did not answer in time", self.remote);
                 done(Err(
@@ -553,6 +562,15 @@ impl Connection {
                 }
                 connection.finish().await;
             });
+        }
+    }
+
+    /// Takes no further requests once the peer is silent. Returns then, or when the connection has ended.
+    pub async fn retire_if_silent(self: &Arc<Self>) {
+        tokio::select! {
+            biased;
+            () = self.closing.wait() => {}
+            () = self.silent.wait() => self.retire(),
         }
     }
 

@@ -28,6 +28,11 @@ pub(super) fn stamp(age: Duration) -> u64 {
     (millis(age) & MASK) << ID_BITS
 }
 
+/// How long ago the request with this id was sent. `now` is the age of its connection.
+pub(super) fn age_of(id: u64, now: Duration) -> Duration {
+    Duration::from_millis(millis(now).wrapping_sub(id >> ID_BITS) & MASK)
+}
+
 fn millis(age: Duration) -> u64 {
     u64::try_from(age.as_millis()).unwrap_or(u64::MAX)
 }

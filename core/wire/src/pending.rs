@@ -21,6 +21,8 @@ struct Slot {
     /// The id of the current or the last request in this slot.
     id: u64,
     generation: u64,
+    /// The count of responses when that request was added.
+    responses: u64,
     entry: Option<(Deadline, Done)>,
 }
 
@@ -32,6 +34,10 @@ pub(super) struct Pending {
     /// When the sweeper runs next. A request with an earlier deadline must wake it.
     armed: Option<Deadline>,
     closed: bool,
+    /// Counts the responses.
+    responses: u64,
+    /// The earliest request that has expired without any response since it was added.
+    pub(super) unheard: Option<u64>,
 }
 
 /// The result of adding a request.
@@ -77,6 +83,7 @@ impl Pending {
         slot.generation = (slot.generation + 1) % GENERATIONS;
         let id = stamp | slot.generation << INDEX_BITS | u64::from(index);
         slot.id = id;
+        slot.responses = self.responses;
         let wake = self.armed.is_none_or(|armed| deadline < armed);
         if wake {
             self.armed = Some(deadline);
@@ -86,6 +93,7 @@ impl Pending {
 
     /// Removes the request with this id. Returns `None` if it is no longer pending.
     pub(super) fn take(&mut self, id: u64) -> Option<Done> {
+        self.responses += 1;
         let index = u32::try_from(id % u64::from(SLOTS_MAX)).ok()?;
         let slot = slot_mut(&mut self.slots, index).filter(|slot| slot.id == id)?;
         let (_, done) = slot.entry.take()?;
@@ -102,6 +110,9 @@ impl Pending {
                 Some((deadline, _)) if *deadline <= now => {
                     if let Some((_, done)) = slot.entry.take() {
                         expired.push(done);
+                    }
+                    if slot.responses == self.responses {
+                        self.unheard = Some(self.unheard.unwrap_or(u64::MAX).min(slot.id));
                     }
                     self.free.push(index);
                 }

@@ -134,6 +134,10 @@ impl TcpTransport {
 }
 
 impl Transport for TcpTransport {
+    fn backs_off(&self) -> bool {
+        true
+    }
+
     fn lacks_descriptors(&self) -> bool {
         net::lacks_descriptors()
     }

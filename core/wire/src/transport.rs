@@ -29,6 +29,11 @@ pub trait Transport: Send + Sync + fmt::Debug {
         None
     }
 
+    /// Whether it repeats lost packets after ever longer pauses. After an outage, a new connection then works sooner.
+    fn backs_off(&self) -> bool {
+        false
+    }
+
     /// Whether connections are refused because the process is running out of file descriptors.
     fn lacks_descriptors(&self) -> bool {
         false

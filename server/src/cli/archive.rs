@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use clap::{Args, Subcommand};
-use ringkeep::{Env, Error, Variables};
+use ringkeep::{Env, Error, ErrorKind, Variables};
 use ringkeep_archive::{Span, set_aside_url};
 use ringkeep_base::dates::{parse_rfc3339, rfc3339_ms};
 use ringkeep_base::settings::Secret;
@@ -26,6 +26,8 @@ pub(super) struct Archive {
 
 #[derive(Debug, Subcommand)]
 enum ArchiveCommand {
+    /// Try whether a bucket or a directory can hold an archive, and say what is missing.
+    Check(Place),
     /// List the points in time that `restore --at` can load, and the writes that members have set aside.
     List(Place),
     /// Read and authenticate the segments of all points in time.
@@ -36,7 +38,7 @@ enum ArchiveCommand {
 
 #[derive(Args, Debug)]
 struct Place {
-    /// The archive. Its secret is RINGKEEP_ARCHIVE_SECRET, or else RINGKEEP_SECRET.
+    /// The archive, or the directory of a backup. Its secret is RINGKEEP_ARCHIVE_SECRET, or else RINGKEEP_SECRET.
     #[arg(env = "RINGKEEP_ARCHIVE", hide_env_values = true)]
     url: String,
 }
@@ -88,6 +90,7 @@ pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
     let runtime = Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         match command {
+            ArchiveCommand::Check(place) => check(place, out).await,
             ArchiveCommand::List(place) => list(place, out).await,
             ArchiveCommand::Verify(place) => verify(place, out).await,
             ArchiveCommand::Wait => {
@@ -97,6 +100,22 @@ pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
             }
         }
     })
+}
+
+async fn check(place: &Place, out: Output) -> Outcome {
+    let trials = place.open()?.check().await;
+    let mut all = Vec::new();
+    for (name, result) in &trials {
+        let error = result.as_ref().err().map(Error::message);
+        all.push(json!({ "check": name, "error": error }));
+        if !out.json {
+            out.line(printable(&format!("{name}: {}", error.unwrap_or("works"))))?;
+        }
+    }
+    if out.json {
+        out.value(&all)?;
+    }
+    Ok(trials.into_iter().try_for_each(|(_, result)| result)?)
 }
 
 async fn list(place: &Place, out: Output) -> Outcome {
@@ -168,10 +187,20 @@ fn span_json(span: &Span, set_aside: Option<&str>) -> Value {
 async fn verify(place: &Place, out: Output) -> Outcome {
     let archive = place.open()?;
     // Intact segments are of no use before the first upload is complete.
-    archive.point(None).await?;
+    let newest = archive.point(None).await?;
     let progress = Mutex::new(Progress::new(out));
     let show = |done: f64| progress.lock().show(Some(done), "reading segments");
-    let segments = archive.verify(None, &show).await?;
+    let segments = match archive.verify(None, &show).await {
+        Err(error) if error.kind() == ErrorKind::Corruption => {
+            archive.verify(Some(&newest.head), &show).await?;
+            let text = format!(
+                "the newest point is intact, but earlier ones are not: {}",
+                error.message()
+            );
+            return Err(Error::corrupt(text).into());
+        }
+        verified => verified?,
+    };
     progress.lock().end();
     tasks::done(out, "verify", &format!("{segments} segments are intact"))
 }

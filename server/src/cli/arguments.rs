@@ -54,11 +54,11 @@ pub(super) enum Command {
     Certs(Certs),
     /// Create a token for clients without a certificate, and print it.
     Token(Token),
-    /// Back up the whole cluster to one file.
+    /// Back up the whole cluster to a directory or a bucket.
     Backup(Backup),
-    /// Load a backup file, or a point in time of an archive.
+    /// Load a backup, or a point in time of an archive.
     Restore(Restore),
-    /// List the points in time of an archive, verify them, or wait until all writes are archived.
+    /// Try a bucket, list or verify the points in time of an archive, or wait until all writes are archived.
     Archive(Archive),
     /// Explain an error and what to do about it.
     Error(ErrorCode),
@@ -461,28 +461,42 @@ pub(super) struct Token {
 
 #[derive(Args, Debug)]
 pub(super) struct Backup {
-    /// The file, or - for standard output.
-    #[arg(value_parser = path())]
-    pub(super) file: PathBuf,
+    /// A new directory, or a URL such as s3://bucket/monday. The backup is encrypted with RINGKEEP_ARCHIVE_SECRET, or
+    /// else with the secret of the cluster.
+    #[arg(value_name = "DIRECTORY|URL")]
+    pub(super) target: String,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }
 
 #[derive(Args, Debug)]
 pub(super) struct Restore {
-    /// The file, - for standard input, or the URL of an archive.
-    #[arg(value_name = "FILE|URL")]
-    pub(super) source: PathBuf,
+    /// The backup or the archive. Its secret is RINGKEEP_ARCHIVE_SECRET, or else that of the cluster.
+    #[arg(
+        value_name = "DIRECTORY|URL",
+        env = "RINGKEEP_ARCHIVE",
+        hide_env_values = true
+    )]
+    pub(super) source: String,
     /// Load the archive as it was at this time: 2026-03-01T14:05:00Z, or 10m for ten minutes ago. By default its
     /// newest point.
     #[arg(long, value_name = "TIME", value_parser = archive::moment)]
     pub(super) at: Option<Moment>,
-    /// Load only this bucket of the archive. The other buckets may be in use.
+    /// Load only this bucket. By default all, or with --prefix or --into the default bucket.
     #[arg(short, long, value_name = "NAME")]
     pub(super) bucket: Option<String>,
-    /// Load into buckets that are in use. Keys that exist there keep their values.
+    /// Load only the keys and queues whose names begin with this.
+    #[arg(long, value_name = "TEXT")]
+    pub(super) prefix: Option<String>,
+    /// Load the bucket under this name, beside its present data.
+    #[arg(long, value_name = "BUCKET")]
+    pub(super) into: Option<String>,
+    /// Make the keys and queues equal to the point: overwrite those that differ, and delete those that it lacks.
     #[arg(long)]
-    pub(super) merge: bool,
+    pub(super) replace: bool,
+    /// Change nothing, but count what would change.
+    #[arg(long)]
+    pub(super) dry_run: bool,
     #[command(flatten)]
     pub(super) client: ClientOptions,
 }

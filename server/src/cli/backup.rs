@@ -1,66 +1,55 @@
-//! `ringkeep backup` and `restore`. This process reads or writes the file of a whole cluster, or reads
-//! an archive.
+//! `ringkeep backup` and `restore`. This process writes or reads the archive itself.
 
-use std::path::Path;
-
-use ringkeep::{AdminOperation, Env, Error, Variables};
-use ringkeep_base::settings::{check_archive_url, check_path};
-use ringkeep_store::{Replacement, RestoreArchive};
+use ringkeep::{AdminOperation, BackupOptions, Env, RestoreOptions, Variables};
 use tokio::runtime::{Builder, Handle};
 
-use super::arguments::{Backup, Restore};
-use super::outcome::{Failure, Outcome};
+use super::arguments::{Backup, ClientOptions, Restore};
+use super::outcome::Outcome;
 use super::output::Output;
-use super::{INTERRUPTED, archive, connect, tasks};
+use super::{archive, connect, tasks};
 
-pub(super) fn backup(Backup { file, client }: &Backup) -> Outcome {
-    let is_stream = file == Path::new("-") || !Replacement::suits(file);
-    Builder::new_current_thread().enable_all().build()?.block_on(async {
-        let out = Output::new(client.json);
-        let task = connect(client).await?.backup_file(file).await?;
-        tokio::select! {
-            biased;
-            // Ending the runtime removes the temporary file.
-            _ = tokio::signal::ctrl_c(), if !is_stream => return Err(Failure::Reported(INTERRUPTED)),
-            ended = tasks::wait(&task, out, None) => ended?,
-        }
-        if is_stream { Ok(()) } else { tasks::done(out, "backup", &task.report().detail) }
+pub(super) fn backup(Backup { target, client }: Backup) -> Outcome {
+    let secret = archive::secret(&Variables::new(std::env::vars_os()));
+    run(&target.clone(), &client, |_| {
+        AdminOperation::Backup(BackupOptions { target, secret })
     })
 }
 
-pub(super) fn restore(restore: &Restore) -> Outcome {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async {
-        let out = Output::new(restore.client.json);
-        let operation = operation(restore, &Env::system(Handle::current())?)?;
-        let task = connect(&restore.client)
-            .await?
-            .start_task(operation)
-            .await?;
-        tasks::wait(&task, out, None).await?;
-        tasks::done(out, "restore", &task.report().detail)
-    })
-}
-
-fn operation(restore: &Restore, env: &Env) -> Result<AdminOperation, Error> {
-    if let Some(url) = restore.source.to_str().filter(|text| text.contains("://")) {
-        check_archive_url(url)?;
-        return Ok(AdminOperation::RestoreArchive(RestoreArchive {
-            url: url.to_owned(),
+pub(super) fn restore(restore: Restore) -> Outcome {
+    let operation = |env: &Env| {
+        AdminOperation::Restore(RestoreOptions {
+            source: Some(restore.source.clone()),
             secret: archive::secret(&Variables::new(std::env::vars_os())),
             at_ms: restore.at.map(|moment| moment.unix_ms(env)),
-            bucket: restore.bucket.clone(),
-            merge: restore.merge,
-        }));
-    }
-    check_path("the backup file", &restore.source)?;
-    if restore.at.is_some() || restore.bucket.is_some() {
-        return Err(Error::invalid(
-            "--at and --bucket need an archive: give its URL, such as file:///directory",
-        ));
-    }
-    Ok(AdminOperation::RestoreFile {
-        path: restore.source.clone(),
-        merge: restore.merge,
-    })
+            bucket: restore.bucket,
+            prefix: restore.prefix,
+            into: restore.into,
+            replace: restore.replace,
+            dry_run: restore.dry_run,
+        })
+    };
+    run(&restore.source, &restore.client, operation)
+}
+
+fn run(
+    place: &str,
+    client: &ClientOptions,
+    operation: impl FnOnce(&Env) -> AdminOperation,
+) -> Outcome {
+    Builder::new_current_thread()
+        .enable_all()
+        .build()?
+        .block_on(async {
+            let env = Env::system(Handle::current())?;
+            // A wrong URL is refused without a cluster.
+            ringkeep_store::open_archive(place, None, &env)?;
+            let operation = operation(&env);
+            let store = connect(client).await?;
+            tasks::follow(
+                store.start_task(operation).await?,
+                Output::new(client.json),
+                None,
+            )
+            .await
+        })
 }

@@ -138,20 +138,64 @@ fn a_cleared_bucket_and_a_dropped_one_are_restored_while_the_others_stay() {
 }
 
 #[test]
-fn a_bucket_with_keys_is_restored_only_as_a_merge() {
+fn a_bad_release_is_undone_or_its_victims_are_loaded_beside_the_present_data() {
     let site = Site::new();
     let node = site.serve_with_keys();
-    node.run(&["put", "lost", "old"]).ok();
-    let before = site.archived(&node);
-    node.run(&["delete", "lost"]).ok();
-    node.run(&["put", "k", "later"]).ok();
+    for bucket in ["default", "carts"] {
+        let run = |arguments: &[&str]| node.run(&[arguments, &["--bucket", bucket]].concat()).ok();
+        run(&["put", "a:lost", "good"]);
+        run(&["put", "a:changed", "good"]);
+        let before = site.archived(&node);
+        run(&["delete", "a:lost"]);
+        for key in ["a:changed", "a:added", "k"] {
+            run(&["put", key, "wrong"]);
+        }
+        let restore = |options: &[&str]| {
+            let point = ["restore", "--at", &before, "--bucket", bucket];
+            site.run(Some(&node), &[&point, options].concat())
+        };
+        let present = run(&["export"]);
+        assert_fails(
+            &restore(&[]),
+            2,
+            &["already has data", "--replace", "--into"],
+        );
+        let counted = restore(&["--replace", "--dry-run"]).ok();
+        contains(
+            &counted,
+            &["nothing was written", "1 keys added, 2 changed, 1 deleted"],
+        );
+        let beside = format!("{bucket}-before");
+        restore(&["--into", &beside]).ok();
+        assert_eq!(run(&["export"]), present);
+        assert_eq!(get(&node, &beside, "a:changed"), "good");
 
-    let refused = site.restore(&node, &["--at", &before, "--bucket", "default"]);
-    assert_fails(&refused, 2, &["needs an empty bucket", "--merge"]);
-    site.restore(&node, &["--at", &before, "--bucket", "default", "--merge"])
-        .ok();
-    assert_eq!(get(&node, "default", "lost"), "old");
-    assert_eq!(get(&node, "default", "k"), "later");
+        let counted = restore(&["--replace", "--prefix", "a:"]).ok();
+        contains(&counted, &["1 keys added, 1 changed, 1 deleted"]);
+        assert_eq!(get(&node, bucket, "k"), "wrong");
+        restore(&["--replace"]).ok();
+        assert_eq!(
+            run(&["export"]),
+            node.run(&["export", "--bucket", &beside]).ok()
+        );
+    }
+    node.until_healthy(1);
+}
+
+#[test]
+fn a_check_tries_a_place_and_a_backup_never_overwrites_an_archive() {
+    let site = Site::new();
+    let checked = site.run(None, &["archive", "check"]).ok();
+    contains(&checked, &["write: works", "conditional writes: works"]);
+    let node = site.serve_with_keys();
+    site.archived(&node);
+    assert_fails(
+        &site.run(Some(&node), &["backup", &site.url]),
+        2,
+        &["already has"],
+    );
+    let refused = Ran::from(command(&["archive", "check", &site.url]).output().unwrap());
+    assert_fails(&refused, 3, &["the secret does not open"]);
 }
 
 #[test]
@@ -168,9 +212,9 @@ fn an_archive_is_restored_into_a_cluster_with_other_partitions_and_bucket_ids() 
         &[],
     );
     assert_fails(
-        &other.run(&["restore", "backup", "--at", "1m"]),
+        &other.run(&["restore", "absent"]),
         2,
-        &["need an archive"],
+        &["no archive or backup"],
     );
     assert_eq!(site.restore(&other, &["--json"]).json()["done"], "restore");
     assert_has_keys(&other);
@@ -183,58 +227,24 @@ fn an_archive_is_restored_into_a_cluster_with_other_partitions_and_bucket_ids() 
 }
 
 #[test]
-fn an_interrupted_restore_names_its_point_and_can_be_repeated() {
-    let site = Site::new();
-    let node = site.serve_with_keys();
-    let before = site.archived(&node);
-    // This cluster stops the restore after its beginning: it refuses the value of `orders`.
-    node.run(&["put", "large", &"v".repeat(4_000), "--bucket", "orders"])
-        .ok();
-    site.archived(&node);
-    let directory = tempfile::tempdir().unwrap();
-    let arguments = [
-        "--create",
-        "--path",
-        directory.path().to_str().unwrap(),
-        "--set",
-        "partitions=4",
-    ];
-    let mut other = Serving::start_in(&arguments, &[("RINGKEEP_LIMITS_VALUE_BYTES", "2048")]);
-    assert_ne!(site.restore(&other, &[]).code, 0);
-    assert_eq!(other.terminate(), Some(0));
-
-    let other = Serving::start(&arguments);
-    // The first attempt may have stopped before its first key.
-    other.run(&["put", "k", "default"]).ok();
-    let refused = site.restore(&other, &["--at", &before]);
-    assert_fails(&refused, 2, &["Repeat the unfinished restore"]);
-    let (_, at) = refused.err.trim_end().split_once("--at ").unwrap();
-    site.restore(&other, &["--at", at]).ok();
-    assert_has_keys(&other);
-    assert_eq!(get(&other, "orders", "large").len(), 4_000);
-    other.until_healthy(1);
-}
-
-#[test]
-fn an_interrupted_merge_outlives_the_disk_and_is_repeated_only_as_a_merge() {
+fn an_interrupted_restore_outlives_the_disk_and_can_be_repeated() {
     let source = Site::new();
     let node = source.serve_with_keys();
     node.run(&["put", "large", &"v".repeat(4_000), "--bucket", "orders"])
         .ok();
     source.archived(&node);
-    // This cluster stops the merge after its beginning: it refuses the large value.
+    // This cluster stops the restore after its beginning: it refuses the large value.
     let site = Site::new();
     let mut strict = site.serve_with(&[("RINGKEEP_LIMITS_VALUE_BYTES", "2048")]);
     strict.run(&["put", "k", "newer"]).ok();
-    assert_ne!(source.restore(&strict, &["--merge"]).code, 0);
+    assert_ne!(source.restore(&strict, &["--replace"]).code, 0);
     assert_eq!(strict.terminate(), Some(0));
     fs::remove_dir_all(site.data()).unwrap();
 
     let other = site.serve();
-    let refused = source.restore(&other, &[]);
-    assert_fails(&refused, 2, &["unfinished restore with --merge"]);
-    source.restore(&other, &["--merge"]).ok();
-    assert_eq!(get(&other, "default", "k"), "newer");
+    assert!(crate::backup::reports_a_restore(&other));
+    source.restore(&other, &["--replace"]).ok();
+    assert_has_keys(&other);
     other.until_healthy(1);
 }
 
@@ -343,6 +353,9 @@ fn the_writes_that_a_dead_member_has_set_aside_are_listed_and_restored() {
         .filter_map(|span| span["set_aside"].as_str());
     let url = urls.next().unwrap();
     survivor.run(&["delete", "k"]).ok();
-    site.run(Some(&survivor), &["restore", "--merge", url]).ok();
+    survivor.run(&["put", "later", "stays"]).ok();
+    site.run(Some(&survivor), &["restore", "--replace", url])
+        .ok();
+    assert_eq!(get(&survivor, "default", "later"), "stays");
     assert_eq!(get(&survivor, "default", "k"), "v");
 }

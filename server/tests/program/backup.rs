@@ -1,17 +1,20 @@
-//! Tests `ringkeep backup FILE` and `restore FILE` with real processes: under transfers between accounts, with a
-//! member that dies, and with bad files.
+//! Tests `ringkeep backup` and `restore` with real processes: under transfers between accounts, with a
+//! member that dies, and with damage.
 
-use std::io::Read;
 use std::os::unix::fs::PermissionsExt;
-use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use ringkeep::{Bucket, Client, Env, ErrorKind, ScanOptions, Store, Transaction};
+use ringkeep::{
+    BackupOptions, Bucket, Client, Env, ErrorKind, RestoreOptions, ScanOptions, Store, Task,
+    Transaction,
+};
+use tempfile::TempDir;
+use tokio::runtime::{Builder, Runtime};
 
 use crate::cli::contains;
-use crate::serving::{Ran, Serving, signal};
+use crate::serving::Serving;
 
 /// With `PADDING`, the accounts fill many pages of a snapshot.
 const ACCOUNTS: u64 = 1_000;
@@ -79,41 +82,81 @@ async fn transfers(bank: &Bucket, count: u64) {
     join_all((0..4).map(writer)).await;
 }
 
-/// Starts a backup to a pipe, and reads its beginning. The full pipe then stops it in the middle of the accounts.
-fn begin_backup(node: &Serving) -> (Child, Vec<u8>) {
-    let mut backup = node
-        .command(&["backup", "-"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut file = vec![0; 100_000];
-    backup
-        .stdout
-        .as_mut()
-        .unwrap()
-        .read_exact(&mut file)
-        .unwrap();
-    (backup, file)
+/// A task of a client whose runtime stands still, as that of a stalled process does.
+struct Stalled {
+    runtime: Runtime,
+    task: Task,
+    _client: Client,
 }
 
-/// Reads the rest of a backup while transfers go on.
-async fn finish_backup(bank: &Bucket, (backup, mut file): (Child, Vec<u8>)) -> Vec<u8> {
-    let env = env();
-    let output = tokio::select! {
+impl Stalled {
+    /// Runs an operation until its detail meets a condition.
+    async fn after(
+        node: &Serving,
+        operation: ringkeep::AdminOperation,
+        has_begun: fn(&str) -> bool,
+    ) -> Self {
+        let uri = node.uri();
+        let begin = move || {
+            let runtime = Builder::new_current_thread()
+                .enable_all()
+                .event_interval(1)
+                .build()
+                .unwrap();
+            let (client, task) = runtime.block_on(async {
+                let client = Client::connect(&uri, env()).await.unwrap();
+                let task = client.start_task(operation).await.unwrap();
+                while !has_begun(&task.report().detail) {
+                    assert!(task.report().outcome.is_none(), "{:?}", task.report());
+                    tokio::task::yield_now().await;
+                }
+                (client, task)
+            });
+            Self {
+                runtime,
+                task,
+                _client: client,
+            }
+        };
+        env().aside(begin).await.unwrap()
+    }
+
+    async fn finish(self) -> ringkeep::Result<()> {
+        let finish = move || {
+            let stalled = self;
+            stalled.runtime.block_on(stalled.task.wait(None))
+        };
+        env().aside(finish).await.unwrap()
+    }
+}
+
+fn path_in(folder: &TempDir, name: &str) -> String {
+    folder.path().join(name).to_str().unwrap().to_owned()
+}
+
+/// Starts a backup, and stops it in the middle of the accounts.
+async fn begin_backup(node: &Serving, target: &str) -> Stalled {
+    let backup = ringkeep::AdminOperation::Backup(BackupOptions::new(target));
+    Stalled::after(node, backup, |detail| {
+        detail.starts_with(|digit| ('1'..='9').contains(&digit))
+    })
+    .await
+}
+
+/// Lets a backup end while transfers go on.
+async fn finish_backup(bank: &Bucket, backup: Stalled) {
+    tokio::select! {
         biased;
-        output = env.aside(|| backup.wait_with_output().unwrap()) => output.unwrap(),
+        finished = backup.finish() => finished.unwrap(),
         () = transfers(bank, u64::MAX) => unreachable!(),
-    };
-    assert!(output.status.success());
-    file.extend(output.stdout);
-    file
+    }
 }
 
-/// Restores a backup from a pipe, checks the sum of all accounts, and returns the number of transfers in it.
-async fn restored_transfers(file: &[u8]) -> i64 {
+/// Restores a backup, checks the sum of all accounts, and returns the number of transfers in it.
+async fn restored_transfers(backup: &str) -> i64 {
     let new = Serving::start(&["--create", "--set", "partitions=8"]);
     contains(
-        &new.run_with(&["restore", "-"], file).ok(),
+        &new.run(&["restore", backup]).ok(),
         &["restore done: 1000 keys"],
     );
     let mut scan = connect(&new)
@@ -156,14 +199,15 @@ async fn transactions_are_whole_in_a_backup_although_writes_go_on_and_the_leader
     open_accounts(&client).await;
     transfers(&bank, 5).await;
 
-    let backup = begin_backup(&nodes[0]);
+    let backup = begin_backup(&nodes[0], &path("first")).await;
     transfers(&bank, 50).await;
-    assert!(restored_transfers(&finish_backup(&bank, backup).await).await >= 20);
+    finish_backup(&bank, backup).await;
+    assert!(restored_transfers(&path("first")).await >= 20);
 
     let partition = nodes[0].run(&["explain", &account(0), "--json"]).json()["partition"]
         .as_u64()
         .unwrap();
-    let backup = begin_backup(&nodes[0]);
+    let backup = begin_backup(&nodes[0], &path("second")).await;
     transfers(&bank, 5).await;
     let leader = (0..2_000).find_map(|_| {
         let ring = nodes[0].run(&["ring", "--json"]).json();
@@ -173,12 +217,9 @@ async fn transactions_are_whole_in_a_backup_although_writes_go_on_and_the_leader
     });
     drop(nodes.remove(leader.unwrap()));
     transfers(&bank, 5).await;
-    let file = finish_backup(&bank, backup).await;
-    assert!(
-        String::from_utf8_lossy(&file).contains("\n{\"discard\":"),
-        "the snapshot has died with its leader"
-    );
-    assert!(restored_transfers(&file).await >= 260);
+    finish_backup(&bank, backup).await;
+    // The snapshot has died with its leader, so the backup has the later transfers, too.
+    assert!(restored_transfers(&path("second")).await >= 260);
 }
 
 /// Everything that a node shows of its buckets and keys. Siblings are in the order of their writes.
@@ -189,7 +230,7 @@ fn contents(node: &Serving) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn a_file_restores_settings_siblings_expiry_times_and_counters_with_greater_fences() {
+async fn a_backup_restores_settings_siblings_expiry_times_and_counters_with_greater_fences() {
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("file").to_str().unwrap().to_owned();
     let old = Serving::start(&SMALL);
@@ -222,7 +263,7 @@ async fn a_file_restores_settings_siblings_expiry_times_and_counters_with_greate
     assert_eq!(progress.json()["done"], "backup");
     assert_eq!(
         std::fs::metadata(&file).unwrap().permissions().mode() & 0o777,
-        0o600
+        0o700
     );
     let before = contents(&old);
     let fence = bucket.lock("leader").await.unwrap().fence();
@@ -249,48 +290,36 @@ async fn a_file_restores_settings_siblings_expiry_times_and_counters_with_greate
 }
 
 #[test]
-fn a_truncated_or_damaged_file_changes_nothing() {
+fn a_damaged_backup_or_another_kind_of_bucket_changes_nothing() {
+    let folder = tempfile::tempdir().unwrap();
+    let backup = path_in(&folder, "backup");
     let old = Serving::start(&SMALL);
     old.run(&["buckets", "create", "other"]).ok();
     old.run(&["put", "k", "value"]).ok();
-    let file = old.run(&["backup", "-"]).ok();
-    let new = Serving::start(&SMALL);
-    for (bad, code, why) in [
-        (
-            &file[..file.trim_end().rfind('\n').unwrap() + 1],
-            3,
-            "truncated",
-        ),
-        ("", 3, "truncated"),
-        (
-            &file.replace("\"value\":\"value\"", "\"value\":\"Value\""),
-            3,
-            "checksum differs",
-        ),
-        (&old.run(&["export"]).ok(), 2, "not a backup"),
-    ] {
-        let refused = new.run_with(&["restore", "-"], bad.as_bytes());
-        assert!(
-            refused.code == code && refused.err.contains(why),
-            "{refused:?}"
-        );
-    }
-    assert_eq!(
-        new.run(&["buckets", "--json"])
-            .json()
-            .as_array()
-            .map(Vec::len),
-        Some(1)
-    );
-    assert_eq!(new.run(&["scan"]).ok(), "");
-    let eventual = Serving::start(&["--create", "--set", "kind=eventual"]);
+    old.run(&["backup", &backup]).ok();
     contains(
-        &eventual.run_with(&["restore", "-"], file.as_bytes()).err,
-        &["kind=strong"],
+        &old.run(&["backup", &backup]).err,
+        &["already has a backup"],
     );
+    contains(&old.run(&["backup", "-"]).err, &["use export"]);
+    let eventual = Serving::start(&["--create", "--set", "kind=eventual"]);
+    contains(&eventual.run(&["restore", &backup]).err, &["kind=strong"]);
+
+    for segment in std::fs::read_dir(folder.path().join("backup/segments")).unwrap() {
+        std::fs::write(segment.unwrap().path(), "short").unwrap();
+    }
+    let new = Serving::start(&SMALL);
+    new.run(&["put", "k", "present"]).ok();
+    let refused = new.run(&["restore", &backup, "--replace"]);
+    assert!(
+        refused.code == 3 && refused.err.contains("truncated"),
+        "{refused:?}"
+    );
+    assert!(!new.run(&["buckets"]).ok().contains("other"));
+    assert_eq!(new.run(&["get", "k"]).ok(), "present");
 }
 
-fn reports_a_restore(node: &Serving) -> bool {
+pub(crate) fn reports_a_restore(node: &Serving) -> bool {
     (0..2_000).any(|_| {
         node.run(&["status"])
             .out
@@ -299,18 +328,23 @@ fn reports_a_restore(node: &Serving) -> bool {
 }
 
 #[tokio::test]
-async fn an_unfinished_merge_is_reported_after_another_one_until_a_repair() {
+async fn an_unfinished_restore_is_reported_after_one_of_other_keys_until_a_repair() {
+    let folder = tempfile::tempdir().unwrap();
+    let backup = path_in(&folder, "backup");
     let old = Serving::start(&SMALL);
     old.run(&["put", "short", "v"]).ok();
-    let fitting = old.run(&["backup", "-"]).ok();
     old.run(&["put", "long", "a long value"]).ok();
-    let failing = old.run(&["backup", "-"]).ok();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().to_str().unwrap();
-    let new = Serving::start(&["--create", "--path", path, "--set", "limits.value_bytes=8"]);
-    let merge = |file: &str| new.run_with(&["restore", "--merge", "-"], file.as_bytes());
-    assert_eq!(merge(&failing).code, 2);
-    merge(&fitting).ok();
+    old.run(&["backup", &backup]).ok();
+    // The program does not know this limit.
+    let new = Serving::start(&[
+        "--create",
+        "--path",
+        &path_in(&folder, "new"),
+        "--set",
+        "limits.value_bytes=8",
+    ]);
+    assert_eq!(new.run(&["restore", &backup, "--prefix", "long"]).code, 2);
+    new.run(&["restore", &backup, "--prefix", "short"]).ok();
     let topology = connect(&new).await.topology().unwrap();
     assert_eq!(topology.restoring.len(), 1);
     assert!(reports_a_restore(&new));
@@ -318,83 +352,49 @@ async fn an_unfinished_merge_is_reported_after_another_one_until_a_repair() {
     new.until_healthy(1);
 }
 
-#[test]
-fn an_unfinished_restore_of_a_file_is_reported_and_can_be_repeated() {
-    let old = Serving::start(&SMALL);
-    old.run(&[
-        "buckets",
-        "create",
-        "carts",
-        "--kind",
-        "eventual",
-        "--resolver",
-        "siblings",
-    ])
-    .ok();
-    old.run(&["buckets", "create", "sessions"]).ok();
-    old.run(&["put", "cart", "milk", "-b", "carts"]).ok();
-    old.run(&["put", "ada", "a long value", "-b", "sessions"])
-        .ok();
-    let file = old.run(&["backup", "-"]).ok();
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().to_str().unwrap();
-    // The last bucket fails, because the program does not know this limit.
-    let mut new = Serving::start(&["--create", "--path", path, "--set", "limits.value_bytes=8"]);
-    assert_eq!(new.run_with(&["restore", "-"], file.as_bytes()).code, 2);
-    assert!(reports_a_restore(&new));
-    assert_eq!(new.terminate(), Some(0));
-    let new = Serving::start(&["--path", path]);
-    old.run(&["put", "k", "later"]).ok();
-    let other = old.run(&["backup", "-"]).ok();
-    old.run(&["delete", "k"]).ok();
-    let refused = new.run_with(&["restore", "-"], other.as_bytes());
-    contains(&refused.err, &["with the same backup"]);
-    new.run_with(&["restore", "-"], file.as_bytes()).ok();
-    assert_eq!(contents(&new), contents(&old));
-    new.until_healthy(1);
+#[tokio::test]
+async fn a_stalled_restore_cannot_go_on_after_its_repetition() {
+    for kind in ["kind=strong", "kind=eventual"] {
+        let folder = tempfile::tempdir().unwrap();
+        let backup = path_in(&folder, "backup");
+        let node = Serving::start(&[&SMALL[..], &["--set", kind]].concat());
+        let client = connect(&node).await;
+        open_accounts(&client).await;
+        node.run(&["backup", &backup]).ok();
+        let restore = ringkeep::AdminOperation::Restore(RestoreOptions {
+            replace: true,
+            ..RestoreOptions::new(&backup)
+        });
+        let is_writing =
+            |detail: &str| detail.contains(" unchanged") && !detail.contains(" 0 unchanged");
+        let stalled = Stalled::after(&node, restore, is_writing).await;
+        node.run(&["restore", &backup, "--replace"]).ok();
+        node.until_healthy(1);
+        let bank = client.default_bucket();
+        let last = account(ACCOUNTS - 1);
+        bank.put(last.clone(), "newer").await.unwrap();
+        let error = stalled.finish().await.unwrap_err();
+        assert!(error.message().contains("taken its place"), "{error}");
+        assert_eq!(bank.get(last).await.unwrap().unwrap(), "newer");
+    }
 }
 
 #[tokio::test]
-async fn a_backup_that_fails_or_is_canceled_keeps_the_previous_file() {
+async fn an_unfinished_backup_cannot_be_restored_but_repeated() {
     let folder = tempfile::tempdir().unwrap();
-    let file = folder.path().join("file");
-    std::fs::write(&file, "previous").unwrap();
-    let files = || std::fs::read_dir(&folder).unwrap().count();
-    let first = Serving::start(&SMALL);
-    let second = Serving::start(&["--seeds", &first.address]);
-    first.until_healthy(2);
-    first.run(&["put", "k", "v"]).ok();
-    drop(second);
-
-    let client = connect(&first).await;
-    let task = client.backup_file(&file).await.unwrap();
-    let backup = first
-        .command(&["backup", file.to_str().unwrap(), "--json"])
-        .stderr(Stdio::piped())
-        .spawn();
-    let mut backup = backup.unwrap();
-    // After its first line of progress, the program handles Ctrl-C.
-    backup
-        .stderr
-        .as_mut()
-        .unwrap()
-        .read_exact(&mut [0])
-        .unwrap();
-    while files() < 3 {
-        env().sleep(Duration::from_millis(10)).await;
-    }
-    signal(backup.id(), "-INT");
-    assert_eq!(Ran::from(backup.wait_with_output().unwrap()).code, 130);
-    task.cancel().await.unwrap();
+    let backup = path_in(&folder, "backup");
+    let node = Serving::start(&SMALL);
+    open_accounts(&*connect(&node).await).await;
+    let stalled = begin_backup(&node, &backup).await;
+    stalled.task.cancel().await.unwrap();
     assert_eq!(
-        task.wait(None).await.unwrap_err().kind(),
+        stalled.finish().await.unwrap_err().kind(),
         ErrorKind::Canceled
     );
-
-    let failed = first.run(&["backup", file.to_str().unwrap(), "--timeout", "500ms"]);
-    assert_eq!(failed.code, 4, "{failed:?}");
-    assert_eq!(
-        (files(), std::fs::read_to_string(&file).unwrap().as_str()),
-        (1, "previous")
+    contains(
+        &node.run(&["restore", &backup, "--replace"]).err,
+        &["no complete point"],
     );
+    node.run(&["backup", &backup]).ok();
+    assert_eq!(restored_transfers(&backup).await, 0);
 }

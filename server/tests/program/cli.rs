@@ -306,7 +306,14 @@ fn a_cluster_with_certificates_accepts_a_token_and_logs_its_use() {
     connect(&["put", "k", "v", "--bucket", "carts"], token.trim()).ok();
     contains(&connect(&["get", "k"], token.trim()).err, &["carts"]);
     contains(
-        &connect(&["backup", "-"], writer.trim()).err,
+        &connect(
+            &[
+                "backup",
+                tempfile::tempdir().unwrap().path().to_str().unwrap(),
+            ],
+            writer.trim(),
+        )
+        .err,
         &["right to back up"],
     );
     contains(&connect(&["status"], "guessed").err, &["not known"]);

@@ -50,7 +50,7 @@ fn a_url_is_refused_as_a_path() {
     let node = Serving::start(&["--create"]);
     let directory = tempfile::tempdir().unwrap();
     for arguments in [
-        &["backup", "s3://x/y"][..],
+        &["backup", "s3:/x/y"][..],
         &["serve", "--path", "s3://x/y"],
         &["certs", "s3://x/y"],
         &["export", "s3://x/y"],

@@ -70,9 +70,9 @@ fn a_misspelt_variable_is_refused() {
 fn commands_find_the_cluster_by_the_variables_of_its_application() {
     let node = Serving::start(&["--create"]);
     let seeds = format!("127.0.0.1:1, {}", node.address);
-    let mut backup = command(&["backup", "-", "--timeout", "60s"]);
-    backup
+    let mut buckets = command(&["buckets", "--timeout", "60s"]);
+    buckets
         .env("RINGKEEP_SEEDS", seeds)
         .env("RINGKEEP_EPHEMERAL", "true");
-    contains(&Ran::from(backup.output().unwrap()).ok(), &["default"]);
+    contains(&Ran::from(buckets.output().unwrap()).ok(), &["default"]);
 }

@@ -17,7 +17,6 @@ use url::Url;
 
 use super::failure::shorten;
 use super::http::Connector;
-use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, Result};
 
 /// These attempts hide a closed connection or a single status 500. `Archive` repeats whole requests.
@@ -226,15 +225,21 @@ impl Address {
     }
 
     /// Creates the client. The options of the URL win over variables.
-    pub(super) fn connect(&self, variables: &Variables, env: &Env) -> Result<Box<dyn ObjectStore>> {
+    pub(super) fn connect(
+        &self,
+        variables: &Variables,
+        connector: Connector,
+    ) -> Result<Box<dyn ObjectStore>> {
         let failed = |error: object_store::Error| {
             let reason = shorten(&variables.redact(self.service, error.to_string()));
             Error::invalid(format!("cannot open {self}: {reason}"))
         };
         Ok(match self.service {
-            Service::S3 => Box::new(self.s3(variables, env)?.build().map_err(failed)?),
-            Service::Google => Box::new(self.google(variables, env)?.build().map_err(failed)?),
-            Service::Azure => Box::new(self.azure(variables, env)?.build().map_err(failed)?),
+            Service::S3 => Box::new(self.s3(variables, connector)?.build().map_err(failed)?),
+            Service::Google => {
+                Box::new(self.google(variables, connector)?.build().map_err(failed)?)
+            }
+            Service::Azure => Box::new(self.azure(variables, connector)?.build().map_err(failed)?),
         })
     }
 
@@ -242,7 +247,7 @@ impl Address {
         self.options.get(name).cloned()
     }
 
-    fn s3(&self, variables: &Variables, env: &Env) -> Result<AmazonS3Builder> {
+    fn s3(&self, variables: &Variables, connector: Connector) -> Result<AmazonS3Builder> {
         variables.check_profile()?;
         let mut builder = AmazonS3Builder::new().with_client_options(variables.aws_options()?);
         for (key, value) in variables.config(self.service)? {
@@ -268,10 +273,14 @@ impl Address {
         Ok(builder
             .with_bucket_name(&self.bucket)
             .with_retry(RETRY)
-            .with_http_connector(Connector::new(env)))
+            .with_http_connector(connector))
     }
 
-    fn google(&self, variables: &Variables, env: &Env) -> Result<GoogleCloudStorageBuilder> {
+    fn google(
+        &self,
+        variables: &Variables,
+        connector: Connector,
+    ) -> Result<GoogleCloudStorageBuilder> {
         let mut builder = GoogleCloudStorageBuilder::new().with_client_options(client_options());
         for (key, value) in variables.config(self.service)? {
             builder = builder.with_config(key, value);
@@ -289,10 +298,10 @@ impl Address {
         Ok(builder
             .with_bucket_name(&self.bucket)
             .with_retry(RETRY)
-            .with_http_connector(Connector::new(env)))
+            .with_http_connector(connector))
     }
 
-    fn azure(&self, variables: &Variables, env: &Env) -> Result<MicrosoftAzureBuilder> {
+    fn azure(&self, variables: &Variables, connector: Connector) -> Result<MicrosoftAzureBuilder> {
         let mut builder = MicrosoftAzureBuilder::new().with_client_options(client_options());
         for (key, value) in variables.config(self.service)? {
             builder = builder.with_config(key, value);
@@ -320,7 +329,7 @@ impl Address {
             .with_account(account)
             .with_container_name(&self.bucket)
             .with_retry(RETRY)
-            .with_http_connector(Connector::new(env)))
+            .with_http_connector(connector))
     }
 }
 

@@ -1,6 +1,9 @@
 //! The HTTP client below `object_store`. It runs on the runtime of `Env`, and limits the size of answers.
 //! It turns each error status into a `Failure`, because `object_store` reports a missing bucket like a missing key.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures_util::TryStreamExt;
@@ -21,22 +24,35 @@ const RESERVED_BYTES_MAX: usize = 16 << 20;
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Debug)]
-pub(super) struct Connector(SpawnedReqwestConnector);
+pub(super) struct Connector {
+    inner: SpawnedReqwestConnector,
+    received: Arc<AtomicU64>,
+}
 
 impl Connector {
-    pub(super) fn new(env: &Env) -> Self {
-        Self(SpawnedReqwestConnector::new(env.handle().clone()))
+    /// Its clients add the bytes of the parts that they download to `received`, as these arrive.
+    pub(super) fn new(env: &Env, received: &Arc<AtomicU64>) -> Self {
+        Self {
+            inner: SpawnedReqwestConnector::new(env.handle().clone()),
+            received: Arc::clone(received),
+        }
     }
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Client(self.0.connect(options)?)))
+        Ok(HttpClient::new(Client {
+            inner: self.inner.connect(options)?,
+            received: Arc::clone(&self.received),
+        }))
     }
 }
 
 #[derive(Debug)]
-struct Client(HttpClient);
+struct Client {
+    inner: HttpClient,
+    received: Arc<AtomicU64>,
+}
 
 #[async_trait]
 impl HttpService for Client {
@@ -63,11 +79,15 @@ impl HttpService for Client {
 
 impl Client {
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Cause> {
-        let response = self.0.execute(request).await.map_err(Cause::Transport)?;
+        let response = self
+            .inner
+            .execute(request)
+            .await
+            .map_err(Cause::Transport)?;
         let (head, body) = response.into_parts();
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         if !head.status.is_success() {
-            let body = read(body, 0, ERROR_BYTES_MAX).await?;
+            let body = read(body, 0, ERROR_BYTES_MAX, None).await?;
             let answer = Answer::parse(head.status.as_u16(), &body, header("x-amz-bucket-region"));
             return Err(Cause::Answer(answer));
         }
@@ -75,7 +95,8 @@ impl Client {
         if length.is_some_and(|length| length > BODY_BYTES_MAX) {
             return Err(Cause::WrongLength);
         }
-        let body = read(body, length.unwrap_or(0), BODY_BYTES_MAX).await?;
+        let received = (head.status == 206).then_some(&*self.received);
+        let body = read(body, length.unwrap_or(0), BODY_BYTES_MAX, received).await?;
         // A body ends early and without an error if the runtime ends.
         if body.len() > BODY_BYTES_MAX || length.is_some_and(|length| length != body.len()) {
             return Err(Cause::WrongLength);
@@ -93,6 +114,7 @@ async fn read(
     body: HttpResponseBody,
     expected_bytes: usize,
     bytes_max: usize,
+    received: Option<&AtomicU64>,
 ) -> Result<Bytes, Cause> {
     let mut chunks = body.bytes_stream();
     let mut bytes = Vec::with_capacity(expected_bytes.min(RESERVED_BYTES_MAX));
@@ -100,6 +122,9 @@ async fn read(
         && let Some(chunk) = chunks.try_next().await.map_err(Cause::Transport)?
     {
         bytes.extend_from_slice(&chunk);
+        if let Some(received) = received {
+            received.fetch_add(chunk.len() as u64, Ordering::Relaxed);
+        }
     }
     Ok(bytes.into())
 }

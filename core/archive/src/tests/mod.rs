@@ -253,6 +253,7 @@ pub(crate) fn full_head() -> Head {
         next_bucket: 14,
         uses_redis: true,
         is_suspect: true,
+        is_partial: true,
         unfinished_restores: [1, u64::MAX].into(),
         lost: [PartitionId(3)].into(),
         topology: "encoded".into(),

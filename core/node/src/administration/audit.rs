@@ -109,14 +109,12 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
             node_id,
             force: true,
         } => format!("remove {node_id} by force"),
-        AdminOperation::BackupFile { .. }
-        | AdminOperation::RestoreFile { .. }
-        | AdminOperation::RestoreArchive(_) => return None,
+        AdminOperation::Backup(_) | AdminOperation::Restore(_) => return None,
         AdminOperation::Restoring {
             step: RestoreStep::End,
             ..
-        } => "end restore_file".to_owned(),
-        AdminOperation::Restoring { .. } => "begin restore_file".to_owned(),
+        } => "end restore".to_owned(),
+        AdminOperation::Restoring { .. } => "begin restore".to_owned(),
     })
 }
 

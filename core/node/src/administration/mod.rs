@@ -205,19 +205,13 @@ impl Administration {
                 self.remove_body(&node_id, force, deadline).await?
             }
             AdminOperation::WaitArchived {} => self.wait_archived_body()?,
-            AdminOperation::Restoring {
-                checksum,
-                step,
-                taken_ms,
-            } => {
+            AdminOperation::Restoring { id, step, taken_ms } => {
                 self.agreement
-                    .propose(&self.restoring(checksum, step, taken_ms)?, deadline)
+                    .propose(&self.restoring(id, step, taken_ms)?, deadline)
                     .await?;
                 return self.ended_task(kind);
             }
-            AdminOperation::BackupFile { .. }
-            | AdminOperation::RestoreFile { .. }
-            | AdminOperation::RestoreArchive(_) => {
+            AdminOperation::Backup(_) | AdminOperation::Restore(_) => {
                 return Err(Error::invalid(format!(
                     "{kind} is a task of the store, not of a member"
                 )));

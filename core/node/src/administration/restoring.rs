@@ -8,35 +8,37 @@ use ringkeep_base::ids::Time;
 use ringkeep_base::settings::Settings;
 use ringkeep_membership::chain::TopologyChange;
 use ringkeep_peers::TopologySource;
-use ringkeep_ring::RestoreStep;
+use ringkeep_ring::{RestoreId, RestoreStep};
 
 impl Administration {
-    /// The change that begins, repeats or ends the restore of a file.
+    /// The change that begins, resumes or ends a restore.
     ///
     /// # Errors
     /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
     pub(super) fn restoring(
         &self,
-        checksum: u64,
+        id: RestoreId,
         step: RestoreStep,
-        taken_ms: u64,
+        taken_ms: Option<u64>,
     ) -> Result<TopologyChange> {
-        let ahead_ms = taken_ms.saturating_sub(self.env.unix_ms());
+        let ahead_ms = taken_ms.unwrap_or(0).saturating_sub(self.env.unix_ms());
         if ahead_ms > self.settings.limits.clock_skew_ms {
             let text =
                 format!("the backup is {ahead_ms} ms ahead of the cluster's clock. Check NTP");
             return Err(Error::new(ErrorKind::ClockSkew, text));
         }
-        let floor = version_floor(&self.settings, &self.env, taken_ms);
+        let floor = taken_ms.map_or(Time(0), |taken_ms| {
+            version_floor(&self.settings, &self.env, taken_ms)
+        });
         Ok(match step {
-            RestoreStep::Begin => TopologyChange::BeginRestore(checksum, floor),
-            RestoreStep::Repeat => {
+            RestoreStep::Begin => TopologyChange::BeginRestore(id, floor),
+            RestoreStep::Resume => {
                 // A higher floor needs a new epoch. So the voters decide, and not this node's topology, which may be stale.
                 let known = self.topology.current().map(|now| now.version_floor);
                 let raised = Time(known.unwrap_or_default().0.saturating_add(1));
-                TopologyChange::RepeatRestore(checksum, floor.max(raised))
+                TopologyChange::ResumeRestore(id, raised)
             }
-            RestoreStep::End => TopologyChange::EndRestores([checksum].into(), floor),
+            RestoreStep::End => TopologyChange::EndRestores([id].into(), floor),
         })
     }
 }

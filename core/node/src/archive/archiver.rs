@@ -10,7 +10,6 @@ use tokio::time::Instant;
 
 use super::head::HeadWriter;
 use super::poll::Trust;
-use super::restore::CHUNK_BYTES;
 use super::status::{EVENTUAL_INTERVALS, is_permanent};
 use super::upload::Upload;
 use super::{eventual, strong};
@@ -36,8 +35,6 @@ const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
 /// Pause after a merge of runs has failed, because each attempt downloads them.
 const MERGE_PAUSE: Duration = Duration::from_secs(60);
-/// The archiver checks that some segments still exist once in this many intervals.
-const CHECK_INTERVALS: u32 = 12;
 /// How often old segments are deleted, and how long a new archiver waits before the first time.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
@@ -60,14 +57,15 @@ pub(crate) fn usual_lag(settings: &Settings) -> Reach {
 
 /// One of the archiver's concurrent tasks.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-enum Duty {
+pub(super) enum Duty {
     Ownership,
     Voters,
     Heartbeat,
     Pass(Kind),
     Upkeep,
-    Check,
-    Verification,
+    Scrub,
+    /// Some duty has found damage, and nothing has healed it yet.
+    Damage,
 }
 
 /// The result of the passes over one kind of buckets.
@@ -108,7 +106,7 @@ impl Coverage {
     }
 }
 
-fn is_damage(error: &Error) -> bool {
+pub(super) fn is_damage(error: &Error) -> bool {
     error.kind() == ErrorKind::Corruption
 }
 
@@ -119,11 +117,18 @@ struct Progress {
     eventual: Reached,
     /// The last error of each duty that fails, and since when it does.
     failures: BTreeMap<Duty, (Error, Instant)>,
+    /// The archive's count of rewinds when these times were taken from its head.
+    rewinds: u64,
     /// Rises with each change that the members should hear at once.
     edition: u64,
 }
 
 impl Progress {
+    /// The last demand that the passes of both kinds have served.
+    fn served(&self) -> u64 {
+        self.strong.demand.min(self.eventual.demand)
+    }
+
     fn of(&mut self, kind: Kind) -> &mut Reached {
         match kind {
             Kind::Strong => &mut self.strong,
@@ -141,9 +146,9 @@ fn time_of(head: &mut Head, kind: Kind) -> &mut Option<u64> {
 }
 
 /// This member, while it is the archiver.
-struct Archiver {
-    writer: HeadWriter,
-    core: Arc<NodeCore>,
+pub(super) struct Archiver {
+    pub(super) writer: HeadWriter,
+    pub(super) core: Arc<NodeCore>,
     progress: Watched<Progress>,
     trust: Watched<Trust>,
 }
@@ -222,22 +227,22 @@ impl Archiver {
         let doubt = self.doubt();
         let silence = self.writer.archive.silence();
         self.progress.look(|progress| {
-            let failure = progress.failures.values().find(is_reported);
+            let failure = progress.failures.get(&Duty::Damage);
+            let failure = failure.or_else(|| progress.failures.values().find(is_reported));
             let failure = failure.map(|(error, _)| error.clone());
             let cannot_write = progress
                 .failures
                 .get(&Duty::Heartbeat)
                 .filter(is_reported)
                 .is_some();
+            let is_doubted = doubt.is_some()
+                || progress.failures.contains_key(&Duty::Scrub)
+                || progress.failures.contains_key(&Duty::Damage);
             ArchiveNews {
                 nonce: self.core.identity.nonce,
                 strong_ms: progress.strong.time_ms,
                 eventual_ms: progress.eventual.time_ms,
-                served: if doubt.is_some() {
-                    0
-                } else {
-                    progress.strong.demand.min(progress.eventual.demand)
-                },
+                served: if is_doubted { 0 } else { progress.served() },
                 activity,
                 failure: load_failure.or(failure).or(doubt).or(silence),
                 watches_head,
@@ -273,7 +278,7 @@ impl Archiver {
     }
 
     /// Records how an attempt has ended.
-    fn note<T>(&self, duty: Duty, result: &Result<T>) {
+    pub(super) fn note<T>(&self, duty: Duty, result: &Result<T>) {
         let now = self.core.env.now();
         self.progress.change(|progress| {
             let before = progress.failures.remove(&duty);
@@ -296,9 +301,8 @@ impl Archiver {
             self.note(Duty::Ownership, &opened);
             if opened.is_ok() {
                 backoff = BACKOFF;
-                // These only end if the head is no longer this cluster's.
-                let _ended =
-                    try_join3(self.beat(), self.archive_data(), self.check_segments()).await;
+                // These only end if the head is no longer this cluster's, or has lost data.
+                let _ended = try_join3(self.beat(), self.archive_data(), self.scrub()).await;
             }
             self.core.env.sleep(backoff.pause()).await;
         }
@@ -306,6 +310,7 @@ impl Archiver {
 
     /// Checks that the head is this cluster's, or creates it.
     async fn open(&self) -> Result<()> {
+        let rewinds = self.writer.archive.rewinds();
         let head = self.writer.read_or_create().await?;
         let is_own = head.roster.cluster == self.writer.topology()?.cluster;
         if is_own && self.writer.check_directory(&head).is_err() {
@@ -320,22 +325,56 @@ impl Archiver {
         }
         self.progress.change(|progress| {
             progress.failures.clear();
-
-            progress.strong.time_ms = head.strong_ms;
-            progress.eventual.time_ms = head.eventual_ms;
+            progress.rewinds = rewinds;
+            progress.strong = Reached {
+                time_ms: head.strong_ms,
+                demand: 0,
+            };
+            progress.eventual = Reached {
+                time_ms: head.eventual_ms,
+                demand: 0,
+            };
             progress.edition += 1;
         });
         Ok(())
     }
 
-    /// Pauses after a failure, and reads the head. Fails if that is no longer this cluster's.
+    /// Checks that a head still has all that the passes have reached. It does not if damaged segments were taken out of
+    /// it, or if the objects were put back to an earlier state.
+    pub(super) fn check_reach(&self, head: &Head) -> Result<()> {
+        let has_less = self.progress.look(|progress| {
+            progress.rewinds != self.writer.archive.rewinds()
+                || progress.strong.time_ms.is_some() && head.strong_ms.is_none()
+                || progress.eventual.time_ms.is_some() && head.eventual_ms.is_none()
+        });
+        if has_less {
+            let text = "it has lost data, which is being uploaded again";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        Ok(())
+    }
+
+    /// Asks for a pass over all shards. Returns whether that has succeeded within a time.
+    pub(super) async fn reads_all_shards(&self, limit: Duration) -> bool {
+        let demand = self.core.archive_status.demand();
+        let is_served = |progress: &Progress| (progress.served() >= demand).then_some(());
+        let served = self.progress.wait(is_served);
+        self.core.env.deadline(limit).limit(served).await.is_ok()
+    }
+
+    /// Pauses after a failure, and reads the head. Fails if that is no longer this cluster's, or has lost data.
     async fn recover(&self, duty: Duty, backoff: &mut Backoff) -> Result<()> {
         loop {
             let pause = backoff.jittered(&self.core.env);
             let pause_max = self.writer.interval() / 2;
             self.core.env.sleep(pause.min(pause_max)).await;
             match self.writer.archive.read_head().await {
-                Ok(Some(head)) => return self.writer.check_own(&head),
+                Ok(Some(head)) => {
+                    return self
+                        .writer
+                        .check_own(&head)
+                        .and_then(|()| self.check_reach(&head));
+                }
                 Ok(None) => return Err(vanished()),
                 failed => self.note(duty, &failed),
             }
@@ -343,7 +382,8 @@ impl Archiver {
     }
 
     /// Raises the times in a head to those that passes without changes have reached. Only a pass sets the first one.
-    fn renew_times(&self, head: &mut Head) {
+    fn renew_times(&self, head: &mut Head) -> Result<()> {
+        self.check_reach(head)?;
         if self.is_in_future(head.roster.worked_ms) {
             head.roster.worked_ms = self.core.life.look(Life::worked_ms);
         }
@@ -354,6 +394,7 @@ impl Archiver {
                 self.advance(time_ms, reached);
             }
         }
+        Ok(())
     }
 
     /// Whether a time comes from clocks that have been corrected since.
@@ -373,10 +414,7 @@ impl Archiver {
         let mut backoff = BACKOFF;
         let counter = || self.writer.archive.known_head().map(|head| head.counter);
         loop {
-            let renew = |head: &mut Head| {
-                self.renew_times(head);
-                Ok(())
-            };
+            let renew = |head: &mut Head| self.renew_times(head);
             let written = self.writer.change(&renew).await;
             self.note(Duty::Heartbeat, &written);
             if written.is_err() {
@@ -501,6 +539,7 @@ impl Archiver {
         let began_ms = self.core.env.unix_ms();
         let base = self.writer.archive.known_head().ok_or_else(vanished)?;
         self.writer.check_own(&base)?;
+        self.check_reach(&base)?;
         let base = self.writer.without_abandoned_load(base).await?;
         if kind == Kind::Strong && base.is_suspect && !self.has_found_damage() {
             self.verify(&base).await?;
@@ -540,7 +579,7 @@ impl Archiver {
         let completes_base = before.time_ms.is_none() && reached.time_ms.is_some();
         if upload.has_changes() || is_demanded || completes_base || !is_described {
             let record_time = |head: &mut Head| {
-                self.renew_times(head);
+                self.renew_times(head)?;
                 self.advance(time_of(head, kind), reached.time_ms);
                 Ok(())
             };
@@ -561,57 +600,9 @@ impl Archiver {
         Err(error)
     }
 
-    /// Reads all keys of a head, and notes whether they are damaged. Other shards may need the segment that has stopped a
-    /// load, and the member that has found the damage forgets it with the load.
-    async fn verify(&self, seen: &Arc<Head>) -> Result<()> {
-        let mut reader = self.writer.archive.reader(seen, None, None);
-        let read = async {
-            while !reader.next(CHUNK_BYTES).await?.is_empty() {}
-            Ok(())
-        };
-        match read.await {
-            Ok(()) => self.note(Duty::Verification, &Ok(())),
-            Err(error) if is_damage(&error) => {
-                self.note::<()>(Duty::Verification, &Err(error));
-                return Ok(());
-            }
-            Err(error) => return Err(error),
-        }
-        let forget = |head: &mut Head| {
-            if head.roster.verdict == seen.roster.verdict {
-                head.is_suspect = false;
-            }
-            Ok(())
-        };
-        self.writer.change(&forget).await.map(drop)
-    }
-
-    fn has_found_damage(&self) -> bool {
+    pub(super) fn has_found_damage(&self) -> bool {
         self.progress
-            .look(|progress| progress.failures.contains_key(&Duty::Verification))
-    }
-
-    /// Finds missing and unreadable segments while the cluster still has their data.
-    async fn check_segments(&self) -> Result<()> {
-        let mut start = 0;
-        loop {
-            let checked = self.writer.archive.check_some(start).await;
-            self.note(Duty::Check, &checked);
-            let intervals = match &checked {
-                // The failure may pass soon.
-                Err(error) if !is_damage(error) => 1,
-                _ => CHECK_INTERVALS,
-            };
-            start = checked.unwrap_or(start);
-            if self.has_found_damage()
-                && let Some(head) = self.writer.archive.known_head()
-            {
-                // An operator may have put back a good copy.
-                let _unreachable = self.verify(&head).await;
-            }
-            let pause = intervals * self.writer.interval();
-            self.core.env.sleep(pause).await;
-        }
+            .look(|progress| progress.failures.contains_key(&Duty::Damage))
     }
 
     /// Merges runs, and deletes what no point in time needs any more.
@@ -629,6 +620,9 @@ impl Archiver {
             self.let_others_object().await;
             let merged = archive.compact(u64::MAX, &stamp, &self.core.throttle).await;
             has_merged = matches!(merged, Ok(true));
+            if merged.as_ref().is_err_and(is_damage) {
+                self.note(Duty::Damage, &merged);
+            }
             let mut done = merged.map(drop);
             if done.is_ok() && next_collection.passed() {
                 done = archive.collect(keep).await;

@@ -22,8 +22,8 @@ pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(5);
 const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 /// For this long, refused credentials may be a token that is just being renewed.
 const RENEWAL_TIME: Duration = Duration::from_secs(60);
-/// A close needs at least this many requests in a row, so none gets more than that share of its time.
-const REQUESTS_MIN: u32 = 3;
+/// A close needs three requests in a row, and two more may get no answer. So none gets a larger share of its time.
+const REQUESTS_MIN: u32 = 5;
 /// The last member to close merges at most this many bytes.
 const MERGED_BYTES_MAX: u64 = 4 << 20;
 /// Pauses after a failure. Members that close together overtake each other.

@@ -11,6 +11,7 @@ mod archiver;
 mod closing;
 mod eventual;
 mod head;
+mod healing;
 mod loader;
 mod poll;
 mod recovery;

@@ -62,13 +62,9 @@ impl NodeCore {
                 // News demand nothing: this ticket is only an acknowledgement.
                 Ok(Kind::ArchiveTicket(self.ticket(0)))
             }
-            Kind::HurryArchive(_) => {
-                let demand = self.archive_status.demands.change(|demands| {
-                    *demands += 1;
-                    *demands
-                });
-                Ok(Kind::ArchiveTicket(self.ticket(demand)))
-            }
+            Kind::HurryArchive(_) => Ok(Kind::ArchiveTicket(
+                self.ticket(self.archive_status.demand()),
+            )),
             Kind::AskWatermark(ask) => {
                 let unix_ms = if ask.raises {
                     self.raise_watermark(ask.created_ms).await?

@@ -13,7 +13,7 @@ use super::{eventual, strong};
 use crate::NodeCore;
 use crate::administration::version_floor;
 use crate::notice;
-use ringkeep_archive::{Content, Head, Item, Restore};
+use ringkeep_archive::{Content, Head, Item, Restore, Spool};
 use ringkeep_base::dates::rfc3339;
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::sync::Mutex;
@@ -31,6 +31,9 @@ use ringkeep_wire::control;
 
 /// The bytes that are loaded at a time.
 pub(super) const CHUNK_BYTES: usize = 2 << 20;
+
+/// A restore may count this many bytes more for the siblings of a record than its encoding has.
+const SIBLINGS_BYTES: usize = 64 << 10;
 
 /// How much of the archive is checked before members are declared dead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -135,6 +138,7 @@ impl HeadWriter {
             return Ok(());
         }
         core.check_inheritable(&seen)?;
+        let spool = self.keep_downloads().await;
         if check == Check::Segments {
             let progress = |done: f64| {
                 core.archive_status
@@ -160,7 +164,36 @@ impl HeadWriter {
             }
             self.stamp(head)
         };
-        self.archive.change(&succeed).await.map(drop)
+        self.archive.change(&succeed).await?;
+        self.keep_until_loaded(spool);
+        Ok(())
+    }
+
+    /// Lets a load use the downloads of the check before it.
+    pub(super) async fn keep_downloads(&self) -> Option<Arc<Spool>> {
+        let directory = self.core.settings.path.clone();
+        self.archive
+            .keep_downloads(&directory.unwrap_or_else(std::env::temp_dir))
+            .await
+    }
+
+    pub(super) fn keep_until_loaded(&self, spool: Option<Arc<Spool>>) {
+        let Some(spool) = spool else {
+            return;
+        };
+        let writer = self.clone();
+        self.core.env.spawn(async move {
+            let is_loading = || {
+                writer
+                    .archive
+                    .known_head()
+                    .is_some_and(|head| head.restore.is_some())
+            };
+            while is_loading() && !writer.core.gate.is_closed() {
+                writer.core.env.sleep(writer.interval()).await;
+            }
+            drop(spool);
+        });
     }
 
     pub(super) fn first_loader(&self) -> ringkeep_life::Loader {
@@ -195,7 +228,7 @@ impl HeadWriter {
         self.propose(TopologyChange::AbandonLoad(forced)).await?;
         notice::error(
             "the load from the archive was given up, so its shards may lack writes of any age: try \
-             \"ringkeep restore --merge\" with an earlier point",
+             \"ringkeep restore --into\" with an earlier point",
         );
         Ok(())
     }
@@ -298,12 +331,15 @@ impl<'a> Load<'a> {
                     .await?;
             }
             self.await_owners().await?;
-            self.load_keys(&topology).await?;
+            let largest_bytes = self.load_keys(&topology).await?;
             let mut marks = Vec::new();
-            if topology.opening {
-                marks = eventual::present_marks(self.writer, &self.head).await?;
-            } else {
+            if !topology.opening {
                 self.discard_others(&topology).await?;
+            } else if largest_bytes + SIBLINGS_BYTES
+                < self.writer.core.settings.limits.record_bytes as usize
+            {
+                // Otherwise siblings may have got keys of their own. The old marks then let the shards be uploaded again.
+                marks = eventual::present_marks(self.writer, &self.head).await?;
             }
             marks.extend(strong::present_marks(self.writer, &self.head).await?);
             self.sync_disks().await?;
@@ -340,12 +376,19 @@ impl<'a> Load<'a> {
         }
     }
 
-    async fn load_keys(&self, topology: &Topology) -> Result<()> {
+    /// Returns the size of the largest record of an eventual bucket.
+    async fn load_keys(&self, topology: &Topology) -> Result<usize> {
+        let mut largest_bytes = 0;
         let after = self.loaded.lock().clone();
         let mut reader = self.writer.archive.reader(&self.head, None, after);
         let mut items = reader.next(CHUNK_BYTES).await?;
         while let Some(last) = items.last() {
             let last = (last.shard, Bytes::copy_from_slice(&last.key));
+            for item in &items {
+                if let Content::Record(record) = &item.content {
+                    largest_bytes = largest_bytes.max(record.len());
+                }
+            }
             ((), items) = try_join(self.write(topology, items), reader.next(CHUNK_BYTES)).await?;
             *self.loaded.lock() = Some(last);
             let activity = format!(
@@ -355,7 +398,7 @@ impl<'a> Load<'a> {
             );
             self.writer.core.archive_status.show(activity);
         }
-        Ok(())
+        Ok(largest_bytes)
     }
 
     /// Writes keys as new ones. But a cluster that runs merges eventual records with those of the survivors.

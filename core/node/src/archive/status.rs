@@ -123,6 +123,14 @@ impl ArchiveStatus {
         self.archive.as_ref()
     }
 
+    /// Asks this node's archiver for a pass. Returns the number of this demand.
+    pub(super) fn demand(&self) -> u64 {
+        self.demands.change(|demands| {
+            *demands += 1;
+            *demands
+        })
+    }
+
     /// Notes why the head could not be read, or is of no use to this new cluster.
     pub(crate) fn note_read(&self, failure: Option<Error>) {
         let mut load = self.load.lock();

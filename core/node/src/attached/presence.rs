@@ -13,9 +13,11 @@ const END_FILE: &str = "attach.end";
 
 /// Makes [`is_ending`] true for as long as this process lives.
 pub(super) fn announce_end(directory: &Path) {
-    if let Ok(file) = File::create(directory.join(END_FILE))
+    let path = directory.join(END_FILE);
+    if let Ok(file) = File::create(&path)
         && file.try_lock().is_ok()
     {
+        files::inherit_owner(&path);
         std::mem::forget(file);
     }
 }
@@ -39,6 +41,7 @@ impl Presence {
             .truncate(false)
             .open(&path)
             .map_err(fault)?;
+        files::inherit_owner(&path);
         match file.try_lock_shared() {
             Ok(()) => Ok(Some(Self(file))),
             Err(TryLockError::WouldBlock) => Ok(None),

@@ -256,7 +256,7 @@ impl ProblemMonitor {
             .is_ok_and(|found| found.is_some())
         {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
-                Check the disk, restore them with \"ringkeep restore --merge\", then run \"ringkeep repair\"";
+                Check the disk, restore them with \"ringkeep restore --replace --prefix\", then run \"ringkeep repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         } else if !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \
@@ -344,7 +344,7 @@ impl ProblemMonitor {
         if !topology.lost.is_empty() {
             let text = format!(
                 "{} partitions lost all replicas, or had incomplete ones, in a removal or a recovery: if writes are missing, load an \
-                earlier point or a backup with \"ringkeep restore --merge\". Then run \"ringkeep repair\"",
+                earlier point or a backup with \"ringkeep restore\", and --into or --replace. Then run \"ringkeep repair\"",
                 topology.lost.len()
             );
             found.insert(ProblemKind::DataLost, text);
@@ -356,7 +356,7 @@ impl ProblemMonitor {
         }
         if !topology.restoring.is_empty() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \
-                interrupted, run \"ringkeep restore\" again with the same backup and options. To give it up, \
+                interrupted, run \"ringkeep restore\" again, with --replace. To give it up, \
                 run \"ringkeep repair\"";
             found.insert(ProblemKind::RestoreUnfinished, text.to_owned());
         }

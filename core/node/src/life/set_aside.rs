@@ -227,8 +227,8 @@ impl SetAside {
         let Attempt { member, name, .. } = attempt;
         let url = self.write_somewhere(&directory, &finding, name).await?;
         notice::error(&format!(
-            "{member} has set aside {}, because the cluster may lack them. To add the keys that are missing, run: \
-             ringkeep restore --merge '{}'",
+            "{member} has set aside {}, because the cluster may lack them. To load a bucket of them beside its present data, run: \
+             ringkeep restore '{}' --bucket NAME --into OTHER",
             finding.describe(topology),
             set_aside_url(&url, name)
         ));
@@ -270,7 +270,7 @@ impl SetAside {
         };
         Some(format!(
             "it has set aside writes that the cluster may lack. Load them on its machine with \
-             \"ringkeep restore --merge {url}\"{others}. Then delete {}",
+             \"ringkeep restore {url} --bucket NAME --into OTHER\"{others}. Then delete {}",
             self.folder.display()
         ))
     }
@@ -343,6 +343,7 @@ impl SetAside {
             partitions: topology.partitions,
             next_bucket: topology.next_bucket,
             uses_redis: topology.uses_redis,
+            is_partial: true,
             ..Head::default()
         };
         let mut run = archive.writer(&*archive.create(head).await?);

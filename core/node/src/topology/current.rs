@@ -241,7 +241,7 @@ impl NodeTopology {
             notice::warn(&format!(
                 "a new, empty cluster was created ({}). It has no archive, so all its data is lost when its replicas \
                 stop together or lose a majority: set RINGKEEP_ARCHIVE. If replicas have run before, their data is \
-                gone: load a backup with \"ringkeep restore --merge\"",
+                gone: load a backup with \"ringkeep restore\"",
                 topology.cluster
             ));
         }

@@ -3,13 +3,33 @@
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
 use std::io;
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
-use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use rustix::fs::{AtFlags, FallocateFlags, Gid, Uid, chownat, fallocate, statvfs};
 use rustix::io::Errno;
+use rustix::process::geteuid;
 
 use crate::DiskSpace;
+
+/// Gives a file the owner of its directory, if this process runs as root. Otherwise that user could not open it.
+/// It follows no link, and a failure changes nothing.
+pub fn inherit_owner(path: &Path) {
+    let (Some(parent), Some(name), true) = (path.parent(), path.file_name(), geteuid().is_root())
+    else {
+        return;
+    };
+    let Ok(directory) = File::open(Path::new(".").join(parent)) else {
+        return;
+    };
+    if let Ok(owner) = directory.metadata()
+        && owner.uid() != 0
+    {
+        let user = Some(Uid::from_raw(owner.uid()));
+        let group = Some(Gid::from_raw(owner.gid()));
+        let _stays_with_root = chownat(&directory, name, user, group, AtFlags::SYMLINK_NOFOLLOW);
+    }
+}
 
 /// Options for a file in a private directory. A new file is private, too.
 #[must_use]
@@ -26,7 +46,10 @@ pub fn create_private(path: &Path) -> io::Result<File> {
 
 /// Creates a private directory with its parents, unless it exists.
 pub fn create_private_directory(path: &Path) -> io::Result<()> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path)
+    let missing = Vec::from_iter(path.ancestors().take_while(|folder| !folder.exists()));
+    DirBuilder::new().recursive(true).mode(0o700).create(path)?;
+    missing.into_iter().rev().for_each(inherit_owner);
+    Ok(())
 }
 
 /// Closes an existing directory to other users.

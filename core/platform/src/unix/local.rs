@@ -132,6 +132,7 @@ impl Listener {
         let listener = UnixListener::bind(&*SocketPath::new(&made)?)?;
         close_in_children(&listener);
         fs::set_permissions(&made, Permissions::from_mode(0o600))?;
+        super::files::inherit_owner(&made);
         fs::rename(&made, path)?;
         Ok(Self(listener))
     }

@@ -94,12 +94,15 @@ impl Drop for Lock {
 }
 
 fn open(path: &Path, name: &str) -> std::io::Result<File> {
-    super::files::options()
+    let path = path.join(name);
+    let file = super::files::options()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
-        .open(path.join(name))
+        .open(&path)?;
+    super::files::inherit_owner(&path);
+    Ok(file)
 }
 
 fn try_lock(result: rustix::io::Result<()>) -> std::io::Result<bool> {

@@ -25,6 +25,9 @@ use crate::DiskSpace;
 const RENAME_PAUSE: Duration = Duration::from_millis(5);
 const RENAME_PAUSES_MAX: u32 = 400;
 
+/// Does nothing, because a new file inherits the permissions of its directory.
+pub fn inherit_owner(_path: &Path) {}
+
 /// Options for a file in a private directory. A new file inherits its permissions.
 #[must_use]
 pub fn options() -> OpenOptions {

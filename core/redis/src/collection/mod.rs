@@ -117,7 +117,7 @@ impl Collection {
         }
         let (pages, contents) = split_head(&found.value).ok_or_else(damaged)?;
         let mut reader = Reader::new(&contents);
-        let pager = Pager::new(pages, reader.number()?, cx.shard.is_restoring);
+        let pager = Pager::new(pages, reader.number()?);
         let numbers = [reader.number()?, reader.number()?];
         let mut page = || Page::decode(&mut reader);
         let sequence = [page()?, page()?, page()?];

@@ -93,7 +93,6 @@ impl Shard {
             env,
             colocated: true,
             scripts: true,
-            is_restoring: false,
             key_bytes_max: 99,
             script_bytes_max: 64 << 20,
             has_key: &|_| true,
@@ -291,44 +290,6 @@ fn pages_stay_as_long_as_a_key_has_them() {
     assert_eq!(shard.records.len(), 2);
 }
 
-#[test]
-fn a_page_that_a_restore_has_not_written_yet_is_a_retryable_error() {
-    let mut shard = Shard::default();
-    shard.push(0..300, 20);
-    shard.records.retain(|key, _| key == "k");
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
-    let env = &Env::system(runtime.handle().clone()).unwrap();
-    for is_restoring in [true, false] {
-        let rules = ShardRules {
-            env,
-            colocated: true,
-            scripts: true,
-            is_restoring,
-            key_bytes_max: 99,
-            script_bytes_max: 64 << 20,
-            has_key: &|_| true,
-        };
-        for line in [
-            "lrange k 0 -1",
-            "lindex k 150",
-            "lset k 150 b",
-            "lrem k 0 b",
-            "rpop k 200",
-        ] {
-            let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
-            let command = find(&words[0]).unwrap();
-            let call = command.call(words[1].clone(), &words[1..], false, None);
-            let done = Redis::default().run(&mut shard, &call, rules);
-            let Err(ringkeep_commands::Stop::Failed(error)) = done else {
-                panic!("{line}: {done:?}");
-            };
-            assert_eq!(error.retryable(), is_restoring, "{line}: {error}");
-        }
-    }
-}
-
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(24))]
 
@@ -391,7 +352,7 @@ proptest! {
         *value = bytes.into();
         let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
         let env = &Env::system(runtime.handle().clone()).unwrap();
-        let rules = ShardRules { env, colocated: true, scripts: true, is_restoring: false, key_bytes_max: 99, script_bytes_max: 64 << 20, has_key: &|_| true };
+        let rules = ShardRules { env, colocated: true, scripts: true, key_bytes_max: 99, script_bytes_max: 64 << 20, has_key: &|_| true };
         for line in ["lrange k 0 -1", "lpush k a", "lset k 150 b", "lrem k 0 b", "rpop k 200"] {
             let words: Vec<_> = line.split(' ').map(Bytes::from).collect();
             let call = find(&words[0]).unwrap().call(words[1].clone(), &words[1..], false, None);

@@ -1,5 +1,5 @@
 //! Backup, restore, export and import with real files. A cluster can be restored at another size, and a restore
-//! never overwrites data.
+//! overwrites data only with `replace`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use ringkeep::{AdminOperation, Client, Env, ErrorKind, Node, Result, ScanOptions, Settings};
+use ringkeep::{Client, Env, ErrorKind, Node, RestoreOptions, Result, ScanOptions, Settings};
 use ringkeep_base::env::{SystemClock, WallClock};
 use ringkeep_ring::{BucketChanges, BucketSettings, Replicas, Resolver};
 use ringkeep_testing::{Cluster, ClusterOptions};
@@ -81,13 +81,20 @@ async fn contents(node: &Node, bucket: &str) -> Vec<(Bytes, Vec<(Bytes, bool)>)>
 
 async fn back_up(cluster: &Cluster, directory: &Path) -> PathBuf {
     let file = directory.join("backup");
-    let task = cluster.node(0).unwrap().backup_file(&file).await.unwrap();
+    let task = cluster
+        .node(0)
+        .unwrap()
+        .backup(ringkeep::BackupOptions::new(file.to_str().unwrap()))
+        .await
+        .unwrap();
     task.wait(Some(crate::TIMEOUT)).await.unwrap();
     file
 }
 
 async fn restore(node: &Node, file: &Path) -> Result<()> {
-    let task = node.restore_file(file).await?;
+    let task = node
+        .restore(ringkeep::RestoreOptions::new(file.to_str().unwrap()))
+        .await?;
     task.wait(Some(crate::TIMEOUT)).await
 }
 
@@ -120,13 +127,15 @@ async fn set_resolver(node: &Node, resolver: Resolver) {
     node.alter_bucket("default", changes).await.unwrap();
 }
 
-async fn merge(node: &Node, file: &Path) -> Result<()> {
-    let operation = AdminOperation::RestoreFile {
-        path: file.to_owned(),
-        merge: true,
+/// Returns the counts of the changes.
+async fn replace(node: &Node, file: &Path) -> String {
+    let options = RestoreOptions {
+        replace: true,
+        ..RestoreOptions::new(file.to_str().unwrap())
     };
-    let task = node.start_task(operation).await?;
-    task.wait(Some(crate::TIMEOUT)).await
+    let task = node.restore(options).await.unwrap();
+    task.wait(Some(crate::TIMEOUT)).await.unwrap();
+    task.report().detail
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -243,84 +252,44 @@ async fn siblings_that_lww_hides_come_back_behind_the_same_value() {
     assert_eq!(siblings(&node).await, ["hidden", "also hidden", "shown"]);
     assert_eq!(kv.get("k").await.unwrap().unwrap(), "shown");
 
-    kv.put("k", "hidden").await.unwrap();
-    merge(&node, &backup).await.unwrap();
-    assert_eq!(siblings(&node).await, ["hidden"]);
-
     for resolver in [Resolver::Lww, Resolver::Siblings] {
         set_resolver(&node, resolver).await;
-        kv.delete("k").await.unwrap();
-        merge(&node, &backup).await.unwrap();
+        kv.put("k", "wrong").await.unwrap();
+        assert!(replace(&node, &backup).await.contains("1 changed"));
+        assert!(replace(&node, &backup).await.contains("1 unchanged"));
         assert_eq!(siblings(&node).await, ["hidden", "also hidden", "shown"]);
     }
     new.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeated_merge_completes_a_key_unless_the_application_has_written_it() {
+async fn a_restore_writes_only_what_differs_and_a_lock_stays_with_its_holder() {
     let directory = tempfile::tempdir().unwrap();
-    let large = "large".repeat(200);
-    let backup = back_up_siblings(directory.path(), &["old", &large, "shown"]).await;
-    let env = || Env::system(tokio::runtime::Handle::current()).unwrap();
-    for is_written in [false, true] {
-        let usual = Settings {
-            path: Some(directory.path().join(is_written.to_string())),
-            ..settings()
-        };
-        // With `siblings`, these limits interrupt the merge at the large value.
-        let mut limited = usual.clone();
-        limited.limits.record_bytes = 1_024;
-        limited.limits.value_bytes = 1_000;
-        let node = Node::open(limited, env()).await.unwrap();
-        set_resolver(&node, Resolver::Siblings).await;
-        merge(&node, &backup).await.unwrap_err();
-        assert_eq!(siblings(&node).await, ["shown", "old"]);
-        set_resolver(&node, Resolver::Lww).await;
-        if is_written {
-            node.default_bucket().put("k", "old").await.unwrap();
-        }
-        node.close(None).await.unwrap();
-
-        let node = Node::open(usual, env()).await.unwrap();
-        merge(&node, &backup).await.unwrap();
-        if is_written {
-            assert_eq!(siblings(&node).await, ["old"]);
-        } else {
-            assert_eq!(siblings(&node).await, ["old", &large, "shown"]);
-        }
-        node.close(None).await.unwrap();
-    }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn expiry_leaves_no_key_of_an_interrupted_merge_with_the_wrong_value() {
-    let directory = tempfile::tempdir().unwrap();
-    let cluster = cluster(1, &directory.path().join("data")).await;
+    let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
     let node = cluster.node(0).unwrap();
     let kv = node.default_bucket();
-    let nothing = kv.read("k").await.unwrap().context().clone();
-    let hour = Duration::from_secs(3_600);
-    kv.put("k", "hidden").context(&nothing).await.unwrap();
-    let put = kv.put("k", "shown").context(&nothing).ttl(hour);
-    put.await.unwrap();
+    for key in ["changed", "deleted", "same"] {
+        kv.put(key, "good").await.unwrap();
+    }
     let backup = back_up(&cluster, directory.path()).await;
+    kv.put("changed", "wrong").await.unwrap();
+    kv.put("added", "wrong").await.unwrap();
+    kv.delete("deleted").await.unwrap();
+    let lock = kv.lock("lock").await.unwrap();
+    let version = async |key: &'static str| kv.read(key).await.unwrap().version().unwrap();
+    let before = [version("changed").await, version("same").await];
 
-    // The state of an interrupted merge whose last put has expired: the key has a sibling, but no value.
-    kv.delete("k").await.unwrap();
-    let nothing = kv.read("k").await.unwrap().context().clone();
-    kv.put("k", "shown").context(&nothing).await.unwrap();
-    let put = kv.put("k", "expired").context(&nothing);
-    put.ttl(Duration::from_millis(1)).await.unwrap();
-    while kv.get("k").await.unwrap().is_some() {}
-
-    merge(&node, &backup).await.unwrap();
-    assert_eq!(kv.get("k").await.unwrap().unwrap(), "shown");
-    let entry = kv.read("k").await.unwrap();
-    let [hidden, shown] = entry.siblings() else {
-        panic!("{entry:?}");
-    };
-    assert_eq!(hidden.expires, shown.expires);
-    assert!(shown.expires.is_some());
+    let counts = replace(&node, &backup).await;
+    assert!(
+        counts.starts_with("1 keys added, 1 changed, 1 deleted, 1 unchanged, 1 kept"),
+        "{counts}"
+    );
+    assert!(version("changed").await > before[0]);
+    assert_eq!(version("same").await, before[1]);
+    assert_eq!(kv.get("changed").await.unwrap().unwrap(), "good");
+    assert_eq!(kv.get("added").await.unwrap(), None);
+    assert!(kv.get("lock").await.unwrap().is_some());
+    drop(lock);
     cluster.close().await.unwrap();
 }
 

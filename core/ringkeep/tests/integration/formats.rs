@@ -267,21 +267,6 @@ async fn a_data_directory_of_every_release_is_read() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn the_golden_backup_is_restored() {
-    let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/vectors/backup.jsonl");
-    let env = Env::system(tokio::runtime::Handle::current()).unwrap();
-    let node = Node::open(Settings::default(), env).await.unwrap();
-    let restore = node.restore_file(file).await.unwrap();
-    restore.wait(Some(crate::TIMEOUT)).await.unwrap();
-    let plain = node.default_bucket();
-    assert_eq!(plain.get("a").await.unwrap().unwrap(), "1");
-    assert_eq!(plain.get("b").await.unwrap(), None, "it was discarded");
-    let cart = node.bucket("carts").get(&b"\xff"[..]).await.unwrap();
-    assert_eq!(cart, Some(Bytes::new()));
-    node.close(None).await.unwrap();
-}
-
 /// A clock that is years behind. A machine with a later date must not create files that others find in their future.
 #[derive(Debug)]
 struct PastClock;
@@ -292,6 +277,10 @@ impl WallClock for PastClock {
     }
 }
 
+fn secret() -> ringkeep::Secret {
+    ringkeep::Secret::new("the-secret-of-the-archives-in-the-vectors")
+}
+
 /// Opens a new cluster of one node, with its data and its archive in this directory.
 async fn open_with_archive(work: &Path, env: Env) -> Node {
     let settings = Settings {
@@ -300,9 +289,7 @@ async fn open_with_archive(work: &Path, env: Env) -> Node {
         create: true,
         partitions: 4,
         archive: Some(format!("file://{}/archive", work.display())),
-        archive_secret: Some(ringkeep::Secret::new(
-            "the-secret-of-the-archives-in-the-vectors",
-        )),
+        archive_secret: Some(secret()),
         ..crate::patient()
     };
     let node = Node::open(settings, env).await.unwrap();
@@ -328,12 +315,15 @@ async fn save(directory: &Path) {
     }
     let plain = node.default_bucket();
     plain.put("large", large_value()).await.unwrap();
-    let file = work.path().join("backup.jsonl");
-    let backup = node.backup_file(file.clone()).await.unwrap();
+    let file = work.path().join("backup");
+    let backup = node
+        .backup(ringkeep::BackupOptions::new(file.to_str().unwrap()))
+        .await
+        .unwrap();
     backup.wait(Some(crate::TIMEOUT)).await.unwrap();
     node.close(Some(crate::TIMEOUT)).await.unwrap();
     copy(&work.path().join("archive"), &directory.join("archive"));
-    std::fs::copy(file, directory.join("backup.jsonl")).unwrap();
+    copy(&file, &directory.join("backup"));
 }
 
 fn large_value() -> String {
@@ -365,14 +355,20 @@ async fn a_backup_and_an_archive_of_every_release_are_restored() {
     let env = || Env::system(tokio::runtime::Handle::current()).unwrap();
     for release in all(&own) {
         let node = Node::open(crate::patient(), env()).await.unwrap();
-        let restore = node.restore_file(release.join("backup.jsonl")).await;
-        restore.unwrap().wait(Some(crate::TIMEOUT)).await.unwrap();
+        let options = ringkeep::RestoreOptions {
+            secret: Some(secret()),
+            ..ringkeep::RestoreOptions::new(release.join("backup").to_str().unwrap())
+        };
+        let restore = node.restore(options).await.unwrap();
+        restore.wait(Some(crate::TIMEOUT)).await.unwrap();
         has_saved_keys(node).await;
 
-        let work = tempfile::tempdir().unwrap();
-        copy(&release.join("archive"), &work.path().join("archive"));
-        let node = open_with_archive(work.path(), env()).await;
-        assert_eq!(node.topology().unwrap().generation, 2);
-        has_saved_keys(node).await;
+        for saved in ["archive", "backup"] {
+            let work = tempfile::tempdir().unwrap();
+            copy(&release.join(saved), &work.path().join("archive"));
+            let node = open_with_archive(work.path(), env()).await;
+            assert_eq!(node.topology().unwrap().generation, 2);
+            has_saved_keys(node).await;
+        }
     }
 }

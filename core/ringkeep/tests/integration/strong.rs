@@ -543,7 +543,10 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
         .await
         .unwrap();
     let backup = folder.path().join("backup");
-    let task = old.backup_file(&backup).await.unwrap();
+    let task = old
+        .backup(ringkeep::BackupOptions::new(backup.to_str().unwrap()))
+        .await
+        .unwrap();
     task.wait(Some(crate::TIMEOUT)).await.unwrap();
     accounts.incr("visits", 1).await.unwrap();
     // After a restart, versions are ahead of the clock.
@@ -551,7 +554,10 @@ async fn a_restored_backup_has_every_value_and_greater_fences() {
     let old = open("old").await;
     let fence = old.default_bucket().lock("report").await.unwrap().fence();
     let new = open("new").await;
-    let task = new.restore_file(&backup).await.unwrap();
+    let task = new
+        .restore(ringkeep::RestoreOptions::new(backup.to_str().unwrap()))
+        .await
+        .unwrap();
     task.wait(Some(crate::TIMEOUT)).await.unwrap();
     assert_eq!(
         new.default_bucket()

@@ -113,7 +113,8 @@ impl Shared {
     fn store_suspicion(&self) {
         let path = self.tables.folder.join(SUSPECTED);
         if self.damage.is_pending() {
-            let _best_effort = std::fs::write(path, "");
+            let _best_effort = std::fs::write(&path, "");
+            ringkeep_platform::files::inherit_owner(&path);
         } else if !self.progress().stop {
             let _checked_again = std::fs::remove_file(path);
         }

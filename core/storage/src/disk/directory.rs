@@ -109,6 +109,7 @@ impl Directory {
         let marker = self.path.join(ERASING);
         // An empty file needs no space on a full disk.
         File::create(&marker).map_err(|error| Error::io(marker.display(), error))?;
+        files::inherit_owner(&marker);
         sync_directory(&self.path)?;
         for name in [LOG, TABLES, OWN] {
             let folder = self.path.join(name);
@@ -305,6 +306,7 @@ pub(super) fn write_whole(directory: &Path, name: &str, content: &[u8]) -> Resul
             .create(true)
             .truncate(true)
             .open(&draft)?;
+        files::inherit_owner(&draft);
         file.write_all(content)?;
         file.sync_all()?;
         files::rename(&draft, &directory.join(name))

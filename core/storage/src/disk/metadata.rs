@@ -312,7 +312,8 @@ impl MetadataFiles {
                 .read(true)
                 .write(true)
                 .create_new(true)
-                .open(path)?;
+                .open(&path)?;
+            files::inherit_owner(&path);
             let file = LogFile::new(file, self.faults.clone());
             let framing = Framing::new(number);
             file.write_all_at(&framing.header(lsn), 0)?;

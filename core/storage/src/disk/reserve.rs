@@ -92,6 +92,7 @@ impl Reserve {
             .create(true)
             .truncate(false)
             .open(&self.path)?;
+        files::inherit_owner(&self.path);
         files::allocate(&file, self.bytes).inspect_err(|_| {
             let _gone = fs::remove_file(&self.path);
         })

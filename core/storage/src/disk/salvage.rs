@@ -215,6 +215,7 @@ fn write(
     // Remove the leftover of an earlier attempt.
     let _none = fs::remove_file(&draft);
     let mut writer = Writer::new(draft.clone(), id, 0).map_err(write_error)?;
+    ringkeep_platform::files::inherit_owner(&draft);
     let mut ranges = Vec::new();
     let mut from = whole.from;
     // Unreadable blocks since the last whole value, which ends before `from`.

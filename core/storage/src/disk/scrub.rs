@@ -79,7 +79,9 @@ impl Scrub {
         }
         if self.checked != before && damaged.is_none() {
             // Without the file, the next run starts a new pass.
-            let _lost = fs::write(tables.folder.join(POSITION), self.checked.to_string());
+            let path = tables.folder.join(POSITION);
+            let _lost = fs::write(&path, self.checked.to_string());
+            ringkeep_platform::files::inherit_owner(&path);
         }
         damaged
     }

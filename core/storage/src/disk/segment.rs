@@ -64,6 +64,7 @@ impl OpenSegment {
             .write(true)
             .create_new(true)
             .open(&path)?;
+        files::inherit_owner(&path);
         let file = Arc::new(LogFile::new(file, faults.clone()));
         file.write_all_at(&framing.header(segment.first), 0)
             .inspect_err(|_| {

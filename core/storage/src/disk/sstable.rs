@@ -298,7 +298,8 @@ impl RunWriter<'_> {
             none => {
                 let id = self.files.new_id();
                 let path = self.unfinished.insert(self.files.path(id)).clone();
-                let mut writer = Writer::new(path, id, self.depth).map_err(write_error)?;
+                let mut writer = Writer::new(path.clone(), id, self.depth).map_err(write_error)?;
+                ringkeep_platform::files::inherit_owner(&path);
                 let block_bytes = self.files.block_bytes.load(Ordering::Relaxed);
                 let size = u32::try_from(block_bytes).unwrap_or(u32::MAX);
                 writer = writer.use_data_block_size(size);

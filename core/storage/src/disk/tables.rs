@@ -2,7 +2,6 @@
 //! publishes a new view. The list also stores the last flushed batch, which is where log replay starts.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -254,7 +253,8 @@ fn discard<'a>(error: &Error, tables: impl Iterator<Item = &'a Arc<Sstable>>) {
 fn load(folder: &Path, files: &TableFiles) -> Result<View> {
     let Some(list) = List::read(folder)? else {
         let path = folder.join(FILES);
-        fs::create_dir_all(&path).map_err(|error| Error::io(path.display(), error))?;
+        ringkeep_platform::files::create_private_directory(&path)
+            .map_err(|error| Error::io(path.display(), error))?;
         let view = View::new(vec![Run::default(); LEVELS], 0, Lsn(0));
         view.list(0).write(folder)?;
         return Ok(view);

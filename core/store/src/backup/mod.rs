@@ -1,87 +1,127 @@
-//! Backups of a whole cluster in one file. Any store makes and restores them with ordinary requests, as a task in
-//! its own process. An archive is restored in the same way.
-//! `docs/decisions/0051-backup-file.md` has the design.
+//! Backups and restores. Any store does them with ordinary requests, as a task in its own process. A backup is an
+//! archive with one point in time. `docs/decisions/0051-backup.md` has the design.
 
 #![deny(clippy::indexing_slicing, reason = "this code reads outside input")]
 
-mod archive;
-mod file;
 mod load;
-mod merge;
+mod permit;
 mod restore;
+mod revert;
 mod save;
+mod source;
+mod wait;
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::handle::Store;
 use super::options::ReadOptions;
+use super::scan::{Scan, ScanItem};
 use super::task::{Progress, Task, closed};
-pub use archive::open_archive;
-use ringkeep_base::env::{BoxFuture, Deadline};
+use ringkeep_archive::{Archive, open_directory, open_objects};
+use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, Result};
-use ringkeep_base::settings::check_path;
+use ringkeep_base::settings::{Secret, check_archive_url, check_path};
 use ringkeep_peers::{EventsRequest, no_cluster};
-use ringkeep_ring::{Consistency, Kind, Topology};
+use ringkeep_ring::{BackupOptions, Consistency, Kind, RestoreOptions, Topology};
 
-/// The path that stands for standard output or input.
-const STANDARD_STREAM: &str = "-";
 /// A failing request is repeated for this many of the store's timeouts. That outlasts an election or a restart.
 const TIMEOUTS_MAX: u32 = 12;
 /// The pause before a request is repeated.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// The memory of a reader or a writer of an archive.
+const ARCHIVE_BYTES: u64 = 32 << 20;
+
+/// Opens the archive at a URL or in a directory. Sends no request. Only for the crates of Ringkeep.
+///
+/// # Errors
+/// `InvalidArgument` for an invalid URL or path.
+#[doc(hidden)]
+pub fn open_archive(place: &str, secret: Option<&Secret>, env: &Env) -> Result<Arc<Archive>> {
+    let objects = match as_directory(place) {
+        None => {
+            check_archive_url(place)?;
+            open_objects(place, env)?
+        }
+        Some(_) if place.is_empty() => {
+            return Err(Error::invalid(
+                "the path is empty: give a directory or a URL",
+            ));
+        }
+        Some(_) if place == "-" => {
+            let text = "a backup is no stream: give a directory or a URL. For pipes, use export and import";
+            return Err(Error::invalid(text));
+        }
+        Some(path) => {
+            check_path("the directory of the backup", path)?;
+            open_directory(path, env)?
+        }
+    };
+    Ok(Archive::new(env.clone(), objects, secret, ARCHIVE_BYTES))
+}
+
+/// `None` for a URL.
+fn as_directory(place: &str) -> Option<&Path> {
+    (!place.contains("://")).then(|| Path::new(place))
+}
 
 impl Store {
-    /// Backs up all buckets of the cluster to one file, or to standard output for `-`. Writes go on meanwhile.
-    /// The file has every write that a majority had acknowledged before the call, and no half of a transaction. It
-    /// appears, or replaces an older one, only when the task succeeds. The task ends if this store closes.
-    #[must_use]
-    pub fn backup_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Task>> {
-        self.start_here("backup_file", path.as_ref(), save::save)
-    }
-
-    /// Loads a file of [`backup_file`](Self::backup_file), or standard input for `-`, into this cluster. It must
-    /// have no keys. An interrupted restore can be repeated. The task ends if this store closes.
+    /// Backs up all buckets of the cluster to a directory or a bucket. Writes go on meanwhile. The backup has every write
+    /// that a majority had acknowledged before the call, and no half of a transaction. It can be restored only once the
+    /// task has succeeded. The task ends if this store closes.
     ///
-    /// The task checks the whole file before it changes anything. It fails with `Corruption` if the file is
-    /// truncated or damaged, and with `InvalidArgument` if the cluster has data. To add the file to
-    /// a cluster that is in use, start `AdminOperation::RestoreFile` with `merge`.
+    /// The task fails with `InvalidArgument` if the target has an archive or a backup.
     #[must_use]
-    pub fn restore_file(&self, path: impl AsRef<Path>) -> BoxFuture<'static, Result<Task>> {
-        self.start_here("restore_file", path.as_ref(), |store, path, progress| {
-            restore::restore_file(store, path, progress, false)
+    pub fn backup(&self, mut options: BackupOptions) -> BoxFuture<'static, Result<Task>> {
+        options.secret = options.secret.or_else(|| self.secret_of_archive());
+        let archive = open_archive(&options.target, options.secret.as_ref(), self.env());
+        self.start_here("backup", archive, |store, archive, progress| {
+            save::save(store, archive, options.target, progress)
         })
     }
 
-    /// Like `restore_file`, for a cluster that is in use.
-    pub(crate) fn merge_file(&self, path: &Path) -> BoxFuture<'static, Result<Task>> {
-        self.start_here("restore_file", path, |store, path, progress| {
-            restore::restore_file(store, path, progress, true)
+    /// Loads a backup, or a point in time of an archive, which may be that of another cluster. The detail of the task
+    /// counts the changes. The task ends if this store closes.
+    ///
+    /// It checks all selected data before it changes anything. It fails with `Corruption` if that is damaged, and with
+    /// `InvalidArgument` if a bucket has data and `replace` is not set.
+    #[must_use]
+    pub fn restore(&self, mut options: RestoreOptions) -> BoxFuture<'static, Result<Task>> {
+        options.secret = options.secret.or_else(|| self.secret_of_archive());
+        options.source = options
+            .source
+            .or_else(|| self.driver().settings().archive.clone());
+        let archive = match &options.source {
+            Some(source) => open_archive(source, options.secret.as_ref(), self.env()),
+            None => Err(Error::invalid(
+                "the source is missing: give the directory or the URL of a backup or an archive",
+            )),
+        };
+        self.start_here("restore", archive, |store, archive, progress| {
+            restore::restore(store, archive, options, progress)
         })
+    }
+
+    fn secret_of_archive(&self) -> Option<Secret> {
+        self.driver().settings().secret_of_archive().cloned()
     }
 
     fn start_here<F: Future<Output = Result<()>> + Send + 'static>(
         &self,
         kind: &'static str,
-        path: &Path,
-        work: fn(Self, PathBuf, Progress) -> F,
+        archive: Result<Arc<Archive>>,
+        work: impl FnOnce(Self, Arc<Archive>, Progress) -> F + Send + 'static,
     ) -> BoxFuture<'static, Result<Task>> {
         let store = self.clone();
-        let path = path.to_owned();
         Box::pin(async move {
-            if path.as_os_str().is_empty() {
-                return Err(
-                    Error::invalid("the path is empty: give the path of the backup").during(kind),
-                );
-            }
-            check_path("the backup file", &path).map_err(|error| error.during(kind))?;
             // A closed store would never run the task.
             if store.env().stopped() {
                 return Err(closed().during(kind));
             }
+            let archive = archive.map_err(|error| error.during(kind))?;
             Ok(Task::spawn(&store, kind, |progress| {
-                work(store.clone(), path, progress)
+                Box::pin(work(store.clone(), archive, progress))
             }))
         })
     }
@@ -110,6 +150,15 @@ impl<'a> Retries<'a> {
         }
         self.store.env().sleep(RETRY_PAUSE).await;
         Ok(())
+    }
+
+    async fn next_item(self, scan: &mut Scan) -> Result<Option<ScanItem>> {
+        loop {
+            match scan.next().await {
+                Err(error) => self.after(error).await?,
+                item => return item,
+            }
+        }
     }
 }
 
@@ -159,14 +208,6 @@ fn majority(kind: Kind) -> ReadOptions {
             ..ReadOptions::default()
         },
     }
-}
-
-/// Runs work with a file on another thread, because the disk or the pipe may be slow.
-async fn aside<T: Send + 'static>(
-    store: &Store,
-    work: impl FnOnce() -> Result<T> + Send + 'static,
-) -> Result<T> {
-    store.env().aside(work).await.ok_or_else(closed)?
 }
 
 #[expect(clippy::cast_precision_loss, reason = "a share for people")]

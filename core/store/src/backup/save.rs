@@ -1,117 +1,132 @@
-//! Writes a backup file. A strong bucket is read shard by shard, each from a snapshot at its leader. An eventual
-//! bucket has no transactions, so a scan suffices. Only a few pages are in memory at a time.
+//! Writes a backup. A strong shard is read from a snapshot at its leader. An eventual bucket has no transactions, so a
+//! scan suffices. The head gets its only point in time at the end, so an unfinished backup cannot be restored.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::file::Writer;
-use super::{Retries, STANDARD_STREAM, aside, deadline, majority, retry, share, topology_and_time};
+use super::{Retries, as_directory, deadline, majority, retry, share, topology_and_time};
 use crate::entry::Value;
 use crate::many::CONCURRENCY;
-use crate::task::Progress;
-use crate::{Replacement, ScanOptions, Store};
+use crate::task::{Progress, closed};
+use crate::unarchived::Timeline;
+use crate::{ScanOptions, Store};
+use ringkeep_archive::{Archive, Change, Content, Head, Mark, RunWriter};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::Time;
-use ringkeep_commands::{Call, Outcome};
+use ringkeep_base::ids::{ClusterId, Time};
+use ringkeep_base::versions::VersionRange;
+use ringkeep_base::{Actor, CopyNumber, Dot, NodeNumber};
+use ringkeep_causality::{Payload, Record, Sibling};
+use ringkeep_commands::{Call, Outcome, is_inner_key};
 use ringkeep_peers::TransactRequest;
+use ringkeep_platform::files;
 use ringkeep_ring::shard::{Position, ShardId};
-use ringkeep_ring::{BucketSettings, Kind};
+use ringkeep_ring::{BucketSettings, Kind, Topology};
 use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
 
-/// Bytes that are written at a time.
-const CHUNK_BYTES: usize = 256 << 10;
+/// A scan is in the order of keys, and a run in that of shards. So this many bytes are sorted into each run.
+const SORTED_BYTES: usize = 16 << 20;
+/// The memory of a sorted key, apart from its bytes and its record.
+const ENTRY_BYTES: usize = 128;
 /// How often the snapshot of one shard may be lost.
 const SNAPSHOTS_MAX: usize = 20;
 
 /// A backup in progress.
 struct Backup {
     store: Store,
-    path: PathBuf,
-    file: Arc<File>,
-    writer: Writer,
+    topology: Arc<Topology>,
+    archive: Arc<Archive>,
+    /// The head that the backup will have, with the runs and marks so far.
+    head: Head,
     progress: Progress,
-    /// From 0 to 1.
-    done: f64,
+    /// The shards that are complete, and all.
+    shards_done: u64,
+    shards: u64,
     keys: u64,
-    bytes: usize,
 }
 
-/// See `Store::backup_file`.
-pub(super) async fn save(store: Store, path: PathBuf, progress: Progress) -> Result<()> {
-    let target = path.clone();
-    let unique = store.env().random();
-    let create =
-        move || create(&target, unique).map_err(|error| Error::io(target.display(), error));
-    let (file, replacement) = aside(&store, create).await?;
+/// See `Store::backup`.
+pub(super) async fn save(
+    store: Store,
+    archive: Arc<Archive>,
+    target: String,
+    progress: Progress,
+) -> Result<()> {
     let (topology, taken_ms) = topology_and_time(&store).await?;
-    let file = Arc::new(file);
-    let writer = Writer::new(topology.version, taken_ms)?;
-    let mut backup = Backup {
-        store,
-        path,
-        file,
-        writer,
-        progress,
-        done: 0.0,
-        keys: 0,
-        bytes: 0,
+    if let Some(directory) = as_directory(&target).map(ToOwned::to_owned) {
+        let create = move || {
+            files::create_private_directory(&directory)
+                .map_err(|error| Error::io(directory.display(), error))
+        };
+        store.env().aside(create).await.ok_or_else(closed)??;
+    }
+    // A client of the previous release writes its own version.
+    let version = topology.version.min(VersionRange::SUPPORTED.most);
+    let empty = archive
+        .create(Head {
+            version,
+            ..Head::default()
+        })
+        .await?;
+    check_unused(&empty)?;
+    let head = Head {
+        version,
+        created_ms: taken_ms,
+        origin: topology.origin,
+        name: store.driver().settings().cluster_name.clone(),
+        generation: topology.generation,
+        time: Time::from_unix_ms(taken_ms).max(topology.version_floor),
+        partitions: topology.partitions,
+        buckets: topology.archived_buckets(),
+        next_bucket: topology.next_bucket,
+        uses_redis: topology.uses_redis,
+        unfinished_restores: topology.restoring.clone(),
+        lost: topology.lost.clone(),
+        strong_ms: Some(taken_ms),
+        eventual_ms: Some(taken_ms),
+        ledger: empty.ledger.clone(),
+        written_ms: empty.written_ms,
+        ..Head::default()
     };
-    for bucket in topology.buckets.values() {
-        let partitions: Vec<_> = topology.partitions_with(bucket.id, b"").collect();
-        let part = share(1, (topology.buckets.len() * partitions.len()) as u64);
-        backup.writer.bucket(bucket)?;
-        if bucket.kind == Kind::Eventual {
-            backup.scan(bucket).await?;
-            backup.done += share(1, topology.buckets.len() as u64);
-            continue;
-        }
-        for partitions in partitions.chunks(CONCURRENCY) {
-            let shards = partitions.iter().map(|partition| ShardId {
-                partition: *partition,
-                bucket: bucket.id,
-            });
-            let shards: Vec<_> = shards.collect();
-            // Idle shards elect their leaders together, which is faster than one after the other.
-            try_join_all(
-                shards
-                    .iter()
-                    .map(|shard| transact(&backup.store, *shard, &[])),
-            )
-            .await?;
-            for shard in shards {
-                backup.shard(shard).await?;
-                backup.done += part;
-            }
-        }
-    }
-    // The file would have parts of two clusters.
-    let now = backup.store.topology();
-    if now.is_some_and(|now| now.cluster != topology.cluster) {
-        return Err(crate::driver::replaced());
-    }
-    backup.writer.end()?;
-    backup.flush().await?;
-    let Backup { store, path, .. } = backup;
-    let finish = move || replacement.map_or(Ok(()), Replacement::finish);
-    aside(&store, move || {
-        finish().map_err(|error| Error::io(path.display(), error))
-    })
-    .await
+    let shards = topology
+        .buckets
+        .values()
+        .flat_map(|bucket| shards_of(&topology, bucket))
+        .count() as u64;
+    let backup = Backup {
+        store,
+        topology,
+        archive,
+        head,
+        progress,
+        shards_done: 0,
+        shards,
+        keys: 0,
+    };
+    backup.run().await
 }
 
-fn create(path: &Path, unique: u64) -> io::Result<(File, Option<Replacement>)> {
-    if path == Path::new(STANDARD_STREAM) {
-        return Ok((ringkeep_platform::files::duplicate(&io::stdout())?, None));
+/// Only the remains of an unfinished backup may be overwritten.
+fn check_unused(head: &Head) -> Result<()> {
+    if head.is_complete() || head.is_partial || head.roster.cluster != ClusterId::default() {
+        return Err(Error::invalid(
+            "the target already has a backup or an archive: give each backup its own directory or prefix",
+        ));
     }
-    if !Replacement::suits(path) {
-        return Ok((File::create(path)?, None));
-    }
-    let replacement = Replacement::begin(path, unique)?;
-    Ok((replacement.file()?, Some(replacement)))
+    Ok(())
+}
+
+fn shards_of(topology: &Topology, bucket: &BucketSettings) -> Vec<ShardId> {
+    let shard = |partition| ShardId {
+        partition,
+        bucket: bucket.id,
+    };
+    topology
+        .partitions_with(bucket.id, b"")
+        .map(shard)
+        .collect()
 }
 
 /// Runs commands at the leader of a shard.
@@ -127,15 +142,82 @@ async fn transact(store: &Store, shard: ShardId, calls: &[Call]) -> Result<Outco
     Ok(retry(store, send).await?.only()?.outcome)
 }
 
+/// Encodes values as concurrent writes in their order. A restore gives them new versions.
+fn record_of(values: &[Value]) -> Bytes {
+    let mut record = Record::default();
+    for (number, value) in (1..).zip(values) {
+        let actor = Actor {
+            node: NodeNumber(number),
+            copy: CopyNumber(1),
+        };
+        record = record.merge(&Record::first(Sibling {
+            dot: Dot {
+                time: Time(number.into()),
+                actor,
+            },
+            payload: Payload::Value(value.bytes.clone()),
+            expires: value.expires,
+        }));
+    }
+    ringkeep_causality::encode(&record)
+}
+
 impl Backup {
+    async fn run(mut self) -> Result<()> {
+        let topology = Arc::clone(&self.topology);
+        let mut strong = Vec::new();
+        for bucket in topology.buckets.values() {
+            let shards = shards_of(&topology, bucket);
+            if bucket.kind == Kind::Strong {
+                strong.extend(shards);
+            } else {
+                self.scan(bucket).await?;
+                self.shards_done += shards.len() as u64;
+            }
+        }
+        strong.sort_unstable();
+        let mut run = self.archive.writer(&self.head);
+        for shards in strong.chunks(CONCURRENCY) {
+            // Idle shards elect their leaders together, which is faster than one after the other.
+            try_join_all(
+                shards
+                    .iter()
+                    .map(|shard| transact(&self.store, *shard, &[])),
+            )
+            .await?;
+            for shard in shards {
+                self.shard(*shard, &mut run).await?;
+                self.shards_done += 1;
+            }
+        }
+        self.head.runs.extend(run.finish().await?);
+        if self
+            .store
+            .topology()
+            .is_some_and(|now| Timeline::of(&now) != Timeline::of(&topology))
+        {
+            let text = "the cluster has gone on without lost members during the backup: repeat it";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
+        }
+        let complete = |head: &mut Head| {
+            check_unused(head)?;
+            head.clone_from(&self.head);
+            Ok(())
+        };
+        self.archive.change(&complete).await?;
+        self.report();
+        Ok(())
+    }
+
     /// Writes one state of a shard. If its leader changes meanwhile, it begins again.
-    async fn shard(&mut self, shard: ShardId) -> Result<()> {
+    async fn shard(&mut self, shard: ShardId, run: &mut RunWriter) -> Result<()> {
+        let before = self.keys;
         for _ in 0..SNAPSHOTS_MAX {
-            let before = self.keys;
-            if self.snapshot(shard).await? {
+            run.begin_shard(shard, false);
+            if self.snapshot(shard, run).await? {
                 return Ok(());
             }
-            self.writer.discard(self.keys - before)?;
+            run.discard_shard();
             self.keys = before;
         }
         let text = format!(
@@ -147,7 +229,7 @@ impl Backup {
     }
 
     /// Writes a new snapshot of a shard. Returns false if it was lost before its end.
-    async fn snapshot(&mut self, shard: ShardId) -> Result<bool> {
+    async fn snapshot(&mut self, shard: ShardId, run: &mut RunWriter) -> Result<bool> {
         let mut cursor = Time(0);
         loop {
             let next = snapshot_call(cursor, Position::default());
@@ -159,14 +241,16 @@ impl Backup {
                 let found = found.ok_or_else(|| {
                     Error::corrupt("the snapshot of a whole shard has a deleted key")
                 })?;
-                self.key(
-                    &key,
-                    &[Value {
-                        bytes: found.value,
-                        expires: found.expires,
-                    }],
-                )
-                .await?;
+                let content = Content::Value {
+                    bytes: found.value,
+                    expires: found.expires,
+                };
+                run.add(&key, Change::Put(content)).await?;
+                self.head
+                    .marks
+                    .entry(shard)
+                    .or_insert(Mark::Position(Position::default()));
+                self.keys += u64::from(!is_inner_key(&key));
             }
             self.report();
             if !page.more {
@@ -177,54 +261,55 @@ impl Backup {
     }
 
     async fn scan(&mut self, bucket: &BucketSettings) -> Result<()> {
-        let store = self.store.clone();
-        let read = majority(bucket.kind);
-        let mut scan = store.bucket(&bucket.name).scan(ScanOptions {
-            read,
+        let mut scan = self.store.bucket(&bucket.name).scan(ScanOptions {
+            read: majority(bucket.kind),
             ..ScanOptions::default()
         });
-        loop {
-            let retries = Retries::new(&store);
-            let item = loop {
-                match scan.next().await {
-                    Ok(Some(item)) => break item,
-                    Ok(None) => return Ok(()),
-                    Err(error) => retries.after(error).await?,
-                }
+        let mut sorted = BTreeMap::<_, Vec<_>>::new();
+        let mut bytes = 0;
+        // A scan omits the keys for which a `get` would find no value.
+        while let Some(item) = Retries::new(&self.store).next_item(&mut scan).await? {
+            let shard = ShardId {
+                partition: self.topology.partition_of(bucket.id, &item.key),
+                bucket: bucket.id,
             };
-            // A scan omits the keys for which a `get` would find no value.
-            self.key(&item.key, item.entry.siblings()).await?;
+            let record = record_of(item.entry.siblings());
+            bytes += ENTRY_BYTES + item.key.len() + record.len();
+            // A slice would keep its whole page in memory.
+            sorted
+                .entry(shard)
+                .or_default()
+                .push((Bytes::copy_from_slice(&item.key), record));
+            self.keys += 1;
+            if bytes >= SORTED_BYTES {
+                self.write_records(std::mem::take(&mut sorted)).await?;
+                bytes = 0;
+            }
         }
+        self.write_records(sorted).await
     }
 
-    async fn key(&mut self, key: &[u8], values: &[Value]) -> Result<()> {
-        self.writer.key(key, values)?;
-        self.keys += 1;
-        if self.writer.pending_bytes() >= CHUNK_BYTES {
-            self.flush().await?;
+    async fn write_records(
+        &mut self,
+        sorted: BTreeMap<ShardId, Vec<(Bytes, Bytes)>>,
+    ) -> Result<()> {
+        let mut run = self.archive.writer(&self.head);
+        for (shard, records) in sorted {
+            run.begin_shard(shard, false);
+            for (key, record) in records {
+                run.add(&key, Change::Put(Content::Record(record))).await?;
+            }
+            self.head.marks.insert(shard, Mark::Roots(Vec::new()));
         }
-        Ok(())
-    }
-
-    async fn flush(&mut self) -> Result<()> {
-        let chunk = self.writer.take();
-        let file = Arc::clone(&self.file);
-        let path = self.path.clone();
-        self.bytes += chunk.len();
-        let write = move || {
-            (&*file)
-                .write_all(&chunk)
-                .map_err(|error| Error::io(path.display(), error))
-        };
-        aside(&self.store, write).await?;
+        self.head.runs.extend(run.finish().await?);
         self.report();
         Ok(())
     }
 
     fn report(&self) {
-        self.progress.set(
-            self.done,
-            format!("{} keys in {} bytes", self.keys, self.bytes),
-        );
+        let bytes = self.archive.traffic().uploaded_bytes;
+        let detail = format!("{} keys in {bytes} bytes", self.keys);
+        self.progress
+            .set(share(self.shards_done, self.shards), detail);
     }
 }

@@ -405,12 +405,16 @@ async fn only_requests_change_records_while_the_archive_is_loaded() {
     for opening in [true, false] {
         let (strong, clock) = alone_in(&MemoryDisk::new(), Durability::Sync, |topology| {
             topology.opening = opening;
-            topology.restoring.extend((!opening).then_some(1));
             topology.buckets.get_mut(&BucketId(0)).unwrap().max_bytes = Some(1_000);
         });
+        let command = if opening {
+            Command::Restore
+        } else {
+            Command::Put
+        };
         let restore = |key: String, expiry| Call {
             expiry,
-            ..Command::Restore.call([key.into(), vec![0; 500].into()])
+            ..command.call([key.into(), vec![0; 500].into()])
         };
         let mut calls: Vec<_> = (0..20)
             .map(|key| restore(key.to_string(), Expiry::Never))
@@ -440,7 +444,15 @@ async fn only_requests_change_records_while_the_archive_is_loaded() {
 #[tokio::test]
 async fn a_record_of_a_restore_that_has_ended_is_refused() {
     let (strong, _) = alone();
-    let late = Command::Restore.call(["key".into(), "old".into()]);
-    let error = run(&strong, shard(1), vec![late]).await.unwrap_err();
-    assert!(error.message().contains("no restore"), "{error}");
+    let revert = ringkeep_commands::revert::Revert {
+        restore: Some(1),
+        action: ringkeep_commands::revert::Action::Replace,
+    };
+    for late in [
+        Command::Restore.call(["key".into(), "old".into()]),
+        revert.call("key".into(), "old".into(), Expiry::Never),
+    ] {
+        let error = run(&strong, shard(1), vec![late]).await.unwrap_err();
+        assert!(error.message().contains("no restore"), "{error}");
+    }
 }

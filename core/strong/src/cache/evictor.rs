@@ -45,8 +45,10 @@ struct Cache {
     limit: u64,
     replicas: u64,
     bytes: u64,
+    values: u64,
     led: u64,
     led_bytes: u64,
+    led_values: u64,
     /// The shards with values that this node leads, with their generations.
     shards: BTreeMap<PartitionId, u64>,
     /// Those that it has still to count.
@@ -54,11 +56,14 @@ struct Cache {
 }
 
 impl Cache {
-    /// The bytes that this node has to evict. A leader may exceed its part while the others leave room.
+    /// The bytes that this node has to evict. A leader may exceed its part while the others leave room. Each value
+    /// counts with the average size, so that all leaders make room for a large one.
     fn excess(&self, limit: u64) -> u64 {
-        let own_excess = self
-            .led_bytes
-            .saturating_sub(part(limit, self.led, self.replicas));
+        let own_excess = part(self.bytes, self.led_values, self.values).saturating_sub(part(
+            limit,
+            self.led,
+            self.replicas,
+        ));
         own_excess.min(self.bytes.saturating_sub(limit))
     }
 }
@@ -259,9 +264,11 @@ impl Evictor {
             }
             cache.replicas += 1;
             cache.bytes += usage.bytes;
+            cache.values += usage.values;
             if leads {
                 cache.led += 1;
                 cache.led_bytes += usage.bytes;
+                cache.led_values += usage.values;
                 cache.shards.insert(partition, generation);
             }
         }

@@ -9,8 +9,8 @@ use crate::record::Record;
 use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::inner::is_inner;
-use ringkeep_commands::Inner;
 use ringkeep_commands::collections::{Pages, anchor_owner, anchor_value};
+use ringkeep_commands::{Inner, pack, unpack};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_storage::Engine;
 use ringkeep_storage::key::after;
@@ -21,6 +21,8 @@ const PAGE_KEYS: usize = 1_024;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Usage {
     pub(super) bytes: u64,
+    /// The number of records with these bytes.
+    pub(super) values: u64,
     /// The first key that is not counted yet.
     pub(super) uncounted: Option<Bytes>,
 }
@@ -54,21 +56,30 @@ impl Usage {
         let Some(Record { value, .. }) = keys::read(id, generation, &usage_key()?, engine)? else {
             return Ok(Self {
                 bytes: 0,
+                values: 0,
                 uncounted: Some(Bytes::new()),
             });
         };
-        let (bytes, key) = value
-            .split_first_chunk()
+        let (numbers, key) = value
+            .split_first_chunk::<16>()
             .ok_or_else(|| Error::corrupt("the size of a cache is damaged"))?;
+        let [bytes, values] = unpack(numbers)?;
         Ok(Self {
-            bytes: u64::from_be_bytes(*bytes),
+            bytes,
+            values,
             uncounted: (!key.is_empty()).then(|| value.slice_ref(key)),
         })
     }
 
+    /// Counts a record with this size in place of another. An absent one has none.
+    fn replace(&mut self, old: u64, new: u64) {
+        self.bytes = (self.bytes + new).saturating_sub(old);
+        self.values = (self.values + u64::from(new > 0)).saturating_sub((old > 0).into());
+    }
+
     fn record(&self) -> Record {
         let value = [
-            &self.bytes.to_be_bytes(),
+            &pack([self.bytes, self.values]),
             self.uncounted.as_deref().unwrap_or_default(),
         ]
         .concat();
@@ -101,10 +112,9 @@ pub(super) fn count(
             PAGE_KEYS,
             engine,
         )?;
-        usage.bytes += records
-            .iter()
-            .map(|(key, record)| size(key, record))
-            .sum::<u64>();
+        for (key, record) in &records {
+            usage.replace(0, size(key, record));
+        }
         usage.uncounted = match records.last() {
             Some((key, _)) if more => Some(after(key)),
             _ => None,
@@ -122,7 +132,7 @@ pub(super) fn count(
             }
             let old = old.map_or(0, |record| size(key, &record));
             let new = record.as_ref().map_or(0, |record| size(key, record));
-            usage.bytes = (usage.bytes + new).saturating_sub(old);
+            usage.replace(old, new);
             written += new;
         }
     }

@@ -16,6 +16,7 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::LeaseNeeded;
 use ringkeep_base::ids::Time;
 use ringkeep_base::planted;
+use ringkeep_commands::revert::Revert;
 use ringkeep_commands::{Call, Calls, Command, Outcome, Reply, ShardRules};
 use ringkeep_wire::strong::{RequestId, Transaction};
 
@@ -126,11 +127,14 @@ impl Leader {
         };
         let topology = run.topology;
         let is_loading = topology.is_loading(shard.id);
-        let is_restoring = topology.is_restoring(shard.id);
         // A request that arrives late would replace what the application has written since.
         let is_late = |call: &Call| match call.command {
-            Command::Restore => !is_restoring,
-            Command::Discard => !is_loading,
+            Command::Restore | Command::Discard => !is_loading,
+            Command::Revert => Revert::of(call).is_ok_and(|revert| {
+                revert
+                    .restore
+                    .is_some_and(|id| !topology.restoring.contains(&id))
+            }),
             _ => false,
         };
         if calls.iter().any(is_late) {
@@ -142,7 +146,6 @@ impl Leader {
             env: &self.deps.env,
             colocated: run.bucket.colocated,
             scripts: run.bucket.scripts,
-            is_restoring,
             key_bytes_max: self.limits.key_bytes_max,
             script_bytes_max: self.limits.script_bytes_max,
             has_key: &|key| topology.partition_of(shard.id.bucket, key) == shard.id.partition,

@@ -236,14 +236,14 @@ async fn a_backup_has_the_collections_and_the_settings_of_their_bucket() {
             ":300\r\n+OK\r\n",
         )
         .await;
-    node.backup_file(&path)
+    node.backup(ringkeep::BackupOptions::new(path.to_str().unwrap()))
         .await
         .unwrap()
         .wait(None)
         .await
         .unwrap();
     other
-        .restore_file(&path)
+        .restore(ringkeep::RestoreOptions::new(path.to_str().unwrap()))
         .await
         .unwrap()
         .wait(None)
@@ -524,6 +524,20 @@ async fn a_token_needs_the_bucket_of_its_database_and_a_reader_runs_no_script() 
     .await;
 }
 
+async fn replace(store: &ringkeep::Store, backup: &std::path::Path) {
+    let options = ringkeep::RestoreOptions {
+        replace: true,
+        ..ringkeep::RestoreOptions::new(backup.to_str().unwrap())
+    };
+    store
+        .restore(options)
+        .await
+        .unwrap()
+        .wait(None)
+        .await
+        .unwrap();
+}
+
 #[tokio::test]
 async fn a_restored_collection_has_no_page_of_its_deleted_successor() {
     let folder = tempfile::tempdir().unwrap();
@@ -532,31 +546,32 @@ async fn a_restored_collection_has_no_page_of_its_deleted_successor() {
     let gateway = databases(&node).await;
     let mut talk = Talk::to(&gateway).await;
     talk.ask(&long_list("list"), ":300\r\n").await;
-    let backup = node.backup_file(&path).await.unwrap();
+    let backup = node
+        .backup(ringkeep::BackupOptions::new(path.to_str().unwrap()))
+        .await
+        .unwrap();
     backup.wait(None).await.unwrap();
     // `SET` leaves the pages for an hour.
     let changes = "LSET list 150 later\r\nSET list text\r\nDEL list\r\n";
     talk.ask(changes, "+OK\r\n+OK\r\n:1\r\n").await;
-    let merge = ringkeep::AdminOperation::RestoreFile { path, merge: true };
-    let restore = node.start_task(merge).await.unwrap();
-    restore.wait(None).await.unwrap();
+    replace(&node, &path).await;
     talk.ask("LREM list 0 later\r\nLLEN list\r\n", ":0\r\n:300\r\n")
         .await;
 }
 
 #[tokio::test]
-async fn a_merged_backup_adds_whole_collections_and_keeps_newer_ones() {
+async fn a_restore_replaces_whole_collections() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("backup");
     let old = alone().await;
     let gateway = databases(&old).await;
-    for key in ["missing", "kept"] {
+    for key in ["missing", "changed"] {
         Talk::to(&gateway)
             .await
             .ask(&long_list(key), ":300\r\n")
             .await;
     }
-    old.backup_file(&path)
+    old.backup(ringkeep::BackupOptions::new(path.to_str().unwrap()))
         .await
         .unwrap()
         .wait(None)
@@ -566,17 +581,14 @@ async fn a_merged_backup_adds_whole_collections_and_keeps_newer_ones() {
     let new = alone().await;
     let gateway = databases(&new).await;
     let mut talk = Talk::to(&gateway).await;
-    talk.ask("RPUSH kept new\r\n", ":1\r\n").await;
-    let merge = ringkeep::AdminOperation::RestoreFile { path, merge: true };
-    new.start_task(merge)
-        .await
-        .unwrap()
-        .wait(None)
-        .await
-        .unwrap();
+    talk.ask("RPUSH changed new\r\n", ":1\r\n").await;
+    talk.ask(&long_list("added"), ":300\r\n").await;
+    replace(&new, &path).await;
+    talk.ask("LSET changed 150 x\r\n", "+OK\r\n").await;
+    replace(&new, &path).await;
     talk.ask(
-        "LREM missing 0 x\r\nLLEN missing\r\nLLEN kept\r\n",
-        ":0\r\n:300\r\n:1\r\n",
+        "LREM missing 0 x\r\nLLEN missing\r\nLREM changed 0 x\r\nLLEN changed\r\nEXISTS added\r\n",
+        ":0\r\n:300\r\n:0\r\n:300\r\n:0\r\n",
     )
     .await;
 }

@@ -132,7 +132,7 @@ async fn a_node_without_redis_keeps_the_collections_of_a_backup() {
         .ask(&long_list("list"), ":300\r\n")
         .await;
     source
-        .backup_file(&backup)
+        .backup(ringkeep::BackupOptions::new(backup.to_str().unwrap()))
         .await
         .unwrap()
         .wait(None)
@@ -141,7 +141,7 @@ async fn a_node_without_redis_keeps_the_collections_of_a_backup() {
 
     let path = folder.path().join("data");
     let node = member(&path, None, WITHOUT_REDIS).await.unwrap();
-    node.restore_file(&backup)
+    node.restore(ringkeep::RestoreOptions::new(backup.to_str().unwrap()))
         .await
         .unwrap()
         .wait(None)

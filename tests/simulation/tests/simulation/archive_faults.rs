@@ -533,27 +533,49 @@ async fn require_note(app: &Deployment, replica: u32, part: &str) {
 }
 
 #[test]
-fn a_running_cluster_reports_segments_that_have_expired() {
-    with_three(async |app| {
-        let mut segments = app.objects.contents();
-        segments.retain(|name, _| name.starts_with("segments/"));
-        for name in segments.keys() {
+fn a_running_cluster_uploads_damaged_and_missing_segments_again() {
+    for is_missing in [true, false] {
+        with_three(async |app| {
+            app.add_ballast(256 << 10).await;
+            app.env.sleep(SECOND * 35).await;
+            let mut segments = app.objects.contents();
+            segments.retain(|name, _| name.starts_with("segments/"));
+            for (name, bytes) in &segments {
+                let mut damaged = bytes.to_vec();
+                damaged[bytes.len() / 2] ^= 1;
+                app.objects.overwrite(name, damaged.into());
+                if is_missing {
+                    app.objects.remove(name);
+                }
+            }
+            app.env.sleep(SECOND * 70).await;
+            app.settle_and_check("the archive has healed").await;
+            app.node(2).wait_archived(None).await.unwrap();
+            allow_usual_loss(app).await;
+            kill_all_and_restore(app).await;
+        });
+    }
+}
+
+#[test]
+fn damage_stays_in_the_archive_while_the_cluster_cannot_read_its_shards() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        app.node(0).wait_archived(None).await.unwrap();
+        app.stop(&[1, 2]).await;
+        let marks = app.head().await.marks.len();
+        for name in app
+            .objects
+            .contents()
+            .keys()
+            .filter(|name| name.starts_with("segments/"))
+        {
             app.objects.remove(name);
         }
-        app.env.sleep(SECOND * 65).await;
-        require_note(app, 2, "is missing").await;
-        assert!(app.node(2).wait_archived(None).await.is_err());
-        for (name, bytes) in &segments {
-            app.objects.overwrite(name, bytes.clone());
-        }
-        app.env.sleep(SECOND * 65).await;
-        app.node(2).wait_archived(None).await.unwrap();
-        for name in segments.keys() {
-            app.objects.remove(name);
-        }
-        app.env.sleep(SECOND * 65).await;
-        let closed = join_all((0..3).map(|replica| app.node(replica).close(Some(GRACE)))).await;
-        assert!(closed.iter().all(Result::is_err), "{closed:?}");
+        app.env.sleep(SECOND * 200).await;
+        require_note(app, 0, "is missing").await;
+        assert!(app.node(0).close(Some(GRACE)).await.is_err());
+        let head = app.head().await;
+        assert!(head.is_complete() && head.marks.len() >= marks);
     });
 }
 

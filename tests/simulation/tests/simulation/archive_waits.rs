@@ -7,7 +7,7 @@ use ringkeep_archive::ObjectFaults;
 use ringkeep_simulation::deployment::{Deployment, EVENTUAL};
 use ringkeep_simulation::journal::{Load, STRONG};
 
-use crate::archive::{SECOND, keep_disks, with_three};
+use crate::archive::{SECOND, keep_disks, kill_all_and_restore, with_three};
 use crate::life::notes;
 
 /// Neither a repetition nor a read ends the failure. A new write does.
@@ -131,7 +131,45 @@ fn the_status_reports_segments_that_the_bucket_refuses_to_read() {
             });
             app.env.sleep(SECOND * 90).await;
             assert_eq!(notes(app, 0).await.contains("denied"), denies_parts);
+            assert_eq!(app.node(0).wait_archived(None).await.is_err(), denies_parts);
         }
+    });
+}
+
+#[test]
+fn a_wait_includes_the_writes_that_a_bucket_has_lost_by_going_back() {
+    for bucket in [STRONG, EVENTUAL] {
+        with_three(async |app| {
+            rest(app).await;
+            let earlier = app.objects.contents();
+            app.node(0)
+                .bucket(bucket)
+                .put("late", "value")
+                .await
+                .unwrap();
+            app.node(0).wait_archived(None).await.unwrap();
+            app.objects.overwrite("head", earlier["head"].clone());
+            app.node(0).wait_archived(None).await.unwrap();
+            kill_all_and_restore(app).await;
+            let node = app.node(app.running()[0]);
+            assert!(node.bucket(bucket).get("late").await.unwrap().is_some());
+        });
+    }
+}
+
+#[test]
+fn a_close_of_five_seconds_outlasts_two_requests_without_an_answer() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        rest(app).await;
+        let node = app.node(0);
+        node.bucket(STRONG).put("last", "value").await.unwrap();
+        app.slow_down_bucket(0, SECOND * 3_600);
+        let mend = async {
+            app.env.sleep(SECOND * 2).await;
+            app.slow_down_bucket(0, Duration::ZERO);
+        };
+        let (closed, ()) = tokio::join!(biased; node.close(Some(SECOND * 5)), mend);
+        closed.unwrap();
     });
 }
 

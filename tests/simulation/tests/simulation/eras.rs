@@ -76,7 +76,7 @@ fn kept_disks_set_aside_the_buckets_that_a_recovery_has_undone() {
         app.settle_and_check("they have returned").await;
         let names_it = |line: &&String| line.contains("1 keys in the buckets \"late\"");
         assert_eq!(notices::lines().iter().filter(names_it).count(), 2);
-        assert!(notes(app, 0).await.contains("restore --merge"));
+        assert!(notes(app, 0).await.contains("--into OTHER"));
     });
 }
 

@@ -223,7 +223,7 @@ fn a_removed_member_sets_aside_the_writes_that_only_it_has() {
         app.require(saved > 0, "it has acknowledged writes with w=1")
             .await;
         app.require(
-            notes(app, 0).await.contains("restore --merge"),
+            notes(app, 0).await.contains("--into OTHER"),
             "a note on the writes",
         )
         .await;

@@ -206,9 +206,9 @@ fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
 
 async fn announce(app: &Deployment, replica: u32, step: RestoreStep) -> Result<(), ErrorKind> {
     let operation = AdminOperation::Restoring {
-        checksum: 7,
+        id: 7,
         step,
-        taken_ms: 0,
+        taken_ms: Some(0),
     };
     let task = app.node(replica).start_task(operation).await;
     task.map(drop).map_err(|error| error.kind())
@@ -219,13 +219,13 @@ fn a_member_that_has_missed_the_end_of_a_restore_does_not_repeat_it() {
     Deployment::run_archived(1, 3, kept_without_archive, async |app| {
         app.journal.set_load(Load::Idle);
         announce(app, 0, RestoreStep::Begin).await.unwrap();
-        announce(app, 0, RestoreStep::Repeat).await.unwrap();
+        announce(app, 0, RestoreStep::Resume).await.unwrap();
         app.split_off(&[0]);
         announce(app, 1, RestoreStep::End).await.unwrap();
-        assert!(announce(app, 0, RestoreStep::Repeat).await.is_err());
+        assert!(announce(app, 0, RestoreStep::Resume).await.is_err());
         app.network.heal_all();
         app.env.sleep(SECOND * 10).await;
-        let repeated = announce(app, 0, RestoreStep::Repeat).await;
+        let repeated = announce(app, 0, RestoreStep::Resume).await;
         assert_eq!(repeated, Err(ErrorKind::InvalidArgument));
     });
 }

@@ -512,6 +512,7 @@ impl Plan {
         if let (Some(writer), Some(seen), Some(shards)) =
             (HeadWriter::of(core), &self.head, &self.recovery.loading)
         {
+            let spool = writer.keep_downloads().await;
             if check == Check::Segments {
                 writer.check_shards(seen, shards).await?;
             }
@@ -523,6 +524,7 @@ impl Plan {
                     error
                 }
             })?;
+            writer.keep_until_loaded(spool);
         }
         if self.era.is_some() || !self.recovery.lost.is_empty() || !self.recovery.waived.is_empty()
         {
@@ -551,7 +553,7 @@ impl Plan {
             Err(error) if error.kind() == ErrorKind::Corruption => {
                 let reason = error.message();
                 notice::error(&format!(
-                    "the archive is damaged, so give the cluster a new prefix: {reason}"
+                    "the archive is damaged, so the cluster goes on without loading it: {reason}"
                 ));
                 self.recovery.loading = None;
                 self.is_damaged = true;

@@ -1,0 +1,186 @@
+//! Finds damaged and missing segments while the cluster still has their data, and takes them out of the head.
+//!
+//! Each segment has a fixed time within the period at which it is read. So the work is spread evenly, and another process
+//! goes on without knowing what was done.
+
+use std::collections::BTreeSet;
+use std::ops::{Bound, RangeBounds};
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+
+use crate::cursor::{Cursor, fetch};
+use crate::history::PARALLEL;
+use crate::segment::{FRAME_BYTES, Segment, SegmentId};
+use crate::{Archive, Head};
+use ringkeep_base::env::BoxFuture;
+use ringkeep_base::error::{Error, ErrorKind, Result};
+
+/// A sample is taken once in this many rounds.
+const SAMPLE_ROUNDS: u64 = 12;
+/// An earlier process may not have read its newest segments. This many bytes of them are read with the second sample.
+const INHERITED_BYTES: u64 = 32 << 20;
+
+/// The state of a scrub between its rounds.
+#[derive(Default, Debug)]
+pub struct Scrub {
+    rounds: u64,
+    /// The segments that are not new.
+    seen: BTreeSet<SegmentId>,
+    /// The Unix time of the last round.
+    last_ms: u64,
+    /// The index of the segment with which the next sample begins.
+    next_sampled: usize,
+}
+
+/// Segments that cannot be read, each with the reason.
+#[derive(Debug)]
+pub struct Damage(Vec<(SegmentId, Error)>);
+
+impl Damage {
+    /// The reason for the first segment. `None` if there is no damage.
+    #[must_use]
+    pub fn first(&self) -> Option<&Error> {
+        self.0.first().map(|(_, error)| error)
+    }
+
+    /// Takes the segments out of a head, with the marks of all shards that they may have. The head is incomplete until
+    /// those are uploaded again.
+    pub fn remove_from(&self, head: &mut Head) {
+        let ids = BTreeSet::from_iter(self.0.iter().map(|(id, _)| *id));
+        for run in &mut head.runs {
+            let mut intact = Vec::new();
+            for (index, segment) in run.segments.iter().enumerate() {
+                if !ids.contains(&segment.id) {
+                    intact.push(*segment);
+                    continue;
+                }
+                let next = run.segments.get(index + 1);
+                let end = next.map_or(Bound::Unbounded, |next| Bound::Included(next.first));
+                let shards = (Bound::Included(segment.first), end);
+                head.marks.retain(|shard, _| !shards.contains(shard));
+                head.strong_ms = None;
+                head.eventual_ms = None;
+            }
+            run.segments = intact.into();
+        }
+        head.runs.retain(|run| !run.segments.is_empty());
+    }
+}
+
+impl Scrub {
+    /// The segments to read in a round at this time: the new ones, and those whose time has come.
+    fn due(&self, head: &Head, now_ms: u64, period_ms: u64) -> Vec<Segment> {
+        if self.rounds == 0 {
+            return Vec::new();
+        }
+        let elapsed_ms = now_ms.saturating_sub(self.last_ms);
+        let mut newer_bytes = 0;
+        let mut due = Vec::new();
+        for segment in head.runs.iter().rev().flat_map(|run| run.segments.iter()) {
+            let is_inherited = self.rounds == SAMPLE_ROUNDS && newer_bytes < INHERITED_BYTES;
+            newer_bytes += segment.bytes;
+            let since_its_time_ms = (now_ms + segment.id.random % period_ms) % period_ms;
+            if since_its_time_ms < elapsed_ms || is_inherited || !self.seen.contains(&segment.id) {
+                due.push(*segment);
+            }
+        }
+        due
+    }
+
+    /// The oldest segment, and the next ones in turn. A rule of the bucket may let objects expire.
+    fn sample(&self, head: &Head) -> Vec<Segment> {
+        if !self.rounds.is_multiple_of(SAMPLE_ROUNDS) {
+            return Vec::new();
+        }
+        let next = head.segments().skip(1 + self.next_sampled).take(PARALLEL);
+        head.segments().take(1).chain(next).copied().collect()
+    }
+}
+
+impl Archive {
+    /// Does one round of a scrub that reads all segments of the known head within `period`. After an error, the next round
+    /// reads the same segments.
+    ///
+    /// # Errors
+    /// `Corruption` for a damaged or missing segment, and errors of `Objects`.
+    pub fn scrub<'a>(
+        &'a self,
+        scrub: &'a mut Scrub,
+        period: Duration,
+    ) -> BoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let Some(head) = self.known_head() else {
+                return Ok(());
+            };
+            let now_ms = self.requests.env.unix_ms();
+            let period_ms = u64::try_from(period.as_millis())
+                .unwrap_or(u64::MAX / 2)
+                .max(1);
+            let mut due = scrub.due(&head, now_ms, period_ms);
+            let sample = scrub.sample(&head);
+            let mut ends = Vec::new();
+            for segment in &sample {
+                if segment.bytes > FRAME_BYTES as u64 || scrub.rounds == 0 {
+                    ends.push(fetch(
+                        &self.requests,
+                        *segment,
+                        segment.bytes - 1..segment.bytes,
+                    ));
+                } else if !due.contains(segment) {
+                    due.push(*segment);
+                }
+            }
+            try_join_all(ends).await?;
+            if let Some((_, error)) = self.damaged_among(&head, &due).await?.pop() {
+                return Err(error);
+            }
+            if sample.len() > PARALLEL {
+                scrub.next_sampled += PARALLEL;
+            } else if !sample.is_empty() {
+                scrub.next_sampled = 0;
+            }
+            scrub.rounds += 1;
+            scrub.seen = head.segments().map(|segment| segment.id).collect();
+            scrub.last_ms = now_ms;
+            Ok(())
+        })
+    }
+
+    /// Reads all segments of a head.
+    ///
+    /// # Errors
+    /// Those of `Objects`.
+    pub fn find_damage<'a>(&'a self, head: &'a Head) -> BoxFuture<'a, Result<Damage>> {
+        Box::pin(async move {
+            let segments = Vec::from_iter(head.segments().copied());
+            self.damaged_among(head, &segments).await.map(Damage)
+        })
+    }
+
+    /// Reads and authenticates segments. Returns those that are damaged or missing.
+    pub(crate) async fn damaged_among(
+        &self,
+        head: &Head,
+        segments: &[Segment],
+    ) -> Result<Vec<(SegmentId, Error)>> {
+        let key = head.ledger.key()?;
+        let share = self.memory_bytes / PARALLEL as u64;
+        let mut damaged = Vec::new();
+        for batch in segments.chunks(PARALLEL) {
+            let mut checks = Vec::new();
+            for segment in batch {
+                checks.push(Cursor::new(&self.requests, key, vec![*segment], share).verify());
+            }
+            for (segment, checked) in batch.iter().zip(join_all(checks).await) {
+                match checked {
+                    Err(error) if error.kind() == ErrorKind::Corruption => {
+                        damaged.push((segment.id, error));
+                    }
+                    checked => checked?,
+                }
+            }
+        }
+        Ok(damaged)
+    }
+}
