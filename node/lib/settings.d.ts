@@ -261,6 +261,8 @@ export interface Settings {
   archive_interval_ms?: number | undefined
   /** How far back in time the archive reaches. It stores all changes of this time, about three times. */
   archive_keep_ms?: number | undefined
+  /** The cluster reads all segments of its archive once within this time, and uploads damaged ones again. */
+  archive_scrub_ms?: number | undefined
   /**
    * Scales the waits before missing members are declared dead: 4/9 of it with evidence that their processes are gone,
    * and 40/3 of it without. A shorter time recovers sooner, but may replace members that only pause.

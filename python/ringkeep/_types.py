@@ -277,6 +277,8 @@ class Settings(TypedDict, total=False):
       sixth time. A shorter time loses less if all replicas are killed, and costs more requests.
     - `archive_keep_ms`: How far back in time the archive reaches. It stores all changes of this time, about
       three times.
+    - `archive_scrub_ms`: The cluster reads all segments of its archive once within this time, and uploads
+      damaged ones again.
     - `archive_silence_ms`: Scales the waits before missing members are declared dead: 4/9 of it with evidence
       that their processes are gone, and 40/3 of it without. A shorter time recovers sooner, but may replace
       members that only pause.
@@ -312,6 +314,7 @@ class Settings(TypedDict, total=False):
     archive_secret: str
     archive_interval_ms: int
     archive_keep_ms: int
+    archive_scrub_ms: int
     archive_silence_ms: int
     archive_caches: bool
     finish_upgrade_after_ms: int
