@@ -160,6 +160,9 @@ impl Archiver {
         if core.gate.joined().await.is_err() {
             return;
         }
+        let heir = writer.clone();
+        core.env
+            .spawn(async move { drop(heir.inherit_watermark().await) });
         // This takes many requests, for which an objection has no time.
         let archive = Arc::clone(&writer.archive);
         core.env

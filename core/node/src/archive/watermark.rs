@@ -1,5 +1,6 @@
 //! Keeps directories from old disk images away from the archive. Each member stores a **watermark**: a time that rises
 //! while its cluster archives. The head records them, so a directory with a lower one is older than the archive.
+//! A newcomer inherits the watermark of the members whose data it copies, because the head may never list it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,6 +20,11 @@ use ringkeep_wire::control::{AskWatermark, Kind};
 
 /// The longest wait for the own watermark. The last upload matters most when the disk fails.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Stands for any archive, in place of the time of its creation. A newcomer may not know that yet.
+const ANY_ARCHIVE: u64 = 0;
+/// The watermarks may rise by this many milliseconds before the head lists a newcomer.
+const LISTING_MS: u64 = 30_000;
 
 /// The watermarks of members for one archive.
 #[derive(Default, Debug)]
@@ -62,6 +68,7 @@ impl NodeCore {
             let raised_ms = self.env.unix_ms().max(self.watermark(created_ms)?);
             let value = Bytes::copy_from_slice(&raised_ms.to_be_bytes());
             let mut batch = Batch::new();
+            batch.put(key(ANY_ARCHIVE), value.clone());
             batch.put(key(created_ms), value);
             (raised_ms, self.engine.apply(batch)?)
         };
@@ -79,13 +86,57 @@ impl HeadWriter {
         let has_rival = is_other_process && writer.start >= identity.start;
         // A disk that fails must not stop the uploads.
         let watermark_ms = self.core.watermark(head.created_ms).unwrap_or(u64::MAX);
-        if has_rival || is_old(head, &identity.id, watermark_ms) {
+        if has_rival || is_old(head, &identity.id, watermark_ms) || self.has_old_origin(head) {
             return Err(Error::invalid(format!(
                 "it has data from a newer copy of the directory of {}: start that node on an empty directory",
                 identity.id
             )));
         }
         Ok(())
+    }
+
+    /// Stores the latest watermark of the members, unless this node has one.
+    pub(super) async fn inherit_watermark(&self) -> Result<()> {
+        let core = &self.core;
+        if core.watermark(ANY_ARCHIVE)? > 0 {
+            return Ok(());
+        }
+        let members = Vec::from_iter(self.topology()?.members.keys().copied());
+        let ask = AskWatermark {
+            created_ms: ANY_ARCHIVE,
+            raises: false,
+        };
+        let latest_ms = self.ask_watermarks(&members, ask).await.into_values().max();
+        let _exclusive = core.archive_status.watermarks.lock();
+        if let Some(latest_ms) = latest_ms
+            && latest_ms > core.watermark(ANY_ARCHIVE)?
+        {
+            let mut batch = Batch::new();
+            batch.put(
+                key(ANY_ARCHIVE),
+                Bytes::copy_from_slice(&latest_ms.to_be_bytes()),
+            );
+            core.engine.apply(batch)?;
+        }
+        Ok(())
+    }
+
+    /// Whether this node is a newcomer whose data comes from directories that are older than all those of a head.
+    fn has_old_origin(&self, head: &Head) -> bool {
+        let core = &self.core;
+        let is_newcomer = || {
+            head.roster.member(&core.identity.id).is_none()
+                && matches!(core.watermark(head.created_ms), Ok(0))
+        };
+        let recorded = head.roster.members.iter().map(|member| member.watermark_ms);
+        let earliest_ms = recorded
+            .filter(|recorded_ms| *recorded_ms > 0)
+            .min()
+            .unwrap_or(0);
+        let is_older = |inherited_ms: u64| {
+            inherited_ms > 0 && inherited_ms.saturating_add(LISTING_MS) < earliest_ms
+        };
+        is_newcomer() && core.watermark(ANY_ARCHIVE).is_ok_and(is_older)
     }
 
     /// Checks that a majority of the voters has directories that are as new as a head.
@@ -112,6 +163,9 @@ impl HeadWriter {
             } else {
                 newcomers += 1;
             }
+        }
+        if self.has_old_origin(head) {
+            old_ids.push(&self.core.identity.id);
         }
         // Newcomers may have copied the data of an old directory.
         if old_ids.is_empty() {

@@ -509,6 +509,43 @@ fn a_cluster_on_old_images_takes_no_new_members() {
 }
 
 #[test]
+fn members_that_replace_all_others_during_an_outage_archive_only_if_those_were_current() {
+    for is_old in [true, false] {
+        Deployment::run_archived(1, 3, keep_disks, async |app| {
+            app.journal.set_load(Load::Idle);
+            app.env.sleep(SECOND * 20).await;
+            let mut first = [0, 1, 2];
+            let images = first.map(|replica| app.copy(replica));
+            app.env.sleep(SECOND * 90).await;
+            set_down(app, true);
+            if is_old {
+                app.lose(&first);
+                app.env.sleep(SECOND).await;
+                first = images;
+                for image in images {
+                    app.start(image).await;
+                }
+            }
+            let before = app.objects.contents()["head"].clone();
+            let mut newcomers = Vec::new();
+            for replica in first {
+                newcomers.push(app.add().await);
+                app.env.sleep(SECOND * 60).await;
+                let leave = ringkeep::AdminOperation::Leave { node_id: None };
+                let left = app.node(replica).start_task(leave).await.unwrap();
+                left.wait(Some(SECOND * 120)).await.unwrap();
+                app.kill(replica);
+            }
+            set_down(app, false);
+            app.env.sleep(SECOND * 60).await;
+            let waited = app.node(newcomers[0]).wait_archived(None).await;
+            assert_eq!(waited.is_err(), is_old, "{waited:?}");
+            assert_eq!(app.objects.contents()["head"] == before, is_old);
+        });
+    }
+}
+
+#[test]
 fn one_old_image_does_not_stop_the_archive() {
     Deployment::run_archived(1, 3, keep_disks, async |app| {
         let image = app.copy(0);
