@@ -22,7 +22,7 @@ export interface TimeoutSettings {
   peer_ms?: number | undefined
   /** Time limit for connecting to another node. Links within a data centre need far less. */
   connect_ms?: number | undefined
-  /** How long `close` waits for running operations. Longer ones fail. */
+  /** How long `close` waits for running operations. Longer ones fail. With an archive, the default is 25 s. */
   close_ms?: number | undefined
   /** Time between two rounds of gossip. A shorter time detects failed nodes sooner, and costs messages. */
   gossip_interval_ms?: number | undefined

@@ -282,6 +282,8 @@ class RestoreOptions(TypedDict, total=False):
 
 def _restore(source: PathLike | None, options: RestoreOptions) -> str:
     arguments: dict[str, Any] = {**options, "source": None if source is None else path_text(source)}
+    if not isinstance(arguments.get("prefix"), str | None):
+        raise InvalidArgument("restore: prefix is no text: pass a str")
     at = arguments.pop("at", None)
     if isinstance(at, timedelta):
         if at < timedelta(0):

@@ -45,8 +45,12 @@ def prepare() -> None:
         )
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
-        # A forked worker skips `atexit`.
-        multiprocessing.util.Finalize(None, _exit.end, exitpriority=0)
+        _close_with_worker()
+
+
+def _close_with_worker(_owner: object = None) -> None:
+    """A forked worker of `multiprocessing` skips `atexit`."""
+    sys.modules["multiprocessing.util"].Finalize(None, _exit.end, exitpriority=0)
 
 
 def _install_handler() -> bool:
@@ -153,6 +157,9 @@ def _unblock_after_fork() -> None:
 def _reset_in_child() -> None:
     if signal.getsignal(signal.SIGTERM) is _terminate:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    # A worker that has inherited the store may take the node over.
+    if util := sys.modules.get("multiprocessing.util"):
+        util.register_after_fork(_exit, _close_with_worker)
     _unblock_after_fork()
 
 

@@ -129,7 +129,8 @@ class TimeoutSettings(TypedDict, total=False):
     - `peer_ms`: Time limit for the answer of another node. Long enough for a few slow disk reads. A shorter
       limit tries the next owner sooner.
     - `connect_ms`: Time limit for connecting to another node. Links within a data centre need far less.
-    - `close_ms`: How long `close` waits for running operations. Longer ones fail.
+    - `close_ms`: How long `close` waits for running operations. Longer ones fail. With an archive, the default
+      is 25 s.
     - `gossip_interval_ms`: Time between two rounds of gossip. A shorter time detects failed nodes sooner, and
       costs messages.
     """

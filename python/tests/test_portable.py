@@ -174,3 +174,16 @@ def test_the_program_stops_in_order_on_request(start: Start, tmp_path: Path) -> 
     server.communicate("\n", TIMEOUT)
     assert server.returncode == 0
     assert (tmp_path / "STATE").read_text().startswith("clean")
+
+
+def test_a_client_encrypts_its_backup_with_the_secret_of_the_cluster(tmp_path: Path) -> None:
+    secret = "correct-horse-battery-staple-pony"
+    port = free_port()
+    with ringkeep.open(listen=f"127.0.0.1:{port}", create=True, secret=secret, partitions=4) as node:
+        node.ready(TIMEOUT)
+        with ringkeep.connect(f"ringkeep://127.0.0.1:{port}", secret=secret) as client:
+            client.cluster.backup(tmp_path / "backup").wait()
+    with ringkeep.open() as other:
+        with pytest.raises(ringkeep.errors.Unauthorized):
+            other.cluster.restore(tmp_path / "backup").wait()
+        other.cluster.restore(tmp_path / "backup", secret=secret).wait()

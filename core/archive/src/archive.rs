@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use crate::envelope::{HEAD, Secrets};
 use crate::history::{HISTORY, copy_name};
@@ -15,7 +16,7 @@ use crate::segment::SEGMENTS;
 use crate::{Condition, Head, ObjectVersion, Objects, Put, Reader, RunWriter};
 use ringkeep_base::Backoff;
 use ringkeep_base::env::{BoxFuture, Env};
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::settings::Secret;
 use ringkeep_base::sync::Mutex;
@@ -34,6 +35,8 @@ struct StoredHead {
     head: Arc<Head>,
     bytes: Bytes,
     version: ObjectVersion,
+    /// When the server has last shown that it is the head.
+    seen: Instant,
 }
 
 /// The archive below one prefix. Each request has a time limit, and is repeated a few times.
@@ -173,6 +176,43 @@ impl Archive {
         })
     }
 
+    /// Writes the known head again if the object is missing or damaged. Returns whether it did. It does not if that head is
+    /// older than `age_max`, or has a claim or a load: the lost one may then have had a verdict.
+    ///
+    /// # Errors
+    /// Those of `Objects`.
+    pub fn put_back_head(&self, age_max: Duration) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move {
+            let _turn = self.conditions.lock().await;
+            let is_current = |known: &StoredHead| {
+                let is_calm = known.head.roster.claim.is_none() && known.head.restore.is_none();
+                is_calm
+                    && self
+                        .requests
+                        .env
+                        .now()
+                        .saturating_duration_since(known.seen)
+                        <= age_max
+            };
+            let Some(known) = self.known.lock().clone().filter(is_current) else {
+                return Ok(false);
+            };
+            let condition = match self.requests.get(HEAD).await? {
+                None => Condition::Absent,
+                Some(object) => match self.secrets.open(&object.bytes, self.newest_version()) {
+                    Err(error) if error.kind() == ErrorKind::Corruption => {
+                        Condition::Version(object.version)
+                    }
+                    _ => return Ok(false),
+                },
+            };
+            // The lost head may have had later uploads.
+            self.rewinds.fetch_add(1, Ordering::Relaxed);
+            let answer = self.put_head(&known.head, &known.bytes, condition).await?;
+            Ok(matches!(answer, Put::Stored(_)))
+        })
+    }
+
     /// Tests the conditional writes of the server, unless that has been done. Otherwise the first change has to.
     ///
     /// # Errors
@@ -202,7 +242,7 @@ impl Archive {
     }
 
     /// Lets small requests time out within this time, so that one of them does not use up a close. Each that does
-    /// extends it by half.
+    /// extends it.
     pub fn hurry(&self, limit: Duration) {
         self.requests.hurry(limit);
     }
@@ -303,6 +343,7 @@ impl Archive {
                 head: Arc::clone(head),
                 bytes: bytes.clone(),
                 version: version.clone(),
+                seen: self.requests.env.now(),
             };
             self.remember(stored, before.as_ref());
         }
@@ -318,6 +359,7 @@ impl Archive {
             head: Arc::new(self.secrets.open(&object.bytes, self.newest_version())?),
             bytes: object.bytes,
             version: object.version,
+            seen: self.requests.env.now(),
         };
         self.remember(stored.clone(), before.as_ref());
         Ok(Some(stored))

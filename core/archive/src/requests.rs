@@ -282,7 +282,7 @@ impl Requests {
             if self.env.now().saturating_duration_since(moved) >= limit {
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + 1);
                 // In a hurry, the next attempt gets more time: the server may just be slow.
-                link.patience = TIMEOUT.min(link.patience * 3 / 2);
+                link.patience = TIMEOUT.min(link.patience * 7 / 4);
                 let seconds = limit.as_secs();
                 let message = format!("the archive did not answer for {name} within {seconds} s");
                 let error = Error::new(ErrorKind::Timeout, message);

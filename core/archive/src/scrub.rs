@@ -18,8 +18,8 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// A sample is taken once in this many rounds.
 const SAMPLE_ROUNDS: u64 = 12;
-/// An earlier process may not have read its newest segments. This many bytes of them are read with the second sample.
-const INHERITED_BYTES: u64 = 32 << 20;
+/// An earlier process may not have read its newest segments. This many bytes of them are read in the second round.
+const INHERITED_BYTES: u64 = 8 << 20;
 
 /// The state of a scrub between its rounds.
 #[derive(Default, Debug)]
@@ -78,7 +78,7 @@ impl Scrub {
         let mut newer_bytes = 0;
         let mut due = Vec::new();
         for segment in head.runs.iter().rev().flat_map(|run| run.segments.iter()) {
-            let is_inherited = self.rounds == SAMPLE_ROUNDS && newer_bytes < INHERITED_BYTES;
+            let is_inherited = self.rounds == 1 && newer_bytes < INHERITED_BYTES;
             newer_bytes += segment.bytes;
             let since_its_time_ms = (now_ms + segment.id.random % period_ms) % period_ms;
             if since_its_time_ms < elapsed_ms || is_inherited || !self.seen.contains(&segment.id) {

@@ -73,6 +73,18 @@ impl SettingsBuilder {
         }
     }
 
+    /// Gives a close the time for a handover or the last upload. Kubernetes, ECS and gunicorn all wait 30 seconds by default.
+    pub fn extend_close(&mut self) {
+        self.set_default("timeouts.close_ms", "25000");
+    }
+
+    /// Adds the defaults that depend on other settings.
+    fn add_defaults(&mut self) {
+        if self.unchecked().archive.is_some() {
+            self.extend_close();
+        }
+    }
+
     /// Sets a value. The value of a group, such as `tls`, is an object. Its other members stay unchanged.
     pub fn set(&mut self, place: &str, name: &str, value: Value) {
         let Some(field) = self.field(name) else {
@@ -162,6 +174,7 @@ impl SettingsBuilder {
     /// # Errors
     /// `InvalidArgument` if there was a fault. The message also lists the faults of the other settings.
     pub fn settings(mut self) -> Result<Settings> {
+        self.add_defaults();
         if self.faults.is_empty() {
             let settings = serde_json::from_value(Value::Object(self.values));
             return settings.map_err(|error| Error::invalid(error.to_string()));
@@ -178,6 +191,7 @@ impl SettingsBuilder {
     /// # Errors
     /// All faults: unknown names, wrong types, values out of range, and settings that contradict each other.
     pub fn checked(mut self) -> Result<Settings, Vec<String>> {
+        self.add_defaults();
         let settings = self.unchecked();
         self.faults.extend(settings.faults());
         if self.faults.is_empty() {

@@ -116,8 +116,7 @@ impl Variables {
             builder.set_default("listen", Settings::LISTEN_WITH_SEEDS);
         }
         if given.ephemeral {
-            // Kubernetes, ECS and gunicorn all wait 30 seconds by default.
-            builder.set_default("timeouts.close_ms", "25000");
+            builder.extend_close();
         }
         if given.ephemeral && given.archive.is_none() && self.get("archive").is_none() {
             builder.fault("", "RINGKEEP_EPHEMERAL needs RINGKEEP_ARCHIVE, such as s3://bucket/app. Without an archive, all data is \

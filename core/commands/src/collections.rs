@@ -54,6 +54,12 @@ pub fn type_name(value: &[u8]) -> &'static str {
     }
 }
 
+/// The name of the line for a key of this type. It differs from that of all locks and queues.
+#[must_use]
+pub fn topic(kind: Type, key: &[u8]) -> Vec<u8> {
+    [inner::MARK, b"w", &[kind as u8], key].concat()
+}
+
 /// The reply to a command on a key of another type.
 #[must_use]
 pub fn wrong_type() -> Reply {

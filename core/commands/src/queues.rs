@@ -656,7 +656,13 @@ pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
 
 /// The reply is the number of deleted jobs. It is 0 once the queue is gone.
 pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
-    let mut queue = Queue::load(view, call)?;
+    let [deleted, _] = delete_jobs(view, call.key())?;
+    Ok(Reply::count(deleted))
+}
+
+/// Deletes some jobs of a queue. Returns their number, and that of the remaining ones.
+pub(crate) fn delete_jobs(view: &mut dyn View, name: &Bytes) -> Result<[u64; 2]> {
+    let mut queue = Queue::named(view, name)?;
     let mut deleted = 0;
     let mut bytes = 0;
     let mut after = queue.head;
@@ -690,7 +696,11 @@ pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
     } else {
         queue.store()?;
     }
-    Ok(Reply::count(deleted))
+    let left = queue
+        .fresh
+        .saturating_add(queue.timers)
+        .saturating_add(queue.dead);
+    Ok([deleted, left])
 }
 
 /// Adds a job of a backup, or the mark of a dead one, which must come before its job. A job keeps its id, so a

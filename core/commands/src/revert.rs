@@ -4,13 +4,14 @@
 use bytes::Bytes;
 
 use super::call::Call;
-use super::collections::{Pages, anchor_owner, anchor_value, release_pages};
+use super::collections::{Pages, Type, anchor_owner, anchor_value, release_pages, topic};
 use super::packed::{Inner, pack, unpack};
-use super::queues::restore_job;
+use super::queues::{delete_jobs, restore_job};
 use super::reply::{Done, Reply};
 use super::table::Command;
 use super::view::{Expiry, FoundValue, View};
 use ringkeep_base::error::{Error, Result};
+use ringkeep_base::inner;
 
 /// The owner in the anchor of pages whose head is still to come.
 const STAGED: &[u8] = b"\xFFstaged";
@@ -53,7 +54,8 @@ pub struct Revert {
 }
 
 impl Revert {
-    /// The command for a key. Its reply is an `Effect`, unless the record is a job.
+    /// The command for a key. Its reply is an `Effect`, unless the record is a job. For the record of a queue, it deletes
+    /// some jobs, and the reply packs their number and that of the remaining ones.
     #[must_use]
     pub fn call(self, key: Bytes, value: Bytes, expiry: Expiry) -> Call {
         let restore = self.restore.unwrap_or(0);
@@ -112,6 +114,12 @@ pub(crate) fn run(view: &mut dyn View, call: &Call) -> Done {
     if restore.is_some() && (Inner::Job.has(key) || Inner::Dead.has(key)) {
         return restore_job(view, call);
     }
+    if restore.is_some()
+        && Inner::Queue.has(key)
+        && let Some(name) = inner::name(key)
+    {
+        return Ok(Reply::Bulk(pack(delete_jobs(view, &key.slice_ref(name))?)));
+    }
     let found = view.get(key)?;
     let effect = match (&found, action) {
         (None, Action::Delete) => Effect::Unchanged,
@@ -140,6 +148,9 @@ pub(crate) fn run(view: &mut dyn View, call: &Call) -> Done {
     }
     if writes {
         view.put(key, call.argument(1).clone(), call.expiry)?;
+        if let Some(kind) = Type::of(call.argument(1)) {
+            view.lines()?.signal_all(&topic(kind, key));
+        }
     } else if effect == Effect::Deleted {
         view.delete(key)?;
     }

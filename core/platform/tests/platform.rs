@@ -152,3 +152,19 @@ async fn both_ends_of_a_local_connection_must_know_their_secret() {
     let (client, _impostor) = tokio::join!(local::connect(&path), accept());
     assert_eq!(client.unwrap_err().kind(), ErrorKind::ConnectionRefused);
 }
+
+#[cfg(unix)]
+#[test]
+fn a_lock_notices_that_its_directory_was_moved_or_replaced() {
+    use ringkeep_platform::lock::Lock;
+    let top = tempfile::tempdir().unwrap();
+    let data = top.path().join("data");
+    std::fs::create_dir(&data).unwrap();
+    let lock = Lock::take(&data).unwrap();
+    assert!(!lock.is_deleted());
+    std::fs::rename(&data, top.path().join("moved")).unwrap();
+    assert!(lock.is_deleted());
+    std::fs::create_dir(&data).unwrap();
+    let _other = Lock::take(&data).unwrap();
+    assert!(lock.is_deleted());
+}

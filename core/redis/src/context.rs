@@ -10,8 +10,8 @@ use super::collection::Collection;
 use super::float::format_float;
 use super::script::Compiled;
 use super::table::{Command, Run};
-use ringkeep_base::inner;
 use ringkeep_commands::collections::Type;
+use ringkeep_commands::collections::topic;
 use ringkeep_commands::{Demand, Done, Keys, Reply, ShardRules, Stop, Ticket, View, check_key};
 
 /// The work of an argument, in bytes. Most cause a search in a tree, and a part of the reply.
@@ -69,11 +69,6 @@ pub(crate) struct Context<'a> {
     pub(crate) name: &'static str,
     pub(crate) is_in_script: bool,
     pub(crate) waiting: Option<Waiting>,
-}
-
-/// The name of the line for a key of this type. It differs from that of all locks and queues.
-pub(crate) fn topic(kind: Type, key: &[u8]) -> Vec<u8> {
-    [inner::MARK, b"w", &[kind as u8], key].concat()
 }
 
 impl Context<'_> {

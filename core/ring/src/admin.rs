@@ -93,12 +93,41 @@ pub enum AdminOperation {
     },
 }
 
-/// Identifies one run of a restore. The upper half stands for the keys that it writes, and the lower half is random.
-pub type RestoreId = u64;
+/// Identifies one run of a restore. It has a hash of its bucket, one of its prefix, and a random number. A hash is 0 for
+/// all buckets or keys. The number is 0 once another restore has stopped this one.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct RestoreId(pub u64);
 
-/// Whether two restores write the same keys. The later one then takes the place of the earlier one.
-pub(crate) fn have_same_keys(one: RestoreId, other: RestoreId) -> bool {
-    one >> u32::BITS == other >> u32::BITS
+impl RestoreId {
+    const BUCKET: u64 = 0xFFFF_F000_0000_0000;
+    const PREFIX: u64 = 0x0000_0FFF_FF00_0000;
+    const RUN: u64 = 0x0000_0000_00FF_FFFF;
+
+    /// Takes the hashes of the bucket and the prefix that the restore is limited to.
+    #[must_use]
+    pub fn new(bucket: Option<u64>, prefix: Option<u64>, random: u64) -> Self {
+        let field = |hash: Option<u64>, mask: u64| {
+            hash.map_or(0, |hash| hash & mask | 1 << mask.trailing_zeros())
+        };
+        Self(
+            field(bucket, Self::BUCKET)
+                | field(prefix, Self::PREFIX)
+                | field(Some(random), Self::RUN),
+        )
+    }
+
+    /// The state of an earlier restore once this one begins. `None` if this one writes all its keys. Otherwise it stays
+    /// unfinished, but must stop if both write the same bucket.
+    pub(crate) fn follow(self, earlier: Self) -> Option<Self> {
+        let covers = |mask: u64| [0, earlier.0 & mask].contains(&(self.0 & mask));
+        if covers(Self::BUCKET) && covers(Self::PREFIX) {
+            None
+        } else if covers(Self::BUCKET) || earlier.0 & Self::BUCKET == 0 {
+            Some(Self(earlier.0 & !Self::RUN))
+        } else {
+            Some(earlier)
+        }
+    }
 }
 
 /// The step of which a restore tells the members.
@@ -234,5 +263,27 @@ impl AdminOperation {
             ))),
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_ends_those_that_it_covers_and_stops_others_in_its_bucket() {
+        let all = RestoreId::new(None, None, 1);
+        let bucket = RestoreId::new(Some(0), None, 2);
+        let prefix = RestoreId::new(Some(0), Some(0), 4);
+        let other = RestoreId::new(Some(u64::MAX), None, 6);
+        for (later, earlier) in [(all, bucket), (bucket, prefix), (prefix, prefix)] {
+            assert_eq!(later.follow(earlier), None);
+        }
+        for (later, earlier) in [(bucket, all), (prefix, bucket)] {
+            let stopped = later.follow(earlier).unwrap();
+            assert_ne!(stopped, earlier);
+            assert_eq!(earlier.follow(stopped), None);
+        }
+        assert_eq!(other.follow(bucket), Some(bucket));
     }
 }

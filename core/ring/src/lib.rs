@@ -30,7 +30,7 @@ pub mod voters;
 mod waiver;
 
 pub use admin::{AdminOperation, BackupOptions, RestoreId, RestoreOptions, RestoreStep};
-pub use bucket::{BucketChanges, BucketSettings, Kind, Replicas, Resolver};
+pub use bucket::{BUCKET_DEFAULT, BucketChanges, BucketSettings, Kind, Replicas, Resolver};
 pub use hash::{partition, token};
 pub use inheritance::Inheritance;
 pub use level::{

@@ -9,7 +9,7 @@ use super::placement::Placement;
 use super::shard::ShardId;
 use super::topology::{RESTORES_MAX, Topology};
 use super::{BucketSettings, Replicas};
-use crate::admin::{RestoreId, have_same_keys};
+use crate::admin::RestoreId;
 use ringkeep_base::ids::Time;
 use ringkeep_base::{BucketId, Error, NodeNumber, PartitionId, Result};
 
@@ -57,12 +57,13 @@ impl NextEpoch {
         }
     }
 
-    /// Returns the next epoch, in which a restore has begun. It takes the place of one that writes the same keys.
+    /// Returns the next epoch, in which a restore has begun. It ends or stops earlier ones in its buckets.
     ///
     /// # Errors
     /// `InvalidArgument` if too many are unfinished.
-    pub fn with_restore_begun(mut self, id: RestoreId, floor: Time) -> Result<Topology> {
-        self.restoring.retain(|other| !have_same_keys(id, *other));
+    pub fn with_restore_begun(mut self, id: u64, floor: Time) -> Result<Topology> {
+        let follow = |earlier: &u64| Some(RestoreId(id).follow(RestoreId(*earlier))?.0);
+        self.restoring = self.restoring.iter().filter_map(follow).collect();
         if self.restoring.len() >= RESTORES_MAX {
             return Err(Error::invalid(format!(
                 "{RESTORES_MAX} restores have not finished: give them up with \"ringkeep repair\""
@@ -75,7 +76,7 @@ impl NextEpoch {
 
     /// Returns the next epoch, in which these restores have ended or are given up.
     #[must_use]
-    pub fn with_restores_ended(mut self, ids: &BTreeSet<RestoreId>, floor: Time) -> Topology {
+    pub fn with_restores_ended(mut self, ids: &BTreeSet<u64>, floor: Time) -> Topology {
         self.restoring.retain(|id| !ids.contains(id));
         self.version_floor = self.version_floor.max(floor);
         self.0

@@ -18,7 +18,7 @@ use super::driver::Effect;
 use super::entry::{Entry, Receipt, Value};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
-use super::unarchived::{Timeline, changes_data};
+use super::unarchived::{Timeline, changes_data, has_stored};
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -182,7 +182,11 @@ pub(super) fn transact<'a>(
             .await?
             .only()?;
         if let Some(topology) = &written_in {
-            bucket.store.unarchived.note(Timeline::of(topology));
+            let has_stored = has_stored(&calls, &done.outcome);
+            bucket
+                .store
+                .unarchived
+                .note_transaction(Timeline::of(topology), has_stored);
         }
         executed(bucket, done, &calls)
     }

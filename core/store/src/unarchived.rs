@@ -4,7 +4,7 @@
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch};
 use ringkeep_base::sync::Mutex;
-use ringkeep_commands::{Call, Command};
+use ringkeep_commands::{Call, Command, Outcome};
 use ringkeep_ring::Topology;
 
 /// A part of a cluster's history without a loss, as in PostgreSQL. Later ones are greater.
@@ -36,6 +36,28 @@ pub(crate) fn changes_data<'a>(mut calls: impl Iterator<Item = &'a Call>) -> boo
     calls.any(|call| call.writes() && !is_upkeep(call))
 }
 
+/// Whether a transaction has stored data of the application. Workers and rate limits go on by themselves after a loss.
+pub(crate) fn has_stored(calls: &[Call], outcome: &Outcome) -> bool {
+    let is_routine = |call: &Call| {
+        matches!(
+            call.command,
+            Command::Acquire
+                | Command::Claim
+                | Command::Finish
+                | Command::RateLimit
+                | Command::Reserve
+                | Command::Fill
+        )
+    };
+    matches!(
+        outcome,
+        Outcome::Done {
+            version: Some(_),
+            ..
+        }
+    ) && changes_data(calls.iter().filter(|call| !is_routine(call)))
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum State {
     /// The archive has all writes of the store.
@@ -60,7 +82,13 @@ pub(crate) struct Wait {
 impl Unarchived {
     /// Notes a write that was sent in this timeline, and has its answer.
     pub(crate) fn note(&self, sent_in: Timeline) {
+        self.note_transaction(sent_in, true);
+    }
+
+    /// The same for one that may have stored nothing. Such a one does not end the report of a loss.
+    pub(crate) fn note_transaction(&self, sent_in: Timeline, has_stored: bool) {
         match &mut *self.0.lock() {
+            State::Lost if !has_stored => {}
             State::Pending { earliest, writes } => {
                 *earliest = sent_in.min(*earliest);
                 *writes += 1;

@@ -32,7 +32,7 @@ enum ArchiveCommand {
     List(Place),
     /// Read and authenticate the segments of all points in time.
     Verify(Place),
-    /// Wait until the archive has all writes that the cluster has acknowledged so far.
+    /// Wait until the archive has all writes that the cluster has. It cannot tell whether a recovery has lost earlier ones.
     Wait,
 }
 
@@ -96,7 +96,11 @@ pub(super) fn run(Archive { command, client }: &Archive) -> Outcome {
             ArchiveCommand::Wait => {
                 let store = connect(client).await?;
                 store.wait_archived(client.timeout).await?;
-                tasks::done(out, "wait_archived", "the archive has all earlier writes")
+                tasks::done(
+                    out,
+                    "wait_archived",
+                    "the archive has all writes that the cluster has now",
+                )
             }
         }
     })

@@ -16,9 +16,7 @@ const TEXT_CHARS_MAX: usize = 200;
 const METADATA_SERVERS: [&str; 2] = ["169.254.169.254", "metadata.google.internal"];
 
 /// The codes with which S3 and the servers of tokens refuse credentials under the status 400.
-const CREDENTIAL_CODES: [&str; 7] = [
-    "ExpiredToken",
-    "ExpiredTokenException",
+const CREDENTIAL_CODES: [&str; 5] = [
     "InvalidIdentityToken",
     "InvalidToken",
     "invalid_client",
@@ -155,6 +153,10 @@ impl Failure {
             return advise(ErrorKind::Unauthorized, &advice);
         }
         match (answer.status, code) {
+            // The platform may just be renewing it.
+            (_, "ExpiredToken" | "ExpiredTokenException") => {
+                advise(ErrorKind::Io, "If that lasts, renew the credentials")
+            }
             (_, "NoSuchBucket" | "InvalidBucketName") => advise(
                 ErrorKind::InvalidArgument,
                 "Create the bucket, or correct the URL",

@@ -190,7 +190,7 @@ async fn only_the_code_of_a_missing_key_means_absent() {
             (404, "ContainerNotFound", ErrorKind::InvalidArgument),
             (403, "NoSuchKey", ErrorKind::Unauthorized),
             (401, "", ErrorKind::Unauthorized),
-            (400, "ExpiredToken", ErrorKind::Unauthorized),
+            (400, "ExpiredToken", ErrorKind::Io),
             (409, "ContainerBeingDeleted", ErrorKind::Io),
             (501, "NotImplemented", ErrorKind::InvalidArgument),
         ] {

@@ -24,7 +24,7 @@ define_settings! {
         peer_ms: u64 = 2_000, 1..=TIMEOUT_MS_MAX;
         /// Time limit for connecting to another node. Links within a data centre need far less.
         connect_ms: u64 = 1_000, 1..=TIMEOUT_MS_MAX;
-        /// How long `close` waits for running operations. Longer ones fail.
+        /// How long `close` waits for running operations. Longer ones fail. With an archive, the default is 25 s.
         close_ms: u64 = 5_000, 0..=TIMEOUT_MS_MAX;
         /// Time between two rounds of gossip. A shorter time detects failed nodes sooner, and costs messages.
         gossip_interval_ms: u64 = 500, 10..=60_000;

@@ -17,7 +17,7 @@ impl Administration {
     /// `ClockSkew` for a backup from the future, whose time would become that of all versions.
     pub(super) fn restoring(
         &self,
-        id: RestoreId,
+        RestoreId(id): RestoreId,
         step: RestoreStep,
         taken_ms: Option<u64>,
     ) -> Result<TopologyChange> {

@@ -379,7 +379,14 @@ impl Archiver {
                         .and_then(|()| self.check_reach(&head));
                 }
                 Ok(None) => return Err(vanished()),
-                failed => self.note(duty, &failed),
+                failed => {
+                    self.note(duty, &failed);
+                    if failed.is_err_and(|error| is_damage(&error))
+                        && self.check_voters_answer().is_ok()
+                    {
+                        self.heal_head().await;
+                    }
+                }
             }
         }
     }

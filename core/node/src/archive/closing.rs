@@ -11,7 +11,7 @@ use super::{eventual, strong};
 use crate::NodeCore;
 use crate::life::marks;
 use crate::notice;
-use ringkeep_archive::Head;
+use ringkeep_archive::{Head, Scrub};
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
 use ringkeep_life::Phase;
@@ -24,8 +24,8 @@ const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 const RENEWAL_TIME: Duration = Duration::from_secs(60);
 /// A close needs three requests in a row, and two more may get no answer. So none gets a larger share of its time.
 const REQUESTS_MIN: u32 = 5;
-/// The last member to close merges at most this many bytes.
-const MERGED_BYTES_MAX: u64 = 4 << 20;
+/// The last member to close merges this many bytes, or twice as many as its process has downloaded.
+const MERGED_BYTES: u64 = 64 << 20;
 /// Pauses after a failure. Members that close together overtake each other.
 const BACKOFF: Backoff = Backoff::from_ms(10, 500);
 
@@ -48,13 +48,24 @@ impl NodeCore {
         }
         let mismatch = self.archive_status.mismatch();
         writer.archive.hurry(deadline.remaining() / REQUESTS_MIN);
+        let mut defect = self.archive_status.damage();
+        let half = self.env.deadline(deadline.remaining() / 2);
+        if defect.is_some() && matches!(half.limit(remove_damage(&writer)).await, Ok(Ok(true))) {
+            defect = None;
+        }
         let uploaded = upload_own(&writer, deadline).await;
+        if uploaded.is_ok() && defect.is_none() && self.archive_status.has_failure() {
+            // The bucket may take writes, and yet fail to read old segments.
+            let sampled = deadline
+                .limit(writer.archive.scrub(&mut Scrub::default(), Duration::MAX))
+                .await;
+            defect = sampled.ok().and_then(Result::err);
+        }
         if uploaded.is_ok() {
             // The next process merges what is left.
             let _merged = deadline.limit(merge_small_runs(&writer)).await;
         }
         let head = writer.archive.known_head();
-        let mut defect = self.archive_status.damage();
         // Members with another archive will never complete this one.
         if !head.as_ref().is_some_and(|head| head.is_complete()) {
             defect = defect.or(mismatch);
@@ -107,16 +118,48 @@ async fn release(writer: &HeadWriter) -> Result<()> {
     Ok(())
 }
 
+/// Takes damaged segments out of the head, if all members can still upload their replicas. Returns whether it is intact.
+async fn remove_damage(writer: &HeadWriter) -> Result<bool> {
+    let seen = writer.read_or_create().await?;
+    let damage = writer.archive.find_damage(&seen).await?;
+    if damage.first().is_none() {
+        return Ok(true);
+    }
+    if !writer
+        .core
+        .topology
+        .missed_members(&*writer.topology()?)
+        .is_empty()
+    {
+        return Ok(false);
+    }
+    let remove = |head: &mut Head| {
+        let has_closed = head
+            .roster
+            .members
+            .iter()
+            .any(|member| member.closed_start.is_some());
+        let before = head.stored_bytes();
+        damage.remove_from(head);
+        if head.stored_bytes() < before && (has_closed || head.restore.is_some()) {
+            return Err(Error::new(
+                ErrorKind::Canceled,
+                "the archive may have the only copies",
+            ));
+        }
+        Ok(())
+    };
+    writer.change(&remove).await.map(|_| true)
+}
+
 /// Processes that live briefly would otherwise leave more runs with each start.
 async fn merge_small_runs(writer: &HeadWriter) -> Result<()> {
     let check = |head: &mut Head| writer.check_own(head);
     let is_last = |head: Arc<Head>| head.roster.is_closed() && head.restore.is_none();
     if writer.archive.known_head().is_some_and(is_last) {
         let throttle = &writer.core.throttle;
-        writer
-            .archive
-            .compact(MERGED_BYTES_MAX, &check, throttle)
-            .await?;
+        let bytes_max = MERGED_BYTES.max(2 * writer.archive.traffic().downloaded_bytes);
+        writer.archive.compact(bytes_max, &check, throttle).await?;
     }
     Ok(())
 }

@@ -10,8 +10,6 @@ use crate::notice;
 use ringkeep_archive::{Head, Scrub};
 use ringkeep_base::{Error, ErrorKind, Result};
 
-/// Segments count as unreadable after this many rounds have failed although the head could be read.
-const FAILED_ROUNDS_MAX: u32 = 3;
 /// The time for the passes before a healing, and the pause after one that has failed, in intervals.
 const HEALING_INTERVALS: u32 = 12;
 
@@ -21,17 +19,10 @@ impl Archiver {
         let archive = &self.writer.archive;
         let period = Duration::from_millis(self.core.settings.archive_scrub_ms);
         let mut scrub = Scrub::default();
-        let mut failed_rounds = 0;
         loop {
-            let mut scrubbed = archive.scrub(&mut scrub, period).await;
-            match &scrubbed {
-                Ok(()) => failed_rounds = 0,
-                Err(error) if is_damage(error) => self.note(Duty::Damage, &scrubbed),
-                Err(_) if archive.read_head().await.is_err() => failed_rounds = 0,
-                Err(_) => failed_rounds += 1,
-            }
-            if failed_rounds >= FAILED_ROUNDS_MAX {
-                scrubbed = scrubbed.map_err(|error| Error::corrupt(error.message()));
+            let scrubbed = archive.scrub(&mut scrub, period).await;
+            if scrubbed.as_ref().is_err_and(is_damage) {
+                self.note(Duty::Damage, &scrubbed);
             }
             self.note(Duty::Scrub, &scrubbed);
             if self.has_found_damage() && self.heal().await.is_err() {
@@ -44,6 +35,16 @@ impl Archiver {
                 self.check_reach(&head)?;
             }
             self.core.env.sleep(self.writer.interval()).await;
+        }
+    }
+
+    /// Replaces a damaged or missing head, unless others have had the time to declare this member dead.
+    pub(super) async fn heal_head(&self) {
+        let age_max = Duration::from_millis(self.core.settings.archive_silence_ms / 2);
+        if matches!(self.writer.archive.put_back_head(age_max).await, Ok(true)) {
+            notice::warn(
+                "the head of the archive was damaged or missing, so the cluster has written it again",
+            );
         }
     }
 

@@ -271,6 +271,11 @@ impl ArchiveStatus {
         })
     }
 
+    /// Whether the archiver reports any failure.
+    pub(super) fn has_failure(&self) -> bool {
+        self.heard.look(|heard| heard.news.failure.is_some())
+    }
+
     /// The damage that the archiver has found in the archive.
     pub(super) fn damage(&self) -> Option<Error> {
         let failure = self.heard.get().news.failure;

@@ -9,7 +9,7 @@
 use std::fs::{self, File};
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -43,6 +43,7 @@ fn take_turn() -> Option<MutexGuard<'static, ()>> {
 pub struct Lock {
     lock: File,
     owner: File,
+    directory: PathBuf,
 }
 
 impl Lock {
@@ -75,14 +76,24 @@ impl Lock {
             {
                 Err(error.into())
             }
-            _ => Ok(Self { lock, owner }),
+            _ => Ok(Self {
+                lock,
+                owner,
+                directory: path.to_owned(),
+            }),
         }
     }
 
-    /// Whether the files of the lock were deleted. It then excludes nobody.
+    /// Whether the files of the lock were deleted, moved or replaced. It then excludes nobody.
     #[must_use]
     pub fn is_deleted(&self) -> bool {
-        self.owner.metadata().is_ok_and(|file| file.nlink() == 0)
+        let Ok(own) = self.owner.metadata() else {
+            return false;
+        };
+        match fs::metadata(self.directory.join(OWNER)) {
+            Ok(named) => named.ino() != own.ino(),
+            Err(error) => error.kind() == ErrorKind::NotFound || own.nlink() == 0,
+        }
     }
 }
 

@@ -15,11 +15,12 @@ use bytes::{Buf, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::arguments::index;
-use super::context::{Context, topic};
+use super::context::Context;
 use super::page::{Page, Place, Reader, Slot, damaged, put_bytes, put_number};
 use super::tree::{ENTRY_WORK, Entry, Pager, Visitor, overlap};
 use ringkeep_base::budget::{self, ITEM_BYTES};
 use ringkeep_base::error::Result;
+use ringkeep_commands::collections::topic;
 use ringkeep_commands::collections::{
     Pages, Type, anchor_owner, release_pages, split_head, wrong_type,
 };

@@ -294,6 +294,37 @@ async fn a_restore_writes_only_what_differs_and_a_lock_stays_with_its_holder() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_restore_deletes_keys_that_resemble_those_of_another_bucket() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(crate::strong_cluster()).await.unwrap();
+    let node = cluster.node(0).unwrap();
+    node.create_bucket(BucketSettings::named("other", Replicas::Count(3)))
+        .await
+        .unwrap();
+    let keys = |first: u32| (first..first + 100).map(|number| (number.to_string(), "v"));
+    assert!(
+        node.default_bucket()
+            .put_many(keys(20_000))
+            .await
+            .iter()
+            .all(Result::is_ok)
+    );
+    let backup = back_up(&cluster, directory.path()).await;
+    let other = node.bucket("other");
+    for _ in 0..8 {
+        assert!(
+            other
+                .put_many(keys(20_000).chain(keys(30_000)))
+                .await
+                .iter()
+                .all(Result::is_ok)
+        );
+        assert!(replace(&node, &backup).await.contains("200 deleted"));
+    }
+    cluster.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_key_beyond_the_limits_of_a_put_does_not_stop_a_restore() {
     let directory = tempfile::tempdir().unwrap();
     let large = "large".repeat(200);

@@ -195,11 +195,12 @@ async fn with_a_damaged_archive_the_cluster_goes_on_and_reports_the_loss() {
     for key in keys() {
         read(&node, "default", &key).await;
     }
-    let waited = node.store().wait_archived(Some(TIMEOUT)).await;
-    assert_eq!(waited.unwrap_err().kind(), ErrorKind::Corruption);
-    crate::lost::wait_for_note(&node, "the archive fails").await;
-    let closed = cluster.close().await;
-    assert_eq!(closed.unwrap_err().kind(), ErrorKind::Corruption);
+    // The cluster uploads its data again. Until then, and after the loss of its own writes, a store's wait fails.
+    while let Err(error) = node.store().wait_archived(Some(TIMEOUT)).await {
+        assert_eq!(error.kind(), ErrorKind::Corruption);
+        node.default_bucket().put("later", "value").await.unwrap();
+    }
+    cluster.close().await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

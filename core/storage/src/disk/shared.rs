@@ -430,7 +430,7 @@ impl Shared {
     pub(super) fn check_directory(&self) {
         let is_deleted = |directory: &Directory| directory.lock.is_deleted();
         if self.directory.lock().as_ref().is_some_and(is_deleted) {
-            let text = "the data directory was deleted while the store was open: restart all processes that use it";
+            let text = "the data directory was deleted or moved while the store was open: restart all processes that use it";
             self.log.fail(&Error::new(ErrorKind::Io, text));
         }
     }

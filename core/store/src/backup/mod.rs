@@ -77,7 +77,7 @@ impl Store {
         options.secret = options.secret.or_else(|| self.secret_of_archive());
         let archive = open_archive(&options.target, options.secret.as_ref(), self.env());
         self.start_here("backup", archive, |store, archive, progress| {
-            save::save(store, archive, options.target, progress)
+            save::save(store, archive, options, progress)
         })
     }
 

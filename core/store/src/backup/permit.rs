@@ -26,28 +26,23 @@ pub(super) struct Permit {
 }
 
 impl Permit {
-    /// Tells the members of a restore. `keys` is a hash of the names of the keys that it writes.
+    /// Tells the members of a restore.
     pub(super) async fn begin(
         store: &Store,
         topology: &Topology,
-        keys: u64,
+        id: RestoreId,
         taken_ms: Option<u64>,
     ) -> Result<Self> {
         let permit = Self {
             store: store.clone(),
-            id: keys << u32::BITS | store.env().random() >> u32::BITS,
+            id,
             taken_ms,
             timeline: Timeline::of(topology),
             next_check: store.env().deadline(Duration::ZERO).into(),
         };
         retry(store, || permit.announce(RestoreStep::Begin)).await?;
         let is_known = || async {
-            if permit
-                .newest_topology()
-                .await?
-                .restoring
-                .contains(&permit.id)
-            {
+            if permit.newest_topology().await?.restoring.contains(&id.0) {
                 return Ok(());
             }
             let text =
@@ -84,7 +79,7 @@ impl Permit {
             let text = "the cluster has gone on without lost members, and may lack restored keys: restore again";
             return Err(Error::corrupt(text));
         }
-        if !topology.restoring.contains(&self.id) {
+        if !topology.restoring.contains(&self.id.0) {
             let text = "this restore was given up, or another one has taken its place: see \"ringkeep status\"";
             return Err(Error::invalid(text));
         }

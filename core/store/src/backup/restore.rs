@@ -17,7 +17,9 @@ use ringkeep_archive::Archive;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_commands::is_inner_key;
 use ringkeep_commands::revert::Action;
-use ringkeep_ring::{BucketChanges, BucketSettings, Kind, RestoreOptions, Topology};
+use ringkeep_ring::{
+    BUCKET_DEFAULT, BucketChanges, BucketSettings, Kind, RestoreId, RestoreOptions, Topology,
+};
 
 /// The parts of the progress that the steps have.
 const CHECKING: Range<f64> = 0.0..0.1;
@@ -45,7 +47,7 @@ pub(super) async fn restore(
     if options.prefix.is_some() || options.into.is_some() {
         options
             .bucket
-            .get_or_insert_with(|| BucketSettings::default().name);
+            .get_or_insert_with(|| BUCKET_DEFAULT.to_owned());
     }
     // A backup of a store without a secret may go to a cluster with one. From a bucket, anybody could have supplied it.
     if let Some(place) = options
@@ -85,8 +87,16 @@ impl Restore {
         let is_own = head.origin == topology.origin && head.generation <= topology.generation;
         let taken_ms = head.strong_ms.filter(|_| !is_own);
         let target = self.options.into.as_ref().or(self.options.bucket.as_ref());
-        let names = xxh3_64(format!("{target:?} {:?}", self.source.prefix).as_bytes());
-        let permit = Permit::begin(store, &topology, names, taken_ms).await?;
+        let hash = |name: Option<&String>| {
+            name.filter(|name| !name.is_empty())
+                .map(|name| xxh3_64(name.as_bytes()))
+        };
+        let id = RestoreId::new(
+            hash(target),
+            hash(self.options.prefix.as_ref()),
+            store.env().random(),
+        );
+        let permit = Permit::begin(store, &topology, id, taken_ms).await?;
         let restored = async {
             // The member that was asked may have missed the creation of a bucket. It knows all now.
             let has_other_buckets = |now: Arc<Topology>| now.next_bucket != topology.next_bucket;
@@ -206,7 +216,7 @@ impl Restore {
                 .filter(|(_, bucket)| reverter.exists(bucket))
         };
         let seed = self.store.env().random();
-        let hash = |bucket: usize, key: &[u8]| xxh3_128_with_seed(key, seed ^ bucket as u64);
+        let hash = |bucket: usize, key: &[u8]| xxh3_128_with_seed(key, seed) ^ bucket as u128;
         let rounds = keys.div_ceil(HASHES_MAX).max(1);
         for round in 0..rounds {
             let is_due = |hash: &u128| hash % u128::from(rounds) == u128::from(round);
@@ -233,7 +243,7 @@ impl Restore {
         for (_, bucket) in Vec::from_iter(present()) {
             for (name, jobs) in self.queues(bucket).await? {
                 reverter
-                    .empty_queue(&self.store.bucket(&bucket.name), name, jobs)
+                    .empty_queue(&self.store.bucket(&bucket.name), &name, jobs)
                     .await?;
             }
         }

@@ -20,7 +20,7 @@ use ringkeep_base::error::Result;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::collections::{Pages, Type, split_head};
 use ringkeep_commands::revert::{Action, Effect, Revert, staged_anchor};
-use ringkeep_commands::{Call, Command, Expiry, Inner, Reply, is_inner_key};
+use ringkeep_commands::{Call, Expiry, Inner, Reply, is_inner_key, unpack};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Kind};
 
@@ -167,19 +167,27 @@ impl<'a> Reverter<'a> {
         try_join_all(lanes).await.map(drop)
     }
 
-    /// Deletes the jobs of a queue, which has this many. It ends even if the application keeps pushing.
-    pub(super) async fn empty_queue(&self, bucket: &Bucket, name: Bytes, jobs: u64) -> Result<()> {
-        let calls = [Command::DeleteQueue.call([name])];
-        let mut deleted = if self.permit.is_some() { 0 } else { jobs };
-        while deleted < jobs {
-            match self.run_lane(bucket, &calls).await?.first() {
-                Some(Reply::Integer(0)) => break,
-                Some(Reply::Integer(count)) => deleted += count.unsigned_abs(),
-                _ => return Err(no_reply()),
+    /// Deletes all jobs of a queue, which has about this many.
+    pub(super) async fn empty_queue(&self, bucket: &Bucket, name: &[u8], jobs: u64) -> Result<()> {
+        if self.permit.is_none() {
+            self.counts.lock().jobs_deleted += jobs;
+            return Ok(());
+        }
+        let calls = [self.order(Action::Delete).call(
+            Inner::Queue.key(name, [])?,
+            Bytes::new(),
+            Expiry::Never,
+        )];
+        loop {
+            let Some(Reply::Bulk(reply)) = self.run_lane(bucket, &calls).await?.pop() else {
+                return Err(no_reply());
+            };
+            let [deleted, left] = unpack(&reply)?;
+            self.counts.lock().jobs_deleted += deleted;
+            if deleted == 0 || left == 0 {
+                return Ok(());
             }
         }
-        self.counts.lock().jobs_deleted += deleted;
-        Ok(())
     }
 
     pub(super) fn exists(&self, bucket: &BucketSettings) -> bool {
@@ -196,7 +204,7 @@ impl<'a> Reverter<'a> {
     }
 
     fn order(&self, action: Action) -> Revert {
-        let restore = self.permit.map(|permit| permit.id);
+        let restore = self.permit.map(|permit| permit.id.0);
         Revert { restore, action }
     }
 

@@ -23,7 +23,7 @@ use ringkeep_commands::{Call, Outcome, is_inner_key};
 use ringkeep_peers::TransactRequest;
 use ringkeep_platform::files;
 use ringkeep_ring::shard::{Position, ShardId};
-use ringkeep_ring::{BucketSettings, Kind, Topology};
+use ringkeep_ring::{BackupOptions, BucketSettings, Kind, Topology};
 use ringkeep_wire::snapshot::{SnapshotPage, snapshot_call};
 
 /// A scan is in the order of keys, and a run in that of shards. So this many bytes are sorted into each run.
@@ -45,17 +45,18 @@ struct Backup {
     shards_done: u64,
     shards: u64,
     keys: u64,
+    is_encrypted: bool,
 }
 
 /// See `Store::backup`.
 pub(super) async fn save(
     store: Store,
     archive: Arc<Archive>,
-    target: String,
+    options: BackupOptions,
     progress: Progress,
 ) -> Result<()> {
     let (topology, taken_ms) = topology_and_time(&store).await?;
-    if let Some(directory) = as_directory(&target).map(ToOwned::to_owned) {
+    if let Some(directory) = as_directory(&options.target).map(ToOwned::to_owned) {
         let create = move || {
             files::create_private_directory(&directory)
                 .map_err(|error| Error::io(directory.display(), error))
@@ -104,6 +105,7 @@ pub(super) async fn save(
         shards_done: 0,
         shards,
         keys: 0,
+        is_encrypted: options.secret.is_some(),
     };
     backup.run().await
 }
@@ -308,7 +310,13 @@ impl Backup {
 
     fn report(&self) {
         let bytes = self.archive.traffic().uploaded_bytes;
-        let detail = format!("{} keys in {bytes} bytes", self.keys);
+        let mut detail = format!("{} keys in {bytes} bytes", self.keys);
+        if !self.is_encrypted {
+            detail += ", not encrypted";
+        }
+        if !self.head.unfinished_restores.is_empty() || !self.head.lost.is_empty() {
+            detail += ". The cluster reports that keys may be missing: see \"ringkeep status\"";
+        }
         self.progress
             .set(share(self.shards_done, self.shards), detail);
     }

@@ -99,6 +99,12 @@ impl Source {
             Kind::Strong => head.strong_ms,
             Kind::Eventual => head.eventual_ms,
         });
+        if !head.unfinished_restores.is_empty() || !head.lost.is_empty() {
+            return format!(
+                "the point {}, at which its cluster had reported that keys may be missing",
+                rfc3339_ms(*time_ms)
+            );
+        }
         format!(
             "the point {}, with all writes before {}",
             rfc3339_ms(*time_ms),

@@ -104,7 +104,14 @@ impl Client {
         let tls =
             ringkeep_wire::certificates(&options.tls, options.secret.as_ref(), AccessLevel::Admin)?;
         tls.check_client(options.token.is_some())?;
-        let mut settings = Settings::default();
+        let mut settings = Settings {
+            archive_secret: options
+                .archive_secret
+                .clone()
+                .or_else(|| options.secret.clone()),
+            cluster_name: Some(options.cluster_name.clone()).filter(|name| !name.is_empty()),
+            ..Settings::default()
+        };
         settings.timeouts.close_ms = options.close_ms.unwrap_or(settings.timeouts.close_ms);
         let transport = TcpTransport::new(env, Limits::of(&settings)).secured_by(&tls)?;
         Ok((settings, Arc::new(transport)))

@@ -25,6 +25,8 @@ pub struct ConnectOptions {
     pub location: String,
     /// The secret of the cluster, in place of certificates.
     pub secret: Option<Secret>,
+    /// Encrypts backups, in place of `secret`.
+    pub archive_secret: Option<Secret>,
     /// TLS certificates. Without them or a secret, connections are unencrypted.
     pub tls: TlsSettings,
     /// Access token, for clients without a certificate.
@@ -107,6 +109,7 @@ impl ConnectOptions {
             self.defaults.timeout = Some(crate::check_timeout(settings.timeout())?);
         }
         self.close_ms.get_or_insert(settings.timeouts.close_ms);
+        self.archive_secret = self.archive_secret.or(settings.archive_secret);
         if self.location.is_empty() {
             self.location = settings.location;
         }

@@ -595,6 +595,45 @@ fn a_running_cluster_uploads_damaged_and_missing_segments_again() {
 }
 
 #[test]
+fn a_running_cluster_writes_a_damaged_or_missing_head_again() {
+    with_three(async |app| {
+        app.objects.overwrite("head", "damaged".into());
+        app.env.sleep(SECOND * 30).await;
+        app.node(1).wait_archived(None).await.unwrap();
+        app.objects.remove("head");
+        app.env.sleep(SECOND * 30).await;
+        app.node(1).wait_archived(None).await.unwrap();
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
+fn a_member_that_closes_during_a_healing_uploads_its_data_again() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 5).await;
+        app.node(0).wait_archived(None).await.unwrap();
+        for name in app
+            .objects
+            .contents()
+            .keys()
+            .filter(|name| name.starts_with("segments/"))
+        {
+            app.objects.remove(name);
+        }
+        app.slow_down_bucket(0, SECOND / 4);
+        while !crate::life::notes(app, 0).await.contains("is missing") {
+            app.env.sleep(SECOND / 20).await;
+        }
+        app.node(0).close(Some(GRACE)).await.unwrap();
+        app.lose(&[0]);
+        app.add().await;
+        app.await_generation(2).await;
+    });
+}
+
+#[test]
 fn damage_stays_in_the_archive_while_the_cluster_cannot_read_its_shards() {
     Deployment::run_archived(1, 3, keep_disks, async |app| {
         app.node(0).wait_archived(None).await.unwrap();

@@ -10,12 +10,13 @@ use ringkeep_simulation::journal::{Load, STRONG};
 use crate::archive::{SECOND, keep_disks, kill_all_and_restore, with_three};
 use crate::life::notes;
 
-/// Neither a repetition nor a read ends the failure. A new write does.
+/// Neither a repetition, a read nor a worker ends the failure. A new write does.
 async fn expect_lasting_failure(node: &Node, bucket: &str) {
     for _ in 0..3 {
         let error = node.wait_archived(Some(SECOND * 120)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Corruption, "{error}");
         node.bucket(bucket).get("late").await.unwrap();
+        node.bucket(STRONG).queue("empty").claim().await.unwrap();
     }
     node.bucket(bucket).put("late", "again").await.unwrap();
     node.wait_archived(None).await.unwrap();

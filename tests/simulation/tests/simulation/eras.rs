@@ -448,7 +448,7 @@ fn a_fallback_sets_aside_the_sloppy_writes_to_a_bucket_that_a_recovery_has_undon
 }
 
 #[test]
-fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
+fn a_damaged_archive_is_uploaded_again_after_its_load_was_given_up() {
     let tune = |settings: &mut Settings| settings.partitions = 16;
     Deployment::run_archived(1, 5, tune, async |app| {
         app.journal.set_load(Load::Idle);
@@ -464,14 +464,14 @@ fn an_archive_still_counts_as_damaged_after_its_load_was_given_up() {
             app.env.sleep(SECOND * 10).await;
         }
         assert!(app.head().await.restore.is_none());
-        let error = app.node(0).wait_archived(None).await.unwrap_err();
-        assert!(error.message().contains("damaged"), "{error}");
-        for (name, bytes) in segments {
-            app.objects.overwrite(&name, bytes);
-        }
         app.env.sleep(SECOND * 180).await;
         app.node(0).wait_archived(None).await.unwrap();
         assert!(!app.head().await.is_suspect);
+        crate::archive::allow_usual_loss(app).await;
+        app.stop(&app.running()).await;
+        app.lose(&[0, 1, 2]);
+        app.add_many(3).await;
+        app.await_generation(2).await;
     });
 }
 

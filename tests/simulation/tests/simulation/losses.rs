@@ -206,7 +206,7 @@ fn only_the_locks_end_whose_shard_of_a_cache_has_moved_and_was_then_emptied() {
 
 async fn announce(app: &Deployment, replica: u32, step: RestoreStep) -> Result<(), ErrorKind> {
     let operation = AdminOperation::Restoring {
-        id: 7,
+        id: ringkeep_ring::RestoreId(7),
         step,
         taken_ms: Some(0),
     };
