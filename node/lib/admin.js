@@ -72,6 +72,9 @@ class ClusterAdmin {
     checkNames(o, ['at', 'bucket', 'prefix', 'into', 'replace', 'dryRun', 'secret', 'signal'])
     const { at, dryRun, signal, ...rest } = o
     if (at !== undefined && !(at instanceof Date && at.getTime() >= 0)) throw invalid(`at must be a valid Date, not ${typeName(at)}`)
+    for (const name of ['bucket', 'prefix', 'into', 'secret']) {
+      if (o[name] !== undefined && typeof o[name] !== 'string') throw invalid(`${name} must be a string, not ${typeName(o[name])}`)
+    }
     const place = source === undefined ? undefined : placeText(source)
     return this.#start('restore', { ...rest, source: place, at_ms: at?.getTime(), dry_run: dryRun }, { signal })
   }

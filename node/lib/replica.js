@@ -62,6 +62,8 @@ function stopWorkers(signal) {
 }
 
 // The primary of a cluster usually loads this package, but opens no store.
-if (['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL?.toLowerCase())) require('node:cluster').once('fork', prepare)
+const isEphemeral = ['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL?.toLowerCase())
+const hasArchive = !['', 'none'].includes(process.env.RINGKEEP_ARCHIVE ?? '')
+if (isEphemeral || hasArchive) require('node:cluster').once('fork', prepare)
 
 module.exports = { prepare, replicas }

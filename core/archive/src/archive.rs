@@ -132,7 +132,7 @@ impl Archive {
             let head = Arc::new(head);
             let mut backoff = RETRY;
             let mut failure = keeps_refusing(HEAD);
-            for _ in 0..ATTEMPTS {
+            for _ in self.requests.attempts(ATTEMPTS) {
                 match self.put_head(&head, &bytes, Condition::Absent).await {
                     Ok(Put::Stored(_)) => return Ok(head),
                     Ok(Put::Refused) => {}
@@ -247,6 +247,11 @@ impl Archive {
         self.requests.hurry(limit);
     }
 
+    /// Lets each request be repeated for this long, for a caller that would have to begin again.
+    pub fn persevere(&self, time: Duration) {
+        self.requests.persevere(time);
+    }
+
     /// The error of the last request that has ended, if that got no answer. Its caller may still be repeating it.
     #[must_use]
     pub fn silence(&self) -> Option<Error> {
@@ -314,7 +319,7 @@ impl Archive {
         let env = &self.requests.env;
         let mut version = old.version.clone();
         let mut failure = keeps_refusing(HEAD);
-        for _ in 0..2 * ATTEMPTS {
+        for _ in self.requests.attempts(2 * ATTEMPTS) {
             match self.put_head(new, bytes, Condition::Version(version)).await {
                 Ok(Put::Stored(_)) => return Ok(None),
                 Ok(Put::Refused) => {}

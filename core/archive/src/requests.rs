@@ -23,10 +23,12 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time limit in a hurry.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
-/// A transfer gets further time, as if all that run shared a link of this speed.
-const BYTES_PER_MS_MIN: u64 = 128;
-/// Each request that runs out of time halves that speed, at most this often. Each quick transfer doubles it.
-const SLOWDOWNS_MAX: u32 = 3;
+/// A transfer gets further time, as if all that run shared a link of this speed, halved for each slowdown.
+const BYTES_PER_MS: u64 = 2_048;
+/// The slowdowns at the start. Only in a hurry are there fewer.
+const SLOWDOWNS_USUAL: u32 = 4;
+/// Each request that runs out of time adds one, up to this number. Each quick transfer takes one back.
+const SLOWDOWNS_MAX: u32 = 7;
 /// The size that the time limit assumes for a whole object, unless in a hurry.
 const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
@@ -64,6 +66,8 @@ struct Link {
     /// The time limit of a small request.
     patience: Duration,
     slowdowns: u32,
+    /// How long a failing request is repeated beyond its `ATTEMPTS`.
+    perseverance: Duration,
     /// The error of the last request that has ended, if that got no answer.
     silence: Option<Error>,
 }
@@ -92,7 +96,7 @@ impl Drop for InFlight<'_> {
 
 impl Link {
     fn transfer_time(&self, bytes: u64) -> Duration {
-        Duration::from_millis((bytes / BYTES_PER_MS_MIN) << self.slowdowns)
+        Duration::from_millis((bytes << self.slowdowns) / BYTES_PER_MS)
     }
 }
 
@@ -119,7 +123,8 @@ impl Requests {
             traffic: Mutex::default(),
             link: Mutex::new(Link {
                 patience: TIMEOUT,
-                slowdowns: 0,
+                slowdowns: SLOWDOWNS_USUAL,
+                perseverance: Duration::ZERO,
                 silence: None,
             }),
             in_flight: AtomicU64::new(0),
@@ -131,8 +136,17 @@ impl Requests {
     pub(crate) fn hurry(&self, limit: Duration) {
         let mut link = self.link.lock();
         link.patience = limit.clamp(PATIENCE_MIN, TIMEOUT);
-        // They may date from an outage.
         link.slowdowns = 0;
+    }
+
+    pub(crate) fn persevere(&self, time: Duration) {
+        self.link.lock().perseverance = time;
+    }
+
+    /// Counts the attempts of a request: at least this many.
+    pub(crate) fn attempts(&self, least: usize) -> impl Iterator<Item = usize> + use<> {
+        let end = self.env.deadline(self.link.lock().perseverance);
+        (0..).take_while(move |attempt| *attempt < least || !end.passed())
     }
 
     pub(crate) fn silence(&self) -> Option<Error> {
@@ -189,7 +203,7 @@ impl Requests {
     pub(crate) async fn put_new(&self, name: &str, bytes: Bytes) -> Result<()> {
         let mut backoff = RETRY;
         let mut failure = keeps_refusing(name);
-        for attempt in 0..ATTEMPTS {
+        for attempt in self.attempts(ATTEMPTS) {
             if attempt > 0 {
                 self.env.sleep(backoff.jittered(&self.env)).await;
             }
@@ -225,7 +239,7 @@ impl Requests {
         request: impl Fn() -> BoxFuture<'a, Result<T>>,
     ) -> Result<T> {
         let mut backoff = RETRY;
-        for _ in 1..ATTEMPTS {
+        for _ in self.attempts(ATTEMPTS - 1) {
             match self.attempt(name, size, request()).await {
                 Err(error) if is_passing(&error) => {
                     tracing::debug!(%error, name, "repeating a request to the archive");
@@ -269,8 +283,10 @@ impl Requests {
             let mut link = self.link.lock();
             if let Ok(answer) = answer {
                 link.silence = None;
-                if is_transfer && answer.is_ok() && waited < link.transfer_time(bytes) / 4 {
-                    link.slowdowns = link.slowdowns.saturating_sub(1);
+                let is_quick =
+                    is_transfer && answer.is_ok() && waited < link.transfer_time(bytes) / 4;
+                if is_quick && link.slowdowns > SLOWDOWNS_USUAL {
+                    link.slowdowns -= 1;
                 }
                 return answer;
             }
@@ -280,7 +296,12 @@ impl Requests {
                 Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
             if self.env.now().saturating_duration_since(moved) >= limit {
-                link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + 1);
+                let step = if link.slowdowns < SLOWDOWNS_USUAL {
+                    2
+                } else {
+                    1
+                };
+                link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + step);
                 // In a hurry, the next attempt gets more time: the server may just be slow.
                 link.patience = TIMEOUT.min(link.patience * 7 / 4);
                 let seconds = limit.as_secs();

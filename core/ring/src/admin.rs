@@ -79,8 +79,13 @@ pub enum AdminOperation {
     Backup(BackupOptions),
     /// Loads a backup, or a point in time of an archive. The task runs in the process that starts it.
     Restore(RestoreOptions),
-    /// Waits until the archive has all writes that were acknowledged before.
-    WaitArchived {},
+    /// Waits until the archive has all writes that were acknowledged before. Fails with `ConditionFailed` if the member may
+    /// have lost some of them in a power failure.
+    WaitArchived {
+        /// The age of the earliest write that matters, in milliseconds.
+        #[serde(default)]
+        age_ms: u64,
+    },
     /// The members' part of a restore: they note that it has begun or ended, and issue later versions than
     /// the old cluster.
     Restoring {
@@ -223,7 +228,7 @@ impl AdminOperation {
             Self::PlanRemoval { .. } => "plan_removal",
             Self::Backup(_) => "backup",
             Self::Restore(_) => "restore",
-            Self::WaitArchived {} => "wait_archived",
+            Self::WaitArchived { .. } => "wait_archived",
             Self::Restoring { .. } => "restoring",
         }
     }

@@ -161,9 +161,11 @@ impl Bucket {
                         }
                     )
                 });
-                self.store
-                    .unarchived
-                    .note_transaction(Timeline::of(&resolved.topology), has_stored);
+                self.store.unarchived.note_transaction(
+                    Timeline::of(&resolved.topology),
+                    has_stored,
+                    self.env(),
+                );
             }
             results
         };

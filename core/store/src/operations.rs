@@ -449,7 +449,7 @@ async fn store_eventual(
     bucket
         .store
         .unarchived
-        .note(Timeline::of(&resolved.topology));
+        .note(Timeline::of(&resolved.topology), bucket.env());
     bucket.store.absorb(now);
     let seen = CausalContext {
         clock: seen,

@@ -183,10 +183,11 @@ pub(super) fn transact<'a>(
             .only()?;
         if let Some(topology) = &written_in {
             let has_stored = has_stored(&calls, &done.outcome);
-            bucket
-                .store
-                .unarchived
-                .note_transaction(Timeline::of(topology), has_stored);
+            bucket.store.unarchived.note_transaction(
+                Timeline::of(topology),
+                has_stored,
+                bucket.env(),
+            );
         }
         executed(bucket, done, &calls)
     }

@@ -60,7 +60,7 @@ mod tests {
             },
             AdminOperation::Recover {},
             AdminOperation::FinishUpgrade {},
-            AdminOperation::WaitArchived {},
+            AdminOperation::WaitArchived { age_ms: 0 },
             AdminOperation::Repair { bucket: None },
             AdminOperation::Compare {
                 bucket: Some(name()),

@@ -527,16 +527,13 @@ impl Connection {
                 .pending
                 .lock()
                 .expire(self.env.deadline(Duration::ZERO));
-            let unheard = self.pending.lock().unheard.take();
-            if unheard.is_some_and(|id| lateness::age_of(id, self.age()) >= SILENCE) {
-                self.silent.set();
-            }
             for done in expired {
                 let text = format!("{} did not answer in time", self.remote);
                 done(Err(
                     Error::new(ErrorKind::Timeout, text).maybe_applied_if(true)
                 ));
             }
+            let next = next.into_iter().chain(self.check_silence()).min();
             let wait = async {
                 match next {
                     Some(next) => self.env.sleep(next.remaining().max(SWEEP_INTERVAL)).await,
@@ -550,6 +547,17 @@ impl Connection {
                 () = wait => {}
             }
         }
+    }
+
+    /// Notes if the peer is silent. Returns when to look again.
+    fn check_silence(&self) -> Option<Deadline> {
+        let unheard = self.pending.lock().unheard?;
+        let left = SILENCE.saturating_sub(lateness::age_of(unheard, self.age()));
+        if left.is_zero() {
+            self.silent.set();
+            return None;
+        }
+        Some(self.env.deadline(left))
     }
 
     /// Accepts no new requests, so that callers reconnect. Closes once all pending requests are answered.

@@ -264,7 +264,7 @@ fn needed(request: &Request, message: Option<&Kind>) -> (AccessLevel, &'static s
 fn waits_for_archive(start: &control::StartTask) -> bool {
     matches!(
         AdminOperation::try_from(start),
-        Ok(AdminOperation::WaitArchived {})
+        Ok(AdminOperation::WaitArchived { .. })
     )
 }
 
@@ -323,7 +323,10 @@ mod tests {
                 control(Kind::Status(control::AskStatus::default())),
                 AccessLevel::Reader,
             ),
-            (start(&AdminOperation::WaitArchived {}), AccessLevel::Writer),
+            (
+                start(&AdminOperation::WaitArchived { age_ms: 0 }),
+                AccessLevel::Writer,
+            ),
             (leave(), AccessLevel::Admin),
             (
                 control(Kind::GossipDelta(control::GossipDelta::default())),
@@ -383,7 +386,7 @@ mod tests {
         for allowed in [
             explain(1),
             create("carts"),
-            start(&AdminOperation::WaitArchived {}),
+            start(&AdminOperation::WaitArchived { age_ms: 0 }),
             control(Kind::Status(control::AskStatus::default())),
         ] {
             check(&grant, &allowed).unwrap();

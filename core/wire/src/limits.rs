@@ -2,7 +2,11 @@
 
 use std::time::Duration;
 
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
+
+/// The largest frame has room for a record of this size, with its key.
+const RECORD_BYTES_MAX: usize = (16 << 20) - (8 << 10);
 
 /// Minimum timeout assumed for control requests. Members may wait longer for them than `timeout_ms`.
 const CONTROL_LATE: Duration = Duration::from_secs(5);
@@ -46,4 +50,19 @@ impl Default for Limits {
     fn default() -> Self {
         Self::of(&Settings::default())
     }
+}
+
+/// Checks that a member can send a record to another. Concurrent writes on several owners can make one that is too large.
+///
+/// # Errors
+/// `TooManySiblings`, with the key.
+pub fn check_record(key: &bytes::Bytes, record: &[u8]) -> Result<()> {
+    if record.len() < RECORD_BYTES_MAX {
+        return Ok(());
+    }
+    let text = format!(
+        "the siblings of the key {key:?} have {} bytes, which no member can send to another: delete that key",
+        record.len()
+    );
+    Err(Error::new(ErrorKind::TooManySiblings, text))
 }

@@ -94,6 +94,7 @@ impl Pending {
     /// Removes the request with this id. Returns `None` if it is no longer pending.
     pub(super) fn take(&mut self, id: u64) -> Option<Done> {
         self.responses += 1;
+        self.unheard = None;
         let index = u32::try_from(id % u64::from(SLOTS_MAX)).ok()?;
         let slot = slot_mut(&mut self.slots, index).filter(|slot| slot.id == id)?;
         let (_, done) = slot.entry.take()?;

@@ -95,7 +95,7 @@ pub(super) fn operation(operation: &AdminOperation) -> Option<String> {
         AdminOperation::Compare { .. }
         | AdminOperation::Sweep { .. }
         | AdminOperation::PlanRemoval { .. }
-        | AdminOperation::WaitArchived {} => return None,
+        | AdminOperation::WaitArchived { .. } => return None,
         AdminOperation::DropBucket { name } => format!("drop_bucket {name}"),
         AdminOperation::Leave { node_id: None } => "leave".to_owned(),
         AdminOperation::Leave {

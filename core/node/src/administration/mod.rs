@@ -204,7 +204,7 @@ impl Administration {
             AdminOperation::Remove { node_id, force } => {
                 self.remove_body(&node_id, force, deadline).await?
             }
-            AdminOperation::WaitArchived {} => self.wait_archived_body()?,
+            AdminOperation::WaitArchived { age_ms } => self.wait_archived_body(age_ms)?,
             AdminOperation::Restoring { id, step, taken_ms } => {
                 self.agreement
                     .propose(&self.restoring(id, step, taken_ms)?, deadline)
@@ -241,11 +241,11 @@ impl Administration {
         Ok(())
     }
 
-    fn wait_archived_body(&self) -> Result<Body> {
+    fn wait_archived_body(&self, age_ms: u64) -> Result<Body> {
         self.archive_status.check_exists()?;
         let core = self.core()?;
         Ok(body(move |progress| {
-            await_archived(core, move |activity| progress.set(0.0, activity))
+            await_archived(core, age_ms, move |activity| progress.set(0.0, activity))
         }))
     }
 

@@ -309,7 +309,7 @@ mod tests {
     async fn waits_for_the_archive_leave_room_for_other_tasks() {
         let env = env();
         let tasks = Tasks::default();
-        let wait = ringkeep_ring::AdminOperation::WaitArchived {}.kind();
+        let wait = ringkeep_ring::AdminOperation::WaitArchived { age_ms: 0 }.kind();
         for number in 0..RUNNING_MAX as u64 {
             let for_ever = body(async |_| std::future::pending().await);
             tasks.start(&env, id(number), wait, for_ever).unwrap();

@@ -12,7 +12,7 @@ use ringkeep_wire::control::{
     self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, Kind, PollArchive,
     PolledArchive, Watermark,
 };
-use ringkeep_wire::{Request, Response};
+use ringkeep_wire::{Request, Response, check_record};
 
 /// A caller asks the archiver again after this time. It may have handed its role to another member.
 const ASK_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,7 +55,11 @@ impl NodeCore {
                 after,
             }) => {
                 let page = serving.eventual.changes_page(shard, since, after.as_ref());
-                page.await.map(Kind::Changes)
+                let page = page.await?;
+                for item in page.items.iter().filter(|_| from != serving.number) {
+                    check_record(&item.key, item.record.as_deref().unwrap_or_default())?;
+                }
+                Ok(Kind::Changes(page))
             }
             Kind::ArchiveNews(news) => {
                 self.hear_archiver(news, from);
@@ -126,8 +130,22 @@ impl NodeCore {
 ///
 /// # Errors
 /// `InvalidArgument` without an archive, and the failures of the archive that only an operator can end.
-/// `Timeout` after a minute.
-pub(crate) async fn await_archived(core: Arc<NodeCore>, report: impl Fn(String)) -> Result<()> {
+/// `Timeout` after a minute. `ConditionFailed` if this node has lost power within the last `age_ms`.
+pub(crate) async fn await_archived(
+    core: Arc<NodeCore>,
+    age_ms: u64,
+    report: impl Fn(String),
+) -> Result<()> {
+    let uptime = core
+        .env
+        .now()
+        .saturating_duration_since(core.archive_status.started);
+    if core.engine.opening().may_have_forgotten() && uptime < Duration::from_millis(age_ms) {
+        return Err(Error::new(
+            ErrorKind::ConditionFailed,
+            "this member has lost power since",
+        ));
+    }
     let status: &ArchiveStatus = &core.archive_status;
     let mut ticket: Option<ArchiveTicket> = None;
     let end = core.env.deadline(WAIT_MAX);

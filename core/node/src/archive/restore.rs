@@ -266,6 +266,23 @@ impl HeadWriter {
         self.change(&forget).await
     }
 
+    /// Lets all writes so far survive a power failure. A member that does not answer doubts its replicas after one.
+    pub(super) async fn sync_disks(&self) -> Result<()> {
+        let core = &self.core;
+        let topology = self.topology()?;
+        let request =
+            Request::Control(control::encode(control::Kind::Persist(control::Persist {})));
+        let deadline = core.env.deadline(core.life.config.times.renewal);
+        let is_asked = |node: &_| {
+            Some(*node) != core.topology.number()
+                && core.peers.is_healthy(*node)
+                && !topology.is_removed(*node)
+        };
+        let others = topology.members.keys().copied().filter(is_asked);
+        join_all(others.map(|node| core.peers.call(node, request.clone(), deadline))).await;
+        core.engine.synced(core.engine.apply(Batch::new())?).await
+    }
+
     pub(super) async fn propose(&self, change: TopologyChange) -> Result<()> {
         let core = &self.core;
         let deadline = core.env.deadline(core.settings.timeout());
@@ -342,7 +359,7 @@ impl<'a> Load<'a> {
                 marks = eventual::present_marks(self.writer, &self.head).await?;
             }
             marks.extend(strong::present_marks(self.writer, &self.head).await?);
-            self.sync_disks().await?;
+            self.writer.sync_disks().await?;
             Ok(marks)
         };
         let marks = tokio::select! {
@@ -486,7 +503,7 @@ impl<'a> Load<'a> {
     async fn record_progress(&self) -> Result<()> {
         let core = &self.writer.core;
         let after = self.loaded.lock().clone();
-        self.sync_disks().await?;
+        self.writer.sync_disks().await?;
         let lease = core.env.deadline(core.life.config.times.lease);
         let record = |head: &mut Head| {
             let restore = self.own_restore(head)?;
@@ -498,22 +515,5 @@ impl<'a> Load<'a> {
         self.writer.archive.change(&record).await?;
         self.loader.allow_until(lease);
         Ok(())
-    }
-
-    /// Lets the loaded keys survive a power failure. A member that does not answer doubts its replicas after one.
-    async fn sync_disks(&self) -> Result<()> {
-        let core = &self.writer.core;
-        let topology = self.writer.topology()?;
-        let request =
-            Request::Control(control::encode(control::Kind::Persist(control::Persist {})));
-        let deadline = core.env.deadline(core.life.config.times.renewal);
-        let is_asked = |node: &_| {
-            Some(*node) != core.topology.number()
-                && core.peers.is_healthy(*node)
-                && !topology.is_removed(*node)
-        };
-        let others = topology.members.keys().copied().filter(is_asked);
-        join_all(others.map(|node| core.peers.call(node, request.clone(), deadline))).await;
-        core.engine.synced(core.engine.apply(Batch::new())?).await
     }
 }

@@ -3,6 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join;
 
 use super::head::{HeadChange, HeadWriter};
 use ringkeep_archive::{Change, Head, Mark, Run, RunWriter};
@@ -10,6 +13,9 @@ use ringkeep_base::env::Deadline;
 use ringkeep_base::{Error, ErrorKind, Result};
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
+
+/// The longest wait for the disks before a commit.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The changes of some shards since one head.
 pub(super) struct Upload<'a> {
@@ -136,8 +142,22 @@ impl<'a> Upload<'a> {
 
     /// Commits the shards that have ended. `also` changes the head, too.
     pub(super) async fn commit(&mut self, also: HeadChange<'_>) -> Result<()> {
-        self.end_run().await?;
         let writer = self.writer;
+        // Otherwise a cluster could return from a power failure without archived writes, and then overwrite them. But a
+        // disk that fails must not stop the uploads.
+        let is_needed = self.has_changes() && !writer.core.gate.is_closed();
+        let sync = async {
+            if is_needed {
+                let _best_effort = writer
+                    .core
+                    .env
+                    .deadline(SYNC_TIMEOUT)
+                    .limit(writer.sync_disks())
+                    .await;
+            }
+        };
+        let (ended, ()) = join(self.end_run(), Box::pin(sync)).await;
+        ended?;
         let base = &self.base;
         let runs = std::mem::take(&mut self.ended);
         let marks = std::mem::take(&mut self.marks);

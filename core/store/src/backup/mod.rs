@@ -137,9 +137,7 @@ impl<'a> Retries<'a> {
     fn new(store: &'a Store) -> Self {
         Self {
             store,
-            deadline: store
-                .env()
-                .deadline(store.0.timeout().saturating_mul(TIMEOUTS_MAX)),
+            deadline: store.env().deadline(retry_time(store)),
         }
     }
 
@@ -174,6 +172,17 @@ async fn retry<T, F: Future<Output = Result<T>>>(
             done => return done,
         }
     }
+}
+
+fn retry_time(store: &Store) -> Duration {
+    store.0.timeout().saturating_mul(TIMEOUTS_MAX)
+}
+
+/// Lets the requests to an archive outlast an outage. But a wrong address should fail soon.
+async fn persevere(store: &Store, archive: &Archive) -> Result<()> {
+    archive.read_head().await?;
+    archive.persevere(retry_time(store));
+    Ok(())
 }
 
 /// The deadline of one request.

@@ -10,7 +10,9 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 use super::permit::Permit;
 use super::revert::Reverter;
 use super::source::Source;
-use super::{Retries, as_directory, majority, open_archive, retry, share, topology_and_time};
+use super::{
+    Retries, as_directory, majority, open_archive, persevere, retry, share, topology_and_time,
+};
 use crate::task::Progress;
 use crate::{AdminOperation, Scan, ScanItem, ScanOptions, Store};
 use ringkeep_archive::Archive;
@@ -61,6 +63,7 @@ pub(super) async fn restore(
     {
         archive = open_archive(place, None, store.env())?;
     }
+    persevere(&store, &archive).await?;
     let _spool = archive.keep_downloads(&std::env::temp_dir()).await;
     let (_, now_ms) = topology_and_time(&store).await?;
     let source = Source::open(archive, &options, now_ms).await?;
@@ -165,7 +168,8 @@ impl Restore {
     /// Creates the missing buckets. One that exists keeps its replicas and levels, and if it may be in use, all settings.
     async fn prepare_buckets(&self) -> Result<()> {
         let store = &self.store;
-        let may_be_in_use = self.options.replace || self.options.prefix.is_some();
+        let may_be_in_use =
+            self.options.replace || self.options.prefix.is_some() || self.options.into.is_some();
         for bucket in &self.source.buckets {
             let exists = || {
                 store
@@ -241,6 +245,11 @@ impl Restore {
             self.report(&DELETING, share(round + 1, rounds), self.describe(reverter));
         }
         for (_, bucket) in Vec::from_iter(present()) {
+            // An archive usually leaves caches out. Their values may go at any time, but their jobs may not.
+            let mut shards = self.source.point.head.marks.keys();
+            if bucket.max_bytes.is_some() && !shards.any(|shard| shard.bucket == bucket.id) {
+                continue;
+            }
             for (name, jobs) in self.queues(bucket).await? {
                 reverter
                     .empty_queue(&self.store.bucket(&bucket.name), &name, jobs)

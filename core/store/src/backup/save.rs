@@ -7,7 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 
-use super::{Retries, as_directory, deadline, majority, retry, share, topology_and_time};
+use super::{
+    Retries, as_directory, deadline, majority, persevere, retry, share, topology_and_time,
+};
 use crate::entry::Value;
 use crate::many::CONCURRENCY;
 use crate::task::{Progress, closed};
@@ -63,6 +65,7 @@ pub(super) async fn save(
         };
         store.env().aside(create).await.ok_or_else(closed)??;
     }
+    persevere(&store, &archive).await?;
     // A client of the previous release writes its own version.
     let version = topology.version.min(VersionRange::SUPPORTED.most);
     let empty = archive

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::Retries;
 use crate::Store;
 use crate::entry::Value;
 use ringkeep_archive::{Archive, Content, Point, Reader};
@@ -126,13 +125,7 @@ impl Source {
 impl Reading<'_> {
     /// Returns the next keys, grouped by bucket, and the shard in which the reading goes on. `None` at the end.
     pub(super) async fn next(&mut self, store: &Store) -> Result<Option<(Vec<Item>, ShardId)>> {
-        let retries = Retries::new(store);
-        let archived = loop {
-            match self.reader.next(CHUNK_BYTES).await {
-                Ok(archived) => break archived,
-                Err(error) => retries.after(error).await?,
-            }
-        };
+        let archived = self.reader.next(CHUNK_BYTES).await?;
         let Some(shard) = archived.last().map(|last| last.shard) else {
             return Ok(None);
         };

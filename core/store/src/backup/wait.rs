@@ -41,13 +41,24 @@ impl Store {
 /// Asks again if a member is busy or gone, because a later wait includes the same writes. Notes the last reason.
 async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()> {
     let timeline = || store.topology().as_deref().map(Timeline::of);
-    let wait = store.0.unarchived.begin_wait(timeline())?;
+    let wait = store
+        .0
+        .unarchived
+        .begin_wait(timeline(), store.env().now())?;
     loop {
-        let waited = match store.start_task(AdminOperation::WaitArchived {}).await {
+        let age = store.env().now().saturating_duration_since(wait.since());
+        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let waited = match store
+            .start_task(AdminOperation::WaitArchived { age_ms })
+            .await
+        {
             Ok(task) => task.wait(None).await,
             Err(error) => Err(error),
         };
         match waited {
+            Err(error) if error.kind() == ErrorKind::ConditionFailed => {
+                return Err(store.0.unarchived.report_loss());
+            }
             Err(error) if error.retryable() => *obstacle = Some(error),
             // The member joins again.
             Err(error) if error.kind() == ErrorKind::Closed && !store.env().stopped() => {}

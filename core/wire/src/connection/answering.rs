@@ -16,6 +16,7 @@ use tokio::task::coop::has_budget_remaining;
 
 use super::Connection;
 use super::charging::{Admitted, writes};
+use crate::check_record;
 use crate::frame::Kind;
 use crate::hello::Role;
 use crate::request::Request;
@@ -135,7 +136,13 @@ impl Connection {
             handler.refused("replies", error.message());
         }
         // The response is too long, or the queue is full. Send a short error, or else disconnect.
-        let failed = Response::Failed(error.maybe_applied_if(true));
+        let too_large = match response {
+            Response::Page { items, .. } => items
+                .iter()
+                .find_map(|item| check_record(&item.key, &item.content).err()),
+            _ => None,
+        };
+        let failed = Response::Failed(too_large.unwrap_or(error).maybe_applied_if(true));
         if let Err(error) = self.send_response(id, &failed, None) {
             self.end(Some(error));
         }
