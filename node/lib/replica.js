@@ -64,6 +64,6 @@ function stopWorkers(signal) {
 // The primary of a cluster usually loads this package, but opens no store.
 const isEphemeral = ['1', 'true', 'yes'].includes(process.env.RINGKEEP_EPHEMERAL?.toLowerCase())
 const hasArchive = !['', 'none'].includes(process.env.RINGKEEP_ARCHIVE ?? '')
-if (isEphemeral || hasArchive) require('node:cluster').once('fork', prepare)
+if (isEphemeral || hasArchive || process.env.RINGKEEP_CONFIG) require('node:cluster').once('fork', prepare)
 
 module.exports = { prepare, replicas }

@@ -50,7 +50,13 @@ def prepare() -> None:
 
 def _close_with_worker(_owner: object = None) -> None:
     """A forked worker of `multiprocessing` skips `atexit`."""
-    sys.modules["multiprocessing.util"].Finalize(None, _exit.end, exitpriority=0)
+    sys.modules["multiprocessing.util"].Finalize(None, _end_after_threads, exitpriority=0)
+
+
+def _end_after_threads() -> None:
+    """The worker would wait for its threads only after its finalizers. They may still use a store."""
+    getattr(threading, "_shutdown", lambda: None)()
+    _exit.end()
 
 
 def _install_handler() -> bool:

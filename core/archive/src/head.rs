@@ -129,6 +129,12 @@ impl Head {
         }
     }
 
+    /// Whether it is a backup, which no cluster has written since.
+    #[must_use]
+    pub fn is_backup(&self) -> bool {
+        !self.is_partial && self.roster.cluster == ClusterId::default()
+    }
+
     /// Whether the runs have had all shards at some time.
     #[must_use]
     pub fn is_complete(&self) -> bool {

@@ -29,6 +29,8 @@ const BYTES_PER_MS: u64 = 2_048;
 const SLOWDOWNS_USUAL: u32 = 4;
 /// Each request that runs out of time adds one, up to this number. Each quick transfer takes one back.
 const SLOWDOWNS_MAX: u32 = 7;
+/// In a hurry, a segment takes this many milliseconds at that speed. So one that gets no answer costs little time.
+const HURRIED_SEGMENT_MS: u64 = 2_000;
 /// The size that the time limit assumes for a whole object, unless in a hurry.
 const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
@@ -66,6 +68,7 @@ struct Link {
     /// The time limit of a small request.
     patience: Duration,
     slowdowns: u32,
+    is_hurried: bool,
     /// How long a failing request is repeated beyond its `ATTEMPTS`.
     perseverance: Duration,
     /// The error of the last request that has ended, if that got no answer.
@@ -124,6 +127,7 @@ impl Requests {
             link: Mutex::new(Link {
                 patience: TIMEOUT,
                 slowdowns: SLOWDOWNS_USUAL,
+                is_hurried: false,
                 perseverance: Duration::ZERO,
                 silence: None,
             }),
@@ -136,7 +140,19 @@ impl Requests {
     pub(crate) fn hurry(&self, limit: Duration) {
         let mut link = self.link.lock();
         link.patience = limit.clamp(PATIENCE_MIN, TIMEOUT);
-        link.slowdowns = 0;
+        link.is_hurried = true;
+        // Further ones may date from an outage.
+        link.slowdowns = SLOWDOWNS_USUAL;
+    }
+
+    /// The size at which a segment should end now.
+    pub(crate) fn segment_bytes_max(&self) -> usize {
+        let link = self.link.lock();
+        let bytes = (BYTES_PER_MS * HURRIED_SEGMENT_MS) >> link.slowdowns;
+        usize::try_from(bytes)
+            .ok()
+            .filter(|_| link.is_hurried)
+            .unwrap_or(usize::MAX)
     }
 
     pub(crate) fn persevere(&self, time: Duration) {
@@ -158,7 +174,7 @@ impl Requests {
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Object>> {
-        let size = Size::Small(if self.link.lock().patience < TIMEOUT {
+        let size = Size::Small(if self.link.lock().is_hurried {
             0
         } else {
             OBJECT_BYTES
@@ -285,7 +301,8 @@ impl Requests {
                 link.silence = None;
                 let is_quick =
                     is_transfer && answer.is_ok() && waited < link.transfer_time(bytes) / 4;
-                if is_quick && link.slowdowns > SLOWDOWNS_USUAL {
+                let least = if link.is_hurried { 0 } else { SLOWDOWNS_USUAL };
+                if is_quick && link.slowdowns > least {
                     link.slowdowns -= 1;
                 }
                 return answer;

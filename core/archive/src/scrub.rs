@@ -147,6 +147,18 @@ impl Archive {
         })
     }
 
+    /// Does the first two rounds of a scrub: it looks for the oldest segments, and reads the newest.
+    ///
+    /// # Errors
+    /// Those of `scrub`.
+    pub fn check_newest(&self) -> BoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let mut scrub = Scrub::default();
+            self.scrub(&mut scrub, Duration::MAX).await?;
+            self.scrub(&mut scrub, Duration::MAX).await
+        })
+    }
+
     /// Reads all segments of a head.
     ///
     /// # Errors

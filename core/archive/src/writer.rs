@@ -257,7 +257,12 @@ impl RunWriter {
             self.output.append(shard.id, frame)?;
             yield_now().await;
         }
-        if self.output.extent().bytes >= self.output.segment_bytes {
+        let segment_bytes = self
+            .output
+            .requests
+            .segment_bytes_max()
+            .min(self.output.segment_bytes);
+        if self.output.extent().bytes >= segment_bytes {
             self.output.upload().await?;
         }
         Ok(())

@@ -656,19 +656,36 @@ pub(crate) fn revive(view: &mut dyn View, call: &Call) -> Done {
 
 /// The reply is the number of deleted jobs. It is 0 once the queue is gone.
 pub(crate) fn delete(view: &mut dyn View, call: &Call) -> Done {
-    let [deleted, _] = delete_jobs(view, call.key())?;
+    let (deleted, _) = delete_jobs(view, call.key(), DELETION_START)?;
     Ok(Reply::count(deleted))
 }
 
-/// Deletes some jobs of a queue. Returns their number, and that of the remaining ones.
-pub(crate) fn delete_jobs(view: &mut dyn View, name: &Bytes) -> Result<[u64; 2]> {
+/// How far a deletion of jobs is: the last serial number that it deletes, and the id after which it goes on.
+type Deletion = [u64; 3];
+/// A deletion of the jobs that a queue has now.
+pub const DELETION_START: Deletion = [u64::MAX, 0, 0];
+
+/// Deletes some jobs of a queue. Returns their number, and how to go on. It passes fresh jobs that were pushed after its
+/// start, so that it ends at any rate of pushes.
+pub(crate) fn delete_jobs(
+    view: &mut dyn View,
+    name: &Bytes,
+    [serial, due, number]: Deletion,
+) -> Result<(u64, Option<Deletion>)> {
     let mut queue = Queue::named(view, name)?;
+    let serial_max = serial.min(queue.serial);
     let mut deleted = 0;
+    let mut passed = 0;
     let mut bytes = 0;
-    let mut after = queue.head;
+    let mut after = queue.head.max([due, number]);
     let mut timers = queue.timers_between([queue.floor, 0, 0], u64::MAX)?;
     let mut dead = queue.following(Inner::Dead, [0, 0], TIMERS_MAX)?;
-    while deleted < DELETED_MAX && bytes < DELETED_BYTES_MAX {
+    let mut has_more = timers.len() == TIMERS_MAX || dead.len() == TIMERS_MAX;
+    loop {
+        if deleted + passed >= DELETED_MAX || bytes >= DELETED_BYTES_MAX {
+            has_more = true;
+            break;
+        }
         let id = if let Some(timer) = timers.pop() {
             queue.clear_timer(timer)?;
             queue
@@ -679,7 +696,15 @@ pub(crate) fn delete_jobs(view: &mut dyn View, name: &Bytes) -> Result<[u64; 2]>
             queue.dead = queue.dead.saturating_sub(1);
             queue.view.delete(&Inner::Dead.key(queue.name, id)?)?;
             id
-        } else if let Some((id, _)) = queue.following(Inner::Job, after, 1)?.pop() {
+        } else if let Some((id @ [due, number], value)) =
+            queue.following(Inner::Job, after, 1)?.pop()
+        {
+            if number > serial_max {
+                after = [due, u64::MAX];
+                passed += 1;
+                bytes += value.len();
+                continue;
+            }
             queue.fresh = queue.fresh.saturating_sub(1);
             after = id;
             id
@@ -691,16 +716,13 @@ pub(crate) fn delete_jobs(view: &mut dyn View, name: &Bytes) -> Result<[u64; 2]>
         queue.view.delete(&key)?;
         deleted += 1;
     }
-    if deleted == 0 {
+    if deleted == 0 && after == queue.head {
         queue.view.delete(&queue.key)?;
     } else {
         queue.store()?;
     }
-    let left = queue
-        .fresh
-        .saturating_add(queue.timers)
-        .saturating_add(queue.dead);
-    Ok([deleted, left])
+    let [due, number] = after;
+    Ok((deleted, has_more.then_some([serial_max, due, number])))
 }
 
 /// Adds a job of a backup, or the mark of a dead one, which must come before its job. A job keeps its id, so a

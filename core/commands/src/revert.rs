@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::call::Call;
 use super::collections::{Pages, Type, anchor_owner, anchor_value, release_pages, topic};
 use super::packed::{Inner, pack, unpack};
+pub use super::queues::DELETION_START;
 use super::queues::{delete_jobs, restore_job};
 use super::reply::{Done, Reply};
 use super::table::Command;
@@ -55,7 +56,7 @@ pub struct Revert {
 
 impl Revert {
     /// The command for a key. Its reply is an `Effect`, unless the record is a job. For the record of a queue, it deletes
-    /// some jobs, and the reply packs their number and that of the remaining ones.
+    /// some jobs. The first value packs `DELETION_START`. The reply has their number, and the next value unless it is done.
     #[must_use]
     pub fn call(self, key: Bytes, value: Bytes, expiry: Expiry) -> Call {
         let restore = self.restore.unwrap_or(0);
@@ -118,7 +119,9 @@ pub(crate) fn run(view: &mut dyn View, call: &Call) -> Done {
         && Inner::Queue.has(key)
         && let Some(name) = inner::name(key)
     {
-        return Ok(Reply::Bulk(pack(delete_jobs(view, &key.slice_ref(name))?)));
+        let (deleted, next) = delete_jobs(view, &key.slice_ref(name), unpack(call.argument(1))?)?;
+        let next = next.map_or(Reply::Null, |next| Reply::Bulk(pack(next)));
+        return Ok(Reply::Array(vec![Reply::count(deleted), next]));
     }
     let found = view.get(key)?;
     let effect = match (&found, action) {

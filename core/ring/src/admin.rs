@@ -79,7 +79,7 @@ pub enum AdminOperation {
     Backup(BackupOptions),
     /// Loads a backup, or a point in time of an archive. The task runs in the process that starts it.
     Restore(RestoreOptions),
-    /// Waits until the archive has all writes that were acknowledged before. Fails with `ConditionFailed` if the member may
+    /// Waits until the archive has all writes that were acknowledged before. Fails with `ConditionFailed` if the members may
     /// have lost some of them in a power failure.
     WaitArchived {
         /// The age of the earliest write that matters, in milliseconds.

@@ -35,6 +35,8 @@ const BACKOFF: Backoff = Backoff::from_ms(100, 5_000);
 const FAILURE_GRACE: Duration = Duration::from_secs(3);
 /// Pause after a merge of runs has failed, because each attempt downloads them.
 const MERGE_PAUSE: Duration = Duration::from_secs(60);
+/// The longest wait for the disks in one pass that a caller has asked for.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often old segments are deleted, and how long a new archiver waits before the first time.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
@@ -384,7 +386,7 @@ impl Archiver {
                     if failed.is_err_and(|error| is_damage(&error))
                         && self.check_voters_answer().is_ok()
                     {
-                        self.heal_head().await;
+                        self.writer.heal_head().await;
                     }
                 }
             }
@@ -578,6 +580,16 @@ impl Archiver {
         let is_described = base.buckets == topology.archived_buckets()
             && base.unfinished_restores == topology.restoring
             && base.lost == topology.lost;
+        let is_asked = kind == Kind::Strong && demand > before.demand;
+        let mut synced = Ok(());
+        if is_asked {
+            synced = self.writer.sync_majorities(SYNC_TIMEOUT).await;
+        }
+        let demand = if synced.is_ok() {
+            demand
+        } else {
+            before.demand
+        };
         let this_pass = Reached {
             time_ms: Some(began_ms),
             demand,
@@ -601,7 +613,7 @@ impl Archiver {
             progress.edition += 1;
         });
         let Some((_, error)) = upload.left_out.pop_first() else {
-            return Ok(());
+            return synced;
         };
         if reached > before {
             // No shard has failed for long.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::archiver::is_damage;
 use super::head::HeadWriter;
 use super::status::is_permanent;
 use super::upload::Upload;
@@ -11,7 +12,7 @@ use super::{eventual, strong};
 use crate::NodeCore;
 use crate::life::marks;
 use crate::notice;
-use ringkeep_archive::{Head, Scrub};
+use ringkeep_archive::Head;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
 use ringkeep_life::Phase;
@@ -24,6 +25,8 @@ const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 const RENEWAL_TIME: Duration = Duration::from_secs(60);
 /// A close needs three requests in a row, and two more may get no answer. So none gets a larger share of its time.
 const REQUESTS_MIN: u32 = 5;
+/// The archiver spends at most one part in this many of its close on reading the newest segments.
+const CHECK_PART: u32 = 20;
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
 const MERGED_BYTES: u64 = 64 << 20;
 /// Pauses after a failure. Members that close together overtake each other.
@@ -49,6 +52,12 @@ impl NodeCore {
         let mismatch = self.archive_status.mismatch();
         writer.archive.hurry(deadline.remaining() / REQUESTS_MIN);
         let mut defect = self.archive_status.damage();
+        if defect.is_none() && self.archive_status.heard.get().from == self.topology.number() {
+            // Nobody may read the archive again before it is the only copy.
+            let brief = self.env.deadline(deadline.remaining() / CHECK_PART);
+            let checked = brief.limit(writer.archive.check_newest()).await;
+            defect = checked.ok().and_then(Result::err).filter(is_damage);
+        }
         let half = self.env.deadline(deadline.remaining() / 2);
         if defect.is_some() && matches!(half.limit(remove_damage(&writer)).await, Ok(Ok(true))) {
             defect = None;
@@ -56,9 +65,7 @@ impl NodeCore {
         let uploaded = upload_own(&writer, deadline).await;
         if uploaded.is_ok() && defect.is_none() && self.archive_status.has_failure() {
             // The bucket may take writes, and yet fail to read old segments.
-            let sampled = deadline
-                .limit(writer.archive.scrub(&mut Scrub::default(), Duration::MAX))
-                .await;
+            let sampled = deadline.limit(writer.archive.check_newest()).await;
             defect = sampled.ok().and_then(Result::err);
         }
         if uploaded.is_ok() {
@@ -177,6 +184,9 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     loop {
         match deadline.limit(Box::pin(attempt(writer))).await {
             Ok(Ok(())) => return Ok(()),
+            Ok(Err(error))
+                if is_damage(&error)
+                    && matches!(deadline.limit(writer.heal_head()).await, Ok(true)) => {}
             Ok(Err(error)) if !may_pass(&error) => return Err(error),
             Ok(Err(error)) => failure = error,
             Err(_) => return Err(failure),

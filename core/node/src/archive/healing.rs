@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::archiver::{Archiver, Duty, is_damage};
+use super::head::HeadWriter;
 use super::restore::CHUNK_BYTES;
 use crate::notice;
 use ringkeep_archive::{Head, Scrub};
@@ -12,6 +13,21 @@ use ringkeep_base::{Error, ErrorKind, Result};
 
 /// The time for the passes before a healing, and the pause after one that has failed, in intervals.
 const HEALING_INTERVALS: u32 = 12;
+
+impl HeadWriter {
+    /// Replaces a damaged or missing head, unless others have had the time to declare this member dead. Returns whether it
+    /// did.
+    pub(super) async fn heal_head(&self) -> bool {
+        let age_max = Duration::from_millis(self.core.settings.archive_silence_ms / 2);
+        let has_healed = matches!(self.archive.put_back_head(age_max).await, Ok(true));
+        if has_healed {
+            notice::warn(
+                "the head of the archive was damaged or missing, so the cluster has written it again",
+            );
+        }
+        has_healed
+    }
+}
 
 impl Archiver {
     /// Scrubs once in each interval. Fails once the head has lost data.
@@ -35,16 +51,6 @@ impl Archiver {
                 self.check_reach(&head)?;
             }
             self.core.env.sleep(self.writer.interval()).await;
-        }
-    }
-
-    /// Replaces a damaged or missing head, unless others have had the time to declare this member dead.
-    pub(super) async fn heal_head(&self) {
-        let age_max = Duration::from_millis(self.core.settings.archive_silence_ms / 2);
-        if matches!(self.writer.archive.put_back_head(age_max).await, Ok(true)) {
-            notice::warn(
-                "the head of the archive was damaged or missing, so the cluster has written it again",
-            );
         }
     }
 

@@ -9,6 +9,7 @@
 
 mod archiver;
 mod closing;
+mod disks;
 mod eventual;
 mod head;
 mod healing;

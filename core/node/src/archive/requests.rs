@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::head::HeadWriter;
 use super::status::{ArchiveStatus, Heard, is_permanent};
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
@@ -130,22 +131,13 @@ impl NodeCore {
 ///
 /// # Errors
 /// `InvalidArgument` without an archive, and the failures of the archive that only an operator can end.
-/// `Timeout` after a minute. `ConditionFailed` if this node has lost power within the last `age_ms`.
+/// `Timeout` after a minute. `ConditionFailed` if a power failure may have lost a write of the last `age_ms`.
 pub(crate) async fn await_archived(
     core: Arc<NodeCore>,
     age_ms: u64,
     report: impl Fn(String),
 ) -> Result<()> {
-    let uptime = core
-        .env
-        .now()
-        .saturating_duration_since(core.archive_status.started);
-    if core.engine.opening().may_have_forgotten() && uptime < Duration::from_millis(age_ms) {
-        return Err(Error::new(
-            ErrorKind::ConditionFailed,
-            "this member has lost power since",
-        ));
-    }
+    let since_ms = core.env.unix_ms().saturating_sub(age_ms);
     let status: &ArchiveStatus = &core.archive_status;
     let mut ticket: Option<ArchiveTicket> = None;
     let end = core.env.deadline(WAIT_MAX);
@@ -190,7 +182,16 @@ pub(crate) async fn await_archived(
             (is_done || heard.from != from).then_some(is_done)
         });
         if deadline.limit(changed).await.unwrap_or(false) {
-            return Ok(());
+            break;
         }
     }
+    if let Some(writer) = HeadWriter::of(&core)
+        && writer.has_lost_power(since_ms).await?
+    {
+        return Err(Error::new(
+            ErrorKind::ConditionFailed,
+            "members have lost power since",
+        ));
+    }
+    Ok(())
 }

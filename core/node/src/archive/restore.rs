@@ -267,7 +267,7 @@ impl HeadWriter {
     }
 
     /// Lets all writes so far survive a power failure. A member that does not answer doubts its replicas after one.
-    pub(super) async fn sync_disks(&self) -> Result<()> {
+    async fn sync_disks(&self) -> Result<()> {
         let core = &self.core;
         let topology = self.topology()?;
         let request =

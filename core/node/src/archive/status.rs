@@ -62,7 +62,6 @@ pub(crate) struct ArchiveLag {
 #[derive(Debug)]
 pub(crate) struct ArchiveStatus {
     env: Env,
-    pub(super) started: Instant,
     interval: Duration,
     /// This node's setting `archive`.
     url: Option<String>,
@@ -106,7 +105,6 @@ impl ArchiveStatus {
         };
         Arc::new(Self {
             env: env.clone(),
-            started: env.now(),
             interval: Duration::from_millis(settings.archive_interval_ms),
             url: settings.archive.clone(),
             archive,

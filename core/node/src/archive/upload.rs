@@ -148,12 +148,7 @@ impl<'a> Upload<'a> {
         let is_needed = self.has_changes() && !writer.core.gate.is_closed();
         let sync = async {
             if is_needed {
-                let _best_effort = writer
-                    .core
-                    .env
-                    .deadline(SYNC_TIMEOUT)
-                    .limit(writer.sync_disks())
-                    .await;
+                let _best_effort = writer.sync_majorities(SYNC_TIMEOUT).await;
             }
         };
         let (ended, ()) = join(self.end_run(), Box::pin(sync)).await;

@@ -13,7 +13,7 @@ use crate::NodeCore;
 use ringkeep_archive::Head;
 use ringkeep_base::error::Detail;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_ring::majority;
+use ringkeep_ring::{Topology, majority};
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
 use ringkeep_wire::control::{AskWatermark, Kind};
@@ -23,6 +23,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Stands for any archive, in place of the time of its creation. A newcomer may not know that yet.
 const ANY_ARCHIVE: u64 = 0;
+/// The same place for the time at which a node has last returned from a power failure.
+const POWER_FAILURE: u64 = 1;
 /// The watermarks may rise by this many milliseconds before the head lists a newcomer.
 const LISTING_MS: u64 = 30_000;
 
@@ -58,6 +60,16 @@ impl NodeCore {
     pub(super) fn watermark(&self, created_ms: u64) -> Result<u64> {
         let stored = self.engine.get(&key(created_ms))?;
         Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
+    }
+
+    /// Adds to a batch that this node returns from a power failure now.
+    pub(crate) fn note_power_failure(&self, batch: &mut Batch) {
+        if self.settings.archive.is_some() {
+            batch.put(
+                key(POWER_FAILURE),
+                Bytes::copy_from_slice(&self.env.unix_ms().to_be_bytes()),
+            );
+        }
     }
 
     /// Returns the new watermark once a power failure cannot take it back.
@@ -231,6 +243,19 @@ impl HeadWriter {
                 by_member: BTreeMap::from([(me, raised_ms)]),
             };
         }
+    }
+
+    /// When each member that answers has last returned from a power failure, in Unix milliseconds. 0 if it never has.
+    pub(super) async fn ask_power_failures(
+        &self,
+        topology: &Topology,
+    ) -> BTreeMap<NodeNumber, u64> {
+        let ask = AskWatermark {
+            created_ms: POWER_FAILURE,
+            raises: false,
+        };
+        self.ask_watermarks(&Vec::from_iter(topology.members.keys().copied()), ask)
+            .await
     }
 
     /// Returns the watermarks of those members that answer.

@@ -40,7 +40,9 @@ impl Serving {
         if core.engine.opening().may_have_forgotten() {
             // Both engines have marked their replicas. Sync that first: after `accept_opening`, the next start no
             // longer reports the loss.
-            core.engine.synced(core.engine.apply(Batch::new())?).await?;
+            let mut batch = Batch::new();
+            core.note_power_failure(&mut batch);
+            core.engine.synced(core.engine.apply(batch)?).await?;
             core.engine.accept_opening()?;
         }
         let serving = Self {

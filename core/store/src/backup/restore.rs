@@ -120,6 +120,16 @@ impl Restore {
         let (topology, _) = topology_and_time(&self.store).await?;
         check_buckets(&self.source.buckets, &topology)?;
         for bucket in &self.source.buckets {
+            let here = topology.bucket_named(&bucket.name);
+            if self.options.into.is_some()
+                && here.is_some_and(|here| here.resolver != bucket.resolver)
+            {
+                let text = format!(
+                    "bucket {:?} has another resolver than the backup: choose a new name",
+                    bucket.name
+                );
+                return Err(Error::invalid(text));
+            }
             if !self.options.replace && topology.bucket_named(&bucket.name).is_some() {
                 self.check_empty(bucket).await?;
             }
@@ -246,8 +256,10 @@ impl Restore {
         }
         for (_, bucket) in Vec::from_iter(present()) {
             // An archive usually leaves caches out. Their values may go at any time, but their jobs may not.
-            let mut shards = self.source.point.head.marks.keys();
-            if bucket.max_bytes.is_some() && !shards.any(|shard| shard.bucket == bucket.id) {
+            let head = &self.source.point.head;
+            let is_known =
+                head.is_backup() || head.marks.keys().any(|shard| shard.bucket == bucket.id);
+            if bucket.max_bytes.is_some() && !is_known {
                 continue;
             }
             for (name, jobs) in self.queues(bucket).await? {

@@ -19,8 +19,8 @@ use crate::{Bucket, Store};
 use ringkeep_base::error::Result;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::collections::{Pages, Type, split_head};
-use ringkeep_commands::revert::{Action, Effect, Revert, staged_anchor};
-use ringkeep_commands::{Call, Expiry, Inner, Reply, is_inner_key, unpack};
+use ringkeep_commands::revert::{Action, DELETION_START, Effect, Revert, staged_anchor};
+use ringkeep_commands::{Call, Expiry, Inner, Reply, is_inner_key, pack};
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Kind};
 
@@ -167,26 +167,29 @@ impl<'a> Reverter<'a> {
         try_join_all(lanes).await.map(drop)
     }
 
-    /// Deletes all jobs of a queue, which has about this many.
+    /// Deletes the jobs that a queue has now, which are about this many.
     pub(super) async fn empty_queue(&self, bucket: &Bucket, name: &[u8], jobs: u64) -> Result<()> {
         if self.permit.is_none() {
             self.counts.lock().jobs_deleted += jobs;
             return Ok(());
         }
-        let calls = [self.order(Action::Delete).call(
-            Inner::Queue.key(name, [])?,
-            Bytes::new(),
-            Expiry::Never,
-        )];
+        let key = Inner::Queue.key(name, [])?;
+        let mut place = pack(DELETION_START);
         loop {
-            let Some(Reply::Bulk(reply)) = self.run_lane(bucket, &calls).await?.pop() else {
+            let calls = [self
+                .order(Action::Delete)
+                .call(key.clone(), place, Expiry::Never)];
+            let Some(Reply::Array(reply)) = self.run_lane(bucket, &calls).await?.pop() else {
                 return Err(no_reply());
             };
-            let [deleted, left] = unpack(&reply)?;
-            self.counts.lock().jobs_deleted += deleted;
-            if deleted == 0 || left == 0 {
+            let [Reply::Integer(deleted), next] = reply.as_slice() else {
+                return Err(no_reply());
+            };
+            self.counts.lock().jobs_deleted += deleted.unsigned_abs();
+            let Reply::Bulk(next) = next else {
                 return Ok(());
-            }
+            };
+            place = next.clone();
         }
     }
 

@@ -8,7 +8,8 @@ use bytes::Bytes;
 use futures_util::future::try_join_all;
 
 use super::{
-    Retries, as_directory, deadline, majority, persevere, retry, share, topology_and_time,
+    RETRY_PAUSE, Retries, as_directory, deadline, majority, persevere, retry, retry_time, share,
+    topology_and_time,
 };
 use crate::entry::Value;
 use crate::many::CONCURRENCY;
@@ -17,7 +18,7 @@ use crate::unarchived::Timeline;
 use crate::{ScanOptions, Store};
 use ringkeep_archive::{Archive, Change, Content, Head, Mark, RunWriter};
 use ringkeep_base::error::{Error, ErrorKind, Result};
-use ringkeep_base::ids::{ClusterId, Time};
+use ringkeep_base::ids::Time;
 use ringkeep_base::versions::VersionRange;
 use ringkeep_base::{Actor, CopyNumber, Dot, NodeNumber};
 use ringkeep_causality::{Payload, Record, Sibling};
@@ -66,6 +67,15 @@ pub(super) async fn save(
         store.env().aside(create).await.ok_or_else(closed)??;
     }
     persevere(&store, &archive).await?;
+    let probing = store.env().deadline(retry_time(&store));
+    while archive
+        .prepare_changes()
+        .await
+        .is_err_and(|error| error.kind() == ErrorKind::Io)
+        && !probing.passed()
+    {
+        store.env().sleep(RETRY_PAUSE).await;
+    }
     // A client of the previous release writes its own version.
     let version = topology.version.min(VersionRange::SUPPORTED.most);
     let empty = archive
@@ -115,7 +125,7 @@ pub(super) async fn save(
 
 /// Only the remains of an unfinished backup may be overwritten.
 fn check_unused(head: &Head) -> Result<()> {
-    if head.is_complete() || head.is_partial || head.roster.cluster != ClusterId::default() {
+    if head.is_complete() || !head.is_backup() {
         return Err(Error::invalid(
             "the target already has a backup or an archive: give each backup its own directory or prefix",
         ));

@@ -609,6 +609,26 @@ fn a_running_cluster_writes_a_damaged_or_missing_head_again() {
 }
 
 #[test]
+fn a_close_heals_damage_that_nobody_has_noticed() {
+    for damaged in ["head", "segments/"] {
+        Deployment::run_archived(1, 1, keep_disks, async |app| {
+            app.journal.set_load(Load::Idle);
+            app.env.sleep(SECOND * 5).await;
+            app.node(0).wait_archived(None).await.unwrap();
+            for (name, bytes) in app.objects.contents() {
+                if name.starts_with(damaged) {
+                    app.objects.overwrite(&name, vec![0; bytes.len()].into());
+                }
+            }
+            app.node(0).close(Some(GRACE)).await.unwrap();
+            app.lose(&[0]);
+            app.add().await;
+            app.await_generation(2).await;
+        });
+    }
+}
+
+#[test]
 fn a_member_that_closes_during_a_healing_uploads_its_data_again() {
     Deployment::run_archived(1, 1, keep_disks, async |app| {
         app.journal.set_load(Load::Idle);

@@ -1,0 +1,89 @@
+//! Power failures. The archive confirms only writes that the disks have, too: a cluster that returned without them would
+//! overwrite it. And members remember when they have lost power, so that a wait knows whether its writes may be gone.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+
+use super::head::HeadWriter;
+use super::poll::shards_of;
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_ring::{Kind, Topology, majority};
+use ringkeep_storage::Batch;
+use ringkeep_wire::control;
+
+impl HeadWriter {
+    /// Syncs the disks of a majority of the owners of each shard. One of them has each acknowledged write.
+    pub(super) async fn sync_majorities(&self, timeout: Duration) -> Result<()> {
+        let core = &self.core;
+        let topology = self.topology()?;
+        let deadline = core.env.deadline(timeout);
+        let sync = async |node: NodeNumber| {
+            if Some(node) == core.topology.number() {
+                deadline
+                    .limit(core.engine.synced(core.engine.apply(Batch::new())?))
+                    .await??;
+            } else {
+                core.ask_member(node, control::Kind::Persist(control::Persist {}), deadline)
+                    .await?;
+            }
+            Ok::<_, Error>(node)
+        };
+        let mut syncs = FuturesUnordered::new();
+        for node in topology.members.keys() {
+            if !core.peers.is_down(*node) && !topology.is_removed(*node) {
+                syncs.push(sync(*node));
+            }
+        }
+        let mut unsynced = BTreeSet::from_iter(topology.members.keys().copied());
+        let owners = self.owner_sets(&topology);
+        let is_covered = |unsynced: &BTreeSet<_>, owners: &BTreeSet<_>| {
+            owners.difference(unsynced).count() >= majority(owners.len())
+        };
+        while let Some(synced) = syncs.next().await {
+            if let Ok(node) = synced {
+                unsynced.remove(&node);
+            }
+            if owners.iter().all(|owners| is_covered(&unsynced, owners)) {
+                return Ok(());
+            }
+        }
+        let text = "too few members have synced their disks: check them with \"ringkeep status\"";
+        Err(Error::new(ErrorKind::QuorumUnavailable, text))
+    }
+
+    /// Whether a majority of the owners of some shard may have lost power since this Unix time.
+    pub(super) async fn has_lost_power(&self, since_ms: u64) -> Result<bool> {
+        let topology = self.topology()?;
+        let mut times = self.ask_power_failures(&topology).await;
+        if times.values().all(|lost_ms| *lost_ms < since_ms) {
+            return Ok(false);
+        }
+        times.retain(|_, lost_ms| *lost_ms < since_ms);
+        let has_forgotten = |owners: &BTreeSet<NodeNumber>| {
+            owners
+                .iter()
+                .filter(|owner| !times.contains_key(owner))
+                .count()
+                >= majority(owners.len())
+        };
+        Ok(self.owner_sets(&topology).iter().any(has_forgotten))
+    }
+
+    /// The different sets of owners among all archived shards.
+    fn owner_sets(&self, topology: &Topology) -> BTreeSet<BTreeSet<NodeNumber>> {
+        let mut sets = BTreeSet::new();
+        for kind in [Kind::Strong, Kind::Eventual] {
+            for shard in shards_of(self, topology, kind) {
+                let owners = topology
+                    .buckets
+                    .get(&shard.bucket)
+                    .map(|bucket| topology.leaders(shard.partition, bucket));
+                sets.extend(owners.map(BTreeSet::from_iter));
+            }
+        }
+        sets
+    }
+}
