@@ -31,7 +31,7 @@ const SLOWDOWNS_USUAL: u32 = 4;
 const SLOWDOWNS_MAX: u32 = 7;
 /// In a hurry, a segment takes this many milliseconds at that speed. So one that gets no answer costs little time.
 const HURRIED_SEGMENT_MS: u64 = 2_000;
-/// The size that the time limit assumes for a whole object, unless in a hurry.
+/// The size that the time limit assumes for a whole object, once a small request has its full time.
 const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
@@ -174,7 +174,7 @@ impl Requests {
     }
 
     pub(crate) async fn get(&self, name: &str) -> Result<Option<Object>> {
-        let size = Size::Small(if self.link.lock().is_hurried {
+        let size = Size::Small(if self.link.lock().patience < TIMEOUT {
             0
         } else {
             OBJECT_BYTES
