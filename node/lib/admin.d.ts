@@ -132,7 +132,11 @@ export interface ClusterEvent {
   /** Id and number of the affected member. */
   node: string | undefined
   nodeNumber: number | undefined
-  /** The options of `restore`. */
+  /** Details for people. */
+  detail: string
+}
+
+/** The options of `restore`. */
 export interface RestoreOptions extends Abortable {
   /** Loads the last point at or before this time. By default the newest. */
   at?: Date | undefined
@@ -148,10 +152,6 @@ export interface RestoreOptions extends Abortable {
   dryRun?: boolean | undefined
   /** Opens the source. By default the store's `archive_secret`, or else its `secret`. */
   secret?: string | undefined
-}
-
-/** Details for people. */
-  detail: string
 }
 
 export interface ClusterAdmin {
