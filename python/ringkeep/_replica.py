@@ -27,6 +27,7 @@ _UNWIND_TIME = 3.0
 #: The seconds between two looks at a web server.
 _WATCH_INTERVAL = 0.5
 _WATCHER = "ringkeep-sigterm"
+_CLOSER = "ringkeep-exit"
 #: The signal mask of a thread before its fork.
 _forking = threading.local()
 
@@ -54,9 +55,21 @@ def _close_with_worker(_owner: object = None) -> None:
 
 
 def _end_after_threads() -> None:
-    """The worker would wait for its threads only after its finalizers. They may still use a store."""
-    getattr(threading, "_shutdown", lambda: None)()
-    _exit.end()
+    """The worker waits for its threads only after its finalizers. They may still use a store."""
+
+    def others() -> list[threading.Thread]:
+        waited = (thread for thread in threading.enumerate() if not thread.daemon and thread.name != _CLOSER)
+        return [thread for thread in waited if thread is not threading.main_thread() and thread.is_alive()]
+
+    def end() -> None:
+        while threads := others():
+            threads[0].join()
+        _exit.end()
+
+    if others():
+        threading.Thread(target=end, name=_CLOSER, daemon=False).start()
+    else:
+        end()
 
 
 def _install_handler() -> bool:

@@ -299,8 +299,11 @@ impl Requests {
             let mut link = self.link.lock();
             if let Ok(answer) = answer {
                 link.silence = None;
-                let is_quick =
-                    is_transfer && answer.is_ok() && waited < link.transfer_time(bytes) / 4;
+                // In a hurry, segments must grow also if the latency takes much of that time.
+                let quarters = if link.is_hurried { 3 } else { 1 };
+                let is_quick = is_transfer
+                    && answer.is_ok()
+                    && waited < link.transfer_time(bytes) * quarters / 4;
                 let least = if link.is_hurried { 0 } else { SLOWDOWNS_USUAL };
                 if is_quick && link.slowdowns > least {
                     link.slowdowns -= 1;

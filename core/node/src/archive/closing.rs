@@ -177,6 +177,8 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let mut backoff = BACKOFF;
     let text = "the time ran out: raise timeouts.close_ms and the grace period of the platform";
     let mut failure = Error::new(ErrorKind::Timeout, text);
+    // With other members, the head that this one has read last may lack their uploads, and nobody would repeat these.
+    let is_alone = writer.topology()?.members.len() == 1;
     let may_pass = |error: &Error| {
         let is_renewed = error.kind() == ErrorKind::Unauthorized && deadline.age() < RENEWAL_TIME;
         is_renewed || !is_permanent(error)
@@ -185,7 +187,8 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
         match deadline.limit(Box::pin(attempt(writer))).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error))
-                if is_damage(&error)
+                if is_alone
+                    && is_damage(&error)
                     && matches!(deadline.limit(writer.heal_head()).await, Ok(true)) => {}
             Ok(Err(error)) if !may_pass(&error) => return Err(error),
             Ok(Err(error)) => failure = error,

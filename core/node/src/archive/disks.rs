@@ -54,22 +54,10 @@ impl HeadWriter {
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
     }
 
-    /// Whether a majority of the owners of some shard may have lost power since this Unix time.
+    /// Whether a member has lost power since this Unix time. One is enough, because the others may have joined later.
     pub(super) async fn has_lost_power(&self, since_ms: u64) -> Result<bool> {
-        let topology = self.topology()?;
-        let mut times = self.ask_power_failures(&topology).await;
-        if times.values().all(|lost_ms| *lost_ms < since_ms) {
-            return Ok(false);
-        }
-        times.retain(|_, lost_ms| *lost_ms < since_ms);
-        let has_forgotten = |owners: &BTreeSet<NodeNumber>| {
-            owners
-                .iter()
-                .filter(|owner| !times.contains_key(owner))
-                .count()
-                >= majority(owners.len())
-        };
-        Ok(self.owner_sets(&topology).iter().any(has_forgotten))
+        let times = self.ask_power_failures(&*self.topology()?).await;
+        Ok(times.values().any(|lost_ms| *lost_ms >= since_ms))
     }
 
     /// The different sets of owners among all archived shards.
