@@ -582,9 +582,13 @@ class Store : public Bucket {
         [&](rk_error *error) { return rk_admin(store_.get(), command.c_str(), json.c_str(), &raw, error); });
     return std::string(Entry(raw)[0]);
   }
-  // Waits until the archive has all writes that were acknowledged before.
-  void wait_archived(std::chrono::milliseconds timeout = std::chrono::minutes(1)) const {
-    admin("wait_archived", "{\"timeout_ms\": " + std::to_string(timeout.count()) + "}");
+  // Waits until the archive has all writes that were acknowledged before. Throws, for good, if a recovery may have
+  // lost one that this store has made after `since`.
+  void wait_archived(std::chrono::milliseconds timeout = std::chrono::minutes(1),
+                     std::chrono::system_clock::time_point since = {}) const {
+    const auto since_ms = std::chrono::duration_cast<std::chrono::milliseconds>(since.time_since_epoch()).count();
+    admin("wait_archived",
+          "{\"timeout_ms\": " + std::to_string(timeout.count()) + ", \"since_ms\": " + std::to_string(since_ms) + "}");
   }
   // Starts a long operation, such as repair, backup or restore. Arguments in JSON, as for rk_task_start.
   Task start_task(const std::string &command, const std::string &json = "") const {

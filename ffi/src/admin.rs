@@ -22,8 +22,9 @@ use crate::types::{rk_error, rk_status};
 /// - recover: rebuilds the voters after a majority of them is lost permanently. Runs on this node, or on the
 ///   first node that a client reaches.
 /// - finish_upgrade: uses the formats of the new release now. It can then no longer be rolled back.
-/// - wait_archived {"timeout_ms": t}: waits until the archive has all writes that were acknowledged before, by
-///   default at most a minute. Fails with RK_INVALID_ARGUMENT if the cluster has no archive.
+/// - wait_archived {"timeout_ms": t, "since_ms": s}: waits until the archive has all writes that were acknowledged
+///   before, by default at most a minute. Fails with RK_INVALID_ARGUMENT if the cluster has no archive. Fails with
+///   RK_CORRUPTION, for good, if a recovery may have lost a write of this store since the Unix time s, by default 0.
 /// - explain {"bucket": "carts", "key": "text"} or {"key_hex": "00ff"}: returns partition, replicas (id,
 ///   number, role, state, reachable, error, counts, recovering, record, hints_pending) and reads: the results of
 ///   reads with r = 1, 2, ...

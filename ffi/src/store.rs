@@ -92,7 +92,7 @@ impl rk_store {
 pub(crate) fn install_hooks() {
     static WATCH: std::sync::Once = std::sync::Once::new();
     extern "C" fn at_exit() {
-        guard_or((), ringkeep_surface::exit::close_saving);
+        let _logged = guard_or(false, ringkeep_surface::exit::close_saving);
     }
     WATCH.call_once(|| {
         fork::watch();

@@ -200,9 +200,9 @@ export interface ClusterAdmin {
    * Waits until the archive has all writes that were acknowledged before this call. They then survive the loss of all
    * replicas. Rejects with an InvalidArgumentError if the cluster has no archive, and with a TimeoutError after
    * `timeout`, by default a minute. Rejects with a CorruptionError if a recovery may have lost a write of this store,
-   * until it writes again.
+   * and for good. `since` is a time, as from `Date.now()`: the loss of earlier writes does not count.
    */
-  waitArchived(o?: { timeout?: number | undefined } & Abortable): Promise<void>
+  waitArchived(o?: { timeout?: number | undefined; since?: Date | number | undefined } & Abortable): Promise<void>
   /**
    * Repairs an eventual bucket, or all of them: compares the copies of all owners and resolves differences.
    * The task waits for members that are down. Strong buckets need no repair.

@@ -80,9 +80,11 @@ class ClusterAdmin {
   }
 
   async waitArchived(o = {}) {
-    const { timeout, ...rest } = checkObject(o)
+    const { timeout, since = 0, ...rest } = checkObject(o)
     const ms = milliseconds('timeout', timeout)
-    await this.#ask('wait_archived', rest, JSON.stringify(ms === undefined ? {} : { timeout_ms: Math.ceil(ms) }))
+    const since_ms = since instanceof Date ? since.getTime() : since
+    if (!Number.isFinite(since_ms) || since_ms < 0) throw invalid(`since must be a valid Date, or from Date.now(), not ${typeName(since)}`)
+    await this.#ask('wait_archived', rest, JSON.stringify({ timeout_ms: ms && Math.ceil(ms), since_ms: Math.floor(since_ms) }))
   }
 
   async alterBucket(name, o = {}) {

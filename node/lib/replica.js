@@ -12,10 +12,11 @@ const SIGNALS = ['SIGTERM', 'SIGINT']
 const replicas = new Set()
 let isPrepared = false
 
-/** Called before such a node opens. Worker threads get no signals, and the addon closes their nodes. */
+/** Called before such a node opens. Worker threads get no signals, so the addon closes their nodes. */
 function prepare() {
-  if (isPrepared || !isMainThread) return
+  if (isPrepared) return
   isPrepared = true
+  if (!isMainThread) return native.closeAtSigterm()
   process.on('exit', handOver)
   // First, because a listener of `once` is removed before it runs.
   for (const signal of SIGNALS) process.prependListener(signal, terminate)
@@ -24,7 +25,7 @@ function prepare() {
 function handOver() {
   // The function of `logTo` cannot run any more, so a failure goes to standard error.
   native.logEnd()
-  native.closeSaving()
+  if (!native.closeSaving()) process.exitCode ||= 1
 }
 
 async function terminate(signal) {

@@ -2,6 +2,7 @@
 // Tests that the archive outlives the directory of its node.
 
 const assert = require('node:assert/strict')
+const { spawnSync } = require('node:child_process')
 const fs = require('node:fs')
 const os = require('node:os')
 const path = require('node:path')
@@ -35,7 +36,8 @@ test('a_node_that_has_lost_its_directory_returns_with_all_kinds_of_data', async 
   const { expires } = await db.read('session')
   await db.queue('mail').push('first')
   const fence = await nextFence()
-  await db.cluster.waitArchived({ timeout })
+  await db.cluster.waitArchived({ timeout, since: new Date() })
+  await assert.rejects(db.cluster.waitArchived({ since: Date.now() * 1000 }), /future/)
   assert.equal(typeof (await db.cluster.status()).archiveLag, 'number')
   // Only `close` archives these.
   await db.queue('mail').push('second')
@@ -53,4 +55,46 @@ test('a_node_that_has_lost_its_directory_returns_with_all_kinds_of_data', async 
     await job.done()
   }
   assert.ok((await nextFence()) > fence)
+})
+
+/** Runs a script in which `start` opens a node with an archive. */
+function run(t, script, closeMs) {
+  const cwd = fs.mkdtempSync(path.join(os.tmpdir(), 'ringkeep-archive-'))
+  t.after(() => fs.rmSync(cwd, { recursive: true, force: true }))
+  const archive = pathToFileURL(path.join(cwd, 'archive')).href
+  const prelude = `async function start() {
+      const db = await require(${JSON.stringify(path.join(__dirname, '..'))}).fromEnv('data')
+      await db.ready()
+      await db.cluster.waitArchived()
+      return db
+    }\n`
+  fs.writeFileSync(path.join(cwd, 'main.js'), prelude + script)
+  const env = { ...process.env, RINGKEEP_ARCHIVE: archive, RINGKEEP_PARTITIONS: '4', RINGKEEP_TIMEOUTS_CLOSE_MS: String(closeMs) }
+  return { archive, ...spawnSync(process.execPath, ['main.js'], { cwd, env, timeout, killSignal: 'SIGKILL', encoding: 'utf8' }) }
+}
+
+const onUnix = { skip: process.platform === 'win32' }
+
+test('sigterm_archives_the_store_of_a_worker_thread', onUnix, async (t) => {
+  const script = `const { Worker, isMainThread } = require('node:worker_threads')
+    if (isMainThread) new Worker(__filename).on('message', () => process.kill(process.pid))
+    else start().then((db) => db.put('last', 'value')).then(() => require('node:worker_threads').parentPort.postMessage(0))
+    setInterval(() => {}, 1000)`
+  const { archive, status, stderr } = run(t, script, 60_000)
+  assert.equal(status, 143, stderr)
+  const db = await open()
+  t.after(() => db.close())
+  await (await db.cluster.restore(archive)).wait()
+  assert.equal(String(await db.get('last')), 'value')
+})
+
+test('a_close_that_fails_at_the_exit_changes_the_exit_code', onUnix, (t) => {
+  const script = `start().then((db) => {
+      require('node:fs').renameSync('archive', 'moved')
+      require('node:fs').writeFileSync('archive', '')
+      return db.put('last', 'value')
+    })`
+  const { status, stderr } = run(t, script, 2_000)
+  assert.equal(status, 1, stderr)
+  assert.match(stderr, /without archiving/)
 })

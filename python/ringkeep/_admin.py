@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import math
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -296,6 +297,16 @@ def _restore(source: PathLike | None, options: RestoreOptions) -> str:
     return to_json(arguments)
 
 
+def _wait_archived(timeout: Seconds | None, since: datetime | float | None) -> str:
+    if isinstance(since, datetime) and since.tzinfo is not None:
+        since = since.timestamp()
+    if since is None:
+        since = 0
+    if not isinstance(since, int | float) or not 0 <= since < math.inf:
+        raise InvalidArgument(f"wait_archived: since is {since!r}: pass time.time(), or a datetime with its zone")
+    return to_json({"timeout_ms": milliseconds("timeout", timeout), "since_ms": int(since * 1000)})
+
+
 def _repair(bucket: str | None) -> str:
     return to_json({} if bucket is None else {"bucket": bucket})
 
@@ -357,14 +368,14 @@ class ClusterAdmin:
         """
         return self._store._start_task("restore", _restore(source, options))
 
-    def wait_archived(self, timeout: Seconds | None = None) -> None:
+    def wait_archived(self, timeout: Seconds | None = None, *, since: datetime | float | None = None) -> None:
         """Waits until the archive has all writes that were acknowledged before this call.
 
         They then survive the loss of all replicas. Raises `InvalidArgument` if the cluster has no archive, and
         `Timeout` after `timeout` seconds, by default a minute. Raises `Corruption` if a recovery may have lost a write
-        of this store, until it writes again.
+        of this store, and for good. `since` is a time, as from `time.time()`: the loss of earlier writes does not count.
         """
-        self._store._admin("wait_archived", to_json({"timeout_ms": milliseconds("timeout", timeout)}))
+        self._store._admin("wait_archived", _wait_archived(timeout, since))
 
     def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.
@@ -483,14 +494,14 @@ class AioClusterAdmin:
         """
         return await self._store._start_task("restore", _restore(source, options))
 
-    async def wait_archived(self, timeout: Seconds | None = None) -> None:
+    async def wait_archived(self, timeout: Seconds | None = None, *, since: datetime | float | None = None) -> None:
         """Waits until the archive has all writes that were acknowledged before this call.
 
         They then survive the loss of all replicas. Raises `InvalidArgument` if the cluster has no archive, and
         `Timeout` after `timeout` seconds, by default a minute. Raises `Corruption` if a recovery may have lost a write
-        of this store, until it writes again.
+        of this store, and for good. `since` is a time, as from `time.time()`: the loss of earlier writes does not count.
         """
-        await self._store._admin("wait_archived", to_json({"timeout_ms": milliseconds("timeout", timeout)}))
+        await self._store._admin("wait_archived", _wait_archived(timeout, since))
 
     async def alter_member(self, node_id: str, *, capacity: float | None = None, location: str | None = None) -> None:
         """Changes the capacity or location of a member. Omitted arguments stay as they are.

@@ -13,11 +13,14 @@ has_ended = False
 
 
 @atexit.register
-def end() -> None:
-    """Closes the stores, and then the log, which reports a failed handover."""
+def end() -> bool:
+    """Closes the stores, and then the log, which reports a failed handover. Returns whether the archives have all."""
     global is_ending, has_ended
     is_ending = True
-    _ringkeep.close_all()
+    is_saved = _ringkeep.close_all()
+    if not is_saved:
+        _ringkeep.fail_exit()
     if log := sys.modules.get("ringkeep._log"):
         log.log_to(None)
     has_ended = True
+    return is_saved

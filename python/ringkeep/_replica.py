@@ -40,10 +40,8 @@ def prepare() -> None:
     handler = signal.getsignal(signal.SIGTERM)
     if handler != signal.SIG_DFL:
         _let_uvicorn_exit(handler)
-    elif not _install_handler():
-        logging.getLogger("ringkeep.deployment").warning(
-            "SIGTERM would end this replica without a handover: call from_env in the main thread when the process starts"
-        )
+    else:
+        _install_handler()
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
         _close_with_worker()
@@ -64,7 +62,8 @@ def _end_after_threads() -> None:
     def end() -> None:
         while threads := others():
             threads[0].join()
-        _exit.end()
+        if not _exit.end():
+            _flush_and_exit(1)
 
     if others():
         threading.Thread(target=end, name=_CLOSER, daemon=False).start()
@@ -72,14 +71,14 @@ def _end_after_threads() -> None:
         end()
 
 
-def _install_handler() -> bool:
+def _install_handler() -> None:
     try:
         signal.signal(signal.SIGTERM, _terminate)
     except ValueError:
-        return False
-    if sys.platform != "win32":
+        # This is not the main thread.
+        _ringkeep.close_at_sigterm()
+    else:
         _ringkeep.watch_sigterm()
-    return True
 
 
 def _let_uvicorn_exit(handler: object) -> None:
@@ -158,10 +157,16 @@ def _end_now() -> None:
             time.sleep(_UNWIND_TIME)
         else:
             _exit.end()
+    finally:
+        _flush_and_exit(_TERMINATED)
+
+
+def _flush_and_exit(code: int) -> None:
+    try:
         logging.shutdown()
         sys.stdout.flush()
     finally:
-        os._exit(_TERMINATED)
+        os._exit(code)
 
 
 def _block_before_fork() -> None:

@@ -132,10 +132,18 @@ impl Store {
     }
 }
 
-/// Closes all nodes of the process that save their data, and blocks until they have closed.
+/// Closes all nodes of the process that save their data, and blocks until they have closed. Returns whether all with an
+/// archive have succeeded.
 #[napi]
-pub(crate) fn close_saving() {
-    ringkeep_surface::exit::close_saving();
+pub(crate) fn close_saving() -> bool {
+    ringkeep_surface::exit::close_saving()
+}
+
+/// Lets SIGTERM close those nodes, unless the main thread handles it.
+#[napi]
+pub(crate) fn close_at_sigterm() -> napi::Result<()> {
+    ringkeep_surface::exit::close_at_sigterm()
+        .map_err(|error| napi::Error::from_reason(error.to_string()))
 }
 
 /// Notes that the process ends because of a signal.

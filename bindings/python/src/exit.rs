@@ -15,6 +15,9 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 /// rest is reserve for a loaded machine.
 const THREAD_WAIT_MS: u32 = 1_000;
 
+/// Python gets this time after SIGTERM to begin the close. Its own timer fires after three seconds.
+const SIGTERM_PATIENCE: Duration = Duration::from_millis(3_750);
+
 static EXITING: AtomicBool = AtomicBool::new(false);
 static WAITING: AtomicUsize = AtomicUsize::new(0);
 static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -85,13 +88,46 @@ pub(crate) fn begin_termination() {
     ringkeep_surface::exit::begin_termination();
 }
 
-/// Closes all stores, because the process ends.
+/// Hands over at SIGTERM even if Python is stuck. It runs the handler that `signal.signal` has just installed only in the
+/// main thread, between two instructions. That thread may be in a long native call.
 #[pyfunction]
-pub(crate) fn close_all(py: Python<'_>) {
+pub(crate) fn watch_sigterm() -> PyResult<()> {
+    /// Needs no GIL, which the main thread may hold.
+    fn end_unless_python_does() {
+        std::thread::park_timeout(SIGTERM_PATIENCE);
+        if check().is_ok() {
+            ringkeep_surface::exit::terminate();
+        }
+    }
+    Ok(ringkeep_platform::sigterm::follow_handler(
+        end_unless_python_does,
+    )?)
+}
+
+/// Hands over at SIGTERM without a handler in Python, which only the main thread can install.
+#[pyfunction]
+pub(crate) fn close_at_sigterm(py: Python<'_>) -> PyResult<()> {
+    crate::call::or_raise(py, ringkeep_surface::exit::close_at_sigterm())
+}
+
+/// Lets the process exit with 1 once the interpreter has ended. No function of `atexit` can change the code.
+#[pyfunction]
+#[expect(unsafe_code, reason = "PyO3 does not wrap Py_AtExit")]
+pub(crate) fn fail_exit() {
+    extern "C" fn fail() {
+        std::process::exit(1);
+    }
+    // SAFETY: the call only stores the pointer to a safe function, and this thread has the GIL.
+    unsafe { pyo3::ffi::Py_AtExit(Some(fail)) };
+}
+
+/// Closes all stores, because the process ends. Returns whether all with an archive have succeeded.
+#[pyfunction]
+pub(crate) fn close_all(py: Python<'_>) -> bool {
     EXITING.store(true, Ordering::Release);
     let open = std::mem::take(&mut *OPEN.lock());
     py.detach(|| {
-        ringkeep_surface::exit::close_saving();
+        let is_saved = ringkeep_surface::exit::close_saving();
         // All stores refuse new work before the first wait. Stores inherited through a fork only return an error.
         let closing: Vec<_> = open
             .values()
@@ -108,5 +144,6 @@ pub(crate) fn close_all(py: Python<'_>) {
             std::thread::park_timeout(Duration::from_millis(1));
         }
         drop(open);
-    });
+        is_saved
+    })
 }

@@ -30,8 +30,6 @@ mod options;
 mod program;
 mod queue;
 mod scan;
-#[cfg(unix)]
-mod sigterm;
 mod store;
 mod strong;
 mod testing;
@@ -58,7 +56,7 @@ mod _ringkeep {
     #[pymodule_export]
     use crate::errors::redact;
     #[pymodule_export]
-    use crate::exit::{begin_termination, close_all};
+    use crate::exit::{begin_termination, close_all, close_at_sigterm, fail_exit, watch_sigterm};
     #[pymodule_export]
     use crate::feed::Feed;
     #[pymodule_export]
@@ -77,9 +75,6 @@ mod _ringkeep {
     use crate::queue::{Claim, Queue};
     #[pymodule_export]
     use crate::scan::Scan;
-    #[cfg(unix)]
-    #[pymodule_export]
-    use crate::sigterm::watch_sigterm;
     #[pymodule_export]
     use crate::store::{Client, Node, Store, connect_client, open_from_env, open_node};
     #[pymodule_export]

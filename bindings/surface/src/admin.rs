@@ -86,7 +86,9 @@ pub(crate) fn run(
             Ok(arguments) => {
                 let timeout = arguments.timeout_ms.map(Duration::from_millis);
                 Op::new(scope, Kind::Read, async move {
-                    store.wait_archived(timeout).await?;
+                    store
+                        .wait_archived_since(arguments.since_ms, timeout)
+                        .await?;
                     Ok("{}".to_owned())
                 })
             }
@@ -141,6 +143,8 @@ fn parse_json<'a, T: Deserialize<'a>>(json: &'a str) -> Result<T> {
 #[serde(deny_unknown_fields)]
 struct WaitArguments {
     timeout_ms: Option<u64>,
+    #[serde(default)]
+    since_ms: u64,
 }
 
 /// Arguments of `explain`: the key as text or in hexadecimal.

@@ -2,14 +2,15 @@
 //! nodes that were dropped and are still closing. A forked child never closes those of its parent.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::channel;
 use std::time::Duration;
 
 use ringkeep::{AdminOperation, Attached};
-use ringkeep_base::Result;
 use ringkeep_base::sync::Mutex;
+use ringkeep_base::{Error, Result};
 use ringkeep_host::Generations;
+use ringkeep_platform::sigterm;
 use ringkeep_store::Store;
 
 use crate::scope::Scope;
@@ -44,6 +45,10 @@ impl Remembered {
         self.store.driver().settings().ephemeral
     }
 
+    fn has_archive(&self) -> bool {
+        self.store.driver().settings().archive.is_some()
+    }
+
     /// Notes that this process is about to end. Returns whether another one keeps the node in the cluster.
     fn withdraw_and_check_shared(&self) -> bool {
         self.attached
@@ -66,7 +71,8 @@ impl Remembered {
         self.store.env().sleep(DRAIN_TIME).await;
         if self.is_starting {
             // This ends the wait of `from_env`.
-            return self.close().await;
+            let _logged = self.close().await;
+            return;
         }
         while self.is_ephemeral() && !self.scope.is_closed() {
             let has_left =
@@ -82,8 +88,7 @@ impl Remembered {
         }
     }
 
-    async fn close(self) {
-        // No caller is left to receive an error.
+    async fn close(self) -> Result<()> {
         if is_process_1()
             && self.is_ephemeral()
             && self.withdraw_and_check_shared()
@@ -92,8 +97,9 @@ impl Remembered {
             attached.forbid_takeover();
             let _left = self.leave().await;
         }
-        let _closed = self.store.close_now(self.close_timeout()).await;
+        let closed = self.store.close_now(self.close_timeout()).await;
         forget(&self.scope);
+        closed
     }
 }
 
@@ -184,11 +190,15 @@ pub(crate) fn forget(scope: &Arc<Scope>) {
     }
 }
 
-/// Closes all remembered nodes of this process at once, and waits for them. The calling thread polls nothing: in
-/// `atexit`, its thread-local values are gone.
-pub fn close_saving() {
-    let Some(nodes) = NODES.get() else { return };
+/// Closes all remembered nodes of this process at once, and waits for them. Returns whether all with an archive have
+/// succeeded. The calling thread polls nothing: in `atexit`, its thread-local values are gone.
+#[must_use]
+pub fn close_saving() -> bool {
+    let Some(nodes) = NODES.get() else {
+        return true;
+    };
     let (closing, closed) = channel::<()>();
+    let unsaved = Arc::new(AtomicUsize::new(0));
     let mut longest = Duration::ZERO;
     // They stay in the list, so that a second caller waits for them, too.
     let nodes = nodes.lock().clone();
@@ -198,13 +208,34 @@ pub fn close_saving() {
         }
         longest = longest.max(node.close_timeout());
         node.scope.begin_close();
-        let closing = closing.clone();
+        let archives = usize::from(node.has_archive());
+        unsaved.fetch_add(archives, Ordering::AcqRel);
+        let (closing, unsaved) = (closing.clone(), Arc::clone(&unsaved));
         node.scope.handle().clone().spawn(async move {
-            node.close().await;
+            if node.close().await.is_ok() {
+                unsaved.fetch_sub(archives, Ordering::AcqRel);
+            }
             drop(closing);
         });
     }
     drop(closing);
     // Ends when the last sender is dropped.
     let _ended = closed.recv_timeout(longest + CLOSE_MARGIN);
+    unsaved.load(Ordering::Acquire) == 0
+}
+
+/// Lets SIGTERM close the nodes before it ends the process, unless the application handles it. This is for threads and
+/// forked children in which the language cannot.
+///
+/// # Errors
+/// `Io` if no thread can start.
+pub fn close_at_sigterm() -> Result<()> {
+    sigterm::replace_default(terminate).map_err(|error| Error::io("a thread for SIGTERM", error))
+}
+
+/// Closes the nodes, and ends the process as if by SIGTERM.
+pub fn terminate() {
+    begin_termination();
+    let _logged = close_saving();
+    sigterm::exit()
 }

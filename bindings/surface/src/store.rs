@@ -145,6 +145,9 @@ async fn attach(settings: Settings, env: Env, is_heir: bool) -> Result<Opened> {
                 let text = "a forked child does not run an ephemeral node in place of its parent: call from_env after the fork";
                 return Err(Error::new(ErrorKind::Forked, text));
             }
+            if is_heir && settings.saves_at_close() {
+                exit::close_at_sigterm()?;
+            }
             let (node, ports) = ringkeep_gateway::open(settings, env).await?;
             *served_ports.lock() = ports;
             Ok(node)

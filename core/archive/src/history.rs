@@ -109,6 +109,20 @@ fn point(head: &Head, at_ms: u64) -> Option<Point> {
     })
 }
 
+/// Checks that the copy before the span of a head is among these, unless all earlier ones are gone, too.
+fn check_predecessor(head: &Head, copies: &[CopyId]) -> Result<()> {
+    let earlier = copies.partition_point(|id| id.counter < head.ledger.span);
+    match earlier.checked_sub(1).and_then(|index| copies.get(index)) {
+        Some(last) if last.counter + 1 < head.ledger.span => Err(Error::corrupt(format!(
+            "an object after {} is missing, with the points before {}: put it back, or choose another time from \
+            \"ringkeep archive list\"",
+            last.name(),
+            rfc3339_ms(span(head).map_or(head.written_ms, |span| span.first_ms))
+        ))),
+        _ => Ok(()),
+    }
+}
+
 impl Archive {
     /// Deletes the copies of the head that are a day older than `keep`, and the segments that nothing names.
     /// Ages count up to the last write of the head.
@@ -123,11 +137,14 @@ impl Archive {
             let yesterday_ms = head.ledger.clock_ms.saturating_sub(DAY_MS);
             let keep_ms = u64::try_from(keep.as_millis()).unwrap_or(u64::MAX);
             let expiry_ms = yesterday_ms.saturating_sub(keep_ms);
-            let copies = self.copies().await?.into_iter();
-            let (expired, kept): (Vec<_>, Vec<_>) = copies.partition(|id| id.clock_ms < expiry_ms);
-            let named = self.named_segments(&head, &kept).await?;
-            let expired: Vec<String> = expired.into_iter().map(CopyId::name).collect();
-            self.delete_all(&expired).await?;
+            let copies = self.copies().await?;
+            let expired = copies.iter().take_while(|id| id.clock_ms < expiry_ms);
+            let (expired, kept) = copies.split_at(expired.count());
+            let named = self.named_segments(&head, kept).await?;
+            // In their order, because a gap counts as damage.
+            for id in expired {
+                self.requests.delete(&id.name()).await?;
+            }
 
             let mut segments = self.requests.list(SEGMENTS).await?;
             let is_garbage = |id: SegmentId| id.clock_ms < yesterday_ms && !named.contains_key(&id);
@@ -170,11 +187,15 @@ impl Archive {
             if let Some(point) = point(&head, at_ms) {
                 return Ok(point);
             }
-            for id in self.copies().await?.into_iter().rev() {
+            let copies = self.copies().await?;
+            for (index, id) in copies.iter().enumerate().rev() {
                 if id.first_ms <= at_ms
-                    && let Some(copy) = self.read_copy(&head, id).await?
+                    && let Some(copy) = self.read_copy(&head, *id).await?
                     && let Some(point) = point(&copy, at_ms)
                 {
+                    if at_ms > copy.written_ms {
+                        self.check_successor(&head, &copies, index).await?;
+                    }
                     return Ok(point);
                 }
             }
@@ -209,7 +230,14 @@ impl Archive {
                 Some(_) => Vec::new(),
                 None => self.copies().await?,
             };
-            let mut pending = self.named_segments(&head, &copies).await?;
+            let mut gap = Ok(());
+            let mut pending = BTreeMap::new();
+            let mut note = |head: &Head| {
+                gap = gap.clone().and(check_predecessor(head, &copies));
+                pending.extend(head.segments().map(|segment| (segment.id, *segment)));
+            };
+            self.visit(&head, &copies, &mut note).await?;
+            gap?;
             let total_bytes: u64 = pending.values().map(|segment| segment.bytes).sum();
             let mut verified_bytes = 0;
             let mut verified = 0;
@@ -236,6 +264,15 @@ impl Archive {
             progress(1.0);
             Ok(verified)
         })
+    }
+
+    /// Checks that no copy is missing after the one with this index.
+    async fn check_successor(&self, head: &Head, copies: &[CopyId], index: usize) -> Result<()> {
+        let next = match copies.get(index + 1) {
+            Some(id) => self.read_copy(head, *id).await?,
+            None => None,
+        };
+        check_predecessor(next.as_ref().unwrap_or(head), copies)
     }
 
     /// Removes the copies that no longer exist, and returns whether there were any.

@@ -148,11 +148,11 @@ impl Requests {
     /// The size at which a segment should end now.
     pub(crate) fn segment_bytes_max(&self) -> usize {
         let link = self.link.lock();
+        if !link.is_hurried {
+            return usize::MAX;
+        }
         let bytes = (BYTES_PER_MS * HURRIED_SEGMENT_MS) >> link.slowdowns;
-        usize::try_from(bytes)
-            .ok()
-            .filter(|_| link.is_hurried)
-            .unwrap_or(usize::MAX)
+        usize::try_from(bytes).unwrap_or(usize::MAX)
     }
 
     pub(crate) fn persevere(&self, time: Duration) {

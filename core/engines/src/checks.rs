@@ -106,10 +106,10 @@ impl RequestChecks {
 
     /// Merging can produce large records, so only the frame size limits them.
     pub fn record(&self, record: &[u8]) -> Result<()> {
-        let most = self.settings.limits.frame_bytes as usize;
+        let most = ringkeep_wire::MERGED_BYTES_MAX;
         if record.len() > most {
             return Err(Error::invalid(format!(
-                "the record has {} bytes, more than {most}: merge its siblings, or raise limits.frame_bytes",
+                "the record has {} bytes, more than {most}: merge its siblings",
                 record.len()
             )));
         }

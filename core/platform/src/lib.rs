@@ -13,7 +13,7 @@ use unix as system;
 #[cfg(windows)]
 use windows as system;
 
-pub use system::{child, console, files, fork, local, lock, machine, net, signal};
+pub use system::{child, console, files, fork, local, lock, machine, net, signal, sigterm};
 
 /// The space of a disk, in bytes.
 #[derive(Clone, Copy, Debug)]

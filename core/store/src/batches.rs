@@ -17,7 +17,7 @@ use ringkeep_base::budget;
 use ringkeep_base::env::BoxFuture;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::PartitionId;
-use ringkeep_commands::{Call, Outcome, Reply};
+use ringkeep_commands::{Call, Reply};
 use ringkeep_peers::{BATCH_CALLS_MAX, Caller, TransactRequest, rounds};
 use ringkeep_wire::strong::Transactions;
 
@@ -150,22 +150,10 @@ impl Bucket {
                 Backend::transact,
             );
             let results = timed(self, "transact", trace, deadline, transacting).await;
-            if writes && let Ok(results) = &results {
-                let mut outcomes = results.0.iter().flatten().map(|done| &done.outcome);
-                let has_stored = outcomes.any(|outcome| {
-                    matches!(
-                        outcome,
-                        Outcome::Done {
-                            version: Some(_),
-                            ..
-                        }
-                    )
-                });
-                self.store.unarchived.note_transaction(
-                    Timeline::of(&resolved.topology),
-                    has_stored,
-                    self.env(),
-                );
+            if writes && results.is_ok() {
+                self.store
+                    .unarchived
+                    .note(Timeline::of(&resolved.topology), self.env());
             }
             results
         };

@@ -18,7 +18,7 @@ use super::driver::Effect;
 use super::entry::{Entry, Receipt, Value};
 use super::options::{ReadOptions, Ttl, WriteOptions, change_options, expiry};
 use super::slow::timed;
-use super::unarchived::{Timeline, changes_data, has_stored};
+use super::unarchived::{Timeline, changes_data};
 use super::version::{Condition, Version};
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::error::{Detail, Error, ErrorKind, Result};
@@ -182,12 +182,10 @@ pub(super) fn transact<'a>(
             .await?
             .only()?;
         if let Some(topology) = &written_in {
-            let has_stored = has_stored(&calls, &done.outcome);
-            bucket.store.unarchived.note_transaction(
-                Timeline::of(topology),
-                has_stored,
-                bucket.env(),
-            );
+            bucket
+                .store
+                .unarchived
+                .note(Timeline::of(topology), bucket.env());
         }
         executed(bucket, done, &calls)
     }

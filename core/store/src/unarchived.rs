@@ -1,17 +1,16 @@
 //! Remembers under which history of the cluster a store has written, until `wait_archived` has confirmed those writes.
-//! A recovery begins another history, which may lack them.
-
-use tokio::time::Instant;
+//! A recovery begins another history, which may lack them. A store cannot tell its callers apart, so nothing that one of
+//! them does ends the doubt about a write. A caller can only say when its own writes began.
 
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch};
 use ringkeep_base::sync::Mutex;
-use ringkeep_commands::{Call, Command, Outcome};
+use ringkeep_commands::{Call, Command};
 use ringkeep_ring::Topology;
 
-/// A part of a cluster's history without a loss, as in PostgreSQL. Later ones are greater.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+/// A part of a cluster's history without a loss, as in PostgreSQL.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Timeline {
     generation: u32,
     forced: Epoch,
@@ -39,50 +38,42 @@ pub(crate) fn changes_data<'a>(mut calls: impl Iterator<Item = &'a Call>) -> boo
     calls.any(|call| call.writes() && !is_upkeep(call))
 }
 
-/// Whether a transaction has stored data of the application. Workers and rate limits go on by themselves after a loss.
-pub(crate) fn has_stored(calls: &[Call], outcome: &Outcome) -> bool {
-    let is_routine = |call: &Call| {
-        matches!(
-            call.command,
-            Command::Acquire
-                | Command::Claim
-                | Command::Finish
-                | Command::RateLimit
-                | Command::Reserve
-                | Command::Fill
-        )
-    };
-    matches!(
-        outcome,
-        Outcome::Done {
-            version: Some(_),
-            ..
-        }
-    ) && changes_data(calls.iter().filter(|call| !is_routine(call)))
-}
-
-/// The time of the earliest write that no wait has confirmed.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Earliest {
-    timeline: Timeline,
-    at: Instant,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum State {
-    /// The archive has all writes of the store.
-    #[default]
-    Archived,
-    Pending(Earliest),
-    /// A wait has reported a possible loss, and the store has written nothing since.
-    Lost,
-}
-
-#[derive(Clone, Copy, Default, Debug)]
+/// All times are those of the wall clock, in Unix milliseconds.
+#[derive(Default, Debug)]
 struct Writes {
-    state: State,
     /// It never starts again, so that a wait cannot take later writes for its own.
     count: u64,
+    /// The last reading of the clock, which may step back.
+    clock_ms: u64,
+    /// The time of the first write that no wait has confirmed.
+    unconfirmed_ms: Option<u64>,
+    /// The timeline and the time of the last write.
+    last: Option<(Timeline, u64)>,
+    /// Unconfirmed writes up to this time may be lost.
+    doubted_ms: Option<u64>,
+}
+
+impl Writes {
+    fn read_clock(&mut self, env: &Env) -> u64 {
+        self.clock_ms = self.clock_ms.max(env.unix_ms());
+        self.clock_ms
+    }
+
+    /// Doubts the writes so far, unless they belong to this timeline.
+    fn enter(&mut self, timeline: Timeline) {
+        if let Some((written_in, written_ms)) = self.last
+            && written_in != timeline
+        {
+            self.doubted_ms = self.doubted_ms.max(Some(written_ms));
+        }
+    }
+
+    fn check_undoubted(&self, wait: &Wait) -> Result<()> {
+        if wait.first_ms.is_some() && self.doubted_ms >= wait.first_ms {
+            return Err(lost());
+        }
+        Ok(())
+    }
 }
 
 /// The writes of a store that no wait has confirmed.
@@ -91,92 +82,84 @@ pub(crate) struct Unarchived(Mutex<Writes>);
 
 /// The start of a wait.
 pub(crate) struct Wait {
-    writes: Writes,
+    /// The time from which the writes of the store count. `None` if all are confirmed.
+    first_ms: Option<u64>,
+    count: u64,
     timeline: Option<Timeline>,
-    began: Instant,
+    began_ms: u64,
 }
 
 impl Wait {
-    /// When the first of its writes was answered.
-    pub(crate) fn since(&self) -> Instant {
-        match self.writes.state {
-            State::Pending(earliest) => earliest.at,
-            _ => self.began,
-        }
+    /// The time from which a power failure may have lost one of its writes.
+    pub(crate) fn since_ms(&self) -> u64 {
+        self.first_ms.unwrap_or(self.began_ms)
     }
 }
 
 impl Unarchived {
     /// Notes a write that was sent in this timeline, and has its answer.
     pub(crate) fn note(&self, sent_in: Timeline, env: &Env) {
-        self.note_transaction(sent_in, true, env);
-    }
-
-    /// The same for one that may have stored nothing. Such a one does not end the report of a loss.
-    pub(crate) fn note_transaction(&self, sent_in: Timeline, has_stored: bool, env: &Env) {
         let mut writes = self.0.lock();
+        let now_ms = writes.read_clock(env);
         writes.count += 1;
-        match &mut writes.state {
-            State::Lost if !has_stored => {}
-            State::Pending(earliest) => earliest.timeline = sent_in.min(earliest.timeline),
-            state => {
-                *state = State::Pending(Earliest {
-                    timeline: sent_in,
-                    at: env.now(),
-                });
-            }
-        }
+        writes.unconfirmed_ms.get_or_insert(now_ms);
+        writes.enter(sent_in);
+        writes.last = Some((sent_in, now_ms));
     }
 
-    /// Begins a wait.
+    /// Begins a wait for the writes from `since_ms` on.
     ///
     /// # Errors
-    /// `Corruption` if it repeats one that has failed so.
-    pub(crate) fn begin_wait(&self, timeline: Option<Timeline>, began: Instant) -> Result<Wait> {
-        let writes = *self.0.lock();
-        if writes.state == State::Lost {
-            return Err(lost());
-        }
-        Ok(Wait {
-            writes,
+    /// `Corruption` if one of them is in doubt already.
+    pub(crate) fn begin_wait(
+        &self,
+        since_ms: u64,
+        timeline: Option<Timeline>,
+        env: &Env,
+    ) -> Result<Wait> {
+        let mut writes = self.0.lock();
+        let wait = Wait {
+            first_ms: writes.unconfirmed_ms.map(|first_ms| first_ms.max(since_ms)),
+            count: writes.count,
             timeline,
-            began,
-        })
+            began_ms: writes.read_clock(env),
+        };
+        writes.check_undoubted(&wait)?;
+        Ok(wait)
     }
 
     /// Ends a wait, because the archive has all writes that this timeline had at its start.
     ///
     /// # Errors
-    /// `Corruption` if the wait or a write has begun in another timeline.
+    /// `Corruption` if the wait or one of its writes has begun in another timeline.
     pub(crate) fn end_wait(&self, wait: &Wait, timeline: Timeline) -> Result<()> {
-        let written_in = match wait.writes.state {
-            State::Pending(earliest) => Some(earliest.timeline),
-            _ => None,
-        };
-        let mut earlier = written_in.into_iter().chain(wait.timeline);
-        if earlier.any(|earlier| earlier != timeline) {
-            return Err(self.report_loss());
-        }
         let mut writes = self.0.lock();
-        let is_all = writes.count == wait.writes.count;
-        match &mut writes.state {
-            state @ State::Pending(_) if is_all => *state = State::Archived,
-            State::Pending(earliest) => earliest.at = earliest.at.max(wait.began),
-            State::Archived | State::Lost => {}
+        writes.enter(timeline);
+        writes.check_undoubted(wait)?;
+        if wait.timeline.is_some_and(|began_in| began_in != timeline) {
+            return Err(lost());
+        }
+        let Some(unconfirmed_ms) = writes.unconfirmed_ms else {
+            return Ok(());
+        };
+        if unconfirmed_ms >= wait.since_ms() {
+            let has_written_since = writes.count != wait.count;
+            writes.unconfirmed_ms = has_written_since.then_some(unconfirmed_ms.max(wait.began_ms));
         }
         Ok(())
     }
 
-    /// Lets further waits fail, too.
+    /// Doubts all writes so far.
     pub(crate) fn report_loss(&self) -> Error {
-        self.0.lock().state = State::Lost;
+        let mut writes = self.0.lock();
+        writes.doubted_ms = writes.last.map(|(_, written_ms)| written_ms);
         lost()
     }
 }
 
 fn lost() -> Error {
-    let text = "the cluster has gone on without lost members or after a power failure, so earlier writes may be lost: \
-        read them, and write them again";
+    let text = "the cluster has gone on without lost members or after a power failure, so earlier writes of this store \
+        may be lost: write them again, and pass the time before that as since";
     Error::new(ErrorKind::Corruption, text).during("wait_archived")
 }
 
@@ -195,16 +178,14 @@ mod tests {
         let writes = Unarchived::default();
         let begin = |generation| {
             writes
-                .begin_wait(Some(timeline(generation)), env.now())
+                .begin_wait(0, Some(timeline(generation)), &env)
                 .unwrap()
         };
         writes.note(timeline(1), &env);
-        for wait in [begin(1), begin(1)] {
-            writes.end_wait(&wait, timeline(1)).unwrap();
-            if writes.0.lock().count == 1 {
-                writes.note(timeline(1), &env);
-            }
-        }
+        let (quick, slow) = (begin(1), begin(1));
+        writes.end_wait(&quick, timeline(1)).unwrap();
+        writes.note(timeline(1), &env);
+        writes.end_wait(&slow, timeline(1)).unwrap();
         assert!(writes.end_wait(&begin(2), timeline(2)).is_err());
     }
 }

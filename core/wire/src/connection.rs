@@ -349,8 +349,8 @@ impl Connection {
             tail,
         };
         let bytes = frame.byte_len();
-        let most = self.limits.frame_bytes_max;
-        if u32::try_from(bytes).is_ok_and(|bytes| bytes <= most) {
+        let most = self.limits.frame_bytes_of(kind);
+        if bytes <= most {
             return self.sender.send(frame);
         }
         Err(Error::invalid(format!(
@@ -471,8 +471,8 @@ impl Connection {
             return Ok(Taken::Done);
         }
         let bytes = HEADER_BYTES + frame.body.len();
-        let most = self.limits.frame_bytes_max;
-        if bytes > most as usize {
+        let most = self.limits.frame_bytes_of(frame.kind);
+        if bytes > most {
             self.refuse(
                 id,
                 Error::invalid(format!(

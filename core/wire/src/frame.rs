@@ -134,6 +134,19 @@ impl Kind {
         self.code() & 0x80 != 0
     }
 
+    /// Whether a member sends whole records of eventual buckets in it.
+    pub(crate) fn has_merged_records(self) -> bool {
+        matches!(
+            self,
+            Self::Apply
+                | Self::Ship
+                | Self::Ingest
+                | Self::Record
+                | Self::PageReply
+                | Self::ControlResponse
+        )
+    }
+
     /// Whether a node coordinates this kind of request for an application.
     #[must_use]
     pub fn is_coordinated(self) -> bool {

@@ -51,7 +51,7 @@ pub use handler::Handler;
 pub use hello::{FIRST_BYTES_MAX, Hello, Role};
 pub use ingest::Ingest;
 pub use lateness::WRITE_LATE_MAX;
-pub use limits::{Limits, check_record};
+pub use limits::{Limits, MERGED_BYTES_MAX, check_record};
 pub use memory::{Delivery, LinkQuality, MemoryNetwork, MemoryTransport};
 pub use message::{
     Confirmation, Expiry, KEY_BYTES_MAX, PageItem, Route, SETTLED_ITEMS_MAX, SettledItem,

@@ -2,11 +2,14 @@
 
 use std::time::Duration;
 
+use crate::frame::Kind;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::settings::Settings;
 
-/// The largest frame has room for a record of this size, with its key.
-const RECORD_BYTES_MAX: usize = (16 << 20) - (8 << 10);
+/// The limit of a frame with merged records. Each owner that is cut off can accept siblings up to `limits.record_bytes`.
+pub const MERGED_BYTES_MAX: usize = 128 << 20;
+/// Such a frame has room for a record of this size, with its key.
+const RECORD_BYTES_MAX: usize = MERGED_BYTES_MAX - (8 << 10);
 
 /// Minimum timeout assumed for control requests. Members may wait longer for them than `timeout_ms`.
 const CONTROL_LATE: Duration = Duration::from_secs(5);
@@ -14,7 +17,7 @@ const CONTROL_LATE: Duration = Duration::from_secs(5);
 /// Limits of a transport and its connections.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Maximum frame size in bytes, including the header.
+    /// Maximum frame size in bytes, including the header. Frames with merged records may be larger.
     pub frame_bytes_max: u32,
     /// Maximum number of bytes queued to one peer.
     pub peer_bytes_in_flight_max: u64,
@@ -44,6 +47,14 @@ impl Limits {
             control_late_max: settings.timeout().max(CONTROL_LATE),
         }
     }
+
+    /// The largest frame of a kind.
+    pub(crate) fn frame_bytes_of(&self, kind: Kind) -> usize {
+        if kind.has_merged_records() {
+            return MERGED_BYTES_MAX;
+        }
+        self.frame_bytes_max as usize
+    }
 }
 
 impl Default for Limits {
@@ -52,7 +63,7 @@ impl Default for Limits {
     }
 }
 
-/// Checks that a member can send a record to another. Concurrent writes on several owners can make one that is too large.
+/// Checks that a member can send a record to another. Concurrent writes on more than eight nodes can make one that is too large.
 ///
 /// # Errors
 /// `TooManySiblings`, with the key.

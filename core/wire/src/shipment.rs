@@ -11,7 +11,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::NodeNumber;
 
 /// Maximum size of an uncompressed shipment in bytes.
-pub(super) const SHIPMENT_BYTES_MAX: usize = 17 << 20;
+pub(super) const SHIPMENT_BYTES_MAX: usize = crate::MERGED_BYTES_MAX;
 /// Maximum number of owners of a record in one data centre.
 pub const SHIPMENT_OWNERS_MAX: usize = 7;
 /// The maximum compression ratio of the LZ4 format.

@@ -108,13 +108,7 @@ impl TcpTransport {
             &remote,
             Arc::clone(&unread),
         );
-        let receiver = Box::new(inbox::open(
-            env,
-            reader,
-            limits.frame_bytes_max,
-            &remote,
-            unread,
-        ));
+        let receiver = Box::new(inbox::open(env, reader, &remote, unread));
         Duplex {
             sender,
             receiver,

@@ -121,3 +121,24 @@ async fn a_damaged_copy_stops_the_collection() {
     assert_eq!(error.kind(), ErrorKind::Corruption);
     assert_eq!(fixture.names(SEGMENTS).len(), 3);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_missing_copy_is_noticed_unless_it_is_the_oldest() {
+    let fixture = merged().await;
+    for key in ["c", "d"] {
+        fixture.advance(10);
+        fixture.commit(&[(key, put("1"))]).await;
+        fixture.advance(10);
+        fixture.merge(0..2).await.unwrap();
+    }
+    let (archive, names) = (&fixture.archive, fixture.names(HISTORY));
+    let at_ms = Some(START_MS + 15);
+    archive.verify(None, &|_| {}).await.unwrap();
+    archive.point(at_ms).await.unwrap();
+    fixture.objects.remove(&names[1]);
+    let error = archive.verify(None, &|_| {}).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Corruption);
+    assert_eq!(archive.point(at_ms).await.unwrap_err().kind(), error.kind());
+    fixture.objects.remove(&names[0]);
+    archive.verify(None, &|_| {}).await.unwrap();
+}

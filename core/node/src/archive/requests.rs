@@ -57,8 +57,10 @@ impl NodeCore {
             }) => {
                 let page = serving.eventual.changes_page(shard, since, after.as_ref());
                 let page = page.await?;
-                for item in page.items.iter().filter(|_| from != serving.number) {
-                    check_record(&item.key, item.record.as_deref().unwrap_or_default())?;
+                if from != serving.number {
+                    for item in &page.items {
+                        check_record(&item.key, item.record.as_deref().unwrap_or_default())?;
+                    }
                 }
                 Ok(Kind::Changes(page))
             }

@@ -26,7 +26,7 @@ use ringkeep_store::{Defaults, Driver, Store, Succession, Target};
 const SOCKET: &str = "attach.sock";
 /// A file that exists while the process of the node has a Redis port.
 const REDIS_PORT: &str = "attach.redis";
-/// The file that exists if the last process of the node had an archive.
+/// The file that exists if the last process of the node had an archive. It has a hash of the URL.
 const ARCHIVE: &str = "attach.archive";
 /// Pause between attempts to find or become the node. Short, so that a takeover takes far less than a second.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -412,8 +412,8 @@ impl AttachedCore {
     /// Warns if the last process of the node had an archive, and this one has none.
     fn note_archive(&self) {
         let path = self.directory().join(ARCHIVE);
-        if self.settings.archive.is_some() {
-            let _only_for_the_warning = std::fs::write(path, "");
+        if let Some(hash) = self.archive_hash() {
+            let _only_for_the_warning = std::fs::write(path, hash);
         } else if std::fs::remove_file(path).is_ok() {
             crate::notice::warn(
                 "this node no longer writes its archive, because this process runs it now: give the setting archive \
@@ -422,14 +422,20 @@ impl AttachedCore {
         }
     }
 
-    /// Warns if this process has an archive, and the one that runs the node has none.
+    /// Warns if this process has an archive, and the one that runs the node has none or another one.
     fn check_archive(&self) {
-        if self.settings.archive.is_some() && !self.directory().join(ARCHIVE).exists() {
+        let running = std::fs::read_to_string(self.directory().join(ARCHIVE)).ok();
+        if self.settings.archive.is_some() && running != self.archive_hash() {
             crate::notice::warn(
-                "the setting archive has no effect yet, because the process that runs this node lacks it: restart \
-                that process with the setting",
+                "the setting archive has no effect yet, because the process that runs this node lacks it or has another \
+                one: restart that process with the setting",
             );
         }
+    }
+
+    fn archive_hash(&self) -> Option<String> {
+        let url = self.settings.archive.as_ref()?.trim_end_matches('/');
+        Some(xxhash_rust::xxh3::xxh3_64(url.as_bytes()).to_string())
     }
 
     /// Warns if the last process of the node had a Redis port, and this one has none.

@@ -9,4 +9,5 @@ pub mod lock;
 pub mod machine;
 pub mod net;
 pub mod signal;
+pub mod sigterm;
 mod watchdog;

@@ -15,6 +15,7 @@ pub mod lock;
 pub mod machine;
 pub mod net;
 pub mod signal;
+pub mod sigterm;
 
 use std::io;
 use std::os::windows::ffi::OsStrExt;

@@ -347,6 +347,45 @@ async fn a_key_beyond_the_limits_of_a_put_does_not_stop_a_restore() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn siblings_that_exceed_a_frame_together_are_read_and_backed_up() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut settings = Settings {
+        partitions: 4,
+        ..crate::eventual()
+    };
+    let limits = &mut settings.limits;
+    (limits.frame_bytes, limits.record_bytes, limits.value_bytes) = (1 << 20, 1 << 19, 480 << 10);
+    let options = ClusterOptions {
+        size: 3,
+        n: 3,
+        path: None,
+        settings,
+    };
+    let old = Cluster::start(options).await.unwrap();
+    let bucket = |index| old.node(index).unwrap().default_bucket();
+    let first = bucket(0).put("k", "first").w(3).await.unwrap();
+    old.partition(&[vec![0], vec![1]]).unwrap();
+    for (index, byte) in (0..3).zip(0_u8..) {
+        let put = bucket(index).put("k", vec![byte; 450 << 10]);
+        put.context(first.context()).w(1).await.unwrap();
+    }
+    old.heal();
+    old.settle(crate::TIMEOUT).await.unwrap();
+    let client = old.client().await.unwrap();
+    let entry = client.default_bucket().read("k").r(3).await.unwrap();
+    assert_eq!(entry.siblings().len(), 3);
+    set_resolver(&old.node(0).unwrap(), Resolver::Siblings).await;
+    let backup = back_up(&old, directory.path()).await;
+    old.close().await.unwrap();
+
+    let new = cluster(1, &directory.path().join("new")).await;
+    let node = new.node(0).unwrap();
+    restore(&node, &backup).await.unwrap();
+    assert_eq!(siblings(&node).await.len(), 3);
+    new.close().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_rules_of_the_default_bucket_come_back_with_its_values() {
     let directory = tempfile::tempdir().unwrap();
     let old = cluster(1, &directory.path().join("old")).await;

@@ -195,8 +195,12 @@ async fn with_a_damaged_archive_the_cluster_goes_on_and_reports_the_loss() {
     for key in keys() {
         read(&node, "default", &key).await;
     }
-    // The cluster uploads its data again. Until then, and after the loss of its own writes, a store's wait fails.
-    while let Err(error) = node.store().wait_archived(Some(TIMEOUT)).await {
+    // The cluster uploads its data again. Until then, a wait fails.
+    while let Err(error) = node
+        .store()
+        .wait_archived_since(node.env().unix_ms(), Some(TIMEOUT))
+        .await
+    {
         assert_eq!(error.kind(), ErrorKind::Corruption);
         node.default_bucket().put("later", "value").await.unwrap();
     }

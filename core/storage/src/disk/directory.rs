@@ -86,10 +86,12 @@ impl Directory {
                 ));
             }
         }
-        // An absolute path stays valid if the program changes its working directory.
-        let path = fs::canonicalize(path)
-            .map_err(|error| Error::io(format_args!("data directory {}", context()), error))?;
-        let lock = Lock::take(&path).map_err(|error| lock_error(&path, error))?;
+        let unusable = |error| Error::io(format_args!("data directory {}", context()), error);
+        // An absolute path stays valid if the program changes its working directory. The lock gets one with its symbolic
+        // links, to notice if these are pointed elsewhere.
+        let named = std::path::absolute(path).map_err(unusable)?;
+        let path = fs::canonicalize(path).map_err(unusable)?;
+        let lock = Lock::take(&named).map_err(|error| lock_error(&path, error))?;
         let directory = Self {
             path,
             lock,

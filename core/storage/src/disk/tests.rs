@@ -580,3 +580,22 @@ fn an_engine_whose_directory_is_deleted_refuses_writes() {
     assert!(error.message().contains("was deleted"), "{error}");
     assert!(engine.stats().is_failing);
 }
+
+#[cfg(unix)]
+#[test]
+fn an_engine_whose_link_is_pointed_elsewhere_refuses_writes() {
+    let folder = TempDir::new().unwrap();
+    let link = folder.path().join("data");
+    let point_to = |name: &str| {
+        fs::create_dir(folder.path().join(name)).unwrap();
+        std::os::unix::fs::symlink(name, &link).unwrap();
+    };
+    point_to("old");
+    let engine = open(&link).unwrap();
+    engine.shared.check_directory();
+    put(&engine, 1).unwrap();
+    fs::remove_file(&link).unwrap();
+    point_to("new");
+    engine.shared.check_directory();
+    assert!(put(&engine, 2).is_err());
+}

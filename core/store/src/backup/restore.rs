@@ -88,7 +88,7 @@ impl Restore {
         }
         let head = &self.source.point.head;
         let is_own = head.origin == topology.origin && head.generation <= topology.generation;
-        let taken_ms = head.strong_ms.filter(|_| !is_own);
+        let taken_ms = if is_own { None } else { head.strong_ms };
         let target = self.options.into.as_ref().or(self.options.bucket.as_ref());
         let hash = |name: Option<&String>| {
             name.filter(|name| !name.is_empty())
@@ -259,10 +259,11 @@ impl Restore {
             let head = &self.source.point.head;
             let is_known =
                 head.is_backup() || head.marks.keys().any(|shard| shard.bucket == bucket.id);
-            if bucket.max_bytes.is_some() && !is_known {
-                continue;
-            }
             for (name, jobs) in self.queues(bucket).await? {
+                if bucket.max_bytes.is_some() && !is_known {
+                    reverter.keep_jobs(jobs);
+                    continue;
+                }
                 reverter
                     .empty_queue(&self.store.bucket(&bucket.name), &name, jobs)
                     .await?;

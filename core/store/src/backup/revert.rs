@@ -34,6 +34,7 @@ pub(super) struct Counts {
     kept: u64,
     jobs_added: u64,
     jobs_deleted: u64,
+    jobs_kept: u64,
 }
 
 impl Counts {
@@ -63,6 +64,13 @@ impl fmt::Display for Counts {
                 f,
                 "; {} jobs deleted, {} added",
                 self.jobs_deleted, self.jobs_added
+            )?;
+        }
+        if self.jobs_kept > 0 {
+            write!(
+                f,
+                "; {} jobs kept, because the point has nothing of their cache",
+                self.jobs_kept
             )?;
         }
         Ok(())
@@ -191,6 +199,10 @@ impl<'a> Reverter<'a> {
             };
             place = next.clone();
         }
+    }
+
+    pub(super) fn keep_jobs(&self, jobs: u64) {
+        self.counts.lock().jobs_kept += jobs;
     }
 
     pub(super) fn exists(&self, bucket: &BucketSettings) -> bool {

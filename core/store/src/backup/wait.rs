@@ -11,6 +11,8 @@ use ringkeep_peers::no_cluster;
 
 /// How long `wait_archived` waits by default.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// A language may read the clock in another way, and be this much ahead.
+const CLOCK_SLACK_MS: u64 = 20;
 
 impl Store {
     /// Waits until the archive has all writes that were acknowledged before this call. They then survive the loss of
@@ -18,14 +20,32 @@ impl Store {
     ///
     /// # Errors
     /// `InvalidArgument` if the cluster has no archive, and `Timeout`. `Corruption` if a recovery may have lost a
-    /// write of this store since its last successful wait. Further waits then fail, too, until it writes again.
+    /// write of this store since its last successful wait. From then on, only `wait_archived_since` can succeed.
     #[must_use]
     pub fn wait_archived(&self, timeout: Option<Duration>) -> BoxFuture<'static, Result<()>> {
+        self.wait_archived_since(0, timeout)
+    }
+
+    /// The same, but the loss of a write that was acknowledged before `since_ms` does not count. That is a Unix time by
+    /// the clock of this machine.
+    ///
+    /// # Errors
+    /// The same, and `InvalidArgument` for a time in the future.
+    #[must_use]
+    pub fn wait_archived_since(
+        &self,
+        since_ms: u64,
+        timeout: Option<Duration>,
+    ) -> BoxFuture<'static, Result<()>> {
         let store = self.clone();
         Box::pin(async move {
             let timeout = check_timeout(timeout.unwrap_or(WAIT_TIMEOUT))?;
+            if since_ms > store.env().unix_ms() + CLOCK_SLACK_MS {
+                let text = "since is in the future: pass the time at which the writes began, by the clock of this machine";
+                return Err(Error::invalid(text).during("wait_archived"));
+            }
             let mut obstacle = None;
-            let waiting = wait_archived(&store, &mut obstacle);
+            let waiting = wait_archived(&store, since_ms, &mut obstacle);
             let waited = store.env().deadline(timeout).limit(waiting).await;
             waited.unwrap_or_else(|_| {
                 let advice = obstacle
@@ -39,15 +59,14 @@ impl Store {
 }
 
 /// Asks again if a member is busy or gone, because a later wait includes the same writes. Notes the last reason.
-async fn wait_archived(store: &Store, obstacle: &mut Option<Error>) -> Result<()> {
+async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error>) -> Result<()> {
     let timeline = || store.topology().as_deref().map(Timeline::of);
     let wait = store
         .0
         .unarchived
-        .begin_wait(timeline(), store.env().now())?;
+        .begin_wait(since_ms, timeline(), store.env())?;
     loop {
-        let age = store.env().now().saturating_duration_since(wait.since());
-        let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+        let age_ms = store.env().unix_ms().saturating_sub(wait.since_ms());
         let waited = match store
             .start_task(AdminOperation::WaitArchived { age_ms })
             .await

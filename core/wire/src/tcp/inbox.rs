@@ -128,8 +128,6 @@ struct TcpReceiver<R> {
     reader: R,
     buffers: Buffers,
     decoder: FrameDecoder,
-    /// The frame limit after the hello.
-    frame_bytes_max: usize,
     remote: String,
     env: Env,
     /// For the buffer of a large frame, unless the peer is a member.
@@ -150,7 +148,6 @@ impl<R> fmt::Debug for TcpReceiver<R> {
 pub(super) fn open<R>(
     env: &Env,
     reader: R,
-    frame_bytes_max: u32,
     remote: &str,
     unread: Arc<Latch>,
 ) -> impl FrameReceiver + use<R>
@@ -161,7 +158,6 @@ where
         reader,
         buffers: Buffers::new(),
         decoder: FrameDecoder::new(FIRST_BYTES_MAX),
-        frame_bytes_max: usize::try_from(frame_bytes_max).unwrap_or(usize::MAX),
         remote: remote.to_owned(),
         env: env.clone(),
         charge: None,
@@ -266,7 +262,7 @@ impl<R: AsyncRead + Unpin + Send> FrameReceiver for TcpReceiver<R> {
         Box::pin(async move {
             loop {
                 if let Some(frame) = self.decoder.decode(&mut self.buffers.current)? {
-                    self.decoder.set_frame_bytes_max(self.frame_bytes_max);
+                    self.decoder.set_frame_bytes_max(crate::MERGED_BYTES_MAX);
                     return Ok(Some(frame));
                 }
                 if !self.fill().await? {
@@ -344,7 +340,7 @@ mod tests {
         percent: usize,
     ) -> impl FrameReceiver + use<> {
         let (mut client, server) = duplex(64 << 10);
-        let mut receiver = open(env, server, 16 << 20, "a client", Arc::default());
+        let mut receiver = open(env, server, "a client", Arc::default());
         let mut frame = Vec::new();
         let body = vec![7; 12_000_000].into();
         Outgoing {

@@ -10,16 +10,16 @@ use ringkeep_simulation::journal::{Load, STRONG};
 use crate::archive::{SECOND, keep_disks, kill_all_and_restore, with_three};
 use crate::life::notes;
 
-/// Neither a repetition, a read nor a worker ends the failure. A new write does.
+/// Neither a repetition nor the write and the wait of another caller end the failure.
 async fn expect_lasting_failure(node: &Node, bucket: &str) {
     for _ in 0..3 {
         let error = node.wait_archived(Some(SECOND * 120)).await.unwrap_err();
         assert_eq!(error.kind(), ErrorKind::Corruption, "{error}");
-        node.bucket(bucket).get("late").await.unwrap();
-        node.bucket(STRONG).queue("empty").claim().await.unwrap();
+        node.env().sleep(SECOND).await;
+        let since_ms = node.env().unix_ms();
+        node.bucket(bucket).put("other", "value").await.unwrap();
+        node.wait_archived_since(since_ms, None).await.unwrap();
     }
-    node.bucket(bucket).put("late", "again").await.unwrap();
-    node.wait_archived(None).await.unwrap();
 }
 
 /// Ends the writes of the journal, which uses the same stores.
@@ -73,6 +73,46 @@ fn wait_archived_fails_in_the_next_generation() {
         app.list(0, true);
         app.env.sleep(SECOND * 60).await;
         expect_lasting_failure(&node, STRONG).await;
+    });
+}
+
+#[test]
+fn a_wait_fails_for_its_own_write_after_a_later_one_has_succeeded() {
+    with_three(async |app| {
+        rest(app).await;
+        let node = app.node(0);
+        let since_ms = node.env().unix_ms();
+        node.bucket(STRONG).put("late", "value").await.unwrap();
+        app.lose(&[1, 2]);
+        app.env.sleep(SECOND * 90).await;
+        expect_lasting_failure(&node, STRONG).await;
+        let error = node.wait_archived_since(since_ms, None).await.unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::Corruption, "{error}");
+    });
+}
+
+#[test]
+fn wait_archived_fails_after_a_power_failure() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        rest(app).await;
+        let node = app.node(0);
+        node.bucket(STRONG).put("late", "value").await.unwrap();
+        app.cut_power(1);
+        app.env.sleep(SECOND).await;
+        app.start(1).await;
+        app.ready(1).await;
+        expect_lasting_failure(&node, STRONG).await;
+    });
+}
+
+#[test]
+fn a_close_uploads_megabytes_to_a_distant_bucket() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        rest(app).await;
+        app.slow_down_bucket(0, SECOND * 3_600);
+        app.add_ballast(20 << 20).await;
+        app.slow_down_bucket(0, Duration::from_millis(300));
+        app.node(0).close(Some(SECOND * 25)).await.unwrap();
     });
 }
 

@@ -1,0 +1,18 @@
+//! Windows sends no SIGTERM.
+
+use std::io;
+
+/// Does nothing.
+pub fn replace_default(_work: fn()) -> io::Result<()> {
+    Ok(())
+}
+
+/// Does nothing.
+pub fn follow_handler(_work: fn()) -> io::Result<()> {
+    Ok(())
+}
+
+/// Ends the process with the code with which a Unix shell reports SIGTERM.
+pub fn exit() -> ! {
+    std::process::exit(143)
+}

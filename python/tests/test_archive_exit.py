@@ -1,0 +1,80 @@
+"""Tests that a process archives its last writes however it ends, or else says so with its exit code."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+import ringkeep
+from conftest import TIMEOUT
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs SIGTERM and fork")
+
+PRELUDE = """
+import os, ringkeep, sys, threading, time
+def start():
+    global db
+    db = ringkeep.from_env("data")
+    db.ready()
+    db.cluster.wait_archived()
+def write_and_terminate():
+    db.put("last", "value", timeout=60)
+    os.kill(os.getpid(), 15)
+    time.sleep(600)
+"""
+IN_A_THREAD = """
+thread = threading.Thread(target=start)
+thread.start()
+thread.join()
+write_and_terminate()
+"""
+IN_A_CHILD = """
+start()
+reader, writer = os.pipe()
+if child := os.fork():
+    db.close()
+    os.write(writer, b".")
+    sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
+os.read(reader, 1)
+write_and_terminate()
+"""
+WITHOUT_ITS_ARCHIVE = """
+start()
+os.rename("archive", "moved")
+open("archive", "w").close()
+db.put("last", "value")
+"""
+
+
+def run(directory: Path, main: str, close_ms: int) -> subprocess.CompletedProcess[str]:
+    settings = {"ARCHIVE": (directory / "archive").as_uri(), "PARTITIONS": "4", "TIMEOUTS_CLOSE_MS": str(close_ms)}
+    variables = os.environ | {f"RINGKEEP_{name}": value for name, value in settings.items()}
+    command = [sys.executable, "-c", PRELUDE + main]
+    return subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True, timeout=2 * TIMEOUT)
+
+
+@pytest.mark.parametrize("main", [IN_A_THREAD, IN_A_CHILD], ids=["in_a_thread", "in_a_child"])
+def test_sigterm_archives_a_store_that_the_main_thread_has_not_opened(tmp_path: Path, main: str) -> None:
+    ended = run(tmp_path, main, close_ms=60_000)
+    assert ended.returncode == 143, ended.stderr
+    with ringkeep.open() as db:
+        db.cluster.restore(tmp_path / "archive").wait()
+        assert db.get("last") == b"value"
+
+
+def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path) -> None:
+    ended = run(tmp_path, WITHOUT_ITS_ARCHIVE, close_ms=2_000)
+    assert ended.returncode == 1 and "without archiving" in ended.stderr, ended.stderr
+
+
+def test_since_is_a_past_time(tmp_path: Path) -> None:
+    with ringkeep.open(tmp_path / "data", archive=(tmp_path / "archive").as_uri(), partitions=4) as db:
+        db.ready(TIMEOUT)
+        db.cluster.wait_archived(TIMEOUT, since=time.time())
+        for since in (time.time() * 1000, -1.0, float("nan")):
+            with pytest.raises(ringkeep.errors.InvalidArgument, match="since"):
+                db.cluster.wait_archived(since=since)
