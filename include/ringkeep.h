@@ -794,6 +794,6 @@ int rk_run_program(int argc, char **argv);
 
 /* rk_bytes from memory, and from a string literal without its zero byte. */
 static inline rk_bytes rk_buf(const void *p, size_t n) { rk_bytes b; b.data = p; b.len = n; return b; }
-#define rk_str(lit) rk_buf((lit), sizeof(lit) - 1)
+#define rk_str(lit) rk_buf("" lit, sizeof(lit) - 1)
 
 #endif

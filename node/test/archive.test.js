@@ -84,7 +84,7 @@ test('sigterm_archives_the_store_of_a_worker_thread', onUnix, async (t) => {
   assert.equal(status, 143, stderr)
   const db = await open()
   t.after(() => db.close())
-  await (await db.cluster.restore(archive)).wait()
+  await (await db.cluster.restore(archive)).done()
   assert.equal(String(await db.get('last')), 'value')
 })
 

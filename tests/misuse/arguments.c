@@ -114,7 +114,7 @@ static void ask_the_store(void *user, int level, const char *target, const char 
   (void)level;
   if (strcmp(target, "ringkeep::audit") != 0) return;
   pthread_mutex_lock(&log->lock);
-  log->told += rk_put(log->bucket, rk_str("logged"), rk_str(message), NULL, NULL, NULL) == RK_OK;
+  log->told += rk_put(log->bucket, rk_str("logged"), rk_buf(message, strlen(message)), NULL, NULL, NULL) == RK_OK;
   pthread_mutex_unlock(&log->lock);
 }
 

@@ -15,7 +15,7 @@ use crate::seal::DataKey;
 use crate::segment::SEGMENTS;
 use crate::{Condition, Head, ObjectVersion, Objects, Put, Reader, RunWriter};
 use ringkeep_base::Backoff;
-use ringkeep_base::env::{BoxFuture, Env};
+use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::BucketId;
 use ringkeep_base::settings::Secret;
@@ -47,6 +47,8 @@ pub struct Archive {
     secrets: Arc<Secrets>,
     known: Mutex<Option<StoredHead>>,
     rewinds: AtomicU64,
+    /// The next `Ledger::scrubbed_ms`.
+    pub(crate) scrubbed_ms: AtomicU64,
     /// The result of the probe. Each write of the head holds this lock, so that a process does not race itself.
     conditions: tokio::sync::Mutex<Option<Conditions>>,
 }
@@ -66,6 +68,7 @@ impl Archive {
             secrets: Arc::new(Secrets::new(secret)),
             known: Mutex::new(None),
             rewinds: AtomicU64::new(0),
+            scrubbed_ms: AtomicU64::new(0),
             conditions: tokio::sync::Mutex::new(None),
         })
     }
@@ -78,6 +81,7 @@ impl Archive {
             secrets: Arc::clone(&self.secrets),
             known: Mutex::new(None),
             rewinds: AtomicU64::new(0),
+            scrubbed_ms: AtomicU64::new(0),
             conditions: tokio::sync::Mutex::new(None),
         })
     }
@@ -241,10 +245,9 @@ impl Archive {
         Reader::new(self, head, bucket, after)
     }
 
-    /// Lets small requests time out within this time, so that one of them does not use up a close. Each that does
-    /// extends it.
-    pub fn hurry(&self, limit: Duration) {
-        self.requests.hurry(limit);
+    /// Lets requests time out sooner, so that one of them does not use up a close that ends at this time.
+    pub fn hurry(&self, end: Deadline) {
+        self.requests.hurry(end);
     }
 
     /// Lets each request be repeated for this long, for a caller that would have to begin again.
@@ -281,6 +284,10 @@ impl Archive {
         let mut new = old.clone();
         change(&mut new)?;
         new.follow(old, env.unix_ms(), env.random())?;
+        new.ledger.scrubbed_ms = old
+            .ledger
+            .scrubbed_ms
+            .max(self.scrubbed_ms.load(Ordering::Relaxed));
         Ok(Arc::new(new))
     }
 

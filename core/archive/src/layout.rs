@@ -40,6 +40,7 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     out.number(head.uses_redis);
     out.number(head.is_suspect);
     out.number(head.is_partial);
+    out.number(head.power_failure_ms);
     out.count(head.unfinished_restores.len());
     for backup in &head.unfinished_restores {
         out.number(*backup);
@@ -86,6 +87,7 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         uses_redis: input.flag()?,
         is_suspect: input.flag()?,
         is_partial: input.flag()?,
+        power_failure_ms: input.number()?,
         unfinished_restores: BTreeSet::from_iter(input.list(Decoder::number)?),
         lost: BTreeSet::from_iter(input.list(|input| input.number().map(PartitionId))?),
         topology: input.bytes()?,
@@ -364,6 +366,7 @@ fn run(input: &mut Decoder, key: &DataKey) -> Result<Run> {
 
 fn put_ledger(out: &mut Vec<u8>, ledger: &Ledger) {
     out.number(ledger.clock_ms);
+    out.number(ledger.scrubbed_ms);
     put_list(out, &ledger.tokens, |out, token| out.number(*token));
     out.number(ledger.span);
     put_list(out, &ledger.moments, |out, moment| {
@@ -379,6 +382,7 @@ fn ledger(input: &mut Decoder, key: &DataKey) -> Result<Ledger> {
     Ok(Ledger {
         key: Some(key.clone()),
         clock_ms: input.number()?,
+        scrubbed_ms: input.number()?,
         tokens: input.list(Decoder::number)?,
         span: input.number()?,
         moments: input.list(|input| {

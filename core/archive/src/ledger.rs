@@ -29,6 +29,8 @@ pub struct Ledger {
     pub(crate) key: Option<DataKey>,
     /// The archive's clock. It starts at the Unix time.
     pub(crate) clock_ms: u64,
+    /// The time for which all scrubs together have run.
+    pub(crate) scrubbed_ms: u64,
     /// A random number of each of the last writes, newest first.
     pub(crate) tokens: Vec<u64>,
     /// The counter of the first head after the last copy. Since then, runs and marks were only added.

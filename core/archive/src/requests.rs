@@ -10,7 +10,7 @@ use bytes::Bytes;
 use crate::envelope::HEAD;
 use crate::{Condition, Object, Objects, Put, Spool};
 use ringkeep_base::Backoff;
-use ringkeep_base::env::{BoxFuture, Env};
+use ringkeep_base::env::{BoxFuture, Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::sync::Mutex;
 
@@ -23,6 +23,10 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// The shortest time limit in a hurry.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
+/// A close needs three requests in a row, and two more may get no answer. So none gets a larger share of its time.
+const REQUESTS_MIN: u32 = 5;
+/// After a request without an answer, the next ones get at most this part of the time that is left.
+const REMAINING_PART: u32 = 3;
 /// A transfer gets further time, as if all that run shared a link of this speed, halved for each slowdown.
 const BYTES_PER_MS: u64 = 2_048;
 /// The slowdowns at the start. Only in a hurry are there fewer.
@@ -68,7 +72,8 @@ struct Link {
     /// The time limit of a small request.
     patience: Duration,
     slowdowns: u32,
-    is_hurried: bool,
+    /// The end of a close.
+    hurry: Option<Deadline>,
     /// How long a failing request is repeated beyond its `ATTEMPTS`.
     perseverance: Duration,
     /// The error of the last request that has ended, if that got no answer.
@@ -127,7 +132,7 @@ impl Requests {
             link: Mutex::new(Link {
                 patience: TIMEOUT,
                 slowdowns: SLOWDOWNS_USUAL,
-                is_hurried: false,
+                hurry: None,
                 perseverance: Duration::ZERO,
                 silence: None,
             }),
@@ -137,10 +142,10 @@ impl Requests {
         }
     }
 
-    pub(crate) fn hurry(&self, limit: Duration) {
+    pub(crate) fn hurry(&self, end: Deadline) {
         let mut link = self.link.lock();
-        link.patience = limit.clamp(PATIENCE_MIN, TIMEOUT);
-        link.is_hurried = true;
+        link.patience = (end.remaining() / REQUESTS_MIN).clamp(PATIENCE_MIN, TIMEOUT);
+        link.hurry = Some(end);
         // Further ones may date from an outage.
         link.slowdowns = SLOWDOWNS_USUAL;
     }
@@ -148,7 +153,7 @@ impl Requests {
     /// The size at which a segment should end now.
     pub(crate) fn segment_bytes_max(&self) -> usize {
         let link = self.link.lock();
-        if !link.is_hurried {
+        if link.hurry.is_none() {
             return usize::MAX;
         }
         let bytes = (BYTES_PER_MS * HURRIED_SEGMENT_MS) >> link.slowdowns;
@@ -300,11 +305,15 @@ impl Requests {
             if let Ok(answer) = answer {
                 link.silence = None;
                 // In a hurry, segments must grow also if the latency takes much of that time.
-                let quarters = if link.is_hurried { 3 } else { 1 };
+                let quarters = if link.hurry.is_some() { 3 } else { 1 };
                 let is_quick = is_transfer
                     && answer.is_ok()
                     && waited < link.transfer_time(bytes) * quarters / 4;
-                let least = if link.is_hurried { 0 } else { SLOWDOWNS_USUAL };
+                let least = if link.hurry.is_some() {
+                    0
+                } else {
+                    SLOWDOWNS_USUAL
+                };
                 if is_quick && link.slowdowns > least {
                     link.slowdowns -= 1;
                 }
@@ -323,7 +332,12 @@ impl Requests {
                 };
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + step);
                 // In a hurry, the next attempt gets more time: the server may just be slow.
-                link.patience = TIMEOUT.min(link.patience * 7 / 4);
+                let most = link
+                    .hurry
+                    .map_or(TIMEOUT, |end| end.remaining() / REMAINING_PART);
+                link.patience = most
+                    .clamp(2 * PATIENCE_MIN, TIMEOUT)
+                    .min(link.patience * 7 / 4);
                 let seconds = limit.as_secs();
                 let message = format!("the archive did not answer for {name} within {seconds} s");
                 let error = Error::new(ErrorKind::Timeout, message);

@@ -1,10 +1,11 @@
 //! Finds damaged and missing segments while the cluster still has their data, and takes them out of the head.
 //!
-//! Each segment has a fixed time within the period at which it is read. So the work is spread evenly, and another process
-//! goes on without knowing what was done.
+//! Each segment has a fixed time within the period at which it is read. So the work is spread evenly. That time passes only
+//! while a scrub runs, and is in the head, so that another process goes on from there.
 
 use std::collections::BTreeSet;
-use std::ops::{Bound, RangeBounds};
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -28,7 +29,7 @@ pub struct Scrub {
     /// The segments that are not new.
     seen: BTreeSet<SegmentId>,
     /// The Unix time of the last round.
-    last_ms: u64,
+    last_ms: Option<u64>,
     /// The index of the segment with which the next sample begins.
     next_sampled: usize,
 }
@@ -69,18 +70,19 @@ impl Damage {
 }
 
 impl Scrub {
-    /// The segments to read in a round at this time: the new ones, and those whose time has come.
-    fn due(&self, head: &Head, now_ms: u64, period_ms: u64) -> Vec<Segment> {
+    /// The segments to read in the round for this time: the new ones, and those whose time has come.
+    fn due(&self, head: &Head, time_ms: &Range<u64>, period_ms: u64) -> Vec<Segment> {
         if self.rounds == 0 {
             return Vec::new();
         }
-        let elapsed_ms = now_ms.saturating_sub(self.last_ms);
+        let elapsed_ms = time_ms.end - time_ms.start;
         let mut newer_bytes = 0;
         let mut due = Vec::new();
         for segment in head.runs.iter().rev().flat_map(|run| run.segments.iter()) {
             let is_inherited = self.rounds == 1 && newer_bytes < INHERITED_BYTES;
             newer_bytes += segment.bytes;
-            let since_its_time_ms = (now_ms + segment.id.random % period_ms) % period_ms;
+            let since_its_time_ms =
+                (time_ms.end % period_ms + segment.id.random % period_ms) % period_ms;
             if since_its_time_ms < elapsed_ms || is_inherited || !self.seen.contains(&segment.id) {
                 due.push(*segment);
             }
@@ -117,7 +119,15 @@ impl Archive {
             let period_ms = u64::try_from(period.as_millis())
                 .unwrap_or(u64::MAX / 2)
                 .max(1);
-            let mut due = scrub.due(&head, now_ms, period_ms);
+            let elapsed_ms = scrub
+                .last_ms
+                .map_or(0, |last_ms| now_ms.saturating_sub(last_ms));
+            let start_ms = head
+                .ledger
+                .scrubbed_ms
+                .max(self.scrubbed_ms.load(Ordering::Relaxed));
+            let time_ms = start_ms..start_ms.saturating_add(elapsed_ms);
+            let mut due = scrub.due(&head, &time_ms, period_ms);
             let sample = scrub.sample(&head);
             let mut ends = Vec::new();
             for segment in &sample {
@@ -142,7 +152,8 @@ impl Archive {
             }
             scrub.rounds += 1;
             scrub.seen = head.segments().map(|segment| segment.id).collect();
-            scrub.last_ms = now_ms;
+            scrub.last_ms = Some(now_ms);
+            self.scrubbed_ms.store(time_ms.end, Ordering::Relaxed);
             Ok(())
         })
     }

@@ -7,6 +7,8 @@ use clap::builder::{PathBufValueParser, TypedValueParser};
 use clap::{Args, Parser, Subcommand};
 use ringkeep_base::settings::check_path;
 
+use ringkeep::{Client, Error};
+
 use super::archive::{self, Archive, Moment};
 use super::buckets::Buckets;
 use super::duration;
@@ -144,6 +146,23 @@ impl Command {
 }
 
 impl RingCommand {
+    /// Connects for this command. If it repeats another one, that may have been applied, whatever happens now.
+    pub(super) async fn connect(&self, options: &ClientOptions) -> Result<Client, Error> {
+        let request = match self {
+            Self::Put(Put { repeat, .. })
+            | Self::Delete(Delete { repeat, .. })
+            | Self::Incr(Incr { repeat, .. })
+            | Self::Append(Append { repeat, .. }) => repeat.retry.clone(),
+            _ => None,
+        };
+        let repeated = |error: Error| {
+            error
+                .maybe_applied_if(request.is_some())
+                .with_request(request)
+        };
+        super::connect(options).await.map_err(repeated)
+    }
+
     pub(super) fn client(&self) -> &ClientOptions {
         match self {
             Self::Get(Get { client, .. })

@@ -63,7 +63,7 @@ pub(super) struct Repeat {
     /// Repeat the command that failed with this request, without applying it twice. The other arguments must
     /// be the same, except --timeout.
     #[arg(long, value_name = "REQUEST", help_heading = STRONG)]
-    retry: Option<String>,
+    pub(super) retry: Option<String>,
 }
 
 #[derive(Args, Debug)]

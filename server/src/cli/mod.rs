@@ -79,7 +79,7 @@ fn carry_out(command: Command) -> Outcome {
                 }
                 let client = match &command {
                     RingCommand::Leave(Leave { path: Some(path), .. }) => tasks::node_in(path)?,
-                    _ => connect(options).await?,
+                    _ => command.connect(options).await?,
                 };
                 let out = Output::new(options.json);
                 let handles_interrupt = match &command {

@@ -80,6 +80,7 @@ impl Failure {
                     let error = json!({
                         "error": code,
                         "message": message,
+                        "retryable": error.retryable(),
                         "maybe_applied": maybe_applied,
                         "request": error.request(),
                     });

@@ -22,6 +22,8 @@ use super::outcome::{Failure, Outcome};
 use super::output::{Output, complain};
 use super::settings::gather;
 
+/// A signal to a process group may arrive again within this time, because a wrapper forwards it.
+const ECHO_TIME: Duration = Duration::from_secs(1);
 /// Interval between progress messages during shutdown.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum time for closing the node, even if the gateway has used up the whole time limit.
@@ -243,12 +245,17 @@ async fn stop(
             .await
     };
     let mut stopped = std::pin::pin!(stopped);
+    let echoes = node.env().deadline(ECHO_TIME);
     loop {
         tokio::select! {
             biased;
             () = signals.received() => {
-                log.say("stopped", "stopped at once after a second signal", json!({}));
-                return Ok(());
+                if echoes.passed() {
+                    log.say("stopped", "stopped at once after a second signal", json!({}));
+                    let text = "this node has not finished its close, and may have the only copy of its last writes: \
+                        keep its directory";
+                    return Err(Error::new(ErrorKind::Canceled, text).into());
+                }
             }
             closed = &mut stopped => {
                 closed?;

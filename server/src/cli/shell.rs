@@ -161,7 +161,7 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     let client = if same {
         client.clone()
     } else {
-        connect(&own).await?
+        command.connect(&own).await?
     };
     ask(client, out, command).await?;
     Ok(false)

@@ -654,12 +654,14 @@ fn a_node_that_is_asked_twice_ends_at_once() {
     let (mut node, other, put) = with_a_write_under_way();
     signal(&node, "-TERM");
     node.wait_for("stopping");
+    // This one comes after a second.
+    node.wait_for("stopping");
     signal(&node, "-TERM");
     assert_eq!(
         node.wait_for("stopped")["detail"],
         "stopped at once after a second signal"
     );
-    assert_eq!(node.exit_code(), Some(0));
+    assert_eq!(node.exit_code(), Some(3));
     let put = Ran::from(put.wait_with_output().unwrap());
     signal(&other, "-CONT");
     assert_ne!(

@@ -2,7 +2,7 @@
 //! It turns each error status into a `Failure`, because `object_store` reports a missing bucket like a missing key.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -15,6 +15,7 @@ use object_store::client::{
 
 use super::failure::{Answer, Cause, Failure};
 use ringkeep_base::env::Env;
+use ringkeep_base::sync::Mutex;
 
 /// Twice a segment with the largest value.
 const BODY_BYTES_MAX: usize = 512 << 20;
@@ -23,9 +24,9 @@ const RESERVED_BYTES_MAX: usize = 16 << 20;
 /// The code of an error is in its first bytes.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Connector {
-    inner: SpawnedReqwestConnector,
+    inner: Arc<SpawnedReqwestConnector>,
     received: Arc<AtomicU64>,
 }
 
@@ -33,25 +34,53 @@ impl Connector {
     /// Its clients add the bytes of the parts that they download to `received`, as these arrive.
     pub(super) fn new(env: &Env, received: &Arc<AtomicU64>) -> Self {
         Self {
-            inner: SpawnedReqwestConnector::new(env.handle().clone()),
+            inner: Arc::new(SpawnedReqwestConnector::new(env.handle().clone())),
             received: Arc::clone(received),
         }
+    }
+
+    fn open_pool(&self, options: &ClientOptions) -> object_store::Result<Arc<Pool>> {
+        Ok(Arc::new(Pool {
+            client: self.inner.connect(options)?,
+            is_suspect: AtomicBool::new(false),
+        }))
     }
 }
 
 impl HttpConnector for Connector {
     fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
         Ok(HttpClient::new(Client {
-            inner: self.inner.connect(options)?,
-            received: Arc::clone(&self.received),
+            pool: Mutex::new(self.open_pool(options)?),
+            connector: self.clone(),
+            options: options.clone(),
         }))
+    }
+}
+
+/// A client with its idle connections.
+#[derive(Debug)]
+struct Pool {
+    client: HttpClient,
+    /// Whether a request was given up before its answer began.
+    is_suspect: AtomicBool,
+}
+
+/// Makes a pool suspect, unless that is taken out.
+struct Pending<'a>(Option<&'a Pool>);
+
+impl Drop for Pending<'_> {
+    fn drop(&mut self) {
+        if let Some(pool) = self.0 {
+            pool.is_suspect.store(true, Ordering::Relaxed);
+        }
     }
 }
 
 #[derive(Debug)]
 struct Client {
-    inner: HttpClient,
-    received: Arc<AtomicU64>,
+    pool: Mutex<Arc<Pool>>,
+    connector: Connector,
+    options: ClientOptions,
 }
 
 #[async_trait]
@@ -78,12 +107,23 @@ impl HttpService for Client {
 }
 
 impl Client {
+    /// After a request without an answer, this is a new pool: a NAT may have forgotten all idle connections.
+    fn pool(&self) -> Arc<Pool> {
+        let mut pool = self.pool.lock();
+        if pool.is_suspect.load(Ordering::Relaxed)
+            && let Ok(new) = self.connector.open_pool(&self.options)
+        {
+            *pool = new;
+        }
+        Arc::clone(&pool)
+    }
+
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, Cause> {
-        let response = self
-            .inner
-            .execute(request)
-            .await
-            .map_err(Cause::Transport)?;
+        let pool = self.pool();
+        let mut pending = Pending(Some(&pool));
+        let response = pool.client.execute(request).await;
+        pending.0.take();
+        let response = response.map_err(Cause::Transport)?;
         let (head, body) = response.into_parts();
         let header = |name: &str| head.headers.get(name)?.to_str().ok();
         if !head.status.is_success() {
@@ -95,7 +135,7 @@ impl Client {
         if length.is_some_and(|length| length > BODY_BYTES_MAX) {
             return Err(Cause::WrongLength);
         }
-        let received = (head.status == 206).then_some(&*self.received);
+        let received = (head.status == 206).then_some(&*self.connector.received);
         let body = read(body, length.unwrap_or(0), BODY_BYTES_MAX, received).await?;
         // A body ends early and without an error if the runtime ends.
         if body.len() > BODY_BYTES_MAX || length.is_some_and(|length| length != body.len()) {

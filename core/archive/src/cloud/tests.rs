@@ -377,3 +377,39 @@ async fn a_machine_without_a_role_does_not_see_an_empty_archive() {
         assert!(error.message().contains("answered 404"), "{error}");
     }
 }
+
+/// Answers the first request of each connection, and no further one.
+async fn forgetting_server() -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    env().spawn(async move {
+        let mut forgotten = Vec::new();
+        loop {
+            let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+            let mut request = String::new();
+            while !request.ends_with("\r\n\r\n")
+                && stream.read_line(&mut request).await.unwrap() > 0
+            {}
+            let answer = "HTTP/1.1 200 OK\r\ncontent-length: 0\r\netag: \"1\"\r\n\r\n";
+            let _client_has_gone = stream.write_all(answer.as_bytes()).await;
+            forgotten.push(stream);
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_request_without_an_answer_retires_all_idle_connections() {
+    let url = format!(
+        "s3://bucket/app?endpoint=http://{}",
+        forgetting_server().await
+    );
+    let cloud = open_with(&url, &KEYS).unwrap();
+    let put = || cloud.put("name", Bytes::new(), Condition::Absent);
+    let within = |seconds| env().deadline(std::time::Duration::from_secs(seconds));
+    let _some_may_hang = within(5)
+        .limit(futures_util::future::join_all([put(), put(), put(), put()]))
+        .await;
+    while within(1).limit(put()).await.is_ok() {}
+    within(120).limit(put()).await.unwrap().unwrap();
+}

@@ -261,9 +261,14 @@ async fn a_server_that_wants_entity_tags_without_quotes_works() {
 
 #[tokio::test(start_paused = true)]
 async fn a_request_that_was_too_slow_gets_more_time() {
-    for (patience, delay) in [(1, 4), (10, 7)] {
+    for (close, delay) in [(25, 3), (500, 7)] {
         let fixture = Fixture::new(1).await;
-        fixture.archive.hurry(Duration::from_secs(patience));
+        let end = fixture
+            .archive
+            .requests
+            .env
+            .deadline(Duration::from_secs(close));
+        fixture.archive.hurry(end);
         // For each direction.
         fixture.objects.set_delay(Duration::from_secs(delay));
         fixture.archive.read_head().await.unwrap();

@@ -165,6 +165,9 @@ impl Archiver {
         let heir = writer.clone();
         core.env
             .spawn(async move { drop(heir.inherit_watermark().await) });
+        let returned = writer.clone();
+        core.env
+            .spawn(async move { returned.record_power_failure().await });
         // This takes many requests, for which an objection has no time.
         let archive = Arc::clone(&writer.archive);
         core.env

@@ -23,9 +23,9 @@ pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(5);
 const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 /// For this long, refused credentials may be a token that is just being renewed.
 const RENEWAL_TIME: Duration = Duration::from_secs(60);
-/// A close needs three requests in a row, and two more may get no answer. So none gets a larger share of its time.
-const REQUESTS_MIN: u32 = 5;
-/// The archiver spends at most one part in this many of its close on reading the newest segments.
+/// For this long, any other error may be a passing fault of the server, such as a bucket that it does not find.
+const DOUBT_TIME: Duration = Duration::from_secs(4);
+/// A member spends at most one part in this many of its close on reading the newest segments.
 const CHECK_PART: u32 = 20;
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
 const MERGED_BYTES: u64 = 64 << 20;
@@ -50,10 +50,10 @@ impl NodeCore {
             return Ok(());
         }
         let mismatch = self.archive_status.mismatch();
-        writer.archive.hurry(deadline.remaining() / REQUESTS_MIN);
+        writer.archive.hurry(deadline);
         let mut defect = self.archive_status.damage();
-        if defect.is_none() && self.archive_status.heard.get().from == self.topology.number() {
-            // Nobody may read the archive again before it is the only copy.
+        if defect.is_none() {
+            // Nobody may read the archive again before it is the only copy. Once a member has closed, nobody can heal it.
             let brief = self.env.deadline(deadline.remaining() / CHECK_PART);
             let checked = brief.limit(writer.archive.check_newest()).await;
             defect = checked.ok().and_then(Result::err).filter(is_damage);
@@ -180,8 +180,11 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     // With other members, the head that this one has read last may lack their uploads, and nobody would repeat these.
     let is_alone = writer.topology()?.members.len() == 1;
     let may_pass = |error: &Error| {
-        let is_renewed = error.kind() == ErrorKind::Unauthorized && deadline.age() < RENEWAL_TIME;
-        is_renewed || !is_permanent(error)
+        let patience = match error.kind() {
+            ErrorKind::Unauthorized => RENEWAL_TIME,
+            _ => DOUBT_TIME,
+        };
+        deadline.age() < patience || !is_permanent(error)
     };
     loop {
         match deadline.limit(Box::pin(attempt(writer))).await {

@@ -76,7 +76,7 @@ impl NodeCore {
                 let unix_ms = if ask.raises {
                     self.raise_watermark(ask.created_ms).await?
                 } else {
-                    self.watermark(ask.created_ms)?
+                    self.reported_watermark(ask.created_ms)?
                 };
                 Ok(Kind::Watermark(Watermark { unix_ms }))
             }

@@ -89,8 +89,8 @@ impl NodeCore {
                 quoted(name)
             )
         } else if !head.is_complete() {
-            "its cluster has ended before all data was uploaded: start that cluster with its disks. To go on without \
-             the data, use another prefix"
+            "its cluster has ended before all data was uploaded: start that cluster with its disks. Otherwise use \
+             another prefix, and try \"ringkeep restore\", which loads the last complete point"
                 .to_owned()
         } else if head.partitions != partitions {
             format!(

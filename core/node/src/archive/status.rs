@@ -1,7 +1,7 @@
 //! A member's view of the archive: the last news of the archiver. The status, the metrics and the readiness
 //! of a new cluster come from it.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -76,6 +76,8 @@ pub(crate) struct ArchiveStatus {
     pub(super) demands: Watched<u64>,
     /// The watermarks that this node has last raised, for the head.
     pub(super) watermarks: Mutex<Watermarks>,
+    /// When this process has found that its node had lost power.
+    pub(super) power_returned: OnceLock<Instant>,
     /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
     refusal: Mutex<Option<Refusal>>,
 }
@@ -114,6 +116,7 @@ impl ArchiveStatus {
             load: Mutex::default(),
             demands: Watched::new(0),
             watermarks: Mutex::default(),
+            power_returned: OnceLock::new(),
             refusal: Mutex::default(),
         })
     }

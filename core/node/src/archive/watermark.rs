@@ -65,11 +65,45 @@ impl NodeCore {
     /// Adds to a batch that this node returns from a power failure now.
     pub(crate) fn note_power_failure(&self, batch: &mut Batch) {
         if self.settings.archive.is_some() {
+            self.archive_status
+                .power_returned
+                .get_or_init(|| self.env.now());
             batch.put(
                 key(POWER_FAILURE),
                 Bytes::copy_from_slice(&self.env.unix_ms().to_be_bytes()),
             );
         }
+    }
+
+    /// The answer to `AskWatermark`.
+    pub(super) fn reported_watermark(&self, created_ms: u64) -> Result<u64> {
+        if created_ms != POWER_FAILURE {
+            return self.watermark(created_ms);
+        }
+        let head = self
+            .archive_status
+            .archive()
+            .and_then(|archive| archive.known_head());
+        Ok(self.power_failure_ms(head.map_or(0, |head| head.power_failure_ms)))
+    }
+
+    /// When this node has last returned from a power failure, or the time of a head if that is later. 0 for never. A clock
+    /// is often wrong just after a boot, so the present one counts.
+    pub(super) fn power_failure_ms(&self, recorded_ms: u64) -> u64 {
+        let now_ms = self.env.unix_ms();
+        let age = self
+            .archive_status
+            .power_returned
+            .get()
+            .map(|at| self.env.now().saturating_duration_since(*at));
+        let age_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
+        let corrected_ms = age_ms.map_or(0, |age_ms| now_ms.saturating_sub(age_ms));
+        let stored_ms = self.watermark(POWER_FAILURE).unwrap_or(0);
+        let times = [recorded_ms, stored_ms, corrected_ms].into_iter();
+        times
+            .filter(|time_ms| *time_ms <= now_ms)
+            .max()
+            .unwrap_or(0)
     }
 
     /// Returns the new watermark once a power failure cannot take it back.
@@ -131,6 +165,25 @@ impl HeadWriter {
             core.engine.apply(batch)?;
         }
         Ok(())
+    }
+
+    /// Writes the head if that lacks the last power failure of this member, which may be replaced before a caller asks.
+    pub(super) async fn record_power_failure(&self) {
+        let own_ms = self.core.power_failure_ms(0);
+        let record = async || {
+            let head = self.archive.read_head().await?;
+            if head.is_some_and(|head| head.power_failure_ms < own_ms) {
+                self.resume().await?;
+            }
+            Ok::<_, Error>(())
+        };
+        while own_ms > 0
+            && record()
+                .await
+                .is_err_and(|error| error.kind() != ErrorKind::InvalidArgument)
+        {
+            self.core.env.sleep(self.interval()).await;
+        }
     }
 
     /// Whether this node is a newcomer whose data comes from directories that are older than all those of a head.

@@ -413,7 +413,8 @@ impl AttachedCore {
     fn note_archive(&self) {
         let path = self.directory().join(ARCHIVE);
         if let Some(hash) = self.archive_hash() {
-            let _only_for_the_warning = std::fs::write(path, hash);
+            let _only_for_the_warning = std::fs::write(&path, hash);
+            ringkeep_platform::files::inherit_owner(&path);
         } else if std::fs::remove_file(path).is_ok() {
             crate::notice::warn(
                 "this node no longer writes its archive, because this process runs it now: give the setting archive \

@@ -356,9 +356,8 @@ impl ProblemMonitor {
         }
         if !topology.restoring.is_empty() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \
-                interrupted, run \"ringkeep restore\" again for the same or more keys, with --replace. To \
-                give it up, \
-                run \"ringkeep repair\"";
+                interrupted, run \"ringkeep restore\" again with the same bucket and prefix, and with --replace. \
+                To give it up, run \"ringkeep repair\"";
             found.insert(ProblemKind::RestoreUnfinished, text.to_owned());
         }
     }

@@ -453,6 +453,25 @@ impl Log {
         Ok(())
     }
 
+    /// Whether somebody else has deleted the segment that is being written.
+    pub(super) fn is_deleted(&self) -> bool {
+        let current = || {
+            Some(
+                self.writer
+                    .lock()
+                    .current
+                    .as_ref()?
+                    .segment
+                    .path(&self.directory),
+            )
+        };
+        let Some(path) = current() else {
+            return false;
+        };
+        // The segment may have been released since.
+        matches!(path.try_exists(), Ok(false)) && current() == Some(path)
+    }
+
     /// Refuses all further writes.
     pub(super) fn fail(&self, error: &Error) {
         self.waiting.lock().failed = Some(error.clone());

@@ -599,3 +599,14 @@ fn an_engine_whose_link_is_pointed_elsewhere_refuses_writes() {
     engine.shared.check_directory();
     assert!(put(&engine, 2).is_err());
 }
+
+#[cfg(unix)]
+#[test]
+fn an_engine_whose_log_is_deleted_refuses_writes() {
+    let folder = TempDir::new().unwrap();
+    let engine = open(folder.path()).unwrap();
+    put(&engine, 1).unwrap();
+    fs::remove_dir_all(folder.path().join(super::directory::LOG)).unwrap();
+    engine.shared.check_directory();
+    assert!(put(&engine, 2).is_err());
+}

@@ -1,6 +1,7 @@
 //! The steps of a restore: it checks all selected data, creates the buckets, deletes the keys that the point lacks, and
 //! writes the others. Each step reads the source again, but only the first one downloads it.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -89,16 +90,7 @@ impl Restore {
         let head = &self.source.point.head;
         let is_own = head.origin == topology.origin && head.generation <= topology.generation;
         let taken_ms = if is_own { None } else { head.strong_ms };
-        let target = self.options.into.as_ref().or(self.options.bucket.as_ref());
-        let hash = |name: Option<&String>| {
-            name.filter(|name| !name.is_empty())
-                .map(|name| xxh3_64(name.as_bytes()))
-        };
-        let id = RestoreId::new(
-            hash(target),
-            hash(self.options.prefix.as_ref()),
-            store.env().random(),
-        );
+        let id = self.new_id(&topology);
         let permit = Permit::begin(store, &topology, id, taken_ms).await?;
         let restored = async {
             // The member that was asked may have missed the creation of a bucket. It knows all now.
@@ -113,6 +105,28 @@ impl Restore {
             permit.end().await
         };
         restored.await.map_err(|error| error.maybe_applied_if(true))
+    }
+
+    /// An id finishes the interrupted restores whose keys it covers.
+    fn new_id(&self, topology: &Topology) -> RestoreId {
+        let hash = |name: Option<&String>| {
+            name.filter(|name| !name.is_empty())
+                .map(|name| xxh3_64(name.as_bytes()))
+        };
+        let target = hash(self.options.into.as_ref().or(self.options.bucket.as_ref()));
+        let mut part = hash(self.options.prefix.as_ref());
+        let names = BTreeSet::from_iter(
+            self.source
+                .buckets
+                .iter()
+                .map(|bucket| bucket.name.as_str()),
+        );
+        let mut present = topology.buckets.values();
+        if target.is_none() && present.any(|bucket| !names.contains(bucket.name.as_str())) {
+            // It leaves some buckets alone, so it covers only a restore of the same ones.
+            part = Some(xxh3_64(Vec::from_iter(names).join("\n").as_bytes()));
+        }
+        RestoreId::new(target, part, self.store.env().random())
     }
 
     /// Checks that the cluster can take the buckets. Returns its topology.

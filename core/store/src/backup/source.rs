@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::Store;
 use crate::entry::Value;
@@ -184,12 +185,12 @@ pub(super) fn decode(
                 )));
             }
         };
-        for (number, value) in (1..).zip(take_excess(&mut values, record_bytes_max)) {
+        for value in take_excess(&mut values, record_bytes_max) {
             if settings.resolver == Resolver::Siblings {
                 items.push(Item {
                     shard: item.shard,
                     bucket,
-                    key: key_of_excess(&settings.name, &item.key, number),
+                    key: key_of_excess(&settings.name, &item.key, &value),
                     values: vec![value],
                 });
             }
@@ -221,9 +222,11 @@ fn take_excess(values: &mut Vec<Value>, bytes_max: usize) -> Vec<Value> {
         .collect()
 }
 
-fn key_of_excess(bucket: &str, key: &Bytes, number: u32) -> Bytes {
+/// The name has a hash of the key and the value, so that it replaces no other value.
+fn key_of_excess(bucket: &str, key: &Bytes, value: &Value) -> Bytes {
+    let hash = xxh3_64_with_seed(&value.bytes, xxh3_64(key));
     let start = key.slice(..key.len().min(inner::NAME_BYTES_MAX));
-    let own = Bytes::from([&start[..], format!("#sibling-{number}").as_bytes()].concat());
+    let own = Bytes::from([&start[..], format!("#sibling-{hash:016x}").as_bytes()].concat());
     tracing::warn!(
         bucket,
         "the siblings of a key exceed limits.record_bytes, so one of them is restored as {own:?}"
@@ -349,8 +352,12 @@ mod tests {
 
     #[test]
     fn siblings_beyond_the_size_of_a_record_get_keys_of_their_own_unless_they_are_hidden() {
+        let excess = format!(
+            "k#sibling-{:016x} a",
+            xxh3_64_with_seed(b"a", xxh3_64(b"k"))
+        );
         for (resolver, expected) in [
-            (Resolver::Siblings, &["k#sibling-1 a", "k b", "k c"][..]),
+            (Resolver::Siblings, &[excess.as_str(), "k b", "k c"][..]),
             (Resolver::Lww, &["k b", "k c"]),
         ] {
             let buckets = [bucket(0, Kind::Eventual, resolver)];

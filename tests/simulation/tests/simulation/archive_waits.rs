@@ -106,6 +106,26 @@ fn wait_archived_fails_after_a_power_failure() {
 }
 
 #[test]
+fn wait_archived_fails_after_a_power_failure_of_a_member_that_has_left_since() {
+    Deployment::run_archived(
+        1,
+        4,
+        |_| {},
+        async |app| {
+            rest(app).await;
+            let node = app.node(0);
+            node.bucket(STRONG).put("late", "value").await.unwrap();
+            app.cut_power(3);
+            app.env.sleep(SECOND).await;
+            app.start(3).await;
+            app.ready(3).await;
+            app.stop(&[3]).await;
+            expect_lasting_failure(&node, STRONG).await;
+        },
+    );
+}
+
+#[test]
 fn a_close_uploads_megabytes_to_a_distant_bucket() {
     Deployment::run_archived(1, 1, keep_disks, async |app| {
         rest(app).await;
@@ -210,6 +230,22 @@ fn a_close_of_five_seconds_outlasts_two_requests_without_an_answer() {
             app.slow_down_bucket(0, Duration::ZERO);
         };
         let (closed, ()) = tokio::join!(biased; node.close(Some(SECOND * 5)), mend);
+        closed.unwrap();
+    });
+}
+
+#[test]
+fn a_close_uses_its_last_seconds_after_a_long_silence() {
+    Deployment::run_archived(1, 1, keep_disks, async |app| {
+        rest(app).await;
+        let node = app.node(0);
+        node.bucket(STRONG).put("last", "value").await.unwrap();
+        app.slow_down_bucket(0, SECOND * 3_600);
+        let mend = async {
+            app.env.sleep(SECOND * 18).await;
+            app.slow_down_bucket(0, Duration::ZERO);
+        };
+        let (closed, ()) = tokio::join!(biased; node.close(Some(SECOND * 25)), mend);
         closed.unwrap();
     });
 }
