@@ -2,6 +2,7 @@
 //! An object is absent only if the server says so with its error code. A missing bucket is an error.
 
 mod address;
+mod credentials;
 mod failure;
 mod http;
 #[cfg(test)]

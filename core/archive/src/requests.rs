@@ -1,6 +1,7 @@
 //! Requests to object storage with time limits, a few repetitions, and counters.
 
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -39,6 +40,11 @@ const HURRIED_SEGMENT_MS: u64 = 2_000;
 const OBJECT_BYTES: u64 = 128 << 10;
 /// A listing is a request for each thousand names, and a week of history has over a hundred thousand.
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
+
+tokio::task_local! {
+    /// Whether a part of the answer to the present request has arrived since the last look.
+    pub(crate) static HAS_MOVED: Arc<AtomicBool>;
+}
 
 /// The requests of an `Archive` so far.
 #[derive(Clone, Copy, Default, Debug)]
@@ -276,7 +282,7 @@ impl Requests {
         &self,
         name: &str,
         size: Size,
-        mut request: BoxFuture<'_, Result<T>>,
+        request: BoxFuture<'_, Result<T>>,
     ) -> Result<T> {
         let bytes = match size {
             Size::Small(bytes) | Size::Transfer(bytes) => bytes,
@@ -291,12 +297,13 @@ impl Requests {
         let began = self.env.now();
         let mut moved = began;
         let mut received = self.objects.received_bytes();
+        let has_moved = Arc::<AtomicBool>::default();
+        let mut request = pin!(HAS_MOVED.scope(Arc::clone(&has_moved), request));
         loop {
             let answer = self.env.deadline(LOOK_INTERVAL).limit(&mut request).await;
             // A transfer that hangs beside others times out once those have ended.
-            if is_transfer
-                && std::mem::replace(&mut received, self.objects.received_bytes()) != received
-            {
+            let before = std::mem::replace(&mut received, self.objects.received_bytes());
+            if has_moved.swap(false, Ordering::Relaxed) || is_transfer && received != before {
                 moved = self.env.now();
             }
             let waited = self.env.now().saturating_duration_since(began);

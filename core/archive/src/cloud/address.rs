@@ -15,6 +15,7 @@ use object_store::{
 };
 use url::Url;
 
+use super::credentials::lasting;
 use super::failure::shorten;
 use super::http::Connector;
 use ringkeep_base::error::{Error, Result};
@@ -235,11 +236,36 @@ impl Address {
             Error::invalid(format!("cannot open {self}: {reason}"))
         };
         Ok(match self.service {
-            Service::S3 => Box::new(self.s3(variables, connector)?.build().map_err(failed)?),
-            Service::Google => {
-                Box::new(self.google(variables, connector)?.build().map_err(failed)?)
+            Service::S3 => {
+                let builder = self.s3(variables, connector)?;
+                let credentials = lasting(builder.clone().build().map_err(failed)?.credentials());
+                Box::new(
+                    builder
+                        .with_credentials(credentials)
+                        .build()
+                        .map_err(failed)?,
+                )
             }
-            Service::Azure => Box::new(self.azure(variables, connector)?.build().map_err(failed)?),
+            Service::Google => {
+                let builder = self.google(variables, connector)?;
+                let credentials = lasting(builder.clone().build().map_err(failed)?.credentials());
+                Box::new(
+                    builder
+                        .with_credentials(credentials)
+                        .build()
+                        .map_err(failed)?,
+                )
+            }
+            Service::Azure => {
+                let builder = self.azure(variables, connector)?;
+                let credentials = lasting(builder.clone().build().map_err(failed)?.credentials());
+                Box::new(
+                    builder
+                        .with_credentials(credentials)
+                        .build()
+                        .map_err(failed)?,
+                )
+            }
         })
     }
 

@@ -14,6 +14,7 @@ use object_store::client::{
 };
 
 use super::failure::{Answer, Cause, Failure};
+use crate::requests::HAS_MOVED;
 use ringkeep_base::env::Env;
 use ringkeep_base::sync::Mutex;
 
@@ -162,6 +163,8 @@ async fn read(
         && let Some(chunk) = chunks.try_next().await.map_err(Cause::Transport)?
     {
         bytes.extend_from_slice(&chunk);
+        let _has_no_limit =
+            HAS_MOVED.try_with(|has_moved| has_moved.store(true, Ordering::Relaxed));
         if let Some(received) = received {
             received.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }
