@@ -303,7 +303,10 @@ impl Requests {
             let answer = self.env.deadline(LOOK_INTERVAL).limit(&mut request).await;
             // A transfer that hangs beside others times out once those have ended.
             let before = std::mem::replace(&mut received, self.objects.received_bytes());
-            if has_moved.swap(false, Ordering::Relaxed) || is_transfer && received != before {
+            // In a hurry, another attempt is better than an answer that crawls.
+            let may_crawl = self.link.lock().hurry.is_none();
+            let is_arriving = may_crawl && has_moved.swap(false, Ordering::Relaxed);
+            if is_arriving || is_transfer && received != before {
                 moved = self.env.now();
             }
             let waited = self.env.now().saturating_duration_since(began);

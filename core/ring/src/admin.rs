@@ -121,6 +121,18 @@ impl RestoreId {
         )
     }
 
+    /// Whether another restore has stopped this one.
+    #[must_use]
+    pub fn is_stopped(self) -> bool {
+        self.0 & Self::RUN == 0
+    }
+
+    /// Whether it is limited to the bucket with this hash.
+    #[must_use]
+    pub fn is_of_bucket(self, hash: u64) -> bool {
+        self.0 & Self::BUCKET == Self::new(Some(hash), None, 0).0 & Self::BUCKET
+    }
+
     /// The state of an earlier restore once this one begins. `None` if this one writes all its keys. Otherwise it stays
     /// unfinished, but must stop if both write the same bucket.
     pub(crate) fn follow(self, earlier: Self) -> Option<Self> {

@@ -2,6 +2,8 @@
 //! A recovery begins another history, which may lack them. A store cannot tell its callers apart, so nothing that one of
 //! them does ends the doubt about a write. A caller can only say when its own writes began.
 
+use tokio::time::Instant;
+
 use ringkeep_base::env::Env;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch};
@@ -43,8 +45,8 @@ pub(crate) fn changes_data<'a>(mut calls: impl Iterator<Item = &'a Call>) -> boo
 struct Writes {
     /// It never starts again, so that a wait cannot take later writes for its own.
     count: u64,
-    /// The last reading of the clock, which may step back.
-    clock_ms: u64,
+    /// A reading of the wall clock, and when it was taken.
+    reading: Option<(u64, Instant)>,
     /// The time of the first write that no wait has confirmed.
     unconfirmed_ms: Option<u64>,
     /// The timeline and the time of the last write.
@@ -54,9 +56,16 @@ struct Writes {
 }
 
 impl Writes {
+    /// Follows the wall clock, but goes on at the same pace if that steps back.
     fn read_clock(&mut self, env: &Env) -> u64 {
-        self.clock_ms = self.clock_ms.max(env.unix_ms());
-        self.clock_ms
+        let (wall_ms, now) = (env.unix_ms(), env.now());
+        let (read_ms, read_at) = *self.reading.get_or_insert((wall_ms, now));
+        let elapsed = now.saturating_duration_since(read_at);
+        let paced_ms = read_ms.saturating_add(elapsed.as_millis().try_into().unwrap_or(u64::MAX));
+        if wall_ms > paced_ms {
+            self.reading = Some((wall_ms, now));
+        }
+        wall_ms.max(paced_ms)
     }
 
     /// Doubts the writes so far, unless they belong to this timeline.
@@ -91,7 +100,7 @@ pub(crate) struct Wait {
 
 impl Wait {
     /// The time from which a power failure may have lost one of its writes.
-    pub(crate) fn since_ms(&self) -> u64 {
+    fn since_ms(&self) -> u64 {
         self.first_ms.unwrap_or(self.began_ms)
     }
 }
@@ -126,6 +135,14 @@ impl Unarchived {
         };
         writes.check_undoubted(&wait)?;
         Ok(wait)
+    }
+
+    /// The age of the first write of a wait, in milliseconds.
+    pub(crate) fn age_ms(&self, wait: &Wait, env: &Env) -> u64 {
+        self.0
+            .lock()
+            .read_clock(env)
+            .saturating_sub(wait.since_ms())
     }
 
     /// Ends a wait, because the archive has all writes that this timeline had at its start.

@@ -41,7 +41,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
 /// How often the watermarks rise. A disk image that is less behind the archive may go unnoticed.
-const WATERMARK_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const WATERMARK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The longest time for which the archiver leaves the head unwritten.
 fn heartbeat_ms(settings: &Settings) -> u64 {

@@ -25,6 +25,8 @@ const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 const RENEWAL_TIME: Duration = Duration::from_secs(60);
 /// For this long, any other error may be a passing fault of the server, such as a bucket that it does not find.
 const DOUBT_TIME: Duration = Duration::from_secs(4);
+/// Before it heals, a member waits for that time, but at most one part in this many of its close.
+const DOUBT_PART: u32 = 6;
 /// A member spends at most one part in this many of its close on reading the newest segments.
 const CHECK_PART: u32 = 20;
 /// The last member to close merges this many bytes, or twice as many as its process has downloaded.
@@ -55,8 +57,14 @@ impl NodeCore {
         if defect.is_none() {
             // Nobody may read the archive again before it is the only copy. Once a member has closed, nobody can heal it.
             let brief = self.env.deadline(deadline.remaining() / CHECK_PART);
-            let checked = brief.limit(writer.archive.check_newest()).await;
+            let checked = brief.limit(check_newest(&writer)).await;
             defect = checked.ok().and_then(Result::err).filter(is_damage);
+        }
+        if defect.is_some() {
+            // The server may have erred for a moment.
+            self.env
+                .sleep(DOUBT_TIME.min(deadline.remaining() / DOUBT_PART))
+                .await;
         }
         let half = self.env.deadline(deadline.remaining() / 2);
         if defect.is_some() && matches!(half.limit(remove_damage(&writer)).await, Ok(Ok(true))) {
@@ -67,6 +75,13 @@ impl NodeCore {
             // The bucket may take writes, and yet fail to read old segments.
             let sampled = deadline.limit(writer.archive.check_newest()).await;
             defect = sampled.ok().and_then(Result::err);
+        }
+        // Another member may have healed it.
+        if uploaded.is_ok()
+            && defect.is_some()
+            && matches!(deadline.limit(is_intact(&writer)).await, Ok(Ok(true)))
+        {
+            defect = None;
         }
         if uploaded.is_ok() {
             // The next process merges what is left.
@@ -123,6 +138,17 @@ async fn release(writer: &HeadWriter) -> Result<()> {
     writer.archive.change(&release).await?;
     notice::warn("no remaining member has the setting archive, so later writes are not archived");
     Ok(())
+}
+
+/// Only the archiver knows the newest head.
+async fn check_newest(writer: &HeadWriter) -> Result<()> {
+    writer.archive.read_head().await?;
+    writer.archive.check_newest().await
+}
+
+async fn is_intact(writer: &HeadWriter) -> Result<bool> {
+    let head = writer.read_or_create().await?;
+    Ok(writer.archive.find_damage(&head).await?.first().is_none())
 }
 
 /// Takes damaged segments out of the head, if all members can still upload their replicas. Returns whether it is intact.

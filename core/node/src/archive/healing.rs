@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::archiver::{Archiver, Duty, is_damage};
 use super::head::HeadWriter;
 use super::restore::CHUNK_BYTES;
+use crate::life::marks;
 use crate::notice;
 use ringkeep_archive::{Head, Scrub};
 use ringkeep_base::{Error, ErrorKind, Result};
@@ -35,17 +36,28 @@ impl Archiver {
         let archive = &self.writer.archive;
         let period = Duration::from_millis(self.core.settings.archive_scrub_ms);
         let mut scrub = Scrub::default();
+        let engine = self.core.engine.as_ref();
+        if marks::has(engine, marks::ARCHIVE_DAMAGED) && !self.has_found_damage() {
+            let text = "this member has found damage in it earlier, so it is being checked";
+            self.note::<()>(Duty::Damage, &Err(Error::corrupt(text)));
+        }
         loop {
             let scrubbed = archive.scrub(&mut scrub, period).await;
             if scrubbed.as_ref().is_err_and(is_damage) {
                 self.note(Duty::Damage, &scrubbed);
             }
             self.note(Duty::Scrub, &scrubbed);
-            if self.has_found_damage() && self.heal().await.is_err() {
-                self.core
-                    .env
-                    .sleep(HEALING_INTERVALS * self.writer.interval())
-                    .await;
+            if self.has_found_damage() {
+                marks::set(engine, marks::ARCHIVE_DAMAGED);
+                if self.heal().await.is_err() {
+                    self.core
+                        .env
+                        .sleep(HEALING_INTERVALS * self.writer.interval())
+                        .await;
+                }
+            }
+            if !self.has_found_damage() {
+                let _checked_again = marks::clear(engine, marks::ARCHIVE_DAMAGED).await;
             }
             if let Some(head) = archive.known_head() {
                 self.check_reach(&head)?;

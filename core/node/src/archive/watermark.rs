@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 
+use super::archiver::WATERMARK_INTERVAL;
 use super::head::HeadWriter;
 use crate::NodeCore;
 use ringkeep_archive::Head;
@@ -25,6 +26,8 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 const ANY_ARCHIVE: u64 = 0;
 /// The same place for the time at which a node has last returned from a power failure.
 const POWER_FAILURE: u64 = 1;
+/// A clock may be this far ahead after a boot, as in another time zone. Waits fail until such a time has passed.
+const AHEAD_MS_MAX: u64 = 24 * 3_600_000;
 /// The watermarks may rise by this many milliseconds before the head lists a newcomer.
 const LISTING_MS: u64 = 30_000;
 
@@ -64,15 +67,22 @@ impl NodeCore {
 
     /// Adds to a batch that this node returns from a power failure now.
     pub(crate) fn note_power_failure(&self, batch: &mut Batch) {
-        if self.settings.archive.is_some() {
-            self.archive_status
-                .power_returned
-                .get_or_init(|| self.env.now());
-            batch.put(
-                key(POWER_FAILURE),
-                Bytes::copy_from_slice(&self.env.unix_ms().to_be_bytes()),
-            );
+        if self.settings.archive.is_none() {
+            return;
         }
+        self.archive_status
+            .power_returned
+            .get_or_init(|| self.env.now());
+        let mut returned_ms = self.env.unix_ms();
+        let raised_ms = self.watermark(ANY_ARCHIVE).unwrap_or(0);
+        if returned_ms < raised_ms {
+            // The clock is behind, and the node may have served until its next watermark was due.
+            returned_ms = raised_ms.saturating_add(1_000 * WATERMARK_INTERVAL.as_secs());
+        }
+        batch.put(
+            key(POWER_FAILURE),
+            Bytes::copy_from_slice(&returned_ms.to_be_bytes()),
+        );
     }
 
     /// The answer to `AskWatermark`.
@@ -101,7 +111,7 @@ impl NodeCore {
         let stored_ms = self.watermark(POWER_FAILURE).unwrap_or(0);
         let times = [recorded_ms, stored_ms, corrected_ms].into_iter();
         times
-            .filter(|time_ms| *time_ms <= now_ms)
+            .filter(|time_ms| *time_ms <= now_ms.saturating_add(AHEAD_MS_MAX))
             .max()
             .unwrap_or(0)
     }
@@ -141,28 +151,30 @@ impl HeadWriter {
         Ok(())
     }
 
-    /// Stores the latest watermark of the members, unless this node has one.
+    /// Stores the latest watermark and power failure of the members, unless this node has a watermark.
     pub(super) async fn inherit_watermark(&self) -> Result<()> {
         let core = &self.core;
         if core.watermark(ANY_ARCHIVE)? > 0 {
             return Ok(());
         }
         let members = Vec::from_iter(self.topology()?.members.keys().copied());
-        let ask = AskWatermark {
-            created_ms: ANY_ARCHIVE,
-            raises: false,
-        };
-        let latest_ms = self.ask_watermarks(&members, ask).await.into_values().max();
-        let _exclusive = core.archive_status.watermarks.lock();
-        if let Some(latest_ms) = latest_ms
-            && latest_ms > core.watermark(ANY_ARCHIVE)?
-        {
-            let mut batch = Batch::new();
-            batch.put(
-                key(ANY_ARCHIVE),
-                Bytes::copy_from_slice(&latest_ms.to_be_bytes()),
-            );
-            core.engine.apply(batch)?;
+        for created_ms in [ANY_ARCHIVE, POWER_FAILURE] {
+            let ask = AskWatermark {
+                created_ms,
+                raises: false,
+            };
+            let latest_ms = self.ask_watermarks(&members, ask).await.into_values().max();
+            let _exclusive = core.archive_status.watermarks.lock();
+            if let Some(latest_ms) = latest_ms
+                && latest_ms > core.watermark(created_ms)?
+            {
+                let mut batch = Batch::new();
+                batch.put(
+                    key(created_ms),
+                    Bytes::copy_from_slice(&latest_ms.to_be_bytes()),
+                );
+                core.engine.apply(batch)?;
+            }
         }
         Ok(())
     }

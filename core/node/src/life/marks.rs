@@ -16,6 +16,8 @@ use ringkeep_storage::{Batch, Engine};
 pub(crate) const READY: &str = "node/ready";
 /// Exists if the member has uploaded its replicas, and has not served since.
 pub(crate) const UPLOADED: &str = "node/uploaded";
+/// Exists if the member has found damage in the archive, and has not seen its end.
+pub(crate) const ARCHIVE_DAMAGED: &str = "node/archive-damaged";
 /// The partitions that a new era has given back to the member, until the topology reports them as lost.
 pub(super) const REGAINED: &str = "node/regained";
 /// The `Cause`, once the node is no longer a member.

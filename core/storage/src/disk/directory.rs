@@ -47,8 +47,10 @@ pub(super) enum LastRun {
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,
+    /// The same path with its symbolic links.
+    named: PathBuf,
     /// Held for the lifetime of this value.
-    pub(super) lock: Lock,
+    lock: Lock,
     /// Batches may be missing, and the caller has not confirmed yet that it has handled this.
     in_doubt: bool,
     /// Whether everything found at the start, and everything acknowledged since, is durable.
@@ -87,13 +89,13 @@ impl Directory {
             }
         }
         let unusable = |error| Error::io(format_args!("data directory {}", context()), error);
-        // An absolute path stays valid if the program changes its working directory. The lock gets one with its symbolic
-        // links, to notice if these are pointed elsewhere.
+        // An absolute path stays valid if the program changes its working directory.
         let named = std::path::absolute(path).map_err(unusable)?;
         let path = fs::canonicalize(path).map_err(unusable)?;
-        let lock = Lock::take(&named).map_err(|error| lock_error(&path, error))?;
+        let lock = Lock::take(&path).map_err(|error| lock_error(&path, error))?;
         let directory = Self {
             path,
+            named,
             lock,
             in_doubt: false,
             synced: false,
@@ -135,6 +137,11 @@ impl Directory {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Whether it was deleted, or another process would open another directory under its name.
+    pub(super) fn is_replaced(&self) -> bool {
+        self.lock.is_deleted() || fs::canonicalize(&self.named).is_ok_and(|path| path != self.path)
     }
 
     /// Reads the marker of the last run.

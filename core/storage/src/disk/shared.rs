@@ -428,8 +428,11 @@ impl Shared {
 
     /// Refuses further writes once the directory is deleted. They would be lost, and another engine may have its place.
     pub(super) fn check_directory(&self) {
-        let is_deleted = |directory: &Directory| directory.lock.is_deleted();
-        let is_gone = self.directory.lock().as_ref().is_some_and(is_deleted);
+        let is_gone = self
+            .directory
+            .lock()
+            .as_ref()
+            .is_some_and(Directory::is_replaced);
         if is_gone || self.log.is_deleted() {
             let text = "the data directory or its log was deleted or moved while the store was open: restart all processes that use it";
             self.log.fail(&Error::new(ErrorKind::Io, text));

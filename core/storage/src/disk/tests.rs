@@ -595,6 +595,8 @@ fn an_engine_whose_link_is_pointed_elsewhere_refuses_writes() {
     engine.shared.check_directory();
     put(&engine, 1).unwrap();
     fs::remove_file(&link).unwrap();
+    engine.shared.check_directory();
+    put(&engine, 1).unwrap();
     point_to("new");
     engine.shared.check_directory();
     assert!(put(&engine, 2).is_err());

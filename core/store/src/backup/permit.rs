@@ -68,8 +68,17 @@ impl Permit {
         Ok(())
     }
 
-    pub(super) async fn end(self) -> Result<()> {
+    /// Ends this restore, and the stopped ones whose work it has done.
+    pub(super) async fn end(self, others: &[RestoreId]) -> Result<()> {
         retry(&self.store, || self.check_topology()).await?;
+        for id in others {
+            let end = AdminOperation::Restoring {
+                id: *id,
+                step: RestoreStep::End,
+                taken_ms: None,
+            };
+            retry(&self.store, || self.store.run(end.clone())).await?;
+        }
         retry(&self.store, || self.announce(RestoreStep::End)).await
     }
 

@@ -90,7 +90,7 @@ impl Restore {
         let head = &self.source.point.head;
         let is_own = head.origin == topology.origin && head.generation <= topology.generation;
         let taken_ms = if is_own { None } else { head.strong_ms };
-        let id = self.new_id(&topology);
+        let id = self.new_id();
         let permit = Permit::begin(store, &topology, id, taken_ms).await?;
         let restored = async {
             // The member that was asked may have missed the creation of a bucket. It knows all now.
@@ -98,35 +98,59 @@ impl Restore {
             if store.topology().is_some_and(has_other_buckets)
                 && let Err(error) = self.check_cluster().await
             {
-                return permit.end().await.and(Err(error));
+                return permit.end(&[]).await.and(Err(error));
             }
             self.prepare_buckets().await?;
             self.revert(Some(&permit), keys).await?;
-            permit.end().await
+            permit.end(&self.finished_others()).await
         };
         restored.await.map_err(|error| error.maybe_applied_if(true))
     }
 
-    /// An id finishes the interrupted restores whose keys it covers.
-    fn new_id(&self, topology: &Topology) -> RestoreId {
-        let hash = |name: Option<&String>| {
-            name.filter(|name| !name.is_empty())
-                .map(|name| xxh3_64(name.as_bytes()))
+    fn target(&self) -> Option<u64> {
+        hash_of(self.options.into.as_ref().or(self.options.bucket.as_ref()))
+    }
+
+    fn bucket_names(&self) -> BTreeSet<&str> {
+        self.source
+            .buckets
+            .iter()
+            .map(|bucket| bucket.name.as_str())
+            .collect()
+    }
+
+    /// A restore of all buckets leaves those alone that its source lacks. So their names take the place of a prefix.
+    fn new_id(&self) -> RestoreId {
+        let part = match self.target() {
+            Some(_) => hash_of(self.options.prefix.as_ref()),
+            None => Some(xxh3_64(
+                Vec::from_iter(self.bucket_names()).join("\n").as_bytes(),
+            )),
         };
-        let target = hash(self.options.into.as_ref().or(self.options.bucket.as_ref()));
-        let mut part = hash(self.options.prefix.as_ref());
-        let names = BTreeSet::from_iter(
-            self.source
-                .buckets
+        RestoreId::new(self.target(), part, self.store.env().random())
+    }
+
+    /// The restores that this one has stopped, and whose buckets it has written as a whole.
+    fn finished_others(&self) -> Vec<RestoreId> {
+        let (Some(topology), None) = (self.store.topology(), self.target()) else {
+            return Vec::new();
+        };
+        let names = self.bucket_names();
+        let has_all = topology
+            .buckets
+            .values()
+            .all(|bucket| names.contains(bucket.name.as_str()));
+        let is_written = |id: &RestoreId| {
+            names
                 .iter()
-                .map(|bucket| bucket.name.as_str()),
-        );
-        let mut present = topology.buckets.values();
-        if target.is_none() && present.any(|bucket| !names.contains(bucket.name.as_str())) {
-            // It leaves some buckets alone, so it covers only a restore of the same ones.
-            part = Some(xxh3_64(Vec::from_iter(names).join("\n").as_bytes()));
-        }
-        RestoreId::new(target, part, self.store.env().random())
+                .any(|name| id.is_of_bucket(xxh3_64(name.as_bytes())))
+        };
+        let stopped = topology
+            .restoring
+            .iter()
+            .map(|id| RestoreId(*id))
+            .filter(|id| id.is_stopped());
+        stopped.filter(|id| has_all || is_written(id)).collect()
     }
 
     /// Checks that the cluster can take the buckets. Returns its topology.
@@ -356,6 +380,11 @@ impl Restore {
         self.progress
             .set(step.start + (step.end - step.start) * done, detail);
     }
+}
+
+fn hash_of(name: Option<&String>) -> Option<u64> {
+    name.filter(|name| !name.is_empty())
+        .map(|name| xxh3_64(name.as_bytes()))
 }
 
 /// Checks that all buckets of a backup can be created here, before any is.

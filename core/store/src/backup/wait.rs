@@ -66,7 +66,7 @@ async fn wait_archived(store: &Store, since_ms: u64, obstacle: &mut Option<Error
         .unarchived
         .begin_wait(since_ms, timeline(), store.env())?;
     loop {
-        let age_ms = store.env().unix_ms().saturating_sub(wait.since_ms());
+        let age_ms = store.0.unarchived.age_ms(&wait, store.env());
         let waited = match store
             .start_task(AdminOperation::WaitArchived { age_ms })
             .await

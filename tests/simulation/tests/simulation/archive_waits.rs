@@ -251,6 +251,29 @@ fn a_close_uses_its_last_seconds_after_a_long_silence() {
 }
 
 #[test]
+fn members_that_close_together_heal_the_newest_segment() {
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        rest(app).await;
+        let earlier = app.objects.contents();
+        app.node(0)
+            .bucket(STRONG)
+            .put("last", "value")
+            .await
+            .unwrap();
+        app.node(0).wait_archived(None).await.unwrap();
+        let is_new = |name: &&String| name.starts_with("segments/") && !earlier.contains_key(*name);
+        for name in app.objects.contents().keys().filter(is_new) {
+            app.objects.remove(name);
+        }
+        let nodes = [0, 1, 2].map(|replica| app.node(replica));
+        let closes =
+            tokio::join!(biased; nodes[0].close(None), nodes[1].close(None), nodes[2].close(None));
+        assert!(matches!(closes, (Ok(()), Ok(()), Ok(()))), "{closes:?}");
+        assert!(app.head().await.is_complete());
+    });
+}
+
+#[test]
 fn processes_that_live_briefly_merge_their_uploads() {
     Deployment::run_archived(1, 1, keep_disks, async |app| {
         rest(app).await;
