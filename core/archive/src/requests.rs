@@ -77,6 +77,8 @@ pub(crate) struct Requests {
 struct Link {
     /// The time limit of a small request.
     patience: Duration,
+    /// The time that the last small request with an answer has taken.
+    latency: Duration,
     slowdowns: u32,
     /// The end of a close.
     hurry: Option<Deadline>,
@@ -109,6 +111,15 @@ impl Drop for InFlight<'_> {
 }
 
 impl Link {
+    /// The time limit after a request without an answer. It grows, because the server may just be slow.
+    fn next_patience(&self) -> Duration {
+        let share = self
+            .hurry
+            .map_or(TIMEOUT, |end| end.remaining() / REMAINING_PART);
+        let most = share.max(2 * self.latency).clamp(2 * PATIENCE_MIN, TIMEOUT);
+        most.min(self.patience * 7 / 4)
+    }
+
     fn transfer_time(&self, bytes: u64) -> Duration {
         Duration::from_millis((bytes << self.slowdowns) / BYTES_PER_MS)
     }
@@ -137,6 +148,7 @@ impl Requests {
             traffic: Mutex::default(),
             link: Mutex::new(Link {
                 patience: TIMEOUT,
+                latency: Duration::ZERO,
                 slowdowns: SLOWDOWNS_USUAL,
                 hurry: None,
                 perseverance: Duration::ZERO,
@@ -314,6 +326,9 @@ impl Requests {
             let mut link = self.link.lock();
             if let Ok(answer) = answer {
                 link.silence = None;
+                if matches!(size, Size::Small(_)) {
+                    link.latency = waited;
+                }
                 // In a hurry, segments must grow also if the latency takes much of that time.
                 let quarters = if link.hurry.is_some() { 3 } else { 1 };
                 let is_quick = is_transfer
@@ -341,13 +356,7 @@ impl Requests {
                     1
                 };
                 link.slowdowns = SLOWDOWNS_MAX.min(link.slowdowns + step);
-                // In a hurry, the next attempt gets more time: the server may just be slow.
-                let most = link
-                    .hurry
-                    .map_or(TIMEOUT, |end| end.remaining() / REMAINING_PART);
-                link.patience = most
-                    .clamp(2 * PATIENCE_MIN, TIMEOUT)
-                    .min(link.patience * 7 / 4);
+                link.patience = link.next_patience();
                 let seconds = limit.as_secs();
                 let message = format!("the archive did not answer for {name} within {seconds} s");
                 let error = Error::new(ErrorKind::Timeout, message);

@@ -62,7 +62,7 @@ impl HttpConnector for Connector {
 #[derive(Debug)]
 struct Pool {
     client: HttpClient,
-    /// Whether a request was given up before its answer began.
+    /// Whether a request was given up or cut before its answer began.
     is_suspect: AtomicBool,
 }
 
@@ -123,7 +123,10 @@ impl Client {
         let pool = self.pool();
         let mut pending = Pending(Some(&pool));
         let response = pool.client.execute(request).await;
-        pending.0.take();
+        let was_cut = |error: &HttpError| error.kind() != HttpErrorKind::Connect;
+        if !response.as_ref().is_err_and(was_cut) {
+            pending.0.take();
+        }
         let response = response.map_err(Cause::Transport)?;
         let (head, body) = response.into_parts();
         let header = |name: &str| head.headers.get(name)?.to_str().ok();

@@ -153,6 +153,7 @@ async fn is_intact(writer: &HeadWriter) -> Result<bool> {
 
 /// Takes damaged segments out of the head, if all members can still upload their replicas. Returns whether it is intact.
 async fn remove_damage(writer: &HeadWriter) -> Result<bool> {
+    writer.core.archive_status.check_directories()?;
     let seen = writer.read_or_create().await?;
     let damage = writer.archive.find_damage(&seen).await?;
     if damage.first().is_none() {

@@ -184,7 +184,9 @@ impl HeadWriter {
         let own_ms = self.core.power_failure_ms(0);
         let record = async || {
             let head = self.archive.read_head().await?;
-            if head.is_some_and(|head| head.power_failure_ms < own_ms) {
+            if let Some(head) = head.filter(|head| head.power_failure_ms < own_ms) {
+                // The start of an old disk image looks like a power failure.
+                self.check_voters(&head).await?;
                 self.resume().await?;
             }
             Ok::<_, Error>(())
