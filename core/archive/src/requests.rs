@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,6 +22,8 @@ pub(crate) const RETRY: Backoff = Backoff::from_ms(100, 1_000);
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// How often a request without an answer looks at its time limit, which may have changed.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+/// In a hurry, another attempt is better than an answer of which only this much arrives between two looks.
+const CRAWL_BYTES: usize = 8 << 10;
 /// The shortest time limit in a hurry.
 const PATIENCE_MIN: Duration = Duration::from_secs(1);
 /// A close needs three requests in a row, and two more may get no answer. So none gets a larger share of its time.
@@ -42,8 +44,8 @@ const OBJECT_BYTES: u64 = 128 << 10;
 const LIST_TIMEOUT: Duration = Duration::from_secs(300);
 
 tokio::task_local! {
-    /// Whether a part of the answer to the present request has arrived since the last look.
-    pub(crate) static HAS_MOVED: Arc<AtomicBool>;
+    /// The bytes of the answer to the present request that have arrived since the last look.
+    pub(crate) static ARRIVED_BYTES: Arc<AtomicUsize>;
 }
 
 /// The requests of an `Archive` so far.
@@ -309,15 +311,14 @@ impl Requests {
         let began = self.env.now();
         let mut moved = began;
         let mut received = self.objects.received_bytes();
-        let has_moved = Arc::<AtomicBool>::default();
-        let mut request = pin!(HAS_MOVED.scope(Arc::clone(&has_moved), request));
+        let arrived = Arc::<AtomicUsize>::default();
+        let mut request = pin!(ARRIVED_BYTES.scope(Arc::clone(&arrived), request));
         loop {
             let answer = self.env.deadline(LOOK_INTERVAL).limit(&mut request).await;
             // A transfer that hangs beside others times out once those have ended.
             let before = std::mem::replace(&mut received, self.objects.received_bytes());
-            // In a hurry, another attempt is better than an answer that crawls.
-            let may_crawl = self.link.lock().hurry.is_none();
-            let is_arriving = may_crawl && has_moved.swap(false, Ordering::Relaxed);
+            let crawl_bytes = self.link.lock().hurry.map_or(0, |_| CRAWL_BYTES);
+            let is_arriving = arrived.swap(0, Ordering::Relaxed) > crawl_bytes;
             if is_arriving || is_transfer && received != before {
                 moved = self.env.now();
             }

@@ -14,7 +14,7 @@ use object_store::client::{
 };
 
 use super::failure::{Answer, Cause, Failure};
-use crate::requests::HAS_MOVED;
+use crate::requests::ARRIVED_BYTES;
 use ringkeep_base::env::Env;
 use ringkeep_base::sync::Mutex;
 
@@ -167,7 +167,7 @@ async fn read(
     {
         bytes.extend_from_slice(&chunk);
         let _has_no_limit =
-            HAS_MOVED.try_with(|has_moved| has_moved.store(true, Ordering::Relaxed));
+            ARRIVED_BYTES.try_with(|arrived| arrived.fetch_add(chunk.len(), Ordering::Relaxed));
         if let Some(received) = received {
             received.fetch_add(chunk.len() as u64, Ordering::Relaxed);
         }

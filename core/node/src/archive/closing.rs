@@ -25,7 +25,7 @@ const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
 const RENEWAL_TIME: Duration = Duration::from_secs(60);
 /// For this long, any other error may be a passing fault of the server, such as a bucket that it does not find.
 const DOUBT_TIME: Duration = Duration::from_secs(4);
-/// Before it heals, a member waits for that time, but at most one part in this many of its close.
+/// A member doubts damage for that time, but for at most one part in this many of its close.
 const DOUBT_PART: u32 = 6;
 /// A member spends at most one part in this many of its close on reading the newest segments.
 const CHECK_PART: u32 = 20;
@@ -55,16 +55,7 @@ impl NodeCore {
         writer.archive.hurry(deadline);
         let mut defect = self.archive_status.damage();
         if defect.is_none() {
-            // Nobody may read the archive again before it is the only copy. Once a member has closed, nobody can heal it.
-            let brief = self.env.deadline(deadline.remaining() / CHECK_PART);
-            let checked = brief.limit(check_newest(&writer)).await;
-            defect = checked.ok().and_then(Result::err).filter(is_damage);
-        }
-        if defect.is_some() {
-            // The server may have erred for a moment.
-            self.env
-                .sleep(DOUBT_TIME.min(deadline.remaining() / DOUBT_PART))
-                .await;
+            defect = find_new_damage(&writer, deadline).await;
         }
         let half = self.env.deadline(deadline.remaining() / 2);
         if defect.is_some() && matches!(half.limit(remove_damage(&writer)).await, Ok(Ok(true))) {
@@ -140,10 +131,31 @@ async fn release(writer: &HeadWriter) -> Result<()> {
     Ok(())
 }
 
-/// Only the archiver knows the newest head.
-async fn check_newest(writer: &HeadWriter) -> Result<()> {
-    writer.archive.read_head().await?;
-    writer.archive.check_newest().await
+/// Reads the newest segments, because nobody may do so again before they are the only copy. Each member does, since
+/// nobody can heal them once one has closed.
+async fn find_new_damage(writer: &HeadWriter, deadline: Deadline) -> Option<Error> {
+    let core = &writer.core;
+    let part = |parts: u32| core.env.deadline(deadline.remaining() / parts);
+    // Only the archiver knows the newest head.
+    if core.archive_status.heard.get().from != core.topology.number() {
+        part(DOUBT_PART)
+            .limit(writer.archive.read_head())
+            .await
+            .ok()?
+            .ok()?;
+    }
+    let checked = part(CHECK_PART).limit(writer.archive.check_newest()).await;
+    let damage = checked.ok()?.err().filter(is_damage)?;
+    // The server may have erred for a moment.
+    let doubt = part(DOUBT_PART).min(core.env.deadline(DOUBT_TIME));
+    let mut backoff = BACKOFF;
+    while !doubt.passed() {
+        core.env.sleep(backoff.pause()).await;
+        if matches!(doubt.limit(writer.archive.check_newest()).await, Ok(Ok(()))) {
+            return None;
+        }
+    }
+    Some(damage)
 }
 
 async fn is_intact(writer: &HeadWriter) -> Result<bool> {
@@ -159,12 +171,7 @@ async fn remove_damage(writer: &HeadWriter) -> Result<bool> {
     if damage.first().is_none() {
         return Ok(true);
     }
-    if !writer
-        .core
-        .topology
-        .missed_members(&*writer.topology()?)
-        .is_empty()
-    {
+    if !writer.core.shutdown.missed_at_close().is_empty() {
         return Ok(false);
     }
     let remove = |head: &mut Head| {
