@@ -216,6 +216,7 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let may_pass = |error: &Error| {
         let patience = match error.kind() {
             ErrorKind::Unauthorized => RENEWAL_TIME,
+            _ if is_refused(writer) => Duration::ZERO,
             _ => DOUBT_TIME,
         };
         deadline.age() < patience || !is_permanent(error)
@@ -234,6 +235,13 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
         env.sleep(backoff.jittered(env).min(deadline.remaining()))
             .await;
     }
+}
+
+/// Whether this member must not write the archive, whatever its server answers.
+fn is_refused(writer: &HeadWriter) -> bool {
+    let head = writer.archive.known_head();
+    let is_foreign = head.is_some_and(|head| writer.check_own(&head).is_err());
+    is_foreign || writer.core.archive_status.check_directories().is_err()
 }
 
 async fn attempt(writer: &HeadWriter) -> Result<()> {
