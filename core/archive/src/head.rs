@@ -87,8 +87,6 @@ pub struct Head {
     pub is_suspect: bool,
     /// Whether it has only some shards of its buckets, as the writes that a member has set aside do.
     pub is_partial: bool,
-    /// When a member has last returned from a power failure, in Unix milliseconds. It may be gone by now.
-    pub power_failure_ms: u64,
     /// Counts the writes of the head. `Archive` sets it.
     pub counter: u64,
     /// When the head was written, in Unix milliseconds. `Archive` sets it.

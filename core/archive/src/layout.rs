@@ -40,7 +40,6 @@ pub(crate) fn encode(head: &Head) -> Vec<u8> {
     out.number(head.uses_redis);
     out.number(head.is_suspect);
     out.number(head.is_partial);
-    out.number(head.power_failure_ms);
     out.count(head.unfinished_restores.len());
     for backup in &head.unfinished_restores {
         out.number(*backup);
@@ -87,7 +86,6 @@ pub(crate) fn decode(plain: Bytes, key: &DataKey, version: u8) -> Result<Head> {
         uses_redis: input.flag()?,
         is_suspect: input.flag()?,
         is_partial: input.flag()?,
-        power_failure_ms: input.number()?,
         unfinished_restores: BTreeSet::from_iter(input.list(Decoder::number)?),
         lost: BTreeSet::from_iter(input.list(|input| input.number().map(PartitionId))?),
         topology: input.bytes()?,

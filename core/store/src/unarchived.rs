@@ -58,7 +58,8 @@ struct Writes {
 impl Writes {
     /// Follows the wall clock, but goes on at the same pace if that steps back.
     fn read_clock(&mut self, env: &Env) -> u64 {
-        let (wall_ms, now) = (env.unix_ms(), env.now());
+        let wall_ms = env.unix_ms();
+        let now = env.now();
         let (read_ms, read_at) = *self.reading.get_or_insert((wall_ms, now));
         let elapsed = now.saturating_duration_since(read_at);
         let paced_ms = read_ms.saturating_add(elapsed.as_millis().try_into().unwrap_or(u64::MAX));
@@ -199,7 +200,8 @@ mod tests {
                 .unwrap()
         };
         writes.note(timeline(1), &env);
-        let (quick, slow) = (begin(1), begin(1));
+        let quick = begin(1);
+        let slow = begin(1);
         writes.end_wait(&quick, timeline(1)).unwrap();
         writes.note(timeline(1), &env);
         writes.end_wait(&slow, timeline(1)).unwrap();

@@ -28,7 +28,7 @@ pub use agreement::{
 };
 pub use archive::{
     ArchiveMarks, ArchiveNews, ArchiveTicket, AskWatermark, FetchChanges, HurryArchive,
-    PollArchive, PolledArchive, Watermark,
+    POWER_FAILURES_MAX, PollArchive, PolledArchive, PowerFailures, Watermark,
 };
 pub use archive_changes::{
     CHANGES_PAGE_ITEMS_MAX, ChangedRecord, ChangesPage, CopyChanges, PolledCopies,
@@ -102,6 +102,7 @@ kinds! {
     37 => ArchiveTicket(ArchiveTicket),
     38 => AskWatermark(AskWatermark),
     39 => Watermark(Watermark),
+    40 => PowerFailures(PowerFailures),
 }
 
 /// Encodes a topology, for Paxos, storage and peers.

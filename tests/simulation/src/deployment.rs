@@ -43,6 +43,7 @@ struct Replica {
     /// Its way to the bucket.
     objects: Arc<MemoryObjects>,
     pause_switch: PauseSwitch,
+    clock: Arc<SkewedClock>,
     /// The node and the environment of its application, while the process runs.
     process: Option<(Node, Env)>,
 }
@@ -226,9 +227,17 @@ impl Deployment {
             damage: Damage::default(),
             objects: self.objects.handle(),
             pause_switch: PauseSwitch::default(),
+            clock: Arc::clone(&self.clock),
             process: None,
         });
         u32::try_from(replicas.len() - 1).expect("a test has few replicas")
+    }
+
+    /// Gives the next process of a replica a clock of its own.
+    pub fn set_boot_clock(&self, replica: u32, ahead_ms: i64) {
+        let clock = SkewedClock::new(self.stopwatch.clone());
+        clock.set_ahead_ms(ahead_ms);
+        self.with(replica, |one| one.clock = Arc::new(clock));
     }
 
     /// Gives a replica that does not run an empty disk.
@@ -296,7 +305,7 @@ impl Deployment {
             self.with(replica, |one| (one.disk.clone(), one.pause_switch.clone()));
         let is_upgraded = self.state.lock().is_upgraded;
         let env = || {
-            let clock = Arc::clone(&self.clock);
+            let clock = self.with(replica, |one| Arc::clone(&one.clock));
             Env::new(
                 self.env.handle().clone(),
                 clock,

@@ -254,7 +254,6 @@ pub(crate) fn full_head() -> Head {
         uses_redis: true,
         is_suspect: true,
         is_partial: true,
-        power_failure_ms: 20,
         unfinished_restores: [1, u64::MAX].into(),
         lost: [PartitionId(3)].into(),
         topology: "encoded".into(),

@@ -41,7 +41,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(5);
 const COLLECT_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 const FIRST_COLLECT_DELAY: Duration = Duration::from_secs(600);
 /// How often the watermarks rise. A disk image that is less behind the archive may go unnoticed.
-pub(super) const WATERMARK_INTERVAL: Duration = Duration::from_secs(10);
+const WATERMARK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The longest time for which the archiver leaves the head unwritten.
 fn heartbeat_ms(settings: &Settings) -> u64 {
@@ -165,9 +165,9 @@ impl Archiver {
         let heir = writer.clone();
         core.env
             .spawn(async move { drop(heir.inherit_watermark().await) });
-        let returned = writer.clone();
+        let member = Arc::clone(&core);
         core.env
-            .spawn(async move { returned.record_power_failure().await });
+            .spawn(async move { member.spread_power_failures().await });
         // This takes many requests, for which an objection has no time.
         let archive = Arc::clone(&writer.archive);
         core.env

@@ -1,5 +1,5 @@
-//! Power failures. The archive confirms only writes that the disks have, too: a cluster that returned without them would
-//! overwrite it. And members remember when they have lost power, so that a wait knows whether its writes may be gone.
+//! The archive confirms only writes that the disks have, too. A cluster that returned from a power failure without them
+//! would overwrite it.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -52,12 +52,6 @@ impl HeadWriter {
         }
         let text = "too few members have synced their disks: check them with \"ringkeep status\"";
         Err(Error::new(ErrorKind::QuorumUnavailable, text))
-    }
-
-    /// Whether a member has lost power since this Unix time. One is enough, because the others may have joined later.
-    pub(super) async fn has_lost_power(&self, since_ms: u64) -> Result<bool> {
-        let times = self.ask_power_failures(&*self.topology()?).await;
-        Ok(times.values().any(|lost_ms| *lost_ms >= since_ms))
     }
 
     /// The different sets of owners among all archived shards.

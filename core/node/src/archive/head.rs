@@ -197,7 +197,6 @@ impl HeadWriter {
         head.name.clone_from(&settings.cluster_name);
         head.roster.seeds.clone_from(&life.config.seeds);
         head.time = head.time.max(hlc.read(env.reading()));
-        head.power_failure_ms = self.core.power_failure_ms(head.power_failure_ms);
         head.writer = Writer {
             id: identity.id.clone(),
             start: identity.start,

@@ -4,7 +4,7 @@
 //!   `strong` and `eventual` shards.
 //! - `closing` uploads the replicas of a member that ends.
 //! - `recovery` declares members dead, and `restore` loads their shards. For a new cluster, these are all.
-//! - `watermark` refuses directories from old disk images.
+//! - `watermark` refuses directories from old disk images, and `power` remembers power failures.
 //! - All of them change the head through `HeadWriter`. `ArchiveStatus` has what every member knows.
 
 mod archiver;
@@ -15,6 +15,7 @@ mod head;
 mod healing;
 mod loader;
 mod poll;
+mod power;
 mod recovery;
 mod requests;
 mod restore;

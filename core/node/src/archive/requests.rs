@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::head::HeadWriter;
 use super::status::{ArchiveStatus, Heard, is_permanent};
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
@@ -76,9 +75,13 @@ impl NodeCore {
                 let unix_ms = if ask.raises {
                     self.raise_watermark(ask.created_ms).await?
                 } else {
-                    self.reported_watermark(ask.created_ms)?
+                    self.watermark(ask.created_ms)?
                 };
                 Ok(Kind::Watermark(Watermark { unix_ms }))
+            }
+            Kind::PowerFailures(heard) => {
+                self.learn_power_failures(heard)?;
+                self.power_failures().map(Kind::PowerFailures)
             }
             _ => Err(Error::invalid("not a request about the archive")),
         }
@@ -139,7 +142,7 @@ pub(crate) async fn await_archived(
     age_ms: u64,
     report: impl Fn(String),
 ) -> Result<()> {
-    let since_ms = core.env.unix_ms().saturating_sub(age_ms);
+    let write_age = (age_ms, core.env.now());
     let status: &ArchiveStatus = &core.archive_status;
     let mut ticket: Option<ArchiveTicket> = None;
     let end = core.env.deadline(WAIT_MAX);
@@ -187,9 +190,7 @@ pub(crate) async fn await_archived(
             break;
         }
     }
-    if let Some(writer) = HeadWriter::of(&core)
-        && writer.has_lost_power(since_ms).await?
-    {
+    if core.has_lost_power(write_age).await? {
         return Err(Error::new(
             ErrorKind::ConditionFailed,
             "members have lost power since",

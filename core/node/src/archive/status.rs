@@ -1,12 +1,13 @@
 //! A member's view of the archive: the last news of the archiver. The status, the metrics and the readiness
 //! of a new cluster come from it.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::archiver::NEWS_INTERVAL;
+use super::power::Ages;
 use super::watermark::Watermarks;
 use crate::life::SharedLife;
 use ringkeep_archive::{Archive, Head};
@@ -76,8 +77,7 @@ pub(crate) struct ArchiveStatus {
     pub(super) demands: Watched<u64>,
     /// The watermarks that this node has last raised, for the head.
     pub(super) watermarks: Mutex<Watermarks>,
-    /// When this process has found that its node had lost power.
-    pub(super) power_returned: OnceLock<Instant>,
+    pub(super) power_failures: Mutex<Ages>,
     /// Lasts until a later pass has succeeded, whatever else fails meanwhile.
     refusal: Mutex<Option<Refusal>>,
 }
@@ -116,7 +116,7 @@ impl ArchiveStatus {
             load: Mutex::default(),
             demands: Watched::new(0),
             watermarks: Mutex::default(),
-            power_returned: OnceLock::new(),
+            power_failures: Mutex::default(),
             refusal: Mutex::default(),
         })
     }

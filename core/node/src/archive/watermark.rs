@@ -8,13 +8,12 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use futures_util::future::join_all;
 
-use super::archiver::WATERMARK_INTERVAL;
 use super::head::HeadWriter;
 use crate::NodeCore;
 use ringkeep_archive::Head;
 use ringkeep_base::error::Detail;
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_ring::{Topology, majority};
+use ringkeep_ring::majority;
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
 use ringkeep_wire::control::{AskWatermark, Kind};
@@ -24,10 +23,6 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Stands for any archive, in place of the time of its creation. A newcomer may not know that yet.
 const ANY_ARCHIVE: u64 = 0;
-/// The same place for the time at which a node has last returned from a power failure.
-const POWER_FAILURE: u64 = 1;
-/// A clock may be this far ahead after a boot, as in another time zone. Waits fail until such a time has passed.
-const AHEAD_MS_MAX: u64 = 24 * 3_600_000;
 /// The watermarks may rise by this many milliseconds before the head lists a newcomer.
 const LISTING_MS: u64 = 30_000;
 
@@ -65,57 +60,6 @@ impl NodeCore {
         Ok(stored.unwrap_or_default().try_get_u64().unwrap_or(0))
     }
 
-    /// Adds to a batch that this node returns from a power failure now.
-    pub(crate) fn note_power_failure(&self, batch: &mut Batch) {
-        if self.settings.archive.is_none() {
-            return;
-        }
-        self.archive_status
-            .power_returned
-            .get_or_init(|| self.env.now());
-        let mut returned_ms = self.env.unix_ms();
-        let raised_ms = self.watermark(ANY_ARCHIVE).unwrap_or(0);
-        if returned_ms < raised_ms {
-            // The clock is behind, and the node may have served until its next watermark was due.
-            returned_ms = raised_ms.saturating_add(1_000 * WATERMARK_INTERVAL.as_secs());
-        }
-        batch.put(
-            key(POWER_FAILURE),
-            Bytes::copy_from_slice(&returned_ms.to_be_bytes()),
-        );
-    }
-
-    /// The answer to `AskWatermark`.
-    pub(super) fn reported_watermark(&self, created_ms: u64) -> Result<u64> {
-        if created_ms != POWER_FAILURE {
-            return self.watermark(created_ms);
-        }
-        let head = self
-            .archive_status
-            .archive()
-            .and_then(|archive| archive.known_head());
-        Ok(self.power_failure_ms(head.map_or(0, |head| head.power_failure_ms)))
-    }
-
-    /// When this node has last returned from a power failure, or the time of a head if that is later. 0 for never. A clock
-    /// is often wrong just after a boot, so the present one counts.
-    pub(super) fn power_failure_ms(&self, recorded_ms: u64) -> u64 {
-        let now_ms = self.env.unix_ms();
-        let age = self
-            .archive_status
-            .power_returned
-            .get()
-            .map(|at| self.env.now().saturating_duration_since(*at));
-        let age_ms = age.and_then(|age| u64::try_from(age.as_millis()).ok());
-        let corrected_ms = age_ms.map_or(0, |age_ms| now_ms.saturating_sub(age_ms));
-        let stored_ms = self.watermark(POWER_FAILURE).unwrap_or(0);
-        let times = [recorded_ms, stored_ms, corrected_ms].into_iter();
-        times
-            .filter(|time_ms| *time_ms <= now_ms.saturating_add(AHEAD_MS_MAX))
-            .max()
-            .unwrap_or(0)
-    }
-
     /// Returns the new watermark once a power failure cannot take it back.
     pub(super) async fn raise_watermark(&self, created_ms: u64) -> Result<u64> {
         // Of two concurrent raises, the earlier one must not be stored last.
@@ -151,53 +95,30 @@ impl HeadWriter {
         Ok(())
     }
 
-    /// Stores the latest watermark and power failure of the members, unless this node has a watermark.
+    /// Stores the latest watermark of the members, unless this node has one.
     pub(super) async fn inherit_watermark(&self) -> Result<()> {
         let core = &self.core;
         if core.watermark(ANY_ARCHIVE)? > 0 {
             return Ok(());
         }
         let members = Vec::from_iter(self.topology()?.members.keys().copied());
-        for created_ms in [ANY_ARCHIVE, POWER_FAILURE] {
-            let ask = AskWatermark {
-                created_ms,
-                raises: false,
-            };
-            let latest_ms = self.ask_watermarks(&members, ask).await.into_values().max();
-            let _exclusive = core.archive_status.watermarks.lock();
-            if let Some(latest_ms) = latest_ms
-                && latest_ms > core.watermark(created_ms)?
-            {
-                let mut batch = Batch::new();
-                batch.put(
-                    key(created_ms),
-                    Bytes::copy_from_slice(&latest_ms.to_be_bytes()),
-                );
-                core.engine.apply(batch)?;
-            }
+        let ask = AskWatermark {
+            created_ms: ANY_ARCHIVE,
+            raises: false,
+        };
+        let latest_ms = self.ask_watermarks(&members, ask).await.into_values().max();
+        let _exclusive = core.archive_status.watermarks.lock();
+        if let Some(latest_ms) = latest_ms
+            && latest_ms > core.watermark(ANY_ARCHIVE)?
+        {
+            let mut batch = Batch::new();
+            batch.put(
+                key(ANY_ARCHIVE),
+                Bytes::copy_from_slice(&latest_ms.to_be_bytes()),
+            );
+            core.engine.apply(batch)?;
         }
         Ok(())
-    }
-
-    /// Writes the head if that lacks the last power failure of this member, which may be replaced before a caller asks.
-    pub(super) async fn record_power_failure(&self) {
-        let own_ms = self.core.power_failure_ms(0);
-        let record = async || {
-            let head = self.archive.read_head().await?;
-            if let Some(head) = head.filter(|head| head.power_failure_ms < own_ms) {
-                // The start of an old disk image looks like a power failure.
-                self.check_voters(&head).await?;
-                self.resume().await?;
-            }
-            Ok::<_, Error>(())
-        };
-        while own_ms > 0
-            && record()
-                .await
-                .is_err_and(|error| error.kind() != ErrorKind::InvalidArgument)
-        {
-            self.core.env.sleep(self.interval()).await;
-        }
     }
 
     /// Whether this node is a newcomer whose data comes from directories that are older than all those of a head.
@@ -310,19 +231,6 @@ impl HeadWriter {
                 by_member: BTreeMap::from([(me, raised_ms)]),
             };
         }
-    }
-
-    /// When each member that answers has last returned from a power failure, in Unix milliseconds. 0 if it never has.
-    pub(super) async fn ask_power_failures(
-        &self,
-        topology: &Topology,
-    ) -> BTreeMap<NodeNumber, u64> {
-        let ask = AskWatermark {
-            created_ms: POWER_FAILURE,
-            raises: false,
-        };
-        self.ask_watermarks(&Vec::from_iter(topology.members.keys().copied()), ask)
-            .await
     }
 
     /// Returns the watermarks of those members that answer.

@@ -41,7 +41,7 @@ impl Serving {
             // Both engines have marked their replicas. Sync that first: after `accept_opening`, the next start no
             // longer reports the loss.
             let mut batch = Batch::new();
-            core.note_power_failure(&mut batch);
+            core.note_power_failure(&mut batch)?;
             core.engine.synced(core.engine.apply(batch)?).await?;
             core.engine.accept_opening()?;
         }

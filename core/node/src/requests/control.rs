@@ -86,6 +86,7 @@ impl NodeCore {
             | Kind::FetchChanges(_)
             | Kind::ArchiveNews(_)
             | Kind::AskWatermark(_)
+            | Kind::PowerFailures(_)
             | Kind::HurryArchive(_) => {
                 let sender = self.handshakes.speaker(hello);
                 self.handshakes.check_sender(from_member, sender)?;

@@ -13,6 +13,8 @@ use ringkeep_ring::shard::{Position, ShardId};
 
 /// The most shards in a message. A frame has no room for more.
 pub(super) const SHARDS_MAX: usize = 1 << 22;
+/// The most power failures that a member remembers.
+pub const POWER_FAILURES_MAX: usize = 64;
 /// The most roots of one shard.
 const ROOTS: (usize, ()) = (64, ());
 
@@ -115,5 +117,12 @@ messages! {
     pub struct Watermark {
         /// When it was last raised.
         unix_ms: u64,
+    }
+
+    /// The latest power failures that a member knows. The answer is the same message.
+    #[derive(Default)]
+    pub struct PowerFailures {
+        /// By a random id of each: the milliseconds that have at least passed since its member has returned.
+        ages_ms: BTreeMap<u64, u64> = (POWER_FAILURES_MAX, (), ()),
     }
 }

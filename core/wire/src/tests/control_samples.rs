@@ -647,6 +647,12 @@ fn archive() -> Samples {
             "watermark",
             Kind::Watermark(control::Watermark { unix_ms: 7 }),
         ),
+        (
+            "power_failures",
+            Kind::PowerFailures(control::PowerFailures {
+                ages_ms: [(8, 9)].into(),
+            }),
+        ),
     ]
 }
 

@@ -106,6 +106,27 @@ fn wait_archived_fails_after_a_power_failure() {
 }
 
 #[test]
+fn no_wrong_clock_hides_a_power_failure_or_prolongs_it() {
+    for ahead_ms in [-5_000, -3_600_000, 7_200_000, 200_000_000] {
+        Deployment::run_archived(1, 3, keep_disks, async |app| {
+            rest(app).await;
+            let node = app.node(0);
+            node.bucket(STRONG).put("late", "value").await.unwrap();
+            app.cut_power(1);
+            app.env.sleep(SECOND).await;
+            app.set_boot_clock(1, ahead_ms);
+            app.start(1).await;
+            app.env.sleep(SECOND * 3).await;
+            app.kill(1);
+            app.set_boot_clock(1, 0);
+            app.start(1).await;
+            app.env.sleep(SECOND * 10).await;
+            expect_lasting_failure(&node, STRONG).await;
+        });
+    }
+}
+
+#[test]
 fn wait_archived_fails_after_a_power_failure_of_a_member_that_has_left_since() {
     Deployment::run_archived(
         1,
