@@ -62,6 +62,16 @@ pub fn open_directory(path: &Path) -> io::Result<File> {
     File::open(path)
 }
 
+/// A word that tells a file from a copy of it. A rename and a reboot keep it.
+#[must_use]
+pub fn identity(file: &fs::Metadata) -> String {
+    let created = file
+        .created()
+        .ok()
+        .and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+    format!("{}-{}", file.ino(), created.unwrap_or_default().as_nanos())
+}
+
 /// Renames a file, and atomically replaces the target.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)

@@ -75,6 +75,12 @@ pub fn open_directory(path: &Path) -> io::Result<File> {
     open(FILE_ADD_FILE).or_else(|_| open(FILE_ADD_SUBDIRECTORY))
 }
 
+/// The same word for all files: stable Rust cannot tell a file from its copy here.
+#[must_use]
+pub fn identity(_file: &std::fs::Metadata) -> String {
+    "-".to_owned()
+}
+
 /// Renames a file, and atomically replaces the target.
 pub fn rename(from: &Path, to: &Path) -> io::Result<()> {
     for _ in 0..RENAME_PAUSES_MAX {

@@ -97,7 +97,7 @@ impl Shared {
         })
     }
 
-    fn suspect_damage(&self) {
+    pub(super) fn suspect_damage(&self) {
         let number = self.tables.view().number;
         let known = |state: &State| {
             state.suspected || !state.found.is_empty() || state.in_vain == Some(number)

@@ -90,6 +90,7 @@ fn know(engine: &DiskEngine, name: &str, what: &'static str) {
     wait(engine.synced(lsn)).unwrap();
 }
 
+/// The copy of a data directory passes for the original.
 pub(super) fn copy_all(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(|entry| entry.unwrap()) {
@@ -99,6 +100,10 @@ pub(super) fn copy_all(from: &Path, to: &Path) {
         } else {
             fs::copy(entry.path(), target).unwrap();
         }
+    }
+    if let Ok(marker) = fs::read_to_string(to.join("STATE")) {
+        let place = super::directory::place_of;
+        fs::write(to.join("STATE"), marker.replace(&place(from), &place(to))).unwrap();
     }
 }
 

@@ -163,14 +163,16 @@ impl Directory {
             Err(error) => return Err(Error::io(path.display(), error)),
         };
         // An unreadable marker counts as the worst case: unsynced writes may be lost.
-        Ok(match text.trim_end().split_once(' ') {
-            Some(("clean", lsn)) => lsn.parse().map_or_else(
+        let place = place_of(&self.path);
+        Ok(match Vec::from_iter(text.trim_end().split(' '))[..] {
+            ["clean", lsn] => lsn.parse().map_or_else(
                 |_| LastRun::Open(String::new()),
                 |lsn| LastRun::Clean(Lsn(lsn)),
             ),
-            Some(("open", boot)) => LastRun::Open(boot.to_owned()),
-            Some(("synced", boot)) => LastRun::Synced(boot.to_owned()),
-            Some(("doubt", boot)) => LastRun::Doubt(boot.to_owned()),
+            // A copy lacks what the run has written afterwards.
+            ["open", boot, ran_at] if ran_at == place => LastRun::Open(boot.to_owned()),
+            ["synced", boot, ran_at] if ran_at == place => LastRun::Synced(boot.to_owned()),
+            ["doubt", boot, ..] => LastRun::Doubt(boot.to_owned()),
             _ => LastRun::Open(String::new()),
         })
     }
@@ -212,7 +214,8 @@ impl Directory {
     }
 
     fn mark(&self, how: &str, boot: &str) -> Result<()> {
-        let text = format!("{how} {}\n", boot.replace(char::is_whitespace, ""));
+        let boot = boot.replace(char::is_whitespace, "");
+        let text = format!("{how} {boot} {}\n", place_of(&self.path));
         match write_whole(&self.path, STATE, text.as_bytes()) {
             // A full disk must not prevent reads. Without a marker, the next start assumes missing batches.
             Err(error) if error.kind() == ErrorKind::StorageFull => self.mark_unknown(),
@@ -280,6 +283,12 @@ impl LastRun {
             Self::New | Self::Clean(_) => false,
         }
     }
+}
+
+/// A word that tells a data directory from a copy of it.
+pub(super) fn place_of(path: &Path) -> String {
+    let format = fs::metadata(path.join(FORMAT));
+    format.map_or_else(|_| "unknown".to_owned(), |format| files::identity(&format))
 }
 
 fn lock_error(path: &Path, error: LockError) -> Error {

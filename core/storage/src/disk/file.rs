@@ -3,6 +3,7 @@
 
 use std::fs::File;
 use std::io;
+use std::path::Path;
 
 use ringkeep_platform::files;
 
@@ -35,6 +36,22 @@ impl LogFile {
             return Err(error);
         }
         self.file.sync_data()
+    }
+
+    /// Whether the path names another file or none, or this one has lost some of its first `bytes`.
+    pub(super) fn is_spoiled(&self, path: &Path, bytes: u64) -> io::Result<bool> {
+        let own = self.file.metadata()?;
+        let is_replaced = match path.metadata() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
+            named => files::identity(&named?) != files::identity(&own),
+        };
+        if is_replaced || own.len() < bytes {
+            return Ok(true);
+        }
+        // A write after a truncation leaves zeros before it.
+        let mut start = [0];
+        files::read_exact_at(&self.file, &mut start, 0)?;
+        Ok(start == [0])
     }
 
     pub(super) fn set_len(&self, bytes: u64) -> io::Result<()> {

@@ -453,23 +453,20 @@ impl Log {
         Ok(())
     }
 
-    /// Whether somebody else has deleted the segment that is being written.
-    pub(super) fn is_deleted(&self) -> bool {
+    /// Whether somebody else has deleted, replaced or emptied the segment that is being written.
+    pub(super) fn is_spoiled(&self) -> bool {
         let current = || {
-            Some(
-                self.writer
-                    .lock()
-                    .current
-                    .as_ref()?
-                    .segment
-                    .path(&self.directory),
-            )
+            let writer = self.writer.lock();
+            let current = writer.current.as_ref()?;
+            Some((current.segment.clone(), Arc::clone(&current.file)))
         };
-        let Some(path) = current() else {
+        let Some((segment, file)) = current() else {
             return false;
         };
+        let is_spoiled = file.is_spoiled(&segment.path(&self.directory), segment.bytes);
         // The segment may have been released since.
-        matches!(path.try_exists(), Ok(false)) && current() == Some(path)
+        is_spoiled.unwrap_or(false)
+            && current().is_some_and(|(now, _)| now.number == segment.number)
     }
 
     /// Refuses all further writes.

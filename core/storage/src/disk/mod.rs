@@ -44,6 +44,7 @@ mod stack;
 mod syncing;
 mod table;
 mod tables;
+mod tampering;
 #[cfg(test)]
 mod tests;
 #[cfg(test)]
@@ -331,6 +332,7 @@ impl Engine for DiskEngine {
     }
 
     fn close(&self) -> Result<()> {
+        self.shared.rescue_before_close();
         if !self.shared.begin_close() {
             return Ok(());
         }

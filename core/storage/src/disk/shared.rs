@@ -81,7 +81,7 @@ pub(super) struct Shared {
     changed: Condvar,
     status: AtomicU8,
     /// Declared last: dropping `tables` deletes files, which needs the directory lock.
-    directory: Mutex<Option<Directory>>,
+    pub(super) directory: Mutex<Option<Directory>>,
 }
 
 impl Shared {
@@ -424,19 +424,6 @@ impl Shared {
     pub(super) fn notify(&self, change: impl FnOnce(&mut Progress)) {
         change(&mut self.progress.lock());
         self.changed.notify_all();
-    }
-
-    /// Refuses further writes once the directory is deleted. They would be lost, and another engine may have its place.
-    pub(super) fn check_directory(&self) {
-        let is_gone = self
-            .directory
-            .lock()
-            .as_ref()
-            .is_some_and(Directory::is_replaced);
-        if is_gone || self.log.is_deleted() {
-            let text = "the data directory or its log was deleted or moved while the store was open: restart all processes that use it";
-            self.log.fail(&Error::new(ErrorKind::Io, text));
-        }
     }
 
     pub(super) fn record_failure(&self, error: Option<Error>) {

@@ -135,6 +135,20 @@ impl Tables {
         self.change(Lsn(0), <[Run]>::to_vec)
     }
 
+    /// Writes the list again if somebody has deleted it.
+    pub(super) fn restore_list(&self) {
+        if self.view().number > 0 && matches!(super::list::read_raw(&self.folder), Ok(None)) {
+            let _tried_again = self.save();
+        }
+    }
+
+    /// Whether somebody has deleted a table.
+    pub(super) fn lacks_files(&self) -> bool {
+        let view = self.view();
+        view.iter()
+            .any(|table| matches!(table.table.path.try_exists(), Ok(false)))
+    }
+
     /// Writes sorted entries as a new run above all others. Durable on return. `before_commit` runs after the last
     /// entry was read.
     pub(super) fn add(

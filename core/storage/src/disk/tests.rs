@@ -612,3 +612,78 @@ fn an_engine_whose_log_is_deleted_refuses_writes() {
     engine.shared.check_directory();
     assert!(put(&engine, 2).is_err());
 }
+
+#[cfg(unix)]
+#[test]
+fn writes_outlast_a_log_that_another_program_has_spoiled() {
+    let spoilers: [fn(&std::path::Path); 3] = [
+        |log| fs::remove_file(log).unwrap(),
+        |log| fs::write(log, "").unwrap(),
+        |log| {
+            let content = fs::read(log).unwrap();
+            fs::remove_file(log).unwrap();
+            fs::write(log, content).unwrap();
+        },
+    ];
+    for (spoil, is_checked) in spoilers
+        .iter()
+        .flat_map(|spoil| [(spoil, false), (spoil, true)])
+    {
+        let folder = TempDir::new().unwrap();
+        let engine = open(folder.path()).unwrap();
+        put(&engine, 1).unwrap();
+        spoil(&folder.path().join("log/0000000000000001.log"));
+        put(&engine, 2).unwrap();
+        if is_checked {
+            engine.shared.check_directory();
+            assert!(put(&engine, 3).is_err() && engine.stats().is_failing);
+            while engine.shared.has_sealed() {
+                std::thread::yield_now();
+            }
+        }
+        assert_eq!(engine.close().is_err(), is_checked);
+        let engine = open(folder.path()).unwrap();
+        assert!(
+            [1, 2]
+                .iter()
+                .all(|number| engine.get(&key(*number)).unwrap().is_some())
+        );
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn a_deleted_list_of_tables_is_written_again_and_a_deleted_table_is_damage() {
+    let folder = TempDir::new().unwrap();
+    let tables = folder.path().join(super::directory::TABLES);
+    let engine = open(folder.path()).unwrap();
+    put(&engine, 1).unwrap();
+    engine.flush().unwrap();
+    for name in ["current", "spare"] {
+        fs::remove_file(tables.join(name)).unwrap();
+    }
+    engine.close().unwrap();
+    let engine = open(folder.path()).unwrap();
+    assert!(engine.get(&key(1)).unwrap().is_some());
+    for table in fs::read_dir(tables.join(super::manifest::FILES)).unwrap() {
+        fs::remove_file(table.unwrap().path()).unwrap();
+    }
+    engine.shared.check_directory();
+    assert!(engine.shared.damage.is_pending());
+}
+
+#[cfg(unix)]
+#[test]
+fn a_copy_of_an_open_directory_may_lack_writes() {
+    let folder = TempDir::new().unwrap();
+    let [original, copy, renamed] =
+        ["original", "copy", "renamed"].map(|name| folder.path().join(name));
+    let engine = open(&original).unwrap();
+    put(&engine, 1).unwrap();
+    super::damage_tests::copy_all(&original, &copy);
+    fs::copy(original.join("STATE"), copy.join("STATE")).unwrap();
+    drop(engine);
+    fs::rename(original, &renamed).unwrap();
+    assert!(open(&copy).unwrap().opening().may_have_forgotten());
+    assert!(!open(&renamed).unwrap().opening().may_have_forgotten());
+}
