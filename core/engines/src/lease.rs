@@ -2,12 +2,13 @@
 //! begins there, so it never issues the same time twice.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 
 use ringkeep_base::Env;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::hlc::Hlc;
 use ringkeep_base::ids::Time;
 use ringkeep_storage::key::meta_key;
@@ -17,7 +18,7 @@ const NAME: &str = "clock/lease";
 /// Least extension of a lease, in milliseconds. A restart begins at the end of the last lease. Large steps
 /// would push a node that restarts often far ahead of the wall clock, until others reject its times.
 const STEP_MS: u64 = 100;
-/// If the disk hangs, other owners take over once the lease has only this many milliseconds left.
+/// If the disk hangs or fails, other owners take over once the lease has only this many milliseconds left.
 const SOON_MS: u64 = 1_000;
 
 /// Extends the lease on disk, then in the clock.
@@ -27,6 +28,8 @@ pub struct Lease {
     hlc: Arc<Hlc>,
     env: Env,
     ahead: Duration,
+    /// Whether the disk has refused the last extension, and not for lack of space.
+    is_refused: AtomicBool,
 }
 
 impl Lease {
@@ -57,6 +60,7 @@ impl Lease {
             hlc,
             env,
             ahead,
+            is_refused: AtomicBool::new(false),
         }
     }
 
@@ -81,18 +85,23 @@ impl Lease {
             meta_key(NAME),
             Bytes::copy_from_slice(&lease.0.to_be_bytes()),
         );
-        let lsn = self.engine.apply(batch)?;
-        self.engine.synced(lsn).await?;
+        let stored = async { self.engine.synced(self.engine.apply(batch)?).await }.await;
+        let is_refused = stored
+            .as_ref()
+            .is_err_and(|error| error.kind() == ErrorKind::Io);
+        self.is_refused.store(is_refused, Ordering::Relaxed);
+        stored?;
         self.hlc.extend(lease);
         Ok(())
     }
 
-    /// Whether the disk hangs for so long that the clock is about to reach its lease. This node can then make no
-    /// writes, so other owners should take over.
+    /// Whether the disk hangs or fails for so long that the clock is about to reach its lease. This node can then make
+    /// no writes, so other owners should take over.
     #[must_use]
     pub fn runs_out(&self) -> bool {
         let now_ms = || self.hlc.read(self.env.reading()).unix_ms();
-        self.engine.is_hanging() && self.hlc.lease().unix_ms() <= now_ms().saturating_add(SOON_MS)
+        let is_stuck = self.engine.is_hanging() || self.is_refused.load(Ordering::Relaxed);
+        is_stuck && self.hlc.lease().unix_ms() <= now_ms().saturating_add(SOON_MS)
     }
 
     /// Keeps the lease ahead of the clock, so that no operation waits for it. Runs until the environment

@@ -162,8 +162,8 @@ impl Transfers {
     }
 
     /// Steps down where another owner should lead by now, because most disks have space again, or because this
-    /// node's disk hangs or its clock is wrong. This asks the owners without an election, which would need the
-    /// disk itself.
+    /// node's disk hangs or fails, or its clock is wrong. This asks the owners without an election, which would
+    /// need the disk itself.
     pub(crate) async fn replace_impaired_leaders(&self, topology: &Topology) {
         let me = self.deps.number;
         let is_unfit = self.deps.lease.runs_out() || self.deps.has_wrong_clock();

@@ -131,7 +131,7 @@ impl NodeCore {
             // Retried until the deadline, because the disk may answer again.
             return Err(Error::new(
                 ErrorKind::Overloaded,
-                "this node's disk does not answer: check the disk",
+                "this node's disk fails or does not answer: check the disk",
             ));
         }
         Ok(())
