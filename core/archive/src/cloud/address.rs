@@ -235,37 +235,20 @@ impl Address {
             let reason = shorten(&variables.redact(self.service, error.to_string()));
             Error::invalid(format!("cannot open {self}: {reason}"))
         };
+        let env = connector.env.clone();
+        // The three builders share no trait.
+        macro_rules! build {
+            ($builder:expr) => {{
+                let builder = $builder;
+                let first = builder.clone().build().map_err(failed)?;
+                let builder = builder.with_credentials(lasting(first.credentials(), &env));
+                Box::new(builder.build().map_err(failed)?)
+            }};
+        }
         Ok(match self.service {
-            Service::S3 => {
-                let builder = self.s3(variables, connector)?;
-                let credentials = lasting(builder.clone().build().map_err(failed)?.credentials());
-                Box::new(
-                    builder
-                        .with_credentials(credentials)
-                        .build()
-                        .map_err(failed)?,
-                )
-            }
-            Service::Google => {
-                let builder = self.google(variables, connector)?;
-                let credentials = lasting(builder.clone().build().map_err(failed)?.credentials());
-                Box::new(
-                    builder
-                        .with_credentials(credentials)
-                        .build()
-                        .map_err(failed)?,
-                )
-            }
-            Service::Azure => {
-                let builder = self.azure(variables, connector)?;
-                let credentials = lasting(builder.clone().build().map_err(failed)?.credentials());
-                Box::new(
-                    builder
-                        .with_credentials(credentials)
-                        .build()
-                        .map_err(failed)?,
-                )
-            }
+            Service::S3 => build!(self.s3(variables, connector)?),
+            Service::Google => build!(self.google(variables, connector)?),
+            Service::Azure => build!(self.azure(variables, connector)?),
         })
     }
 

@@ -1,26 +1,68 @@
-//! Keeps using the last token while its server fails. `object_store` drops one five minutes before it expires, and a
-//! machine that shuts down may stop that server before the last upload.
+//! Keeps using the last token while its server fails or hangs. `object_store` drops one five minutes before it expires,
+//! and a machine that shuts down may stop that server before the last upload.
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
 
-use ringkeep_base::sync::Mutex;
+use ringkeep_base::env::{Deadline, Env};
+use ringkeep_base::watched::Watched;
+
+/// Requests wait this long for a new token. Then they use the last one.
+const PATIENCE: Duration = Duration::from_secs(1);
+/// The time after which a silent server is asked again.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
 
 type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 
 struct Lasting<T> {
+    env: Env,
     provider: Provider<T>,
-    last: Mutex<Option<Arc<T>>>,
+    state: Arc<Watched<State<T>>>,
 }
 
-pub(super) fn lasting<T: Send + Sync + 'static>(provider: &Provider<T>) -> Provider<T> {
+struct State<T> {
+    last: Option<Arc<T>>,
+    /// Until when requests wait for the fetch that is under way.
+    patience: Option<Deadline>,
+    /// Counts the fetches that have ended.
+    fetches: u64,
+}
+
+pub(super) fn lasting<T: Send + Sync + 'static>(provider: &Provider<T>, env: &Env) -> Provider<T> {
+    let state = State {
+        last: None,
+        patience: None,
+        fetches: 0,
+    };
     Arc::new(Lasting {
+        env: env.clone(),
         provider: Arc::clone(provider),
-        last: Mutex::new(None),
+        state: Arc::new(Watched::new(state)),
     })
+}
+
+impl<T: Send + Sync + 'static> Lasting<T> {
+    /// The fetch outlasts its request, so that a slow server can renew the token.
+    fn start_fetch(&self) -> Deadline {
+        let provider = Arc::clone(&self.provider);
+        let state = Arc::clone(&self.state);
+        let deadline = self.env.deadline(FETCH_TIMEOUT);
+        self.env.handle().spawn(async move {
+            let fetched = deadline.limit(provider.get_credential()).await;
+            state.change(|state| {
+                if let Ok(Ok(credential)) = fetched {
+                    state.last = Some(credential);
+                }
+                state.patience = None;
+                state.fetches += 1;
+            });
+        });
+        self.env.deadline(PATIENCE)
+    }
 }
 
 impl<T> fmt::Debug for Lasting<T> {
@@ -30,15 +72,59 @@ impl<T> fmt::Debug for Lasting<T> {
 }
 
 #[async_trait]
-impl<T: Send + Sync> CredentialProvider for Lasting<T> {
+impl<T: Send + Sync + 'static> CredentialProvider for Lasting<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
-        let fetched = self.provider.get_credential().await;
-        let mut last = self.last.lock();
-        match fetched {
-            Ok(credential) => Ok(Arc::clone(last.insert(credential))),
-            Err(error) => last.clone().ok_or(error),
+        let Some(last) = self.state.look(|state| state.last.clone()) else {
+            let first = self.provider.get_credential().await?;
+            self.state
+                .change(|state| state.last = Some(Arc::clone(&first)));
+            return Ok(first);
+        };
+        let (patience, fetches) = self.state.change(|state| {
+            let patience = state.patience.get_or_insert_with(|| self.start_fetch());
+            (*patience, state.fetches)
+        });
+        let renewed = self
+            .state
+            .wait(|state| state.last.clone().filter(|_| state.fetches > fetches));
+        Ok(patience.limit(renewed).await.unwrap_or(last))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use super::*;
+
+    /// Needs as many seconds as the number of its token, which rises by ten.
+    #[derive(Debug)]
+    struct Slowing(Env, AtomicU64);
+
+    #[async_trait]
+    impl CredentialProvider for Slowing {
+        type Credential = u64;
+
+        async fn get_credential(&self) -> object_store::Result<Arc<u64>> {
+            let token = self.1.fetch_add(10, Ordering::Relaxed);
+            self.0.sleep(Duration::from_secs(token)).await;
+            Ok(Arc::new(token))
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_server_delays_no_request_for_long_and_still_renews_the_token() {
+        let env = Env::system(tokio::runtime::Handle::current()).unwrap();
+        let server: Provider<u64> = Arc::new(Slowing(env.clone(), AtomicU64::new(0)));
+        let provider = lasting(&server, &env);
+        let start = env.now();
+        for _ in 0..5 {
+            assert_eq!(*provider.get_credential().await.unwrap(), 0);
+        }
+        assert!(env.now() - start < PATIENCE * 2);
+        env.sleep(Duration::from_secs(10)).await;
+        assert_eq!(*provider.get_credential().await.unwrap(), 10);
     }
 }

@@ -27,6 +27,7 @@ const ERROR_BYTES_MAX: usize = 16 << 10;
 
 #[derive(Clone, Debug)]
 pub(super) struct Connector {
+    pub(super) env: Env,
     inner: Arc<SpawnedReqwestConnector>,
     received: Arc<AtomicU64>,
 }
@@ -35,6 +36,7 @@ impl Connector {
     /// Its clients add the bytes of the parts that they download to `received`, as these arrive.
     pub(super) fn new(env: &Env, received: &Arc<AtomicU64>) -> Self {
         Self {
+            env: env.clone(),
             inner: Arc::new(SpawnedReqwestConnector::new(env.handle().clone())),
             received: Arc::clone(received),
         }
