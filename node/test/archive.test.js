@@ -75,18 +75,21 @@ function run(t, script, closeMs) {
 
 const onUnix = { skip: process.platform === 'win32' }
 
-test('sigterm_archives_the_store_of_a_worker_thread', onUnix, async (t) => {
+async function signalWorker (t, signal, code) {
   const script = `const { Worker, isMainThread } = require('node:worker_threads')
-    if (isMainThread) new Worker(__filename).on('message', () => process.kill(process.pid))
+    if (isMainThread) new Worker(__filename).on('message', () => process.kill(process.pid, '${signal}'))
     else start().then((db) => db.put('last', 'value')).then(() => require('node:worker_threads').parentPort.postMessage(0))
     setInterval(() => {}, 1000)`
   const { archive, status, stderr } = run(t, script, 60_000)
-  assert.equal(status, 143, stderr)
+  assert.equal(status, code, stderr)
   const db = await open()
   t.after(() => db.close())
   await (await db.cluster.restore(archive)).done()
   assert.equal(String(await db.get('last')), 'value')
-})
+}
+
+test('sigterm_archives_the_store_of_a_worker_thread', onUnix, (t) => signalWorker(t, 'SIGTERM', 143))
+test('sigint_archives_the_store_of_a_worker_thread', onUnix, (t) => signalWorker(t, 'SIGINT', 130))
 
 test('a_close_that_fails_at_the_exit_changes_the_exit_code', onUnix, (t) => {
   const script = `start().then((db) => {

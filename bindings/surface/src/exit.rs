@@ -210,7 +210,8 @@ pub fn close_saving() -> bool {
         node.scope.begin_close();
         let archives = usize::from(node.has_archive());
         unsaved.fetch_add(archives, Ordering::AcqRel);
-        let (closing, unsaved) = (closing.clone(), Arc::clone(&unsaved));
+        let closing = closing.clone();
+        let unsaved = Arc::clone(&unsaved);
         node.scope.handle().clone().spawn(async move {
             if node.close().await.is_ok() {
                 unsaved.fetch_sub(archives, Ordering::AcqRel);
@@ -224,8 +225,8 @@ pub fn close_saving() -> bool {
     unsaved.load(Ordering::Acquire) == 0
 }
 
-/// Lets SIGTERM close the nodes before it ends the process, unless the application handles it. This is for threads and
-/// forked children in which the language cannot.
+/// Lets SIGTERM and SIGINT close the nodes before they end the process, unless the application handles them. This is for
+/// threads and forked children in which the language cannot.
 ///
 /// # Errors
 /// `Io` if no thread can start.
@@ -233,7 +234,7 @@ pub fn close_at_sigterm() -> Result<()> {
     sigterm::replace_default(terminate).map_err(|error| Error::io("a thread for SIGTERM", error))
 }
 
-/// Closes the nodes, and ends the process as if by SIGTERM.
+/// Closes the nodes, and ends the process as if by the signal.
 pub fn terminate() {
     begin_termination();
     let _logged = close_saving();
