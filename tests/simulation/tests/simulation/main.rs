@@ -6,6 +6,7 @@ mod application;
 mod archive;
 mod archive_costs;
 mod archive_faults;
+mod archive_healing;
 mod archive_seeds;
 mod archive_waits;
 mod availability;

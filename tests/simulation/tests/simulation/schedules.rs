@@ -230,6 +230,23 @@ fn no_request_of_a_client_fails_when_a_disk_refuses_the_buffer_of_the_log() {
 }
 
 #[test]
+fn a_leader_whose_disk_breaks_while_it_is_idle_gives_up_its_shards() {
+    play(plan(Durability::Interval), async |world| {
+        let sound = world.cluster.node(2);
+        create(&sound, "jobs", 3).await;
+        let keys = || (0..40).map(|number| format!("k{number}"));
+        for key in keys() {
+            sound.bucket("jobs").put(key, "old").await.unwrap();
+        }
+        world.cluster.break_disk(0, true);
+        ms(world, 60_000).await;
+        for key in keys() {
+            sound.bucket("jobs").put(key, "new").await.unwrap();
+        }
+    });
+}
+
+#[test]
 fn a_node_with_a_broken_disk_serves_buckets_that_change_later() {
     World::run(Plan::new(5, 5, Durability::Interval), async |world| {
         let World { cluster, env, .. } = &world;
