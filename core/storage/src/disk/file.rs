@@ -38,20 +38,14 @@ impl LogFile {
         self.file.sync_data()
     }
 
-    /// Whether the path names another file or none, or this one has lost some of its first `bytes`.
-    pub(super) fn is_spoiled(&self, path: &Path, bytes: u64) -> io::Result<bool> {
-        let own = self.file.metadata()?;
-        let is_replaced = match path.metadata() {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => true,
-            named => files::identity(&named?) != files::identity(&own),
-        };
-        if is_replaced || own.len() < bytes {
-            return Ok(true);
-        }
+    /// Whether the path names another file, or this one has been emptied.
+    pub(super) fn is_spoiled(&self, path: &Path) -> io::Result<bool> {
+        let is_replaced =
+            files::identity(&path.metadata()?) != files::identity(&self.file.metadata()?);
         // A write after a truncation leaves zeros before it.
         let mut start = [0];
         files::read_exact_at(&self.file, &mut start, 0)?;
-        Ok(start == [0])
+        Ok(is_replaced || start == [0])
     }
 
     pub(super) fn set_len(&self, bytes: u64) -> io::Result<()> {

@@ -453,20 +453,23 @@ impl Log {
         Ok(())
     }
 
-    /// Whether somebody else has deleted, replaced or emptied the segment that is being written.
+    /// Whether somebody else has deleted, replaced or cut a segment. One that is just released may seem so, too.
     pub(super) fn is_spoiled(&self) -> bool {
-        let current = || {
-            let writer = self.writer.lock();
-            let current = writer.current.as_ref()?;
-            Some((current.segment.clone(), Arc::clone(&current.file)))
+        let writer = self.writer.lock();
+        let sealed = writer.sealed.clone();
+        let current = writer
+            .current
+            .as_ref()
+            .map(|current| (current.segment.clone(), Arc::clone(&current.file)));
+        drop(writer);
+        let is_cut = |segment: &Segment| match segment.path(&self.directory).metadata() {
+            Ok(file) => file.len() < segment.bytes,
+            Err(error) => error.kind() == io::ErrorKind::NotFound,
         };
-        let Some((segment, file)) = current() else {
-            return false;
+        let is_spoiled = |(segment, file): (Segment, Arc<LogFile>)| {
+            is_cut(&segment) || matches!(file.is_spoiled(&segment.path(&self.directory)), Ok(true))
         };
-        let is_spoiled = file.is_spoiled(&segment.path(&self.directory), segment.bytes);
-        // The segment may have been released since.
-        is_spoiled.unwrap_or(false)
-            && current().is_some_and(|(now, _)| now.number == segment.number)
+        sealed.iter().any(is_cut) || current.is_some_and(is_spoiled)
     }
 
     /// Refuses all further writes.

@@ -389,7 +389,7 @@ pub(super) fn table_error(error: lsm_tree::Error) -> Error {
             IoErrorKind::UnexpectedEof | IoErrorKind::InvalidInput | IoErrorKind::InvalidData => {
                 Error::corrupt(format!("a table is damaged: {error}")).with_source(error)
             }
-            _ if is_unreadable(&error) => {
+            kind if kind == IoErrorKind::NotFound || is_unreadable(&error) => {
                 Error::corrupt(format!("a table cannot be read: {error}")).with_source(error)
             }
             _ => Error::io("tables", error),

@@ -5,22 +5,24 @@ use super::shared::Shared;
 use ringkeep_base::error::{Error, ErrorKind};
 
 impl Shared {
-    /// Refuses further writes once the directory or the log is gone. They would be lost.
+    /// Refuses further writes once the directory is gone. They would be lost, and another engine may have its place.
     pub(super) fn check_directory(&self) {
-        let text = "the data directory or its log was deleted, moved or changed while the store was open: restart all \
-            processes that use it";
         if self.is_replaced() {
-            // Another engine may have its place.
+            let text = "the data directory was deleted or moved while the store was open: restart all processes that use it";
             return self.log.fail(&Error::new(ErrorKind::Io, text));
         }
         self.tables.restore_list();
         if self.tables.lacks_files() {
             self.suspect_damage();
         }
-        if self.log.is_spoiled() {
-            self.log.fail(&Error::new(ErrorKind::Io, text));
-            let _best_effort = self.seal_now(&mut self.stack.write());
-            self.notify(|_| {});
+        if !self.has_sealed() && self.log.is_spoiled() {
+            let _tried_again = self.seal_now(&mut self.stack.write());
+            if self.has_sealed() {
+                tracing::warn!(
+                    "another program has changed the log of the data directory, so its writes are stored again"
+                );
+                self.notify(|_| {});
+            }
         }
     }
 

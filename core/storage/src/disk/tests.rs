@@ -625,29 +625,28 @@ fn writes_outlast_a_log_that_another_program_has_spoiled() {
             fs::write(log, content).unwrap();
         },
     ];
-    for (spoil, is_checked) in spoilers
-        .iter()
-        .flat_map(|spoil| [(spoil, false), (spoil, true)])
-    {
-        let folder = TempDir::new().unwrap();
-        let engine = open(folder.path()).unwrap();
-        put(&engine, 1).unwrap();
-        spoil(&folder.path().join("log/0000000000000001.log"));
-        put(&engine, 2).unwrap();
-        if is_checked {
-            engine.shared.check_directory();
-            assert!(put(&engine, 3).is_err() && engine.stats().is_failing);
-            while engine.shared.has_sealed() {
-                std::thread::yield_now();
+    for (number, is_killed) in [(1, false), (1, true), (2, false), (2, true)] {
+        for spoil in spoilers {
+            let folder = TempDir::new().unwrap();
+            let engine = open(folder.path()).unwrap();
+            put(&engine, 1).unwrap();
+            drop(engine);
+            let engine = open(folder.path()).unwrap();
+            put(&engine, 2).unwrap();
+            spoil(&folder.path().join(format!("log/{number:016x}.log")));
+            put(&engine, 3).unwrap();
+            if is_killed {
+                engine.shared.check_directory();
+                while engine.shared.has_sealed() {
+                    std::thread::yield_now();
+                }
+            } else {
+                engine.close().unwrap();
             }
+            drop(engine);
+            let engine = open(folder.path()).unwrap();
+            assert!((1..=3).all(|number| engine.get(&key(number)).unwrap().is_some()));
         }
-        assert_eq!(engine.close().is_err(), is_checked);
-        let engine = open(folder.path()).unwrap();
-        assert!(
-            [1, 2]
-                .iter()
-                .all(|number| engine.get(&key(*number)).unwrap().is_some())
-        );
     }
 }
 
@@ -664,12 +663,15 @@ fn a_deleted_list_of_tables_is_written_again_and_a_deleted_table_is_damage() {
     }
     engine.close().unwrap();
     let engine = open(folder.path()).unwrap();
-    assert!(engine.get(&key(1)).unwrap().is_some());
+    assert_eq!(engine.stats().tables, 1);
+    engine.shared.tables.release_files();
     for table in fs::read_dir(tables.join(super::manifest::FILES)).unwrap() {
         fs::remove_file(table.unwrap().path()).unwrap();
     }
     engine.shared.check_directory();
-    assert!(engine.shared.damage.is_pending());
+    assert!(!wait(engine.damaged()).is_empty());
+    wait(engine.accept_damage(crate::engine::Older::Shown)).unwrap();
+    assert!(engine.get(&key(1)).unwrap().is_none());
 }
 
 #[cfg(unix)]
