@@ -80,8 +80,8 @@ async function signalWorker (t, signal, code) {
     if (isMainThread) new Worker(__filename).on('message', () => process.kill(process.pid, '${signal}'))
     else start().then((db) => db.put('last', 'value')).then(() => require('node:worker_threads').parentPort.postMessage(0))
     setInterval(() => {}, 1000)`
-  const { archive, status, stderr } = run(t, script, 60_000)
-  assert.equal(status, code, stderr)
+  const { archive, status, signal: fatal, stderr } = run(t, script, 60_000)
+  assert.ok(status === code || fatal === signal, stderr)
   const db = await open()
   t.after(() => db.close())
   await (await db.cluster.restore(archive)).done()

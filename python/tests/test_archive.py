@@ -7,6 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 import ringkeep
 from conftest import TIMEOUT
 
@@ -58,3 +60,34 @@ time.sleep(600)
     with ringkeep.open(archive=archive, partitions=4, timeout_ms=60_000) as db:
         db.ready(TIMEOUT)
         assert db["order"] == b"paid"
+
+
+def test_a_node_whose_disk_has_lost_data_leaves_it_in_the_archive(tmp_path: Path) -> None:
+    archive = (tmp_path / "archive").as_uri()
+    program = """
+import os, sys, ringkeep
+db = ringkeep.open(sys.argv[1], archive=sys.argv[2], partitions=1, timeout_ms=60_000)
+db.ready()
+db.cluster.create_bucket("carts", kind="eventual")
+for name in ("default", "carts"):
+    db.bucket(name).put("old", "value")
+db.cluster.wait_archived()
+os._exit(0)
+"""
+    subprocess.run([sys.executable, "-c", program, tmp_path / "data", archive], timeout=120, check=True)
+    for log in (tmp_path / "data" / "log").iterdir():
+        log.unlink()
+
+    with ringkeep.open(tmp_path / "data", archive=archive, partitions=1, timeout_ms=60_000) as db:
+        db.ready(TIMEOUT)
+        buckets = [db.bucket(name) for name in ("default", "carts")]
+        for bucket in buckets:
+            assert bucket.get("old") is None
+            bucket.put("new", "value")
+        with pytest.raises(ringkeep.errors.InvalidArgument, match="only copy"):
+            db.cluster.wait_archived(TIMEOUT)
+        db.cluster.restore(archive, replace=True, prefix="old").wait(TIMEOUT)
+        db.cluster.repair().wait(TIMEOUT)
+    with ringkeep.open(archive=archive, partitions=1, timeout_ms=60_000) as db:
+        db.ready(TIMEOUT)
+        assert [db.bucket(name).count() for name in ("default", "carts")] == [2, 2]

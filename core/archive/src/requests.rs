@@ -319,7 +319,9 @@ impl Requests {
             let before = std::mem::replace(&mut received, self.objects.received_bytes());
             let crawl_bytes = self.link.lock().hurry.map_or(0, |_| CRAWL_BYTES);
             let is_arriving = arrived.swap(0, Ordering::Relaxed) > crawl_bytes;
-            if is_arriving || is_transfer && received != before {
+            if is_arriving
+                || is_transfer && received > before.map(|bytes| bytes + crawl_bytes as u64)
+            {
                 moved = self.env.now();
             }
             let waited = self.env.now().saturating_duration_since(began);

@@ -28,6 +28,11 @@ const NAMED_MAX: usize = 16;
 /// Most bytes of a key shown in an event.
 const SHOWN_BYTES_MAX: usize = 48;
 
+/// Whether [`DAMAGE_UNREPAIRED`] exists.
+pub fn has_lost_data(engine: &dyn Engine) -> bool {
+    matches!(engine.get(&meta_key(DAMAGE_UNREPAIRED)), Ok(Some(_)))
+}
+
 /// The replicas of one engine that may have lost data.
 #[derive(Default, Debug)]
 pub struct Doubted {

@@ -153,7 +153,7 @@ impl Bucket {
             if writes && results.is_ok() {
                 self.store
                     .unarchived
-                    .note(Timeline::of(&resolved.topology), self.env());
+                    .note(Timeline::of(&resolved.topology), deadline, self.env());
             }
             results
         };

@@ -449,7 +449,7 @@ async fn store_eventual(
     bucket
         .store
         .unarchived
-        .note(Timeline::of(&resolved.topology), bucket.env());
+        .note(Timeline::of(&resolved.topology), deadline, bucket.env());
     bucket.store.absorb(now);
     let seen = CausalContext {
         clock: seen,

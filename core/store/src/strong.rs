@@ -185,7 +185,7 @@ pub(super) fn transact<'a>(
             bucket
                 .store
                 .unarchived
-                .note(Timeline::of(topology), bucket.env());
+                .note(Timeline::of(topology), deadline, bucket.env());
         }
         executed(bucket, done, &calls)
     }

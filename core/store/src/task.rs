@@ -225,7 +225,9 @@ impl Store {
                 && watch.is_ok()
                 && let Some(timeline) = sent_in.or_else(timeline)
             {
-                store.unarchived.note(timeline, store.driver.env());
+                store
+                    .unarchived
+                    .note(timeline, deadline, store.driver.env());
             }
             watch
                 .map(|watch| Task {

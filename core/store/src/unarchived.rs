@@ -4,7 +4,7 @@
 
 use tokio::time::Instant;
 
-use ringkeep_base::env::Env;
+use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::error::{Error, ErrorKind, Result};
 use ringkeep_base::ids::{ClusterId, Epoch};
 use ringkeep_base::sync::Mutex;
@@ -47,7 +47,7 @@ struct Writes {
     count: u64,
     /// A reading of the wall clock, and when it was taken.
     reading: Option<(u64, Instant)>,
-    /// The time of the first write that no wait has confirmed.
+    /// When the first write was sent that no wait has confirmed.
     unconfirmed_ms: Option<u64>,
     /// The timeline and the time of the last write.
     last: Option<(Timeline, u64)>,
@@ -107,12 +107,15 @@ impl Wait {
 }
 
 impl Unarchived {
-    /// Notes a write that was sent in this timeline, and has its answer.
-    pub(crate) fn note(&self, sent_in: Timeline, env: &Env) {
+    /// Notes a write that was sent in this timeline and with this deadline, and has its answer. The process may have been
+    /// paused before it read that.
+    pub(crate) fn note(&self, sent_in: Timeline, deadline: Deadline, env: &Env) {
+        let age_ms = u64::try_from(deadline.age().as_millis()).unwrap_or(u64::MAX);
         let mut writes = self.0.lock();
         let now_ms = writes.read_clock(env);
         writes.count += 1;
-        writes.unconfirmed_ms.get_or_insert(now_ms);
+        let sent_ms = now_ms.saturating_sub(age_ms);
+        writes.unconfirmed_ms = Some(sent_ms.min(writes.unconfirmed_ms.unwrap_or(sent_ms)));
         writes.enter(sent_in);
         writes.last = Some((sent_in, now_ms));
     }
@@ -176,8 +179,8 @@ impl Unarchived {
 }
 
 fn lost() -> Error {
-    let text = "the cluster has gone on without lost members or after a power failure, so earlier writes of this store \
-        may be lost: write them again, and pass the time before that as since";
+    let text = "the cluster has gone on without lost members or after a power failure or damage, so earlier writes \
+        of this store may be lost: write them again, and pass the time before that as since";
     Error::new(ErrorKind::Corruption, text).during("wait_archived")
 }
 
@@ -199,11 +202,11 @@ mod tests {
                 .begin_wait(0, Some(timeline(generation)), &env)
                 .unwrap()
         };
-        writes.note(timeline(1), &env);
+        writes.note(timeline(1), env.deadline(std::time::Duration::ZERO), &env);
         let quick = begin(1);
         let slow = begin(1);
         writes.end_wait(&quick, timeline(1)).unwrap();
-        writes.note(timeline(1), &env);
+        writes.note(timeline(1), env.deadline(std::time::Duration::ZERO), &env);
         writes.end_wait(&slow, timeline(1)).unwrap();
         assert!(writes.end_wait(&begin(2), timeline(2)).is_err());
     }

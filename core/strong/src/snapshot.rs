@@ -18,6 +18,7 @@ use ringkeep_base::error::{Error, Result};
 use ringkeep_base::ids::Time;
 use ringkeep_base::sync::Mutex;
 use ringkeep_commands::{FoundValue, Outcome, Reply};
+use ringkeep_engines::has_lost_data;
 use ringkeep_ring::shard::{Position, ReplicaState, ShardId};
 use ringkeep_storage::Engine;
 use ringkeep_storage::engine::KeysSnapshot;
@@ -63,6 +64,12 @@ impl ShardSnapshot {
             state.backlog.keys_since(since)
         };
         let is_whole = changed.is_none();
+        if is_whole && since != Position::default() && has_lost_data(engine) {
+            return Err(Error::invalid(
+                "it may have the only copy of keys that a damaged disk has lost: load them with \"ringkeep restore\", \
+                then run \"ringkeep repair\". Until then, some shards are not archived",
+            ));
+        }
         let records: KeysSnapshot = if let Some(changed) = changed {
             let changed = changed.iter().map(|key| keys::record(id, generation, key));
             engine.snapshot_keys(changed.collect())?

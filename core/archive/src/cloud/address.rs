@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 use std::time::Duration;
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
@@ -240,8 +241,9 @@ impl Address {
         macro_rules! build {
             ($builder:expr) => {{
                 let builder = $builder;
-                let first = builder.clone().build().map_err(failed)?;
-                let builder = builder.with_credentials(lasting(first.credentials(), &env));
+                let plain = builder.clone();
+                let create = move || Ok(Arc::clone(plain.clone().build()?.credentials()));
+                let builder = builder.with_credentials(lasting(create, &env).map_err(failed)?);
                 Box::new(builder.build().map_err(failed)?)
             }};
         }

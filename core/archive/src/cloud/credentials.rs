@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use object_store::CredentialProvider;
+use tokio::time::Instant;
 
 use ringkeep_base::env::{Deadline, Env};
 use ringkeep_base::watched::Watched;
@@ -14,17 +15,24 @@ use ringkeep_base::watched::Watched;
 /// Requests wait this long for a new token. Then they use the last one.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// The time after which a silent server is asked again.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(30);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// If the wall clock gains this much on the monotonic one, the machine has slept. `object_store` would keep its token.
+const SLEEP_MS_MIN: u64 = 60_000;
 
 type Provider<T> = Arc<dyn CredentialProvider<Credential = T>>;
 
 struct Lasting<T> {
     env: Env,
-    provider: Provider<T>,
+    /// Creates a provider without a token.
+    create: Box<dyn Fn() -> object_store::Result<Provider<T>> + Send + Sync>,
     state: Arc<Watched<State<T>>>,
 }
 
 struct State<T> {
+    provider: Provider<T>,
+    /// When the provider was created, by the wall clock and the monotonic one.
+    created: (u64, Instant),
     last: Option<Arc<T>>,
     /// Until when requests wait for the fetch that is under way.
     patience: Option<Deadline>,
@@ -32,23 +40,42 @@ struct State<T> {
     fetches: u64,
 }
 
-pub(super) fn lasting<T: Send + Sync + 'static>(provider: &Provider<T>, env: &Env) -> Provider<T> {
+pub(super) fn lasting<T: Send + Sync + 'static>(
+    create: impl Fn() -> object_store::Result<Provider<T>> + Send + Sync + 'static,
+    env: &Env,
+) -> object_store::Result<Provider<T>> {
     let state = State {
+        provider: create()?,
+        created: (env.unix_ms(), env.now()),
         last: None,
         patience: None,
         fetches: 0,
     };
-    Arc::new(Lasting {
+    Ok(Arc::new(Lasting {
         env: env.clone(),
-        provider: Arc::clone(provider),
+        create: Box::new(create),
         state: Arc::new(Watched::new(state)),
-    })
+    }))
 }
 
 impl<T: Send + Sync + 'static> Lasting<T> {
+    fn provider(&self) -> Provider<T> {
+        let (created_ms, created_at) = self.state.look(|state| state.created);
+        let awake = self.env.now().saturating_duration_since(created_at);
+        let passed_ms = self.env.unix_ms().saturating_sub(created_ms);
+        if Duration::from_millis(passed_ms.saturating_sub(SLEEP_MS_MIN)) > awake
+            && let Ok(provider) = (self.create)()
+        {
+            self.state.change(|state| {
+                state.provider = provider;
+                state.created = (self.env.unix_ms(), self.env.now());
+            });
+        }
+        self.state.look(|state| Arc::clone(&state.provider))
+    }
+
     /// The fetch outlasts its request, so that a slow server can renew the token.
-    fn start_fetch(&self) -> Deadline {
-        let provider = Arc::clone(&self.provider);
+    fn start_fetch(&self, provider: Provider<T>) -> Deadline {
         let state = Arc::clone(&self.state);
         let deadline = self.env.deadline(FETCH_TIMEOUT);
         self.env.handle().spawn(async move {
@@ -76,14 +103,17 @@ impl<T: Send + Sync + 'static> CredentialProvider for Lasting<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> object_store::Result<Arc<T>> {
+        let provider = self.provider();
         let Some(last) = self.state.look(|state| state.last.clone()) else {
-            let first = self.provider.get_credential().await?;
+            let first = provider.get_credential().await?;
             self.state
                 .change(|state| state.last = Some(Arc::clone(&first)));
             return Ok(first);
         };
         let (patience, fetches) = self.state.change(|state| {
-            let patience = state.patience.get_or_insert_with(|| self.start_fetch());
+            let patience = state
+                .patience
+                .get_or_insert_with(|| self.start_fetch(provider));
             (*patience, state.fetches)
         });
         let renewed = self
@@ -99,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// Needs as many seconds as the number of its token, which rises by ten.
+    /// Needs as many seconds as the number of its token, which rises by five.
     #[derive(Debug)]
     struct Slowing(Env, AtomicU64);
 
@@ -108,7 +138,7 @@ mod tests {
         type Credential = u64;
 
         async fn get_credential(&self) -> object_store::Result<Arc<u64>> {
-            let token = self.1.fetch_add(10, Ordering::Relaxed);
+            let token = self.1.fetch_add(5, Ordering::Relaxed);
             self.0.sleep(Duration::from_secs(token)).await;
             Ok(Arc::new(token))
         }
@@ -118,13 +148,13 @@ mod tests {
     async fn a_slow_server_delays_no_request_for_long_and_still_renews_the_token() {
         let env = Env::system(tokio::runtime::Handle::current()).unwrap();
         let server: Provider<u64> = Arc::new(Slowing(env.clone(), AtomicU64::new(0)));
-        let provider = lasting(&server, &env);
+        let provider = lasting(move || Ok(Arc::clone(&server)), &env).unwrap();
         let start = env.now();
         for _ in 0..5 {
             assert_eq!(*provider.get_credential().await.unwrap(), 0);
         }
         assert!(env.now() - start < PATIENCE * 2);
-        env.sleep(Duration::from_secs(10)).await;
-        assert_eq!(*provider.get_credential().await.unwrap(), 10);
+        env.sleep(Duration::from_secs(5)).await;
+        assert_eq!(*provider.get_credential().await.unwrap(), 5);
     }
 }

@@ -213,13 +213,19 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
     let mut failure = Error::new(ErrorKind::Timeout, text);
     // With other members, the head that this one has read last may lack their uploads, and nobody would repeat these.
     let is_alone = writer.topology()?.members.len() == 1;
-    let may_pass = |error: &Error| {
+    let mut doubted_since = None;
+    let mut may_pass = |error: &Error| {
+        if !is_permanent(error) {
+            doubted_since = None;
+            return true;
+        }
         let patience = match error.kind() {
             ErrorKind::Unauthorized => RENEWAL_TIME,
             _ if is_refused(writer) => Duration::ZERO,
             _ => DOUBT_TIME,
         };
-        deadline.age() < patience || !is_permanent(error)
+        let since = *doubted_since.get_or_insert_with(|| env.now());
+        env.now().saturating_duration_since(since) < patience
     };
     loop {
         match deadline.limit(Box::pin(attempt(writer))).await {

@@ -296,7 +296,9 @@ pub(super) async fn add_acknowledged(
         let owners = poll.owners(shard);
         match complete_copies(&owners, shard) {
             Some(copies) => {
-                let plan = Plan::of(&copies, owners.needed);
+                let mut plan = Plan::of(&copies, owners.needed);
+                // The archive may have the only copy of a record.
+                plan.is_whole &= !owners.answers.iter().all(|(_, answer)| answer.is_damaged);
                 plan.add_to(writer, upload, shard).await?;
             }
             None => upload.leave_out(shard, too_few_owners(shard)),

@@ -1,7 +1,7 @@
 //! Tells a wait whether a member has lost power since a write. No wall clock takes part: it is often wrong after a boot.
 //! Members keep a lower bound of the **age** of each failure. It grows only while they run, so an error makes a failure
 //! seem more recent, and a wait fails rather than confirm a lost write. All members learn of each failure, because the
-//! one that had it may leave.
+//! one that had it may leave. Damage that no other owner can repair counts as such a failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use crate::NodeCore;
 use ringkeep_base::{NodeNumber, Result};
+use ringkeep_engines::has_lost_data;
 use ringkeep_peers::TopologySource;
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
@@ -31,6 +32,8 @@ pub(super) struct Ages {
     known: BTreeMap<u64, (u64, Instant)>,
     /// The least age that is on the disk. `None` before the entry is read.
     stored_ms: Option<u64>,
+    /// The damaged places of the disk that have counted as a failure.
+    damages: u64,
 }
 
 impl Ages {
@@ -90,6 +93,13 @@ impl NodeCore {
     }
 
     pub(super) fn power_failures(&self) -> Result<PowerFailures> {
+        let damages = self.engine.stats().damages;
+        let is_new = self.with_ages(|ages, _| ages.damages < damages)?;
+        if is_new && has_lost_data(self.engine.as_ref()) {
+            let mut batch = Batch::new();
+            self.note_power_failure(&mut batch)?;
+            let _best_effort = self.engine.apply(batch);
+        }
         let ages_ms = self.with_ages(|ages, now| ages.at(now))?;
         Ok(PowerFailures { ages_ms })
     }
@@ -99,8 +109,11 @@ impl NodeCore {
         if self.settings.archive.is_none() {
             return Ok(());
         }
+        let damages = self.engine.stats().damages;
+        let id = self.identity.nonce.wrapping_add(damages);
         self.with_ages(|ages, now| {
-            ages.merge(BTreeMap::from([(self.identity.nonce, 0)]), now);
+            ages.damages = damages;
+            ages.merge(BTreeMap::from([(id, 0)]), now);
             ages.store(batch, now);
         })
     }
@@ -167,9 +180,7 @@ impl NodeCore {
     /// others may have joined later.
     pub(super) async fn has_lost_power(&self, write_age: (u64, Instant)) -> Result<bool> {
         self.exchange_power_failures(self.member_numbers()).await;
-        self.with_ages(|ages, now| {
-            let write_age_ms = grown(write_age, now);
-            ages.at(now).values().any(|age_ms| *age_ms <= write_age_ms)
-        })
+        let least_ms = least(&self.power_failures()?.ages_ms);
+        Ok(least_ms < u64::MAX && least_ms <= grown(write_age, self.env.now()))
     }
 }

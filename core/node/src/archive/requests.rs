@@ -7,6 +7,7 @@ use super::status::{ArchiveStatus, Heard, is_permanent};
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
+use ringkeep_engines::has_lost_data;
 use ringkeep_peers::current;
 use ringkeep_wire::control::{
     self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, Kind, PollArchive,
@@ -123,6 +124,8 @@ impl NodeCore {
             ArchiveMarks::Lost(marks) => answer.ahead.extend(serving.strong.caught_up_with(marks)?),
             ArchiveMarks::Eventual(marks) => {
                 answer.copies = serving.eventual.poll_changes(&topology, marks).await;
+                answer.is_damaged =
+                    self.engine.stats().damages > 0 || has_lost_data(self.engine.as_ref());
             }
         }
         // A former owner deletes its replicas, which would then seem unchanged.
@@ -136,7 +139,7 @@ impl NodeCore {
 ///
 /// # Errors
 /// `InvalidArgument` without an archive, and the failures of the archive that only an operator can end.
-/// `Timeout` after a minute. `ConditionFailed` if a power failure may have lost a write of the last `age_ms`.
+/// `Timeout` after a minute. `ConditionFailed` if a disk may have lost a write of the last `age_ms`.
 pub(crate) async fn await_archived(
     core: Arc<NodeCore>,
     age_ms: u64,

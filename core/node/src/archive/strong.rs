@@ -105,8 +105,13 @@ pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Res
         if !ahead.contains_key(&shard) || upload.base.is_loading(shard) {
             continue;
         }
-        let Some(own) = strong.own_snapshot(shard, since)? else {
-            continue;
+        let own = match strong.own_snapshot(shard, since) {
+            Ok(Some(own)) => own,
+            Ok(None) => continue,
+            Err(error) => {
+                upload.leave_out(shard, error);
+                continue;
+            }
         };
         let mut snapshot = Snapshot {
             writer,

@@ -18,12 +18,11 @@ use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
-use ringkeep_engines::DAMAGE_UNREPAIRED;
+use ringkeep_engines::has_lost_data;
 use ringkeep_membership::state::LifeReport;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
 use ringkeep_storage::Engine;
-use ringkeep_storage::key::meta_key;
 use ringkeep_strong::{Caches, Lag};
 
 /// How long contact with another cluster counts as a problem. It is renewed as long as the contact continues.
@@ -250,11 +249,7 @@ impl ProblemMonitor {
         if let Some(text) = self.certificate_problem() {
             found.insert(ProblemKind::CertificateExpires, text);
         }
-        if self
-            .engine
-            .get(&meta_key(DAMAGE_UNREPAIRED))
-            .is_ok_and(|found| found.is_some())
-        {
+        if has_lost_data(self.engine.as_ref()) {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
                 Check the disk, restore them with \"ringkeep restore --replace --prefix\", then run \"ringkeep repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());

@@ -4,6 +4,7 @@
 
 use std::ffi::c_int;
 use std::io;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -12,6 +13,9 @@ const WATCH_INTERVAL: Duration = Duration::from_millis(250);
 
 static TERM: Signal = Signal::new(libc::SIGTERM);
 static INT: Signal = Signal::new(libc::SIGINT);
+
+/// The action for SIGINT that ours has replaced. That of Node.js resets the terminal.
+static REPLACED_INT: OnceLock<libc::sigaction> = OnceLock::new();
 
 struct Signal {
     number: c_int,
@@ -78,6 +82,9 @@ impl Signal {
         if !is_fatal && !is_inherited {
             return Ok(());
         }
+        if is_fatal && self.number == libc::SIGINT {
+            REPLACED_INT.get_or_init(|| action);
+        }
         action.sa_flags = libc::SA_RESTART;
         self.watch(action, libc::SIG_DFL, work)
     }
@@ -127,13 +134,21 @@ pub fn follow_handler(work: fn()) -> io::Result<()> {
     TERM.watch(action, action.sa_sigaction, work)
 }
 
-/// Ends the process with the code with which a shell reports the signal that has come.
+/// Ends the process as SIGINT would have, if that has come. Otherwise with the code with which a shell reports SIGTERM.
 pub fn exit() -> ! {
-    let signal = if INT.has_come.load(Ordering::Acquire) {
-        &INT
-    } else {
-        &TERM
-    };
+    let mut number = libc::SIGTERM;
+    if INT.has_come.load(Ordering::Acquire)
+        && let Some(action) = REPLACED_INT.get()
+    {
+        number = libc::SIGINT;
+        // SAFETY: the process has had this action before. The other calls take only numbers.
+        unsafe {
+            libc::sigaction(number, action, std::ptr::null_mut());
+            libc::kill(libc::getpid(), number);
+        }
+        // Process 1 outlasts that.
+        std::thread::park_timeout(WATCH_INTERVAL);
+    }
     // SAFETY: this ends the process, and runs none of its code.
-    unsafe { libc::_exit(128 + signal.number) }
+    unsafe { libc::_exit(128 + number) }
 }

@@ -57,6 +57,8 @@ messages! {
         ahead: BTreeMap<ShardId, Option<Position>> = (SHARDS_MAX, (), ()),
         /// The eventual ones.
         copies: PolledCopies,
+        /// Whether its disk has lost data, which the archive may still have.
+        is_damaged: bool,
     }
 
     /// Asks an owner for a page of the changed records of an eventual shard.

@@ -577,6 +577,7 @@ fn archive() -> Samples {
     let polled = control::PolledArchive {
         epoch: EPOCH,
         last_epoch: EPOCH,
+        is_damaged: true,
         ahead: [(shard, Some(position))].into(),
         copies: control::PolledCopies {
             changed: vec![control::CopyChanges {

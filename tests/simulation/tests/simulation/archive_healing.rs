@@ -114,6 +114,7 @@ fn known_damage_outlasts_a_restart() {
         remove_segments(app);
         app.env.sleep(SECOND * 200).await;
         app.kill(0);
+        app.env.sleep(SECOND).await;
         for replica in 0..3 {
             app.cut_off_bucket(replica, true);
             app.start(replica).await;

@@ -118,6 +118,7 @@ fn no_wrong_clock_hides_a_power_failure_or_prolongs_it() {
             app.start(1).await;
             app.env.sleep(SECOND * 3).await;
             app.kill(1);
+            app.env.sleep(SECOND).await;
             app.set_boot_clock(1, 0);
             app.start(1).await;
             app.env.sleep(SECOND * 10).await;
