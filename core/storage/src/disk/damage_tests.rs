@@ -516,6 +516,11 @@ fn the_metadata_of_a_node_survives_any_single_damage() {
     let refused = open(path).unwrap_err();
     assert_eq!(refused.kind(), ErrorKind::Corruption);
     assert!(refused.message().contains("start a new node"), "{refused}");
+    let path = sample.without(&log);
+    fs::remove_dir_all(path.join("own")).unwrap();
+    for _ in 0..2 {
+        assert_eq!(open(path).unwrap_err().kind(), ErrorKind::Corruption);
+    }
 }
 
 #[cfg(target_os = "linux")]

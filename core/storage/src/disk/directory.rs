@@ -27,6 +27,8 @@ pub(super) const TABLES: &str = "tables";
 
 /// Folder of the node metadata files, which duplicate what log and tables contain.
 pub(super) const OWN: &str = "own";
+/// Exists while that folder must have files.
+pub(super) const OWN_EXPECTED: &str = "own.expected";
 
 /// The marker of the last run.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,6 +123,7 @@ impl Directory {
                 fs::remove_dir_all(&folder).map_err(|error| Error::io(folder.display(), error))?;
             }
         }
+        let _absent = fs::remove_file(self.path.join(OWN_EXPECTED));
         self.mark_unknown()?;
         fs::remove_file(&marker).map_err(|error| Error::io(marker.display(), error))?;
         self.create_folders()
@@ -242,7 +245,8 @@ impl Directory {
         }
     }
 
-    fn check_format(&self) -> Result<()> {
+    /// Writes the file if it is missing.
+    pub(super) fn check_format(&self) -> Result<()> {
         let path = self.path.join(FORMAT);
         match fs::read_to_string(&path) {
             Ok(text) if text == FORMAT_TEXT => Ok(()),

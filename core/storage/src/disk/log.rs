@@ -472,6 +472,11 @@ impl Log {
         sealed.iter().any(is_cut) || current.is_some_and(is_spoiled)
     }
 
+    /// Lets the next change of the metadata, or the next flush, write new files for it.
+    pub(super) fn renew_metadata(&self) {
+        self.writer.lock().metadata.release_files();
+    }
+
     /// Refuses all further writes.
     pub(super) fn fail(&self, error: &Error) {
         self.waiting.lock().failed = Some(error.clone());

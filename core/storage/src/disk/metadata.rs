@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::directory::sync_directory;
+use super::directory::{OWN_EXPECTED, sync_directory};
 use super::file::{Faults, LogFile};
 use super::frame::{Framing, HEADER_BYTES, Operations};
 use super::segment::Segment;
@@ -295,6 +295,9 @@ impl MetadataFiles {
         self.next_number += FILES;
         self.open = Some(self.create(first, lsn)?);
         self.remove_before(first);
+        let expected = self.folder.with_file_name(OWN_EXPECTED);
+        let _best_effort = files::create_private(&expected);
+        files::inherit_owner(&expected);
         Ok(())
     }
 
@@ -332,7 +335,7 @@ impl MetadataFiles {
         Ok(open)
     }
 
-    /// Closes the files without deleting them.
+    /// Closes the files without deleting them. The next write begins new ones.
     pub(super) fn release_files(&mut self) {
         self.open = None;
     }
@@ -340,6 +343,7 @@ impl MetadataFiles {
     /// Deletes all files after a failed write. The next start would otherwise trust outdated metadata.
     pub(super) fn withdraw(&mut self) {
         self.open = None;
+        let _absent = fs::remove_file(self.folder.with_file_name(OWN_EXPECTED));
         self.remove_before(self.next_number);
     }
 

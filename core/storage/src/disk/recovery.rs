@@ -1,7 +1,7 @@
 //! Opens a data directory: opens the tables, and replays the log into memtables.
 
 use super::DiskSettings;
-use super::directory::{Directory, LOG, OWN, TABLES};
+use super::directory::{Directory, LOG, LastRun, OWN, OWN_EXPECTED, TABLES};
 use super::dropped::Dropped;
 use super::frame::{Frame, Operations};
 use super::log::Log;
@@ -49,6 +49,8 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
             .take_from(&tables.view(), persisted)
             .map_err(|error| metadata_lost(&error))?;
     }
+    let has_lost_files = metadata.last().is_none() && directory.path().join(OWN_EXPECTED).exists();
+    let needs_log = has_lost_files && !matches!(last_run, LastRun::Clean(_));
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
@@ -80,6 +82,12 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let last = Lsn(replayed.next.0 - 1);
     if last > persisted {
         stack.active.cover(last);
+    } else if needs_log {
+        let text = format!(
+            "the files *.log in {} were deleted or emptied",
+            directory.path().display()
+        );
+        return Err(metadata_lost(&Error::corrupt(text)));
     }
     directory.begin(opening, settings.durability, &settings.boot)?;
     let metadata = MetadataFiles::new(

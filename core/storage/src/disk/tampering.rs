@@ -11,11 +11,12 @@ impl Shared {
             let text = "the data directory was deleted or moved while the store was open: restart all processes that use it";
             return self.log.fail(&Error::new(ErrorKind::Io, text));
         }
-        self.tables.restore_list();
+        self.restore_files();
         if self.tables.lacks_files() {
             self.suspect_damage();
         }
         if !self.has_sealed() && self.log.is_spoiled() {
+            self.log.renew_metadata();
             let _tried_again = self.seal_now(&mut self.stack.write());
             if self.has_sealed() {
                 tracing::warn!(
@@ -31,11 +32,18 @@ impl Shared {
         if self.check_open().is_err() || self.is_replaced() {
             return;
         }
-        self.tables.restore_list();
+        self.restore_files();
         if self.log.is_spoiled()
             && let Err(error) = self.flush()
         {
             self.log.fail(&error);
+        }
+    }
+
+    fn restore_files(&self) {
+        self.tables.restore_list();
+        if let Some(directory) = &*self.directory.lock() {
+            let _tried_again = directory.check_format();
         }
     }
 

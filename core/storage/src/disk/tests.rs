@@ -658,7 +658,7 @@ fn a_deleted_list_of_tables_is_written_again_and_a_deleted_table_is_damage() {
     let engine = open(folder.path()).unwrap();
     put(&engine, 1).unwrap();
     engine.flush().unwrap();
-    for name in ["current", "spare"] {
+    for name in ["current", "spare", "../FORMAT"] {
         fs::remove_file(tables.join(name)).unwrap();
     }
     engine.close().unwrap();
