@@ -58,7 +58,12 @@ impl NodeCore {
             defect = find_new_damage(&writer, deadline).await;
         }
         let half = self.env.deadline(deadline.remaining() / 2);
-        if defect.is_some() && matches!(half.limit(remove_damage(&writer)).await, Ok(Ok(true))) {
+        if defect.is_some()
+            && matches!(
+                half.limit(remove_damage(&writer, deadline)).await,
+                Ok(Ok(true))
+            )
+        {
             defect = None;
         }
         let uploaded = upload_own(&writer, deadline).await;
@@ -164,7 +169,7 @@ async fn is_intact(writer: &HeadWriter) -> Result<bool> {
 }
 
 /// Takes damaged segments out of the head, if all members can still upload their replicas. Returns whether it is intact.
-async fn remove_damage(writer: &HeadWriter) -> Result<bool> {
+async fn remove_damage(writer: &HeadWriter, deadline: Deadline) -> Result<bool> {
     writer.core.archive_status.check_directories()?;
     let seen = writer.read_or_create().await?;
     let damage = writer.archive.find_damage(&seen).await?;
@@ -172,7 +177,10 @@ async fn remove_damage(writer: &HeadWriter) -> Result<bool> {
         return Ok(true);
     }
     if !writer.core.shutdown.missed_at_close().is_empty() {
-        return Ok(false);
+        // One that has stopped just before may heal it, unless this one has closed by then.
+        let pause = DOUBT_TIME.min(deadline.remaining() / DOUBT_PART);
+        writer.core.env.sleep(pause).await;
+        return is_intact(writer).await;
     }
     let remove = |head: &mut Head| {
         let has_closed = head

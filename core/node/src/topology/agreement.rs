@@ -21,6 +21,7 @@ use ringkeep_membership::consensus::Ballot;
 use ringkeep_peers::{Peers, TopologySource, no_cluster};
 use ringkeep_ring::moves::{Report, Reports};
 use ringkeep_ring::{DEAD_AFTER, Departure, Member, MovePlanner, Topology, majority};
+use ringkeep_storage::Engine;
 use ringkeep_wire::control::{self, Kind, decode_topology, encode_topology};
 use ringkeep_wire::{Request, Response};
 
@@ -37,6 +38,7 @@ const FANOUT: usize = 16;
 pub(crate) struct Agreement {
     env: Env,
     settings: Arc<Settings>,
+    engine: Arc<dyn Engine>,
     peers: Arc<Peers>,
     topology: Arc<NodeTopology>,
     serving: Arc<OnceLock<Serving>>,
@@ -56,6 +58,7 @@ impl Agreement {
         Arc::new(Self {
             env: context.env.clone(),
             settings: Arc::clone(&context.settings),
+            engine: Arc::clone(&context.engine),
             peers: Arc::clone(&context.peers),
             topology: Arc::clone(topology),
             serving: Arc::clone(&context.serving),
@@ -76,6 +79,17 @@ impl Agreement {
                 "each node would have {shards} shards of strong buckets, but has room for {shards_max}: drop a \
                 bucket, make it colocated, or raise memory_bytes or limits.shards"
             )));
+        }
+        Ok(())
+    }
+
+    /// Sends a client to another member if this one could not store the changed buckets.
+    fn check_disk(&self, topology: &Topology, next: &Topology) -> Result<()> {
+        let is_for_clients =
+            next.buckets != topology.buckets || next.restoring != topology.restoring;
+        if is_for_clients && topology.members.len() > 1 && self.engine.stats().is_failing {
+            let text = "the disk of this member has failed: ask another one";
+            return Err(Error::new(ErrorKind::QuorumUnavailable, text));
         }
         Ok(())
     }
@@ -108,6 +122,8 @@ impl Agreement {
                 // The topology has the change, perhaps from the previous attempt.
                 return Ok(topology);
             };
+            self.check_disk(&topology, &next)
+                .map_err(|error| error.maybe_applied_if(maybe_applied))?;
             if matches!(
                 change,
                 TopologyChange::CreateBucket(_) | TopologyChange::AlterBucket { .. }

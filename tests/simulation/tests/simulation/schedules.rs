@@ -243,6 +243,9 @@ fn a_leader_whose_disk_breaks_while_it_is_idle_gives_up_its_shards() {
         for key in keys() {
             sound.bucket("jobs").put(key, "new").await.unwrap();
         }
+        let client = world.cluster.outside(7).await.unwrap();
+        let later = BucketSettings::named("later", Replicas::Count(3));
+        client.store.create_bucket(later).await.unwrap();
     });
 }
 
