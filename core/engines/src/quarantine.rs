@@ -28,6 +28,14 @@ const NAMED_MAX: usize = 16;
 /// Most bytes of a key shown in an event.
 const SHOWN_BYTES_MAX: usize = 48;
 
+/// A batch that writes [`DAMAGE_UNREPAIRED`].
+#[must_use]
+pub fn lost_data_batch() -> Batch {
+    let mut batch = Batch::new();
+    batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
+    batch.freeing_space()
+}
+
 /// Whether [`DAMAGE_UNREPAIRED`] exists.
 pub fn has_lost_data(engine: &dyn Engine) -> bool {
     matches!(engine.get(&meta_key(DAMAGE_UNREPAIRED)), Ok(Some(_)))
@@ -118,7 +126,7 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything.
+    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything but a cache.
     fn loss_batch(&self) -> Result<Batch> {
         let topology = current(self.source.as_ref())?;
         let me = self.number;
@@ -126,13 +134,13 @@ impl Quarantine {
             topology
                 .buckets
                 .values()
+                .filter(|bucket| bucket.max_bytes.is_none())
                 .any(|bucket| *topology.owners(partition, bucket) == [me])
         };
-        let mut batch = Batch::new();
         if topology.partition_ids().any(is_alone) {
-            batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
+            return Ok(lost_data_batch());
         }
-        Ok(batch.freeing_space())
+        Ok(Batch::new().freeing_space())
     }
 
     fn report(&self, lost: &[Lost]) {

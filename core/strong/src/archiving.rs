@@ -118,7 +118,7 @@ impl Strong {
         if !state.is_consistent() || state.backlog.position() <= since {
             return Ok(None);
         }
-        ShardSnapshot::take(shard, &state, since, self.replicas.deps.engine()).map(Some)
+        ShardSnapshot::take_unless_damaged(shard, &state, since, &self.replicas.deps).map(Some)
     }
 }
 

@@ -64,12 +64,6 @@ impl ShardSnapshot {
             state.backlog.keys_since(since)
         };
         let is_whole = changed.is_none();
-        if is_whole && since != Position::default() && has_lost_data(engine) {
-            return Err(Error::invalid(
-                "it may have the only copy of keys that a damaged disk has lost: load them with \"ringkeep restore\", \
-                then run \"ringkeep repair\". Until then, some shards are not archived",
-            ));
-        }
         let records: KeysSnapshot = if let Some(changed) = changed {
             let changed = changed.iter().map(|key| keys::record(id, generation, key));
             engine.snapshot_keys(changed.collect())?
@@ -82,6 +76,34 @@ impl ShardSnapshot {
             records: records.peekable(),
             failure: None,
         })
+    }
+
+    /// Like `take`. Fails if the snapshot would replace an archived shard with what damage has left of it.
+    pub(crate) fn take_unless_damaged(
+        id: ShardId,
+        state: &State,
+        since: Position,
+        deps: &StrongDeps,
+    ) -> Result<Self> {
+        let snapshot = Self::take(id, state, since, deps.engine())?;
+        let is_alone = || {
+            let owners = deps
+                .source
+                .current()
+                .and_then(|topology| topology.present_owners(id));
+            owners.is_some_and(|owners| owners.len() == 1)
+        };
+        if snapshot.is_whole
+            && since != Position::default()
+            && has_lost_data(deps.engine())
+            && is_alone()
+        {
+            return Err(Error::invalid(
+                "it may have the only copy of keys that a damaged disk has lost, so some shards are not archived: see \
+                \"ringkeep status\"",
+            ));
+        }
+        Ok(snapshot)
     }
 
     /// Takes a snapshot of a replica in a directory that no member uses. `None` unless a batch after `since` may have
@@ -192,7 +214,7 @@ impl Snapshots {
             return Ok(Some(Reading {
                 shard,
                 cursor,
-                snapshot: ShardSnapshot::take(shard, state, since, deps.engine())?,
+                snapshot: ShardSnapshot::take_unless_damaged(shard, state, since, deps)?,
                 unsent: None,
                 expires: deps.env.deadline(IDLE_TIMEOUT),
             }));

@@ -15,6 +15,7 @@ use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
+use ringkeep_engines::lost_data_batch;
 use ringkeep_peers::current;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Topology, copies_needed, majority};
@@ -529,6 +530,14 @@ impl HandoffScheduler {
             .get(partition)
             .is_some_and(|copy| copy.recovering);
         if enough && recovering {
+            let engine = self.context.replica.engine();
+            let has_no_sound_source = !met.is_empty() && !met.values().any(|is_sound| *is_sound);
+            if has_no_sound_source
+                && engine.stats().damages > 0
+                && engine.apply(lost_data_batch()).is_err()
+            {
+                return;
+            }
             if self.context.replica.recovered(partition, actor).is_err() {
                 // The copy stays recovering, which is safe. `run` tries again soon.
                 return;

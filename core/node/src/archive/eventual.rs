@@ -298,7 +298,7 @@ pub(super) async fn add_acknowledged(
             Some(copies) => {
                 let mut plan = Plan::of(&copies, owners.needed);
                 // The archive may have the only copy of a record.
-                plan.is_whole &= !owners.answers.iter().all(|(_, answer)| answer.is_damaged);
+                plan.is_whole &= !owners.answers.iter().any(|(_, answer)| answer.is_damaged);
                 plan.add_to(writer, upload, shard).await?;
             }
             None => upload.leave_out(shard, too_few_owners(shard)),

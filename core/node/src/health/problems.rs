@@ -251,7 +251,8 @@ impl ProblemMonitor {
         }
         if has_lost_data(self.engine.as_ref()) {
             let text = "data on the disk was damaged, and may have had no other copy. The log names the keys. \
-                Check the disk, restore them with \"ringkeep restore --replace --prefix\", then run \"ringkeep repair\"";
+                Check the disk. Load the archive or a backup with \"ringkeep restore --bucket NAME --into NEW\", copy the \
+                keys back, then run \"ringkeep repair\"";
             found.insert(ProblemKind::DiskDamaged, text.to_owned());
         } else if !self.has_repaired(stats.damages) {
             let text = "data on the disk was damaged: it is restored from other members that have it. The \

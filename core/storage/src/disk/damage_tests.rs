@@ -506,6 +506,7 @@ fn the_metadata_of_a_node_survives_any_single_damage() {
         // Without the folder, log and tables still have the metadata.
         let path = sample.without(&own[0]);
         fs::remove_dir_all(path.join("own")).unwrap();
+        fs::remove_file(path.join("own.expected")).unwrap();
         read_all(&open(path).unwrap(), "never there");
     }
     // Without the second copy, metadata may have been in the damaged part of the log.

@@ -68,10 +68,12 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     };
     let replayed = replay(&log_directory, &expected, &mut apply, &mark_doubt)?;
     lost.extend(replayed.lost);
-    if let Some(lost) = lost.first() {
-        if !has_metadata_files {
-            return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
-        }
+    if let Some(lost) = lost.first()
+        && !has_metadata_files
+    {
+        return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
+    }
+    if !lost.is_empty() || needs_log {
         // Acknowledged writes may be gone, however the last run ended.
         opening = Opening {
             clean: false,

@@ -142,6 +142,10 @@ impl Tables {
         }
     }
 
+    pub(super) fn lacks_folder(&self) -> bool {
+        self.view().tables > 0 && matches!(self.folder.join(FILES).try_exists(), Ok(false))
+    }
+
     /// Whether somebody has deleted a table.
     pub(super) fn lacks_files(&self) -> bool {
         let view = self.view();
@@ -211,6 +215,14 @@ impl Tables {
         &self,
         is_suspect: &dyn Fn(u64) -> bool,
     ) -> Result<Vec<SalvagedTable>> {
+        if self.lacks_folder() {
+            // It may only have been moved.
+            let text = format!(
+                "the folder of the tables in {} is missing",
+                self.folder.display()
+            );
+            return Err(Error::new(ErrorKind::Io, text));
+        }
         let mut salvaged = Vec::new();
         for Sstable { table, .. } in self.view().iter().map(|table| &**table) {
             if is_suspect(table.id())

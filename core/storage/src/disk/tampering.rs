@@ -7,8 +7,8 @@ use ringkeep_base::error::{Error, ErrorKind};
 impl Shared {
     /// Refuses further writes once the directory is gone. They would be lost, and another engine may have its place.
     pub(super) fn check_directory(&self) {
-        if self.is_replaced() {
-            let text = "the data directory was deleted or moved while the store was open: restart all processes that use it";
+        if self.is_replaced() || self.tables.lacks_folder() {
+            let text = "the data directory or a folder in it was deleted or moved while the store was open: restart all processes that use it";
             return self.log.fail(&Error::new(ErrorKind::Io, text));
         }
         self.restore_files();
