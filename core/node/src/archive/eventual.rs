@@ -164,6 +164,10 @@ impl Plan {
         if self.sources.is_empty() {
             return Ok(());
         }
+        // A busy archiver would overtake a closing member again and again.
+        if self.removals_needed.is_none() && upload.base.marks.contains_key(&shard) {
+            upload.merged.insert(shard);
+        }
         upload.begin_shard(shard, self.is_whole);
         let read = self.add_records(writer, upload, shard).await;
         let mark = read.map(|()| self.mark(upload.base.marks.get(&shard)));

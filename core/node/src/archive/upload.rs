@@ -1,7 +1,7 @@
 //! Uploads the changes of shards as runs, and moves their marks in the head. A long upload commits after each
 //! interval, so that another member can go on from there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,6 +27,8 @@ pub(super) struct Upload<'a> {
     ended: Vec<Run>,
     /// The new marks of the shards in these runs.
     marks: Vec<(ShardId, Mark)>,
+    /// The shards whose changes only merge records, so that another upload may come first.
+    pub(super) merged: BTreeSet<ShardId>,
     /// When the run is committed, even if further shards follow.
     commit_due: Deadline,
     /// Whether a segment could not be uploaded, which spoils the run.
@@ -49,6 +51,7 @@ impl<'a> Upload<'a> {
             base,
             ended: Vec::new(),
             marks: Vec::new(),
+            merged: BTreeSet::new(),
             commit_due: writer.core.env.deadline(writer.interval()),
             is_broken: false,
             left_out: BTreeMap::new(),
@@ -154,6 +157,7 @@ impl<'a> Upload<'a> {
         let (ended, ()) = join(self.end_run(), Box::pin(sync)).await;
         ended?;
         let base = &self.base;
+        let merged = &self.merged;
         let runs = std::mem::take(&mut self.ended);
         let marks = std::mem::take(&mut self.marks);
         let change = |head: &mut Head| {
@@ -174,10 +178,11 @@ impl<'a> Upload<'a> {
             }
             let mut moved = Vec::new();
             for (shard, mark) in marks.iter().filter(|(shard, _)| is_archived(shard)) {
-                if head.marks.get(shard) != base.marks.get(shard) {
+                if head.marks.get(shard) == base.marks.get(shard) {
+                    moved.push((*shard, mark.clone()));
+                } else if !merged.contains(shard) {
                     return Err(overtaken());
                 }
-                moved.push((*shard, mark.clone()));
             }
             head.marks.extend(moved);
             for run in &runs {
