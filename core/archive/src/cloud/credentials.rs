@@ -14,9 +14,8 @@ use ringkeep_base::watched::Watched;
 
 /// Requests wait this long for a new token. Then they use the last one.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The time after which a silent server is asked again: early enough for a close, and then late enough for a slow one.
-const FIRST_TIMEOUT: Duration = Duration::from_secs(8);
-const LATER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The time after which a silent server is asked again. A close must outlast it.
+const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// If the wall clock gains this much on the monotonic one, the machine has slept. `object_store` would keep its token.
 const SLEEP_MS_MIN: u64 = 60_000;
@@ -39,8 +38,6 @@ struct State<T> {
     patience: Option<Deadline>,
     /// Counts the fetches that have ended.
     fetches: u64,
-    /// The time limit of the next one.
-    timeout: Duration,
 }
 
 pub(super) fn lasting<T: Send + Sync + 'static>(
@@ -53,7 +50,6 @@ pub(super) fn lasting<T: Send + Sync + 'static>(
         last: None,
         patience: None,
         fetches: 0,
-        timeout: FIRST_TIMEOUT,
     };
     Ok(Arc::new(Lasting {
         env: env.clone(),
@@ -79,17 +75,12 @@ impl<T: Send + Sync + 'static> Lasting<T> {
     }
 
     /// The fetch outlasts its request, so that a slow server can renew the token.
-    fn start_fetch(&self, provider: Provider<T>, timeout: Duration) -> Deadline {
+    fn start_fetch(&self, provider: Provider<T>) -> Deadline {
         let state = Arc::clone(&self.state);
-        let deadline = self.env.deadline(timeout);
+        let deadline = self.env.deadline(FETCH_TIMEOUT);
         self.env.handle().spawn(async move {
             let fetched = deadline.limit(provider.get_credential()).await;
             state.change(|state| {
-                state.timeout = if fetched.is_ok() {
-                    FIRST_TIMEOUT
-                } else {
-                    LATER_TIMEOUT
-                };
                 if let Ok(Ok(credential)) = fetched {
                     state.last = Some(credential);
                 }
@@ -122,7 +113,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Lasting<T> {
         let (patience, fetches) = self.state.change(|state| {
             let patience = state
                 .patience
-                .get_or_insert_with(|| self.start_fetch(provider, state.timeout));
+                .get_or_insert_with(|| self.start_fetch(provider));
             (*patience, state.fetches)
         });
         let renewed = self

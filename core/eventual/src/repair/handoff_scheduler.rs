@@ -2,6 +2,7 @@
 //! a start that is every partition with every other owner. Also ends the recovery of copies that may have
 //! lost writes. Each owner has its own task, so a slow or failing one delays no other.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
@@ -489,6 +490,7 @@ impl HandoffScheduler {
             // `Rebalance` decides this for a partition that is still being copied.
             return;
         }
+        let may_lack_writes = Cell::new(false);
         let has_met_enough = |bucket: &BucketSettings, owners: &[NodeNumber]| {
             let others = || owners.iter().filter(|owner| **owner != me);
             let sound = others()
@@ -515,7 +517,11 @@ impl HandoffScheduler {
             let is_stranded = sound < copies_needed(owners.len())
                 && owners.iter().any(|owner| topology.is_removed(*owner))
                 && (topology.needs_waiver(shard) || !self.context.source.trusts_waivers());
-            sound > owners.len() - acked_by || others().all(met_or_lost) && !is_stranded
+            let has_all_writes = sound > owners.len() - acked_by;
+            if !has_all_writes && bucket.max_bytes.is_none() {
+                may_lack_writes.set(true);
+            }
+            has_all_writes || others().all(met_or_lost) && !is_stranded
         };
         let enough = eventual(&topology).all(|bucket| {
             let sets = topology.replica_set(partition, bucket).sets();
@@ -531,8 +537,7 @@ impl HandoffScheduler {
             .is_some_and(|copy| copy.recovering);
         if enough && recovering {
             let engine = self.context.replica.engine();
-            let has_no_sound_source = !met.is_empty() && !met.values().any(|is_sound| *is_sound);
-            if has_no_sound_source
+            if may_lack_writes.get()
                 && engine.stats().damages > 0
                 && engine.apply(lost_data_batch()).is_err()
             {

@@ -1,7 +1,7 @@
 //! Tells a wait whether a member has lost power since a write. No wall clock takes part: it is often wrong after a boot.
 //! Members keep a lower bound of the **age** of each failure. It grows only while they run, so an error makes a failure
 //! seem more recent, and a wait fails rather than confirm a lost write. All members learn of each failure, because the
-//! one that had it may leave. Damage that no other owner can repair counts as such a failure.
+//! one that had it may leave. Damage on a disk counts as such a failure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use crate::NodeCore;
 use ringkeep_base::{NodeNumber, Result};
-use ringkeep_engines::has_lost_data;
 use ringkeep_peers::TopologySource;
 use ringkeep_storage::Batch;
 use ringkeep_storage::key::meta_key;
@@ -95,7 +94,7 @@ impl NodeCore {
     pub(super) fn power_failures(&self) -> Result<PowerFailures> {
         let damages = self.engine.stats().damages;
         let is_new = self.with_ages(|ages, _| ages.damages < damages)?;
-        if is_new && has_lost_data(self.engine.as_ref()) {
+        if is_new {
             let mut batch = Batch::new();
             self.note_power_failure(&mut batch)?;
             let _best_effort = self.engine.apply(batch);

@@ -124,7 +124,8 @@ impl NodeCore {
             ArchiveMarks::Lost(marks) => answer.ahead.extend(serving.strong.caught_up_with(marks)?),
             ArchiveMarks::Eventual(marks) => {
                 answer.copies = serving.eventual.poll_changes(&topology, marks).await;
-                answer.is_damaged = has_lost_data(self.engine.as_ref());
+                answer.is_damaged =
+                    self.engine.stats().damages > 0 || has_lost_data(self.engine.as_ref());
             }
         }
         // A former owner deletes its replicas, which would then seem unchanged.

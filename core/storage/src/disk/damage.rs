@@ -163,6 +163,10 @@ impl Shared {
         if (suspects_all || suspect.is_some())
             && self.damage.state.look(|state| state.found.is_empty())
         {
+            if self.tables.lacks_folder() {
+                // The error below keeps the next tick from coming.
+                self.check_directory();
+            }
             let number = self.tables.view().number;
             let should_check =
                 |id: u64| (suspects_all || suspect == Some(id)) && !self.progress().stop;

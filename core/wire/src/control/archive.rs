@@ -57,7 +57,7 @@ messages! {
         ahead: BTreeMap<ShardId, Option<Position>> = (SHARDS_MAX, (), ()),
         /// The eventual ones.
         copies: PolledCopies,
-        /// Whether its disk has lost data that no other member has restored.
+        /// Whether its disk has lost data, which the archive may still have.
         is_damaged: bool,
     }
 

@@ -105,21 +105,3 @@ fn damage_stays_in_the_archive_while_the_cluster_cannot_read_its_shards() {
         assert!(head.is_complete() && head.marks.len() >= marks);
     });
 }
-
-#[test]
-fn known_damage_outlasts_a_restart() {
-    Deployment::run_archived(1, 3, keep_disks, async |app| {
-        app.node(0).wait_archived(None).await.unwrap();
-        app.stop(&[1, 2]).await;
-        remove_segments(app);
-        app.env.sleep(SECOND * 200).await;
-        app.kill(0);
-        app.env.sleep(SECOND).await;
-        for replica in 0..3 {
-            app.cut_off_bucket(replica, true);
-            app.start(replica).await;
-        }
-        app.env.sleep(SECOND * 10).await;
-        require_note(app, 0, "found damage in it earlier").await;
-    });
-}

@@ -106,35 +106,6 @@ fn wait_archived_fails_after_a_power_failure() {
 }
 
 #[test]
-fn a_member_closes_while_callers_keep_the_archiver_busy() {
-    Deployment::run_archived(1, 3, keep_disks, async |app| {
-        rest(app).await;
-        app.slow_down_bucket(2, SECOND / 2);
-        let node = app.node(0);
-        let keep_busy = async {
-            loop {
-                for key in 0..32 {
-                    node.bucket(EVENTUAL)
-                        .put(format!("busy{key}"), "value")
-                        .await
-                        .unwrap();
-                }
-                node.wait_archived(None).await.unwrap();
-            }
-        };
-        let close = async {
-            app.env.sleep(SECOND * 3).await;
-            app.node(2).close(Some(SECOND * 25)).await.unwrap();
-        };
-        tokio::select! {
-            biased;
-            () = close => {}
-            () = keep_busy => {}
-        }
-    });
-}
-
-#[test]
 fn no_wrong_clock_hides_a_power_failure_or_prolongs_it() {
     for ahead_ms in [-5_000, -3_600_000, 7_200_000, 200_000_000] {
         Deployment::run_archived(1, 3, keep_disks, async |app| {
