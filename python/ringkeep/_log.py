@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import logging
+import os
 import sys
 import threading
 from collections.abc import Callable
@@ -13,6 +14,8 @@ from ._types import LogLevel
 
 _LEVELS = {"error": logging.ERROR, "warn": logging.WARNING, "info": logging.INFO, "debug": logging.DEBUG}
 _thread: threading.Thread | None = None
+#: Held while the thread is replaced. It is reentrant, because greenlets share their thread.
+_lock = threading.RLock()
 
 
 def log_to(logger: logging.Logger | None, level: LogLevel = "info") -> None:
@@ -38,25 +41,34 @@ def log_to(logger: logging.Logger | None, level: LogLevel = "info") -> None:
 
 def log_deployment() -> None:
     """Forwards the records that every application must see, unless all are forwarded already."""
-    if _thread is None or not _thread.is_alive():
-        _listen(_log_notice, "info")
+    with _lock:
+        if _thread is None or not _thread.is_alive():
+            _listen(_log_notice, "info")
 
 
 def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) -> None:
     global _thread
-    listener = None if receive is None else _ringkeep.log_listen(level)
-    if receive is None:
-        _ringkeep.log_end()
-    if _thread is not None and _thread is not threading.current_thread():
-        _thread.join()
-    _thread = None
-    if listener is not None:
-        _thread = threading.Thread(target=_forward, args=(listener, receive), name="ringkeep-log", daemon=True)
-        _thread.start()
+    with _lock:
+        earlier = _thread
+        if receive is None:
+            _ringkeep.log_end()
+            _thread = None
+        else:
+            arguments = (_ringkeep.log_listen(level), receive, earlier)
+            thread = threading.Thread(target=_forward, args=arguments, name="ringkeep-log", daemon=True)
+            thread.start()
+            _thread = thread
+    # Without the lock, because a handler of that thread may need it.
+    if earlier is not None and earlier is not threading.current_thread():
+        earlier.join()
 
 
-def _forward(listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None]) -> None:
+def _forward(
+    listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None], earlier: threading.Thread | None
+) -> None:
     _signals.leave_to_application()
+    if earlier is not None:
+        earlier.join()
     # If gevent has patched `threading`, this is a greenlet. It must not block the others.
     hub = _gevent.hub() if "gevent" in sys.modules else None
     take = listener.take if hub is None else functools.partial(hub.threadpool.apply, listener.take)
@@ -78,3 +90,12 @@ def _log_notice(level: int, target: str, message: str) -> None:
         logger.log(level, "%s", message)
     else:
         sys.stderr.write(f"{logging.getLevelName(level)} ringkeep: {message}\n")
+
+
+def _reset_in_child() -> None:
+    global _lock
+    _lock = threading.RLock()
+
+
+if sys.platform != "win32":
+    os.register_at_fork(after_in_child=_reset_in_child)
