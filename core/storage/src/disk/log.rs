@@ -472,9 +472,19 @@ impl Log {
         sealed.iter().any(is_cut) || current.is_some_and(is_spoiled)
     }
 
-    /// Lets the next change of the metadata, or the next flush, write new files for it.
-    pub(super) fn renew_metadata(&self) {
-        self.writer.lock().metadata.release_files();
+    /// Writes the metadata to new files if somebody else has deleted, replaced or emptied one.
+    pub(super) fn restore_metadata(&self) {
+        let is_spoiled = |(path, file): &(PathBuf, Arc<LogFile>)| match file.is_spoiled(path) {
+            Ok(is_spoiled) => is_spoiled,
+            Err(error) => matches!(
+                error.kind(),
+                io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof
+            ),
+        };
+        let files = self.writer.lock().metadata.named_files();
+        if files.iter().any(is_spoiled) {
+            self.writer.lock().metadata.renew();
+        }
     }
 
     /// Refuses all further writes.

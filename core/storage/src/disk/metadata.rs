@@ -186,6 +186,8 @@ struct Open {
     bytes: u64,
     /// Size of the initial snapshot.
     began: u64,
+    /// The latest batch that they record.
+    last: Lsn,
 }
 
 /// Writer of the metadata files, owned by the log writer.
@@ -308,6 +310,7 @@ impl MetadataFiles {
             files: Vec::new(),
             bytes: HEADER_BYTES as u64,
             began: 0,
+            last: lsn,
         };
         for number in first..first + FILES {
             let path = path(folder, number);
@@ -333,6 +336,20 @@ impl MetadataFiles {
         }
         sync_directory(folder).map_err(io::Error::other)?;
         Ok(open)
+    }
+
+    /// The open files, with their paths.
+    pub(super) fn named_files(&self) -> Vec<(PathBuf, Arc<LogFile>)> {
+        let numbers = self.next_number.saturating_sub(FILES)..self.next_number;
+        let paths = numbers.map(|number| path(&self.folder, number));
+        paths.zip(self.files()).collect()
+    }
+
+    /// Replaces the open files by new ones that reach as far.
+    pub(super) fn renew(&mut self) {
+        if let Some(open) = self.open.take() {
+            self.write(open.last, &Batch::new());
+        }
     }
 
     /// Closes the files without deleting them. The next write begins new ones.
@@ -374,6 +391,7 @@ impl Open {
             file.write_all_at(&frame, self.bytes)?;
         }
         self.bytes += frame.len() as u64;
+        self.last = self.last.max(lsn);
         Ok(())
     }
 }

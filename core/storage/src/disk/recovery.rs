@@ -1,5 +1,7 @@
 //! Opens a data directory: opens the tables, and replays the log into memtables.
 
+use std::path::Path;
+
 use super::DiskSettings;
 use super::directory::{Directory, LOG, LastRun, OWN, OWN_EXPECTED, TABLES};
 use super::dropped::Dropped;
@@ -41,6 +43,11 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
 
     let persisted = tables.persisted();
     let mut metadata = Recalled::read(&directory.path().join(OWN))?;
+    let has_lost_files = metadata.last().is_none() && directory.path().join(OWN_EXPECTED).exists();
+    if has_lost_files && !matches!(last_run, LastRun::Clean(_)) {
+        mark_doubt()?;
+        return Err(logs_lost(directory.path()));
+    }
     // Node metadata has files of its own. If these are missing or behind the tables, its only copy is in the
     // tables and the log. Any loss there is then fatal.
     let has_metadata_files = metadata.covers(persisted);
@@ -49,8 +56,6 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
             .take_from(&tables.view(), persisted)
             .map_err(|error| metadata_lost(&error))?;
     }
-    let has_lost_files = metadata.last().is_none() && directory.path().join(OWN_EXPECTED).exists();
-    let needs_log = has_lost_files && !matches!(last_run, LastRun::Clean(_));
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
@@ -73,7 +78,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     {
         return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
     }
-    if !lost.is_empty() || needs_log {
+    if !lost.is_empty() {
         // Acknowledged writes may be gone, however the last run ended.
         opening = Opening {
             clean: false,
@@ -84,12 +89,6 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let last = Lsn(replayed.next.0 - 1);
     if last > persisted {
         stack.active.cover(last);
-    } else if needs_log {
-        let text = format!(
-            "the files *.log in {} were deleted or emptied",
-            directory.path().display()
-        );
-        return Err(metadata_lost(&Error::corrupt(text)));
     }
     directory.begin(opening, settings.durability, &settings.boot)?;
     let metadata = MetadataFiles::new(
@@ -124,6 +123,16 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     );
     shared.flush_old_segments();
     Ok(shared)
+}
+
+/// Without the metadata files, nothing tells how far the log has reached.
+fn logs_lost(directory: &Path) -> Error {
+    Error::corrupt(format!(
+        "files *.log in {} were deleted or emptied, so acknowledged writes may be missing: keep this directory, start \
+        a new node on an empty one, and remove this one from the cluster. If this is the only member and you have no \
+        backup, delete the file {OWN_EXPECTED} to start with what is left",
+        directory.display()
+    ))
 }
 
 /// Error for lost node metadata. Peers do not have it, and a node that forgot a Paxos promise could break it.

@@ -16,7 +16,6 @@ impl Shared {
             self.suspect_damage();
         }
         if !self.has_sealed() && self.log.is_spoiled() {
-            self.log.renew_metadata();
             let _tried_again = self.seal_now(&mut self.stack.write());
             if self.has_sealed() {
                 tracing::warn!(
@@ -42,6 +41,7 @@ impl Shared {
 
     fn restore_files(&self) {
         self.tables.restore_list();
+        self.log.restore_metadata();
         if let Some(directory) = &*self.directory.lock() {
             let _tried_again = directory.check_format();
         }

@@ -652,6 +652,33 @@ fn writes_outlast_a_log_that_another_program_has_spoiled() {
 
 #[cfg(unix)]
 #[test]
+fn a_start_after_a_kill_needs_the_metadata_files_unless_the_engine_has_written_them_again() {
+    for is_noticed in [true, false] {
+        let folder = TempDir::new().unwrap();
+        let engine = open(folder.path()).unwrap();
+        put(&engine, 1).unwrap();
+        engine.flush().unwrap();
+        put(&engine, 2).unwrap();
+        for file in fs::read_dir(folder.path().join("own")).unwrap() {
+            fs::remove_file(file.unwrap().path()).unwrap();
+        }
+        if is_noticed {
+            engine.shared.check_directory();
+        }
+        drop(engine);
+        if !is_noticed {
+            let refused = open(folder.path()).unwrap_err();
+            assert!(refused.message().contains("own.expected"), "{refused}");
+            fs::remove_file(folder.path().join("own.expected")).unwrap();
+        }
+        let engine = open(folder.path()).unwrap();
+        assert_eq!(engine.opening().may_have_forgotten(), !is_noticed);
+        assert_eq!(engine.get(&key(2)).unwrap(), Some(value(2)));
+    }
+}
+
+#[cfg(unix)]
+#[test]
 fn a_deleted_list_of_tables_is_written_again_and_a_deleted_table_is_damage() {
     let folder = TempDir::new().unwrap();
     let tables = folder.path().join(super::directory::TABLES);
