@@ -21,6 +21,10 @@ use ringkeep_storage::{Batch, Engine};
 
 /// This meta key exists from damage that no other owner can repair, until an operator has run `repair`.
 pub const DAMAGE_UNREPAIRED: &str = "node/damaged";
+/// This meta key exists from any damage until no replica is recovering, so that a restart does not forget the cause.
+const DAMAGE_PENDING: &str = "node/repairing";
+/// How often a node with pending damage checks whether its replicas have recovered.
+const REPAIR_INTERVAL: Duration = Duration::from_millis(100);
 /// Pause before the next try if the disk refuses a write.
 const PAUSE: Duration = Duration::from_secs(1);
 /// Lost ranges named per log line, and in an event.
@@ -39,6 +43,16 @@ pub fn lost_data_batch() -> Batch {
 /// Whether [`DAMAGE_UNREPAIRED`] exists.
 pub fn has_lost_data(engine: &dyn Engine) -> bool {
     matches!(engine.get(&meta_key(DAMAGE_UNREPAIRED)), Ok(Some(_)))
+}
+
+/// Whether replicas still recover from damage, which an earlier process may have found.
+pub fn has_pending_damage(engine: &dyn Engine) -> bool {
+    matches!(engine.get(&meta_key(DAMAGE_PENDING)), Ok(Some(_)))
+}
+
+/// Whether this process has found damage, or repairs that of an earlier one.
+pub fn knows_damage(engine: &dyn Engine) -> bool {
+    engine.stats().damages > 0 || has_pending_damage(engine)
 }
 
 /// The replicas of one engine that may have lost data.
@@ -93,7 +107,7 @@ impl Quarantine {
         }
         self.marked.fetch_add(lost.len() as u64, Ordering::Release);
         loop {
-            let lost = engine.damaged().await;
+            let lost = self.next_damage().await;
             while let Err(error) = self.accept(&lost).await {
                 if error.kind() == ErrorKind::Closed {
                     return;
@@ -107,6 +121,24 @@ impl Quarantine {
             self.marked.fetch_add(lost.len() as u64, Ordering::Release);
             self.report(&lost);
         }
+    }
+
+    /// Waits for further damage. Meanwhile, it notes the end of the last repair.
+    async fn next_damage(&self) -> Vec<Lost> {
+        let mut damaged = self.engine.damaged();
+        while has_pending_damage(self.engine.as_ref()) {
+            let pause = self.env.deadline(REPAIR_INTERVAL);
+            if let Ok(lost) = pause.limit(&mut damaged).await {
+                return lost;
+            }
+            let mut bucket_engines = self.bucket_engines.iter();
+            if bucket_engines.all(|one| one.recovering().is_empty()) {
+                let mut batch = Batch::new();
+                batch.delete(meta_key(DAMAGE_PENDING));
+                let _tried_again = self.engine.apply(batch.freeing_space());
+            }
+        }
+        damaged.await
     }
 
     /// Marks the affected replicas on disk, lets the engine go on without the lost data, and begins the repair.
@@ -126,7 +158,7 @@ impl Quarantine {
         Ok(())
     }
 
-    /// Writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything but a cache.
+    /// Writes [`DAMAGE_PENDING`], and [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything but a cache.
     fn loss_batch(&self) -> Result<Batch> {
         let topology = current(self.source.as_ref())?;
         let me = self.number;
@@ -137,10 +169,13 @@ impl Quarantine {
                 .filter(|bucket| bucket.max_bytes.is_none())
                 .any(|bucket| *topology.owners(partition, bucket) == [me])
         };
-        if topology.partition_ids().any(is_alone) {
-            return Ok(lost_data_batch());
-        }
-        Ok(Batch::new().freeing_space())
+        let mut batch = if topology.partition_ids().any(is_alone) {
+            lost_data_batch()
+        } else {
+            Batch::new()
+        };
+        batch.put(meta_key(DAMAGE_PENDING), Bytes::from_static(b"1"));
+        Ok(batch.freeing_space())
     }
 
     fn report(&self, lost: &[Lost]) {

@@ -16,7 +16,7 @@ use ringkeep_base::CollectMap;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{BucketId, CopyNumber, NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
-use ringkeep_engines::lost_data_batch;
+use ringkeep_engines::{knows_damage, lost_data_batch};
 use ringkeep_peers::current;
 use ringkeep_ring::shard::ShardId;
 use ringkeep_ring::{BucketSettings, Consistency, Kind, Level, Topology, copies_needed, majority};
@@ -538,7 +538,7 @@ impl HandoffScheduler {
         if enough && recovering {
             let engine = self.context.replica.engine();
             if may_lack_writes.get()
-                && engine.stats().damages > 0
+                && knows_damage(engine.as_ref())
                 && engine.apply(lost_data_batch()).is_err()
             {
                 return;

@@ -7,7 +7,7 @@ use super::status::{ArchiveStatus, Heard, is_permanent};
 use crate::NodeCore;
 use ringkeep_base::env::{BoxFuture, Deadline};
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
-use ringkeep_engines::has_lost_data;
+use ringkeep_engines::{has_lost_data, knows_damage};
 use ringkeep_peers::current;
 use ringkeep_wire::control::{
     self, ArchiveMarks, ArchiveNews, ArchiveTicket, FetchChanges, HurryArchive, Kind, PollArchive,
@@ -124,8 +124,8 @@ impl NodeCore {
             ArchiveMarks::Lost(marks) => answer.ahead.extend(serving.strong.caught_up_with(marks)?),
             ArchiveMarks::Eventual(marks) => {
                 answer.copies = serving.eventual.poll_changes(&topology, marks).await;
-                answer.is_damaged =
-                    self.engine.stats().damages > 0 || has_lost_data(self.engine.as_ref());
+                let engine = self.engine.as_ref();
+                answer.is_damaged = knows_damage(engine) || has_lost_data(engine);
             }
         }
         // A former owner deletes its replicas, which would then seem unchanged.

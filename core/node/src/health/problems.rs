@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -18,7 +18,7 @@ use ringkeep_base::env::Env;
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_base::sync::Mutex;
-use ringkeep_engines::has_lost_data;
+use ringkeep_engines::{has_lost_data, has_pending_damage};
 use ringkeep_membership::state::LifeReport;
 use ringkeep_peers::{Peers, TopologySource};
 use ringkeep_ring::Topology;
@@ -167,8 +167,6 @@ pub(crate) struct ProblemMonitor {
     published: Mutex<Problems>,
     /// The most bytes that running copies had left, and when.
     copying: Mutex<Option<(u64, Instant)>>,
-    /// The damaged places on the disk whose repair has ended.
-    damages_repaired: AtomicU64,
 }
 
 impl ProblemMonitor {
@@ -187,7 +185,6 @@ impl ProblemMonitor {
             foreign: Mutex::default(),
             published: Mutex::default(),
             copying: Mutex::default(),
-            damages_repaired: AtomicU64::new(0),
         }
     }
 
@@ -271,19 +268,10 @@ impl ProblemMonitor {
 
     /// Whether other members have restored all that this many damaged places have cost.
     fn has_repaired(&self, damages: u64) -> bool {
-        if damages <= self.damages_repaired.load(Ordering::Relaxed) {
-            return true;
-        }
-        let Some(serving) = self.serving.get() else {
-            return false;
-        };
-        // In this order, because a replica only counts as recovering once it is marked.
-        let is_repaired = serving.damages_marked.load(Ordering::Acquire) >= damages
-            && serving.recovering().is_empty();
-        if is_repaired {
-            self.damages_repaired.fetch_max(damages, Ordering::Relaxed);
-        }
-        is_repaired
+        let serving = self.serving.get();
+        let marked = serving.map_or(0, |serving| serving.damages_marked.load(Ordering::Acquire));
+        // In this order, because damage is only pending once it is marked.
+        marked >= damages && !has_pending_damage(self.engine.as_ref())
     }
 
     fn unreachable_member(&self, topology: &Topology) -> Option<String> {

@@ -235,6 +235,41 @@ async fn damage_is_a_problem_until_other_members_have_repaired_it() {
     cluster.close().await.unwrap();
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn damage_on_all_owners_stays_a_problem_if_they_restart_before_they_meet() {
+    let directory = tempfile::tempdir().unwrap();
+    let cluster = Cluster::start(ClusterOptions {
+        path: Some(directory.path().to_owned()),
+        settings: settings(),
+        ..crate::eventual_cluster()
+    });
+    let cluster = cluster.await.unwrap();
+    let bucket = cluster.node(0).unwrap().default_bucket();
+    for number in 0..100 {
+        bucket.put(key(number), value(number)).w(3).await.unwrap();
+    }
+    cluster.settle(TIMEOUT).await.unwrap();
+    cluster.partition(&[vec![1], vec![2]]).unwrap();
+    for index in 0..3 {
+        cluster.kill(index).await.unwrap();
+        let all = blocks(&directory.path().join(format!("node-{index}")));
+        flip(&all.first().unwrap().0, 1);
+        cluster.restart(index).await.unwrap();
+        let node = cluster.node(index).unwrap();
+        assert!(!damage_events(&node).await.is_empty());
+        cluster.kill(index).await.unwrap();
+        cluster.restart(index).await.unwrap();
+    }
+    cluster.heal();
+    cluster.settle(TIMEOUT).await.unwrap();
+    let nodes = [0, 1, 2].map(|index| cluster.node(index).unwrap());
+    // A problem that only lasts during the repair has ended by then.
+    env().sleep(Duration::from_secs(1)).await;
+    let has_problem = |node: &Node| metric(node, "problem_disk_damaged") > 0.0;
+    assert!(nodes.iter().any(has_problem));
+    cluster.close().await.unwrap();
+}
+
 /// The data directory of a lone node. Each case gets a copy.
 struct Lone {
     _directory: tempfile::TempDir,
