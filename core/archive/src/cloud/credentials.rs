@@ -74,6 +74,19 @@ impl<T: Send + Sync + 'static> Lasting<T> {
         self.state.look(|state| Arc::clone(&state.provider))
     }
 
+    /// Waits for the fetch that is under way, or for a new one. `None` if that takes longer than `PATIENCE`.
+    async fn renewed_soon(&self, provider: Provider<T>) -> Option<Arc<T>> {
+        let (patience, fetches) = self.state.change(|state| {
+            let patience = state
+                .patience
+                .get_or_insert_with(|| self.start_fetch(provider));
+            (*patience, state.fetches)
+        });
+        let has_ended = |state: &State<T>| (state.fetches > fetches).then_some(());
+        patience.limit(self.state.wait(has_ended)).await.ok()?;
+        self.state.look(|state| state.last.clone())
+    }
+
     /// The fetch outlasts its request, so that a slow server can renew the token.
     fn start_fetch(&self, provider: Provider<T>) -> Deadline {
         let state = Arc::clone(&self.state);
@@ -110,16 +123,7 @@ impl<T: Send + Sync + 'static> CredentialProvider for Lasting<T> {
                 .change(|state| state.last = Some(Arc::clone(&first)));
             return Ok(first);
         };
-        let (patience, fetches) = self.state.change(|state| {
-            let patience = state
-                .patience
-                .get_or_insert_with(|| self.start_fetch(provider));
-            (*patience, state.fetches)
-        });
-        let renewed = self
-            .state
-            .wait(|state| state.last.clone().filter(|_| state.fetches > fetches));
-        Ok(patience.limit(renewed).await.unwrap_or(last))
+        Ok(self.renewed_soon(provider).await.unwrap_or(last))
     }
 }
 

@@ -9,7 +9,7 @@ use super::head::HeadWriter;
 use super::poll::{Owners, Poll, Trust, shards_of, too_few_owners};
 use super::upload::Upload;
 use ringkeep_archive::{Change, Content, Head, Mark};
-use ringkeep_base::{NodeNumber, Result};
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_causality::encoding;
 use ringkeep_ring::Kind;
 use ringkeep_ring::shard::ShardId;
@@ -184,7 +184,13 @@ impl Plan {
         let mut cursors = Vec::from_iter(self.sources.iter().copied().map(Cursor::new));
         loop {
             for cursor in &mut cursors {
-                cursor.fill(writer, shard).await?;
+                let filled = cursor.fill(writer, shard).await;
+                if filled.as_ref().is_err_and(is_disk_failure)
+                    && let Source::Copy { owner, .. } = cursor.source
+                {
+                    upload.unreadable.insert(owner);
+                }
+                filled?;
             }
             let firsts = cursors.iter().filter_map(|cursor| cursor.records.front());
             let Some(key) = firsts.map(|first| first.key.clone()).min() else {
@@ -211,6 +217,10 @@ impl Plan {
             }
         }
     }
+}
+
+fn is_disk_failure(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::Io | ErrorKind::Corruption)
 }
 
 /// Combines what several owners have of one key.
@@ -298,17 +308,38 @@ pub(super) async fn add_acknowledged(
             continue;
         }
         let owners = poll.owners(shard);
-        match complete_copies(&owners, shard) {
-            Some(copies) => {
-                let mut plan = Plan::of(&copies, owners.needed);
-                // The archive may have the only copy of a record.
-                plan.is_whole &= !owners.answers.iter().any(|(_, answer)| answer.is_damaged);
-                plan.add_to(writer, upload, shard).await?;
+        loop {
+            let unreadable = upload.unreadable.len();
+            add_shard(writer, upload, shard, &owners).await?;
+            if upload.unreadable.len() == unreadable {
+                break;
             }
-            None => upload.leave_out(shard, too_few_owners(shard)),
+            // The other owners may be a majority.
+            upload.left_out.remove(&shard);
         }
     }
     Ok(())
+}
+
+async fn add_shard(
+    writer: &HeadWriter,
+    upload: &mut Upload<'_>,
+    shard: ShardId,
+    owners: &Owners<'_>,
+) -> Result<()> {
+    let Some(mut copies) = complete_copies(owners, shard) else {
+        upload.leave_out(shard, too_few_owners(shard));
+        return Ok(());
+    };
+    let mut readable = copies.clone();
+    readable.retain(|(owner, _)| !upload.unreadable.contains(owner));
+    if readable.len() >= owners.needed {
+        copies = readable;
+    }
+    let mut plan = Plan::of(&copies, owners.needed);
+    // The archive may have the only copy of a record.
+    plan.is_whole &= !owners.answers.iter().any(|(_, answer)| answer.is_damaged);
+    plan.add_to(writer, upload, shard).await
 }
 
 /// Adds the records that this node holds for other owners.

@@ -10,7 +10,7 @@ use futures_util::future::join;
 use super::head::{HeadChange, HeadWriter};
 use ringkeep_archive::{Change, Head, Mark, Run, RunWriter};
 use ringkeep_base::env::Deadline;
-use ringkeep_base::{Error, ErrorKind, Result};
+use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_ring::Topology;
 use ringkeep_ring::shard::ShardId;
 
@@ -29,6 +29,8 @@ pub(super) struct Upload<'a> {
     marks: Vec<(ShardId, Mark)>,
     /// The shards whose changes only merge records, so that another upload may come first.
     pub(super) merged: BTreeSet<ShardId>,
+    /// The owners whose disks have failed a read.
+    pub(super) unreadable: BTreeSet<NodeNumber>,
     /// When the run is committed, even if further shards follow.
     commit_due: Deadline,
     /// Whether a segment could not be uploaded, which spoils the run.
@@ -52,6 +54,7 @@ impl<'a> Upload<'a> {
             ended: Vec::new(),
             marks: Vec::new(),
             merged: BTreeSet::new(),
+            unreadable: BTreeSet::new(),
             commit_due: writer.core.env.deadline(writer.interval()),
             is_broken: false,
             left_out: BTreeMap::new(),
