@@ -79,6 +79,8 @@ def _install_handler() -> None:
         _ringkeep.close_at_sigterm()
     else:
         _ringkeep.watch_sigterm()
+        if signal.getsignal(signal.SIGINT) == signal.SIG_DFL:
+            _ringkeep.close_at_sigterm()
 
 
 def _let_uvicorn_exit(handler: object) -> None:

@@ -15,7 +15,7 @@ from conftest import TIMEOUT
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs SIGTERM and fork")
 
 PRELUDE = """
-import os, ringkeep, sys, threading, time
+import os, ringkeep, signal, sys, threading, time
 def start():
     global db
     db = ringkeep.from_env("data")
@@ -42,6 +42,20 @@ if child := os.fork():
 os.read(reader, 1)
 write_and_terminate()
 """
+WITH_A_FATAL_SIGINT = """
+signal.signal(signal.SIGINT, signal.SIG_DFL)
+start()
+db.put("last", "value", timeout=60)
+os.kill(os.getpid(), signal.SIGINT)
+time.sleep(600)
+"""
+IN_MANY_THREADS = """
+from concurrent.futures import ThreadPoolExecutor
+sys.setswitchinterval(1e-6)
+def use(name):
+    ringkeep.open(name, archive=f"file://{os.getcwd()}/{name}.archive", partitions=1).close()
+list(ThreadPoolExecutor(8).map(use, "abcdefgh"))
+"""
 WITHOUT_ITS_ARCHIVE = """
 start()
 os.rename("archive", "moved")
@@ -57,13 +71,22 @@ def run(directory: Path, main: str, close_ms: int) -> subprocess.CompletedProces
     return subprocess.run(command, cwd=directory, env=variables, capture_output=True, text=True, timeout=2 * TIMEOUT)
 
 
-@pytest.mark.parametrize("main", [IN_A_THREAD, IN_A_CHILD], ids=["in_a_thread", "in_a_child"])
-def test_sigterm_archives_a_store_that_the_main_thread_has_not_opened(tmp_path: Path, main: str) -> None:
+@pytest.mark.parametrize(
+    ("main", "code"),
+    [(IN_A_THREAD, 143), (IN_A_CHILD, 143), (WITH_A_FATAL_SIGINT, -2)],
+    ids=["in_a_thread", "in_a_child", "with_a_fatal_sigint"],
+)
+def test_a_signal_that_python_does_not_handle_archives_the_store(tmp_path: Path, main: str, code: int) -> None:
     ended = run(tmp_path, main, close_ms=60_000)
-    assert ended.returncode == 143, ended.stderr
+    assert ended.returncode == code, ended.stderr
     with ringkeep.open() as db:
         db.cluster.restore(tmp_path / "archive").wait()
         assert db.get("last") == b"value"
+
+
+def test_threads_open_their_stores_at_once(tmp_path: Path) -> None:
+    ended = run(tmp_path, IN_MANY_THREADS, close_ms=60_000)
+    assert ended.returncode == 0, ended.stderr
 
 
 def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path) -> None:
