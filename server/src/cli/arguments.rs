@@ -21,6 +21,17 @@ fn path() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| check_path("it", &path).map(|()| path))
 }
 
+/// Lets an empty variable count as not set.
+pub(super) fn without_empty_variables(command: clap::Command) -> clap::Command {
+    let unset = |argument: clap::Arg| match argument.get_env().and_then(std::env::var_os) {
+        Some(value) if value.is_empty() => argument.env(None),
+        _ => argument,
+    };
+    command
+        .mut_args(unset)
+        .mut_subcommands(without_empty_variables)
+}
+
 /// Replicated key-value store: runs a node, and sends commands to a cluster.
 #[derive(Debug, Parser)]
 #[command(name = "ringkeep", version, max_term_width = 110)]

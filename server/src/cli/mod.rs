@@ -30,13 +30,13 @@ mod wait;
 
 use std::ffi::OsString;
 
-use clap::{CommandFactory, Parser};
+use clap::{CommandFactory, FromArgMatches};
 use ringkeep::{Client, Env, Error, Variables};
 use ringkeep_base::settings::pem_text;
 use ringkeep_store::{Replacement, remote};
 use tokio::runtime::Builder;
 
-use arguments::{Arguments, ClientOptions, Command, Leave, RingCommand};
+use arguments::{Arguments, ClientOptions, Command, Leave, RingCommand, without_empty_variables};
 use buckets::BucketCommand;
 use outcome::{Failure, Outcome};
 use output::Output;
@@ -49,7 +49,8 @@ pub fn run(arguments: impl IntoIterator<Item = OsString>) -> u8 {
     let arguments: Vec<OsString> = arguments.into_iter().collect();
     // If parsing fails, `--json` must still decide how the error is printed.
     let asks_json = arguments.iter().any(|argument| argument == "--json");
-    let (json, outcome) = match Arguments::try_parse_from(arguments) {
+    let matches = without_empty_variables(Arguments::command()).try_get_matches_from(arguments);
+    let (json, outcome) = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(Arguments { command }) => (command.json(), carry_out(command)),
         Err(error) => (asks_json, Err(error.into())),
     };

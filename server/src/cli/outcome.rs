@@ -38,7 +38,7 @@ impl Failure {
             Self::Line(error) => u8::try_from(error.exit_code()).unwrap_or(2),
             Self::Store(error) => match error.kind() {
                 ErrorKind::ConditionFailed => 1,
-                ErrorKind::InvalidArgument | ErrorKind::NoSuchBucket => 2,
+                ErrorKind::InvalidArgument | ErrorKind::NoSuchBucket if !error.maybe_applied() => 2,
                 // Another attempt might apply a write twice.
                 _ if error.retryable() && !error.maybe_applied() => 4,
                 _ => 3,

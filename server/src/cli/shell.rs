@@ -13,7 +13,7 @@ use rustyline::history::FileHistory;
 use rustyline::{CompletionType, Config, Editor};
 use tokio::runtime::Builder;
 
-use super::arguments::{ClientOptions, RingCommand};
+use super::arguments::{ClientOptions, RingCommand, without_empty_variables};
 use super::completion::Completion;
 use super::keys::named_file;
 use super::outcome::{Failure, Outcome};
@@ -128,7 +128,7 @@ async fn carry_out(line: &str, client: &Client, options: &ClientOptions) -> Resu
     if words.is_empty() {
         return Ok(false);
     }
-    let matches = Line::command().try_get_matches_from(words)?;
+    let matches = without_empty_variables(Line::command()).try_get_matches_from(words)?;
     let command = match Line::from_arg_matches(&matches)?.input {
         Input::Exit => return Ok(true),
         Input::Ring(command) => *command,

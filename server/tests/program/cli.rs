@@ -567,6 +567,9 @@ fn wrong_usage_and_absent_rings_have_their_exit_codes() {
     let result: serde_json::Value = serde_json::from_str(&result.err).unwrap();
     assert!(["QUORUM_UNAVAILABLE", "TIMEOUT"].contains(&result["error"].as_str().unwrap()));
     assert_eq!(run(&["get", "k", "--connect", "redis://x"]).code, 2);
+    let mut unset = command(&["get", "k", "--timeout", "200ms"]);
+    unset.envs([("RINGKEEP_CONNECT", ""), ("RINGKEEP_SEEDS", "127.0.0.1:1")]);
+    assert_eq!(unset.output().unwrap().status.code(), Some(4));
 }
 
 #[test]
