@@ -45,6 +45,7 @@ fn sync_body(shared: &Shared) {
         Durability::Interval => Some(shared.settings.sync_interval),
     };
     while shared.log.wait_for_work(interval) {
+        shared.fail_if_replaced();
         // `sync_log` reports the error to all waiters and later calls.
         let _known = shared.sync_log();
     }

@@ -4,12 +4,22 @@ use super::directory::Directory;
 use super::shared::Shared;
 use ringkeep_base::error::{Error, ErrorKind};
 
+fn deleted() -> Error {
+    let text = "the data directory or a folder in it was deleted or moved while the store was open: restart all processes that use it";
+    Error::new(ErrorKind::Io, text)
+}
+
 impl Shared {
     /// Refuses further writes once the directory is gone. They would be lost, and another engine may have its place.
+    pub(super) fn fail_if_replaced(&self) {
+        if self.is_replaced() {
+            self.log.fail(&deleted());
+        }
+    }
+
     pub(super) fn check_directory(&self) {
         if self.is_replaced() || self.tables.lacks_folder() {
-            let text = "the data directory or a folder in it was deleted or moved while the store was open: restart all processes that use it";
-            return self.log.fail(&Error::new(ErrorKind::Io, text));
+            return self.log.fail(&deleted());
         }
         self.restore_files();
         if self.tables.lacks_files() {
