@@ -41,7 +41,7 @@ pub struct ObjectFaults {
     pub ignores_version_if_absent: bool,
     /// The entity tag in a condition must lack the quotes that it has in answers.
     pub refuses_quotes: bool,
-    /// The speed of the link that all downloads of parts share. 0 for no limit.
+    /// The speed of the link that all uploads, and all downloads of parts, share. 0 for no limit.
     pub bytes_per_ms: u64,
 }
 
@@ -321,8 +321,9 @@ impl Objects for MemoryObjects {
         condition: Condition,
     ) -> BoxFuture<'a, Result<Put>> {
         self.bucket().counts.puts += 1;
-        self.bucket().counts.put_bytes += bytes.len() as u64;
-        self.request(move |bucket| {
+        let length = bytes.len() as u64;
+        self.bucket().counts.put_bytes += length;
+        let write = self.request(move |bucket| {
             if bucket.happens(bucket.faults.conflict_percent) {
                 return Ok(Put::Refused);
             }
@@ -337,6 +338,10 @@ impl Objects for MemoryObjects {
                 condition,
             });
             Err(Error::new(ErrorKind::Timeout, "the bucket did not answer"))
+        });
+        Box::pin(async move {
+            self.share_link(length).await;
+            write.await
         })
     }
 

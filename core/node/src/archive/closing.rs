@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::archiver::is_damage;
 use super::head::HeadWriter;
 use super::status::is_permanent;
-use super::upload::Upload;
+use super::upload::{Upload, overtaken};
 use super::{eventual, strong};
 use crate::NodeCore;
 use crate::life::marks;
@@ -16,15 +16,22 @@ use ringkeep_archive::Head;
 use ringkeep_base::env::Deadline;
 use ringkeep_base::{Backoff, Error, ErrorKind, Result};
 use ringkeep_life::Phase;
+use ringkeep_ring::Kind;
+use ringkeep_ring::shard::ShardId;
 
 /// An ephemeral member gives up its handover this long before its deadline, to upload its replicas.
 pub(crate) const CLOSING_TIME: Duration = Duration::from_secs(5);
 /// The time for one attempt to upload the replicas of a member that yields. It must suffice for the largest shard.
 const UPLOAD_TIME: Duration = Duration::from_secs(3_600);
-/// For this long, refused credentials may be a token that is just being renewed.
-const RENEWAL_TIME: Duration = Duration::from_secs(60);
-/// For this long, any other error may be a passing fault of the server, such as a bucket that it does not find.
+/// For this long, any error may pass, such as a token that is being renewed, or a bucket that its server does not find.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// For this long, damage may be a passing fault of the server.
 const DOUBT_TIME: Duration = Duration::from_secs(4);
+/// A member's share is committed by itself only if it has this many bytes, and takes this long. That costs a write of the head.
+const SHARE_BYTES_MIN: u64 = 256 << 10;
+const SHARE_TIME_MIN: Duration = Duration::from_secs(2);
+/// A member then waits for the shares of the others, for one part in this many of the time that its own has taken.
+const SHARE_WAIT_PART: u32 = 4;
 /// A member doubts damage for that time, but for at most one part in this many of its close.
 const DOUBT_PART: u32 = 6;
 /// A member spends at most one part in this many of its close on reading the newest segments.
@@ -227,13 +234,11 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
             doubted_since = None;
             return true;
         }
-        let patience = match error.kind() {
-            ErrorKind::Unauthorized => RENEWAL_TIME,
-            _ if is_refused(writer) => Duration::ZERO,
-            _ => DOUBT_TIME,
-        };
+        if error.kind() != ErrorKind::Unauthorized && is_refused(writer) {
+            return false;
+        }
         let since = *doubted_since.get_or_insert_with(|| env.now());
-        env.now().saturating_duration_since(since) < patience
+        env.now().saturating_duration_since(since) < PATIENCE
     };
     loop {
         match deadline.limit(Box::pin(attempt(writer))).await {
@@ -243,6 +248,8 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
                     && is_damage(&error)
                     && matches!(deadline.limit(writer.heal_head()).await, Ok(true)) => {}
             Ok(Err(error)) if !may_pass(&error) => return Err(error),
+            // That text would suggest that nothing is missing.
+            Ok(Err(error)) if error.message() == overtaken().message() => {}
             Ok(Err(error)) => failure = error,
             Err(_) => return Err(failure),
         }
@@ -297,14 +304,52 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
         // It has nothing but keys from the archive.
         return writer.change(&close).await.map(drop);
     }
+    let head = upload_share(writer, head).await?;
     // These come first, because they can drain into this node's own copies.
     let mut upload = Upload::new(writer, head);
     eventual::add_fallbacks(writer, &mut upload).await?;
     let mut upload = upload.begin_next().await?;
-    eventual::add_own(writer, &mut upload).await?;
+    eventual::add_own(writer, &mut upload, &|_| true).await?;
     upload.end_run().await?;
-    strong::add_own(writer, &mut upload).await?;
+    strong::add_own(writer, &mut upload, &|_| true).await?;
     upload.finish(&close).await?;
     marks::set(writer.core.engine.as_ref(), marks::UPLOADED);
     Ok(())
+}
+
+/// Members that close together would all send the same backlog over their link. So each begins with the shards whose
+/// first owner it is. If that is quick, it drops them, and uploads everything at once. Returns the head to go on from.
+async fn upload_share(writer: &HeadWriter, head: Arc<Head>) -> Result<Arc<Head>> {
+    let env = &writer.core.env;
+    let began = env.now();
+    let topology = writer.topology()?;
+    let me = writer.core.serving()?.number;
+    let is_share = |shard: ShardId| {
+        topology.buckets.get(&shard.bucket).is_some_and(|bucket| {
+            let owners = topology.leaders(shard.partition, bucket);
+            owners.len() > 1 && owners.first() == Some(&me)
+        })
+    };
+    let mut was_slow = false;
+    for kind in [Kind::Strong, Kind::Eventual] {
+        let quick = env.deadline(SHARE_TIME_MIN);
+        let mut upload = Upload::new(writer, Arc::clone(&head));
+        match kind {
+            Kind::Strong => strong::add_own(writer, &mut upload, &is_share).await?,
+            Kind::Eventual => eventual::add_own(writer, &mut upload, &is_share).await?,
+        }
+        if upload.bytes() >= SHARE_BYTES_MIN {
+            upload.end_run().await?;
+        }
+        if quick.passed() && upload.has_changes() {
+            upload.commit(&|_| Ok(())).await?;
+        }
+        was_slow |= quick.passed();
+    }
+    if !was_slow {
+        return Ok(writer.archive.known_head().unwrap_or(head));
+    }
+    let took = env.now().saturating_duration_since(began);
+    env.sleep(took / SHARE_WAIT_PART).await;
+    writer.read_or_create().await
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::head::HeadWriter;
 use super::poll::{Owners, Poll, Trust, shards_of, too_few_owners};
-use super::upload::Upload;
+use super::upload::{ShardFilter, Upload};
 use ringkeep_archive::{Change, Content, Head, Mark};
 use ringkeep_base::{Error, ErrorKind, NodeNumber, Result};
 use ringkeep_causality::encoding;
@@ -356,12 +356,17 @@ pub(super) async fn add_fallbacks(writer: &HeadWriter, upload: &mut Upload<'_>) 
 }
 
 /// Adds the records of this node's copies that the archive may lack.
-pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+pub(super) async fn add_own(
+    writer: &HeadWriter,
+    upload: &mut Upload<'_>,
+    is_wanted: ShardFilter<'_>,
+) -> Result<()> {
     let serving = writer.core.serving()?;
     let topology = writer.topology()?;
     let marks = marks(&upload.base);
     let copies = serving.eventual.poll_changes(&topology, &marks).await;
-    for shard in shards_of(writer, &topology, Kind::Eventual) {
+    let shards = shards_of(writer, &topology, Kind::Eventual).into_iter();
+    for shard in shards.filter(|shard| is_wanted(*shard)) {
         let mut plan = Plan {
             keeps_roots: true,
             ..Plan::default()

@@ -193,6 +193,9 @@ pub(crate) async fn await_archived(
             break;
         }
     }
+    if let Some(error) = status.mismatch() {
+        return Err(error);
+    }
     if core.has_lost_power(write_age).await? {
         return Err(Error::new(
             ErrorKind::ConditionFailed,

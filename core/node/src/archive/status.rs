@@ -312,10 +312,7 @@ impl ArchiveStatus {
                 "lacks the writes to eventual buckets of the last {} s",
                 lag_ms / 1_000
             ),
-            (Some(_), Some(_)) if heard.news.failure.is_none() => {
-                let mismatch = self.mismatch().map(|error| error.message().to_owned());
-                return mismatch.or_else(|| self.own_problem());
-            }
+            (Some(_), Some(_)) if heard.news.failure.is_none() => return None,
             (Some(_), Some(_)) => "fails".to_owned(),
             _ => "is not complete yet".to_owned(),
         };
@@ -326,8 +323,11 @@ impl ArchiveStatus {
         Some(format!("the archive {state}: {cause}"))
     }
 
-    /// Says why this node cannot read the archive, which another one writes.
-    fn own_problem(&self) -> Option<String> {
+    /// Says why this node cannot use the archive that another one writes.
+    pub(crate) fn own_problem(&self) -> Option<String> {
+        if let Some(error) = self.mismatch() {
+            return Some(error.message().to_owned());
+        }
         let load = self.load.lock();
         let failure = load.read_failure.as_ref()?.message();
         let is_lasting = load.failing_since? + LAG_ALLOWANCE < self.env.now();

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::head::HeadWriter;
 use super::poll::{Poll, Trust, shards_of, too_few_owners};
-use super::upload::Upload;
+use super::upload::{ShardFilter, Upload};
 use ringkeep_archive::{Change, Content, Head, Mark};
 use ringkeep_base::ids::{Epoch, Time};
 use ringkeep_base::{Error, ErrorKind, Result};
@@ -95,14 +95,18 @@ pub(super) async fn add_committed(
 }
 
 /// Adds the changes of this node's replicas that are ahead of their marks. Their last batches may not be committed.
-pub(super) async fn add_own(writer: &HeadWriter, upload: &mut Upload<'_>) -> Result<()> {
+pub(super) async fn add_own(
+    writer: &HeadWriter,
+    upload: &mut Upload<'_>,
+    is_wanted: ShardFilter<'_>,
+) -> Result<()> {
     let strong = &writer.core.serving()?.strong;
     let ahead = strong.ahead_of(&marks(&upload.base)).await?;
     let ahead = BTreeMap::from_iter(ahead);
     for shard in shards_of(writer, &*writer.topology()?, Kind::Strong) {
         let since = mark_of(&upload.base, shard);
         // A replica that is being loaded has nothing that the archive lacks.
-        if !ahead.contains_key(&shard) || upload.base.is_loading(shard) {
+        if !ahead.contains_key(&shard) || !is_wanted(shard) || upload.base.is_loading(shard) {
             continue;
         }
         let own = match strong.own_snapshot(shard, since) {

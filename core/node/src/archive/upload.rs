@@ -17,6 +17,9 @@ use ringkeep_ring::shard::ShardId;
 /// The longest wait for the disks before a commit.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Selects the shards for an upload.
+pub(super) type ShardFilter<'a> = &'a (dyn Fn(ShardId) -> bool + Send + Sync);
+
 /// The changes of some shards since one head.
 pub(super) struct Upload<'a> {
     writer: &'a HeadWriter,
@@ -39,7 +42,7 @@ pub(super) struct Upload<'a> {
     pub(super) left_out: BTreeMap<ShardId, Error>,
 }
 
-fn overtaken() -> Error {
+pub(super) fn overtaken() -> Error {
     Error::new(
         ErrorKind::QuorumUnavailable,
         "another member has archived the same shards meanwhile",
@@ -108,6 +111,11 @@ impl<'a> Upload<'a> {
     /// Notes that a shard is missing. The others are still committed.
     pub(super) fn leave_out(&mut self, shard: ShardId, error: Error) {
         self.left_out.insert(shard, error);
+    }
+
+    /// The bytes of the keys and values in the present run.
+    pub(super) fn bytes(&self) -> u64 {
+        self.run.bytes()
     }
 
     pub(super) fn has_changes(&self) -> bool {

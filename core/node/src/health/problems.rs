@@ -70,6 +70,8 @@ pub(crate) enum ProblemKind {
     RestoreUnfinished,
     /// The archive fails, or lacks more writes than usual.
     ArchiveBehind,
+    /// This node has another archive than its cluster, or cannot read it.
+    ArchiveUnusable,
     /// The process is close to its limit of file descriptors.
     DescriptorsLow,
     /// The certificate expires soon.
@@ -84,7 +86,7 @@ pub(crate) enum ProblemKind {
 
 impl ProblemKind {
     /// All kinds.
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 16] = [
         Self::DiskFull,
         Self::MemoryLow,
         Self::DiskFailing,
@@ -95,6 +97,7 @@ impl ProblemKind {
         Self::DataLost,
         Self::RestoreUnfinished,
         Self::ArchiveBehind,
+        Self::ArchiveUnusable,
         Self::DescriptorsLow,
         Self::CertificateExpires,
         Self::DiskDamaged,
@@ -115,6 +118,7 @@ impl ProblemKind {
             Self::DataLost => "data_lost",
             Self::RestoreUnfinished => "restore_unfinished",
             Self::ArchiveBehind => "archive_behind",
+            Self::ArchiveUnusable => "archive_unusable",
             Self::DescriptorsLow => "descriptors_low",
             Self::CertificateExpires => "certificate_expires",
             Self::DiskDamaged => "disk_damaged",
@@ -305,7 +309,7 @@ impl ProblemMonitor {
             .map(Duration::from_millis)
     }
 
-    /// Adds the problems of the whole cluster.
+    /// Adds the problems of the whole cluster, and those of the archive.
     fn add_common(&self, topology: &Topology, found: &mut Problems) {
         let down = self.peers.down();
         let mut lacking = self.topology.lacking(self.serving.get());
@@ -333,10 +337,12 @@ impl ProblemMonitor {
             );
             found.insert(ProblemKind::DataLost, text);
         }
-        if !topology.is_loading_any()
-            && let Some(text) = self.archive_status.problem()
-        {
-            found.insert(ProblemKind::ArchiveBehind, text);
+        if !topology.is_loading_any() {
+            if let Some(text) = self.archive_status.problem() {
+                found.insert(ProblemKind::ArchiveBehind, text);
+            } else if let Some(text) = self.archive_status.own_problem() {
+                found.insert(ProblemKind::ArchiveUnusable, text);
+            }
         }
         if !topology.restoring.is_empty() {
             let text = "a restore has not finished, so keys may be missing: wait for it. If it was \

@@ -578,6 +578,9 @@ fn a_member_with_another_archive_than_its_cluster_says_so() {
         app.start(2).await;
         app.env.sleep(SECOND * 10).await;
         require_note(app, 2, "the same one").await;
+        require_note(app, 0, "the same one").await;
+        let error = app.node(2).wait_archived(None).await.unwrap_err();
+        assert!(error.message().contains("the same one"), "{error}");
         // The simulation has one bucket for all URLs, so this member's archive is complete.
         app.stop(&[2]).await;
     });

@@ -159,6 +159,26 @@ fn a_close_uploads_megabytes_to_a_distant_bucket() {
 }
 
 #[test]
+fn members_that_close_together_share_their_backlog() {
+    const BACKLOG_BYTES: usize = 12 << 20;
+    Deployment::run_archived(1, 3, keep_disks, async |app| {
+        rest(app).await;
+        let slow_down = |delay| (0..3).for_each(|replica| app.slow_down_bucket(replica, delay));
+        slow_down(SECOND * 3_600);
+        app.add_ballast(BACKLOG_BYTES).await;
+        slow_down(Duration::from_millis(100));
+        app.objects.set_faults(ObjectFaults {
+            bytes_per_ms: 1_000,
+            ..ObjectFaults::default()
+        });
+        let nodes = [0, 1, 2].map(|replica| app.node(replica));
+        let close = |index: usize| nodes[index].close(Some(SECOND * 25));
+        let closes = tokio::join!(biased; close(0), close(1), close(2));
+        assert!(matches!(closes, (Ok(()), Ok(()), Ok(()))), "{closes:?}");
+    });
+}
+
+#[test]
 fn a_recovery_after_a_successful_wait_fails_no_later_one() {
     with_three(async |app| {
         rest(app).await;
