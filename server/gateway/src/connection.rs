@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::future::Either;
 use futures_util::stream::FuturesOrdered;
-use ringkeep::{Env, Result};
+use ringkeep::{Env, ErrorKind, Result};
 use ringkeep_base::account::Charge;
 use ringkeep_base::budget::Budget;
 use ringkeep_base::env::{BoxFuture, Deadline, poll_once};
@@ -101,6 +101,12 @@ impl<'a> InFlight<'a> {
     fn is_empty(&self) -> bool {
         self.calls.is_empty()
     }
+}
+
+/// Whether a command has failed because the cluster did not answer.
+fn is_outage(reply: &Reply) -> bool {
+    let kinds = [ErrorKind::Timeout, ErrorKind::QuorumUnavailable];
+    matches!(reply, Reply::Error(text) if kinds.iter().any(|kind| text.starts_with(kind.code())))
 }
 
 pub(super) struct Connection {
@@ -375,7 +381,11 @@ impl Connection {
         on_keys: &ringkeep_redis::Command,
         request: &Request,
     ) -> Option<Reply> {
-        if self.socket.is_gone {
+        // The command may have waited in the socket, while this process was paused.
+        let reads = self.make_space(Need::Room);
+        let _idle = poll_once(pin!(self.socket.transfer(0, reads))).await;
+        if !self.socket.expects_input {
+            self.session.ends = true;
             return None;
         }
         let keyspace = self.keyspace.clone();
@@ -411,6 +421,10 @@ impl Connection {
     }
 
     fn say(&mut self, reply: &Reply) {
+        // The client has probably given up, and goes on at another node. Its later commands must not overtake those.
+        if !self.socket.expects_input && is_outage(reply) {
+            self.session.ends = true;
+        }
         if !self.socket.is_gone {
             self.socket.output.push(reply, self.session.version);
         }

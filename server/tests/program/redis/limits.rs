@@ -273,6 +273,21 @@ async fn commands_of_a_client_that_has_gone_run_only_if_they_write() {
 }
 
 #[tokio::test]
+async fn a_blocking_command_whose_client_has_gone_before_it_was_read_takes_nothing() {
+    let (_node, gateway) = served().await;
+    let mut other = Talk::to(&gateway).await;
+    other.ask("LPUSH jobs first\r\n", ":1\r\n").await;
+    // The gateway has the same thread, so it is paused meanwhile.
+    let mut worker = std::net::TcpStream::connect(gateway.address()).unwrap();
+    std::io::Write::write_all(&mut worker, b"BRPOP jobs 1\r\n").unwrap();
+    worker.shutdown(std::net::Shutdown::Write).unwrap();
+    worker.set_nonblocking(true).unwrap();
+    let worker = Talk(tokio::net::TcpStream::from_std(worker).unwrap());
+    assert_eq!(worker.rest().await, "");
+    other.ask("LLEN jobs\r\n", ":1\r\n").await;
+}
+
+#[tokio::test]
 async fn other_clients_are_served_while_a_command_reads_many_keys() {
     const KEYS: usize = 100_000;
     let (_node, gateway) = served().await;
