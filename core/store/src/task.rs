@@ -132,7 +132,15 @@ impl Task {
                     Err(_) => Err(still_running(&watch.get(), timeout)),
                 },
             };
-            outcome.map_err(|error| error.during(kind))
+            let is_cut_short = |error: &Error| {
+                let is_running = watch.look(|report| report.outcome.is_none());
+                is_running || matches!(error.kind(), ErrorKind::Canceled | ErrorKind::Closed)
+            };
+            outcome.map_err(|error| {
+                let may_have_written =
+                    error.maybe_applied() || kind == "restore" && is_cut_short(&error);
+                error.during(kind).maybe_applied_if(may_have_written)
+            })
         })
     }
 

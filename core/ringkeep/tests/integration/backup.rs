@@ -191,6 +191,12 @@ async fn a_cluster_of_three_comes_back_as_one_of_two_with_new_actors() {
     // The cluster has data now, so another restore is rejected.
     let refused = restore(&node, &backup).await.unwrap_err();
     assert!(refused.message().contains("already has data"), "{refused}");
+    assert!(!refused.maybe_applied());
+    let options = RestoreOptions::new(backup.to_str().unwrap());
+    let task = node.restore(options).await.unwrap();
+    task.cancel().await.unwrap();
+    let ended = task.wait(None).await.unwrap_err();
+    assert_eq!(ended.maybe_applied(), ended.kind() == ErrorKind::Canceled);
     new.close().await.unwrap();
 }
 
