@@ -5,6 +5,7 @@ This is the only place where Ringkeep changes the state of its process. See deci
 
 from __future__ import annotations
 
+import _thread
 import collections
 import contextlib
 import glob
@@ -143,10 +144,14 @@ def _terminate(_number: int, _frame: FrameType | None) -> None:
         _end_now()
     # If a handler of the application has called this one, it may have begun a longer drain.
     if signal.getsignal(signal.SIGTERM) is _terminate:
-        timer = threading.Timer(_UNWIND_TIME, _end_now)
-        timer.daemon = True
-        timer.start()
+        # `Thread.start` waits, which the hub of gevent cannot do.
+        _thread.start_new_thread(_end_after_unwinding, ())
     raise SystemExit(_TERMINATED)
+
+
+def _end_after_unwinding() -> None:
+    time.sleep(_UNWIND_TIME)
+    _end_now()
 
 
 def _end_now() -> None:

@@ -15,7 +15,7 @@ from conftest import TIMEOUT
 pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="needs SIGTERM and fork")
 
 PRELUDE = """
-import os, ringkeep, signal, sys, threading, time
+import os, ringkeep, signal, subprocess, sys, threading, time
 def start():
     global db
     db = ringkeep.from_env("data")
@@ -49,6 +49,14 @@ db.put("last", "value", timeout=60)
 os.kill(os.getpid(), signal.SIGINT)
 time.sleep(600)
 """
+WITH_GEVENT = """
+from gevent import monkey
+monkey.patch_all()
+start()
+db.put("last", "value", timeout=60)
+subprocess.Popen(["sh", "-c", f"sleep 1; kill {os.getpid()}"])
+time.sleep(600)
+"""
 IN_MANY_THREADS = """
 from concurrent.futures import ThreadPoolExecutor
 sys.setswitchinterval(1e-6)
@@ -73,10 +81,10 @@ def run(directory: Path, main: str, close_ms: int) -> subprocess.CompletedProces
 
 @pytest.mark.parametrize(
     ("main", "code"),
-    [(IN_A_THREAD, 143), (IN_A_CHILD, 143), (WITH_A_FATAL_SIGINT, -2)],
-    ids=["in_a_thread", "in_a_child", "with_a_fatal_sigint"],
+    [(IN_A_THREAD, 143), (IN_A_CHILD, 143), (WITH_A_FATAL_SIGINT, -2), (WITH_GEVENT, 143)],
+    ids=["in_a_thread", "in_a_child", "with_a_fatal_sigint", "with_gevent"],
 )
-def test_a_signal_that_python_does_not_handle_archives_the_store(tmp_path: Path, main: str, code: int) -> None:
+def test_a_signal_without_a_handler_archives_the_store(tmp_path: Path, main: str, code: int) -> None:
     ended = run(tmp_path, main, close_ms=60_000)
     assert ended.returncode == code, ended.stderr
     with ringkeep.open() as db:
