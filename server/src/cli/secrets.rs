@@ -194,10 +194,11 @@ pub(super) fn token(token: &Token) -> Outcome {
         entry.insert("buckets".to_owned(), token.bucket.clone().into());
     }
     let entry = toml::Table::from_iter([(token.name.clone(), toml::Value::Table(entry))]);
+    let target = std::fs::canonicalize(&token.file).unwrap_or_else(|_| token.file.clone());
     let mut file: File = files::options()
         .append(true)
         .create(true)
-        .open(&token.file)
+        .open(target)
         .map_err(|error| io_error(&token.file, error))?;
     let apart = if known.is_empty() { "" } else { "\n" };
     file.write_all(format!("{apart}{entry}").as_bytes())

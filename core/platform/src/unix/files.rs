@@ -31,11 +31,21 @@ pub fn inherit_owner(path: &Path) {
     }
 }
 
-/// Options for a file in a private directory. A new file is private, too.
+/// Whether this process runs as root, and a file of another user is in a directory of root. That user could not open
+/// the files that this process creates there.
+#[must_use]
+pub fn would_lock_out(file: &Path) -> bool {
+    let is_of_root = |path: &Path| path.metadata().ok().map(|found| found.uid() == 0);
+    geteuid().is_root()
+        && is_of_root(file) == Some(false)
+        && file.parent().and_then(is_of_root) == Some(true)
+}
+
+/// Options for a file in a private directory. A new file is private, too. They refuse a symbolic link.
 #[must_use]
 pub fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.mode(0o600);
+    options.mode(0o600).custom_flags(libc::O_NOFOLLOW);
     options
 }
 

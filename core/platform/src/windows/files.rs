@@ -28,6 +28,12 @@ const RENAME_PAUSES_MAX: u32 = 400;
 /// Does nothing, because a new file inherits the permissions of its directory.
 pub fn inherit_owner(_path: &Path) {}
 
+/// Always false, for the same reason.
+#[must_use]
+pub fn would_lock_out(_file: &Path) -> bool {
+    false
+}
+
 /// Options for a file in a private directory. A new file inherits its permissions.
 #[must_use]
 pub fn options() -> OpenOptions {

@@ -70,11 +70,7 @@ impl Directory {
                     context()
                 )));
             }
-            Ok(_) => {
-                check_contents(path)?;
-                // This fails if another user owns the directory and has set its permissions for us.
-                let _kept = files::restrict_directory(path);
-            }
+            Ok(_) => check_contents(path)?,
             Err(error) if error.kind() == IoErrorKind::NotFound => {
                 files::create_private_directory(path).map_err(|error| {
                     Error::io(
@@ -95,6 +91,15 @@ impl Directory {
         let named = std::path::absolute(path).map_err(unusable)?;
         let path = fs::canonicalize(path).map_err(unusable)?;
         let lock = Lock::take(&path).map_err(|error| lock_error(&path, error))?;
+        if files::would_lock_out(&path.join(FORMAT)) {
+            return Err(Error::invalid(format!(
+                "data directory {} belongs to root, but its files to another user, who could not open it again: run \
+                this as that user, or give the directory to that user",
+                path.display()
+            )));
+        }
+        // This fails if another user owns the directory and has set its permissions for us.
+        let _kept = files::restrict_directory(&path);
         let directory = Self {
             path,
             named,

@@ -569,6 +569,33 @@ fn an_erased_engine_is_empty_and_keeps_its_lock_and_an_interrupted_erasure_is_co
 
 #[cfg(unix)]
 #[test]
+fn a_link_in_the_directory_changes_no_other_file() {
+    let folder = TempDir::new().unwrap();
+    let [data, other] = ["data", "other"].map(|name| folder.path().join(name));
+    drop(open(&data).unwrap());
+    fs::write(&other, "text").unwrap();
+    for name in ["RESERVE", "STATE.new", "LOCK"] {
+        let _absent = fs::remove_file(data.join(name));
+        std::os::unix::fs::symlink(&other, data.join(name)).unwrap();
+        drop(open(&data));
+        assert_eq!(fs::read(&other).unwrap(), b"text", "{name}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
+fn root_does_not_open_the_files_of_another_user_in_its_own_directory() {
+    let folder = TempDir::new().unwrap();
+    drop(open(folder.path()).unwrap());
+    // Only root can give a file away.
+    if std::os::unix::fs::chown(folder.path().join("FORMAT"), Some(65_534), None).is_ok() {
+        let refused = open(folder.path()).unwrap_err();
+        assert!(refused.message().contains("as that user"), "{refused}");
+    }
+}
+
+#[cfg(unix)]
+#[test]
 fn an_engine_whose_directory_is_deleted_refuses_writes() {
     let folder = TempDir::new().unwrap();
     let engine = open(folder.path()).unwrap();
