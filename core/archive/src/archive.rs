@@ -11,6 +11,7 @@ use crate::envelope::{HEAD, Secrets};
 use crate::history::{HISTORY, copy_name};
 use crate::probe::{Conditions, probe};
 use crate::requests::{ATTEMPTS, RETRY, Requests, Traffic, is_passing, keeps_refusing};
+use crate::scrub::Unreadable;
 use crate::seal::DataKey;
 use crate::segment::SEGMENTS;
 use crate::{Condition, Head, ObjectVersion, Objects, Put, Reader, RunWriter};
@@ -49,6 +50,7 @@ pub struct Archive {
     rewinds: AtomicU64,
     /// The next `Ledger::scrubbed_ms`.
     pub(crate) scrubbed_ms: AtomicU64,
+    pub(crate) unreadable: Mutex<Unreadable>,
     /// The result of the probe. Each write of the head holds this lock, so that a process does not race itself.
     conditions: tokio::sync::Mutex<Option<Conditions>>,
 }
@@ -69,6 +71,7 @@ impl Archive {
             known: Mutex::new(None),
             rewinds: AtomicU64::new(0),
             scrubbed_ms: AtomicU64::new(0),
+            unreadable: Mutex::default(),
             conditions: tokio::sync::Mutex::new(None),
         })
     }
@@ -82,6 +85,7 @@ impl Archive {
             known: Mutex::new(None),
             rewinds: AtomicU64::new(0),
             scrubbed_ms: AtomicU64::new(0),
+            unreadable: Mutex::default(),
             conditions: tokio::sync::Mutex::new(None),
         })
     }

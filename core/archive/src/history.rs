@@ -15,7 +15,7 @@ use crate::segment::{SEGMENTS, Segment, SegmentId};
 use crate::{Archive, Head};
 use ringkeep_base::dates::rfc3339_ms;
 use ringkeep_base::env::BoxFuture;
-use ringkeep_base::error::{Error, Result};
+use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// The directory of the copies.
 pub(crate) const HISTORY: &str = "history";
@@ -243,10 +243,11 @@ impl Archive {
             let mut verified = 0;
             while !pending.is_empty() {
                 let batch: Vec<Segment> = pending.values().take(PARALLEL).copied().collect();
-                if let Some((_, error)) =
-                    self.damaged_among(&head, &batch).await?.into_iter().next()
-                {
-                    if !self.drop_expired(&mut copies).await? {
+                let checks = self.verify_segments(&head, &batch).await?;
+                if let Some(error) = checks.into_iter().find_map(Result::err) {
+                    if error.kind() != ErrorKind::Corruption
+                        || !self.drop_expired(&mut copies).await?
+                    {
                         return Err(error);
                     }
                     // The collector has deleted some points meanwhile.

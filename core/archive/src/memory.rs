@@ -1,6 +1,6 @@
 //! A bucket in memory with switchable faults, for tests and the simulation. A seed repeats its behaviour.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -76,6 +76,8 @@ pub struct MemoryObjects {
 #[derive(Default, Debug)]
 struct Bucket {
     objects: BTreeMap<String, Object>,
+    /// The objects whose reads fail.
+    unreadable: BTreeSet<String>,
     versions: u64,
     late: Vec<LateWrite>,
     faults: ObjectFaults,
@@ -133,6 +135,11 @@ impl MemoryObjects {
     /// Sets the faults for all handles.
     pub fn set_faults(&self, faults: ObjectFaults) {
         self.bucket().faults = faults;
+    }
+
+    /// Lets all reads of parts of an object fail, as on a server whose own copy is damaged.
+    pub fn make_unreadable(&self, name: &str) {
+        self.bucket().unreadable.insert(name.to_owned());
     }
 
     /// The present faults.
@@ -302,6 +309,9 @@ impl Objects for MemoryObjects {
         }
         let bytes = range.end - range.start;
         let read = self.request(move |bucket| {
+            if bucket.unreadable.contains(name) {
+                return Err(Error::new(ErrorKind::Io, "the answer was cut off"));
+            }
             Ok(bucket.objects.get(name).map(|object| {
                 let length = object.bytes.len();
                 let index = |offset: u64| usize::try_from(offset).unwrap_or(length).min(length);

@@ -3,15 +3,18 @@
 //! Each segment has a fixed time within the period at which it is read. So the work is spread evenly. That time passes only
 //! while a scrub runs, and is in the head, so that another process goes on from there.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use crate::cursor::{Cursor, fetch};
+use crate::envelope::HEAD;
 use crate::history::PARALLEL;
+use crate::requests::is_passing;
 use crate::segment::{FRAME_BYTES, Segment, SegmentId};
 use crate::{Archive, Head};
 use ringkeep_base::env::BoxFuture;
@@ -21,6 +24,8 @@ use ringkeep_base::error::{Error, ErrorKind, Result};
 const SAMPLE_ROUNDS: u64 = 12;
 /// An earlier process may not have read its newest segments. This many bytes of them are read in the second round.
 const INHERITED_BYTES: u64 = 8 << 20;
+/// A segment that cannot be read for this long counts as damaged.
+const UNREADABLE_TIME: Duration = Duration::from_secs(30);
 
 /// The state of a scrub between its rounds.
 #[derive(Default, Debug)]
@@ -32,6 +37,43 @@ pub struct Scrub {
     last_ms: Option<u64>,
     /// The index of the segment with which the next sample begins.
     next_sampled: usize,
+}
+
+/// The segments whose last read has failed, although the head could be read.
+#[derive(Default, Debug)]
+pub(crate) struct Unreadable {
+    since: BTreeMap<SegmentId, Instant>,
+    /// How often such segments were replaced. Each time doubles the wait, because the link may be at fault.
+    healings: u32,
+}
+
+impl Unreadable {
+    fn forget_removed(&mut self, head: &Head) {
+        let before = self.since.len();
+        self.since
+            .retain(|id, _| head.segments().any(|segment| segment.id == *id));
+        if self.since.len() < before {
+            self.healings += 1;
+        }
+    }
+
+    /// Notes the result of a read. Turns a failure that has lasted into `Corruption`.
+    fn judge(&mut self, id: SegmentId, read: Result<()>, now: Instant) -> Result<()> {
+        let Some(error) = read.as_ref().err().filter(|error| is_passing(error)) else {
+            self.since.remove(&id);
+            return read;
+        };
+        let since = *self.since.entry(id).or_insert(now);
+        let patience = UNREADABLE_TIME.saturating_mul(2_u32.saturating_pow(self.healings));
+        if now.saturating_duration_since(since) < patience {
+            return read;
+        }
+        Err(Error::corrupt(format!(
+            "its server sends other objects, but not {}: {}",
+            id.name(),
+            error.message()
+        )))
+    }
 }
 
 /// Segments that cannot be read, each with the reason.
@@ -132,16 +174,19 @@ impl Archive {
             let mut ends = Vec::new();
             for segment in &sample {
                 if segment.bytes > FRAME_BYTES as u64 || scrub.rounds == 0 {
-                    ends.push(fetch(
-                        &self.requests,
-                        *segment,
-                        segment.bytes - 1..segment.bytes,
-                    ));
+                    ends.push(*segment);
                 } else if !due.contains(segment) {
                     due.push(*segment);
                 }
             }
-            try_join_all(ends).await?;
+            let read_end = |one: &Segment| fetch(&self.requests, *one, one.bytes - 1..one.bytes);
+            for (segment, end) in ends.iter().zip(join_all(ends.iter().map(read_end)).await) {
+                match end {
+                    Err(error) if !is_passing(&error) => return Err(error),
+                    Err(_) if !due.contains(segment) => due.push(*segment),
+                    _ => {}
+                }
+            }
             if let Some((_, error)) = self.damaged_among(&head, &due).await?.pop() {
                 return Err(error);
             }
@@ -181,29 +226,51 @@ impl Archive {
         })
     }
 
-    /// Reads and authenticates segments. Returns those that are damaged or missing.
-    pub(crate) async fn damaged_among(
+    /// Reads and authenticates segments. Returns those that are damaged or missing, or that the server keeps failing to
+    /// send while it sends the head. Some servers report their own damage in that way.
+    async fn damaged_among(
         &self,
         head: &Head,
         segments: &[Segment],
     ) -> Result<Vec<(SegmentId, Error)>> {
-        let key = head.ledger.key()?;
-        let share = self.memory_bytes / PARALLEL as u64;
+        self.unreadable.lock().forget_removed(head);
         let mut damaged = Vec::new();
+        let mut suspicion = Ok(());
         for batch in segments.chunks(PARALLEL) {
-            let mut checks = Vec::new();
-            for segment in batch {
-                checks.push(Cursor::new(&self.requests, key, vec![*segment], share).verify());
+            let checks = self.verify_segments(head, batch).await?;
+            let has_failed = |check: &Result<()>| check.as_ref().is_err_and(is_passing);
+            if checks.iter().any(has_failed)
+                && let Err(error) = self.requests.get(HEAD).await
+            {
+                self.unreadable.lock().since.clear();
+                return Err(error);
             }
-            for (segment, checked) in batch.iter().zip(join_all(checks).await) {
-                match checked {
+            let mut unreadable = self.unreadable.lock();
+            for (segment, checked) in batch.iter().zip(checks) {
+                match unreadable.judge(segment.id, checked, self.requests.env.now()) {
                     Err(error) if error.kind() == ErrorKind::Corruption => {
                         damaged.push((segment.id, error));
                     }
+                    Err(error) if is_passing(&error) => suspicion = Err(error),
                     checked => checked?,
                 }
             }
         }
-        Ok(damaged)
+        suspicion.map(|()| damaged)
+    }
+
+    /// Reads and authenticates up to `PARALLEL` segments at once. Returns the result of each.
+    pub(crate) async fn verify_segments(
+        &self,
+        head: &Head,
+        batch: &[Segment],
+    ) -> Result<Vec<Result<()>>> {
+        let key = head.ledger.key()?;
+        let share = self.memory_bytes / PARALLEL as u64;
+        let mut checks = Vec::new();
+        for segment in batch {
+            checks.push(Cursor::new(&self.requests, key, vec![*segment], share).verify());
+        }
+        Ok(join_all(checks).await)
     }
 }

@@ -40,6 +40,22 @@ fn a_running_cluster_uploads_damaged_and_missing_segments_again() {
 }
 
 #[test]
+fn a_running_cluster_replaces_segments_that_the_server_fails_to_send() {
+    with_three(async |app| {
+        app.add_ballast(256 << 10).await;
+        app.env.sleep(SECOND * 35).await;
+        for name in app.objects.contents().keys() {
+            app.objects.make_unreadable(name);
+        }
+        app.env.sleep(SECOND * 240).await;
+        app.settle_and_check("the archive has healed").await;
+        app.node(2).wait_archived(None).await.unwrap();
+        allow_usual_loss(app).await;
+        kill_all_and_restore(app).await;
+    });
+}
+
+#[test]
 fn a_running_cluster_writes_a_damaged_or_missing_head_again() {
     with_three(async |app| {
         app.objects.overwrite("head", "damaged".into());
