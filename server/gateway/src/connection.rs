@@ -121,6 +121,8 @@ pub(super) struct Connection {
     recent_reply_bytes: usize,
     /// Number of commands since the task has last waited.
     commands_in_turn: u32,
+    /// Whether the cluster has failed to answer a command since the last turn.
+    has_seen_outage: bool,
 }
 
 impl Connection {
@@ -141,6 +143,7 @@ impl Connection {
             parser: Parser::default(),
             recent_reply_bytes: VALUE_BYTES_MAX,
             commands_in_turn: 0,
+            has_seen_outage: false,
         }
     }
 
@@ -281,7 +284,8 @@ impl Connection {
         let has_room = in_flight.calls.len() < replies_that_fit.min(IN_FLIGHT_MAX);
         let mut earlier_calls = in_flight.calls.iter();
         let must_wait = earlier_calls.any(|earlier| batch.must_wait(call, earlier));
-        has_room && !must_wait && !self.must_pause() && !self.must_end()
+        let may_go_on = !self.must_pause() && !self.must_end() && !self.has_seen_outage;
+        has_room && !must_wait && may_go_on
     }
 
     /// Starts a call. Most local ones end at once.
@@ -382,9 +386,7 @@ impl Connection {
         request: &Request,
     ) -> Option<Reply> {
         // The command may have waited in the socket, while this process was paused.
-        let reads = self.make_space(Need::Room);
-        let _idle = poll_once(pin!(self.socket.transfer(0, reads))).await;
-        if !self.socket.expects_input {
+        if self.has_closed().await {
             self.session.ends = true;
             return None;
         }
@@ -421,10 +423,7 @@ impl Connection {
     }
 
     fn say(&mut self, reply: &Reply) {
-        // The client has probably given up, and goes on at another node. Its later commands must not overtake those.
-        if !self.socket.expects_input && is_outage(reply) {
-            self.session.ends = true;
-        }
+        self.has_seen_outage |= is_outage(reply);
         if !self.socket.is_gone {
             self.socket.output.push(reply, self.session.version);
         }
@@ -493,8 +492,23 @@ impl Connection {
         self.session.ends || self.socket.is_gone && !self.keyspace.account.principal().writes
     }
 
+    /// Reads what has arrived. Returns whether the client has closed its sending side.
+    async fn has_closed(&mut self) -> bool {
+        while self.make_space(Need::Room) {
+            let transfer = pin!(self.socket.transfer(0, true));
+            if poll_once(transfer).await.is_none() {
+                break;
+            }
+        }
+        !self.socket.expects_input
+    }
+
     /// Waits until the next command may start.
     async fn wait_for_turn(&mut self) -> Result<(), End> {
+        // Such a client has given up, and may go on at another node. The rest of its pipeline would overwrite that.
+        if std::mem::take(&mut self.has_seen_outage) && self.has_closed().await {
+            self.session.ends = true;
+        }
         loop {
             if self.must_pause() {
                 self.socket.send_now().await;

@@ -343,7 +343,7 @@ async fn an_unfinished_restore_is_reported_after_one_of_other_keys_until_a_repai
         "--set",
         "limits.value_bytes=8",
     ]);
-    assert_eq!(new.run(&["restore", &backup, "--prefix", "long"]).code, 2);
+    assert_eq!(new.run(&["restore", &backup, "--prefix", "long"]).code, 3);
     new.run(&["restore", &backup, "--prefix", "short"]).ok();
     let topology = connect(&new).await.topology().unwrap();
     assert_eq!(topology.restoring.len(), 1);

@@ -9,6 +9,7 @@ use ringkeep_base::env::poll_once;
 use ringkeep_gateway::{Gateway, GatewaySettings};
 use ringkeep_testing::{Cluster, ClusterOptions};
 use ringkeep_wire::{Token, hash, principal_at};
+use tokio::io::AsyncWriteExt;
 
 use super::gateway::{TIMEOUT, Talk, alone, served, sharded};
 
@@ -274,16 +275,17 @@ async fn commands_of_a_client_that_has_gone_run_only_if_they_write() {
 
 #[tokio::test]
 async fn a_blocking_command_whose_client_has_gone_before_it_was_read_takes_nothing() {
-    let (_node, gateway) = served().await;
+    let (node, gateway) = served().await;
     let mut other = Talk::to(&gateway).await;
     other.ask("LPUSH jobs first\r\n", ":1\r\n").await;
-    // The gateway has the same thread, so it is paused meanwhile.
-    let mut worker = std::net::TcpStream::connect(gateway.address()).unwrap();
-    std::io::Write::write_all(&mut worker, b"BRPOP jobs 1\r\n").unwrap();
-    worker.shutdown(std::net::Shutdown::Write).unwrap();
-    worker.set_nonblocking(true).unwrap();
-    let worker = Talk(tokio::net::TcpStream::from_std(worker).unwrap());
-    assert_eq!(worker.rest().await, "");
+    let large = node.default_bucket().put("large", vec![b'v'; 8_000_000]);
+    large.timeout(TIMEOUT).await.unwrap();
+    let mut worker = Talk::to(&gateway).await;
+    // These replies do not fit into the sockets, so the last command has to wait.
+    let commands = "GET large\r\n".repeat(4) + "BRPOP jobs 1\r\n";
+    worker.send(&commands).await;
+    worker.0.shutdown().await.unwrap();
+    assert!(!worker.rest().await.contains("first"));
     other.ask("LLEN jobs\r\n", ":1\r\n").await;
 }
 
