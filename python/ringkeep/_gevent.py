@@ -18,6 +18,13 @@ def hub() -> Any:
     return None if found is getcurrent() else found
 
 
+def is_in_pool() -> bool:
+    """Whether a new `Thread` would be a greenlet of another thread than the main one, where it hardly ever runs."""
+    from gevent import get_hub, monkey
+
+    return bool(monkey.is_module_patched("threading") and not get_hub().main_hub)
+
+
 def waiter() -> Waiter | None:
     """Returns a waiter for one operation, or None if the caller has to block its thread."""
     found = hub()

@@ -41,6 +41,9 @@ def log_to(logger: logging.Logger | None, level: LogLevel = "info") -> None:
 
 def log_deployment() -> None:
     """Forwards the records that every application must see, unless all are forwarded already."""
+    # The records then go to standard error.
+    if "gevent" in sys.modules and _gevent.is_in_pool():
+        return
     with _lock:
         if _thread is None or not _thread.is_alive():
             _listen(_log_notice, "info")
@@ -54,7 +57,7 @@ def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) ->
             _ringkeep.log_end()
             _thread = None
         else:
-            arguments = (_ringkeep.log_listen(level), receive, earlier)
+            arguments = (_ringkeep.log_listen(level), receive)
             thread = threading.Thread(target=_forward, args=arguments, name="ringkeep-log", daemon=True)
             thread.start()
             _thread = thread
@@ -63,12 +66,8 @@ def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) ->
         earlier.join()
 
 
-def _forward(
-    listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None], earlier: threading.Thread | None
-) -> None:
+def _forward(listener: _ringkeep.LogListener, receive: Callable[[int, str, str], None]) -> None:
     _signals.leave_to_application()
-    if earlier is not None:
-        earlier.join()
     # If gevent has patched `threading`, this is a greenlet. It must not block the others.
     hub = _gevent.hub() if "gevent" in sys.modules else None
     take = listener.take if hub is None else functools.partial(hub.threadpool.apply, listener.take)

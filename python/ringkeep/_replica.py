@@ -43,6 +43,8 @@ def prepare() -> None:
         _let_uvicorn_exit(handler)
     else:
         _install_handler()
+    if signal.getsignal(signal.SIGINT) == signal.SIG_DFL:
+        _ringkeep.close_at_sigterm()
     multiprocessing = sys.modules.get("multiprocessing")
     if multiprocessing is not None and multiprocessing.parent_process() is not None:
         _close_with_worker()
@@ -80,8 +82,6 @@ def _install_handler() -> None:
         _ringkeep.close_at_sigterm()
     else:
         _ringkeep.watch_sigterm()
-        if signal.getsignal(signal.SIGINT) == signal.SIG_DFL:
-            _ringkeep.close_at_sigterm()
 
 
 def _let_uvicorn_exit(handler: object) -> None:

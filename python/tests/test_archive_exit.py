@@ -44,6 +44,7 @@ write_and_terminate()
 """
 WITH_A_FATAL_SIGINT = """
 signal.signal(signal.SIGINT, signal.SIG_DFL)
+signal.signal(signal.SIGTERM, print)
 start()
 db.put("last", "value", timeout=60)
 os.kill(os.getpid(), signal.SIGINT)
