@@ -31,14 +31,15 @@ pub fn inherit_owner(path: &Path) {
     }
 }
 
-/// Whether this process runs as root, and a file of another user is in a directory of root. That user could not open
-/// the files that this process creates there.
+/// Whether this process runs as root, and a file of another user is in a directory that root shares. That user could not
+/// open the files that this process creates there.
 #[must_use]
 pub fn would_lock_out(file: &Path) -> bool {
-    let is_of_root = |path: &Path| path.metadata().ok().map(|found| found.uid() == 0);
+    let is_shared = |found: fs::Metadata| found.uid() == 0 && found.mode() & 0o022 != 0;
+    let directory = file.parent().and_then(|parent| parent.metadata().ok());
     geteuid().is_root()
-        && is_of_root(file) == Some(false)
-        && file.parent().and_then(is_of_root) == Some(true)
+        && file.metadata().is_ok_and(|found| found.uid() != 0)
+        && directory.is_some_and(is_shared)
 }
 
 /// Options for a file in a private directory. A new file is private, too. They refuse a symbolic link.

@@ -348,6 +348,7 @@ impl MetadataFiles {
     /// Replaces the open files by new ones that reach as far.
     pub(super) fn renew(&mut self) {
         if let Some(open) = self.open.take() {
+            let _fails_below = files::create_private_directory(&self.folder);
             self.write(open.last, &Batch::new());
         }
     }

@@ -13,7 +13,8 @@ use super::reserve::Reserve;
 use super::shared::{Findings, Shared};
 use super::stack::Stack;
 use super::tables::Tables;
-use crate::engine::{Lsn, Opening};
+use crate::engine::{Lost, Lsn, Opening};
+use crate::key::all_bounds;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Builds the state of an engine. Writes nothing to the log yet.
@@ -59,6 +60,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
+    let may_lack_logs = !has_metadata_files && matches!(last_run, LastRun::Doubt(_));
     let expected = ExpectedLog {
         persisted,
         last_run,
@@ -77,6 +79,12 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         && !has_metadata_files
     {
         return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
+    }
+    if may_lack_logs {
+        lost.push(Lost {
+            place: "the end of the log may be missing".to_owned(),
+            ranges: vec![all_bounds()],
+        });
     }
     if !lost.is_empty() {
         // Acknowledged writes may be gone, however the last run ended.

@@ -587,6 +587,8 @@ fn a_link_in_the_directory_changes_no_other_file() {
 fn root_does_not_open_the_files_of_another_user_in_its_own_directory() {
     let folder = TempDir::new().unwrap();
     drop(open(folder.path()).unwrap());
+    let shared = std::os::unix::fs::PermissionsExt::from_mode(0o777);
+    fs::set_permissions(folder.path(), shared).unwrap();
     // Only root can give a file away.
     if std::os::unix::fs::chown(folder.path().join("FORMAT"), Some(65_534), None).is_ok() {
         let refused = open(folder.path()).unwrap_err();
@@ -686,9 +688,7 @@ fn a_start_after_a_kill_needs_the_metadata_files_unless_the_engine_has_written_t
         put(&engine, 1).unwrap();
         engine.flush().unwrap();
         put(&engine, 2).unwrap();
-        for file in fs::read_dir(folder.path().join("own")).unwrap() {
-            fs::remove_file(file.unwrap().path()).unwrap();
-        }
+        fs::remove_dir_all(folder.path().join("own")).unwrap();
         if is_noticed {
             engine.shared.check_directory();
         }
@@ -700,6 +700,7 @@ fn a_start_after_a_kill_needs_the_metadata_files_unless_the_engine_has_written_t
         }
         let engine = open(folder.path()).unwrap();
         assert_eq!(engine.opening().may_have_forgotten(), !is_noticed);
+        assert_eq!(engine.lost_at_opening().is_empty(), is_noticed);
         assert_eq!(engine.get(&key(2)).unwrap(), Some(value(2)));
     }
 }
