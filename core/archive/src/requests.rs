@@ -95,8 +95,10 @@ struct Link {
 enum Size {
     /// One with about this many bytes, such as for the head. Others wait for it, so transfers do not extend its time.
     Small(u64),
-    /// An upload or a download of this many bytes.
-    Transfer(u64),
+    /// An upload of this many bytes.
+    Upload(u64),
+    /// A download of this many bytes.
+    Download(u64),
     Listing,
 }
 
@@ -210,7 +212,7 @@ impl Requests {
     }
 
     pub(crate) async fn get_range(&self, name: &str, range: Range<u64>) -> Result<Option<Bytes>> {
-        let size = Size::Transfer(range.end - range.start);
+        let size = Size::Download(range.end - range.start);
         let request = || self.objects.get_range(name, range.clone());
         let bytes = self.repeat(name, size, request).await?;
         self.count_download(bytes.as_ref());
@@ -235,7 +237,7 @@ impl Requests {
         let size = if name == HEAD {
             Size::Small(size)
         } else {
-            Size::Transfer(size)
+            Size::Upload(size)
         };
         self.attempt(name, size, request).await
     }
@@ -299,7 +301,7 @@ impl Requests {
         request: BoxFuture<'_, Result<T>>,
     ) -> Result<T> {
         let bytes = match size {
-            Size::Small(bytes) | Size::Transfer(bytes) => bytes,
+            Size::Small(bytes) | Size::Upload(bytes) | Size::Download(bytes) => bytes,
             Size::Listing => 0,
         };
         let mut shared_bytes = self.in_flight.fetch_add(bytes, Ordering::Relaxed) + bytes;
@@ -307,7 +309,7 @@ impl Requests {
             total: &self.in_flight,
             bytes,
         };
-        let is_transfer = matches!(size, Size::Transfer(_));
+        let is_transfer = matches!(size, Size::Upload(_) | Size::Download(_));
         let began = self.env.now();
         let mut moved = began;
         let mut received = self.objects.received_bytes();
@@ -332,12 +334,15 @@ impl Requests {
                 if matches!(size, Size::Small(_)) {
                     link.latency = waited;
                 }
-                // In a hurry, segments must grow also if the latency takes much of that time.
-                let quarters = if link.hurry.is_some() { 3 } else { 1 };
-                let is_quick = is_transfer
-                    && answer.is_ok()
-                    && waited < link.transfer_time(bytes) * quarters / 4;
-                let least = if link.hurry.is_some() {
+                let quick = match link.hurry {
+                    // Segments must grow also if the latency takes most of their time.
+                    Some(_) => link.latency + link.transfer_time(bytes) * 3 / 4,
+                    None => link.transfer_time(bytes) / 4,
+                };
+                let is_quick = is_transfer && answer.is_ok() && waited < quick;
+                // Only large uploads show the speed for the next ones, whose progress is not visible.
+                let is_segment = matches!(size, Size::Upload(bytes) if bytes >= OBJECT_BYTES);
+                let least = if link.hurry.is_some() && is_segment {
                     0
                 } else {
                     SLOWDOWNS_USUAL
@@ -349,7 +354,9 @@ impl Requests {
             }
             let limit = match size {
                 Size::Listing => LIST_TIMEOUT,
-                Size::Transfer(_) => link.patience + link.transfer_time(shared_bytes),
+                Size::Upload(_) | Size::Download(_) => {
+                    link.patience + link.transfer_time(shared_bytes)
+                }
                 Size::Small(_) => link.patience + link.transfer_time(bytes),
             };
             if self.env.now().saturating_duration_since(moved) >= limit {

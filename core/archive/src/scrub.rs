@@ -12,7 +12,6 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::cursor::{Cursor, fetch};
-use crate::envelope::HEAD;
 use crate::history::PARALLEL;
 use crate::requests::is_passing;
 use crate::segment::{FRAME_BYTES, Segment, SegmentId};
@@ -39,7 +38,7 @@ pub struct Scrub {
     next_sampled: usize,
 }
 
-/// The segments whose last read has failed, although the head could be read.
+/// The segments whose last read has failed, although another one could be read.
 #[derive(Default, Debug)]
 pub(crate) struct Unreadable {
     since: BTreeMap<SegmentId, Instant>,
@@ -69,7 +68,7 @@ impl Unreadable {
             return read;
         }
         Err(Error::corrupt(format!(
-            "its server sends other objects, but not {}: {}",
+            "its server sends other segments, but not {}: {}",
             id.name(),
             error.message()
         )))
@@ -179,7 +178,7 @@ impl Archive {
                     due.push(*segment);
                 }
             }
-            let read_end = |one: &Segment| fetch(&self.requests, *one, one.bytes - 1..one.bytes);
+            let read_end = |one: &Segment| self.read_end(*one);
             for (segment, end) in ends.iter().zip(join_all(ends.iter().map(read_end)).await) {
                 match end {
                     Err(error) if !is_passing(&error) => return Err(error),
@@ -227,7 +226,7 @@ impl Archive {
     }
 
     /// Reads and authenticates segments. Returns those that are damaged or missing, or that the server keeps failing to
-    /// send while it sends the head. Some servers report their own damage in that way.
+    /// send while it sends others. Some servers report their own damage in that way.
     async fn damaged_among(
         &self,
         head: &Head,
@@ -238,12 +237,17 @@ impl Archive {
         let mut suspicion = Ok(());
         for batch in segments.chunks(PARALLEL) {
             let checks = self.verify_segments(head, batch).await?;
-            let has_failed = |check: &Result<()>| check.as_ref().is_err_and(is_passing);
-            if checks.iter().any(has_failed)
-                && let Err(error) = self.requests.get(HEAD).await
+            let mut failed = BTreeMap::new();
+            for (segment, checked) in batch.iter().zip(&checks) {
+                if let Some(error) = checked.as_ref().err().filter(|error| is_passing(error)) {
+                    failed.insert(segment.id, error.clone());
+                }
+            }
+            if let Some(error) = failed.values().next()
+                && !self.sends_another_segment(head, &failed).await
             {
                 self.unreadable.lock().since.clear();
-                return Err(error);
+                return Err(error.clone());
             }
             let mut unreadable = self.unreadable.lock();
             for (segment, checked) in batch.iter().zip(checks) {
@@ -257,6 +261,27 @@ impl Archive {
             }
         }
         suspicion.map(|()| damaged)
+    }
+
+    /// Whether the server answers for the newest segment that has not failed.
+    async fn sends_another_segment(
+        &self,
+        head: &Head,
+        failed: &BTreeMap<SegmentId, Error>,
+    ) -> bool {
+        let has_failed =
+            |id| failed.contains_key(id) || self.unreadable.lock().since.contains_key(id);
+        let other = head.segments().filter(|one| !has_failed(&one.id)).last();
+        let Some(other) = other else {
+            return false;
+        };
+        let end = self.read_end(*other).await;
+        !end.is_err_and(|error| is_passing(&error))
+    }
+
+    async fn read_end(&self, segment: Segment) -> Result<()> {
+        let end = segment.bytes - 1..segment.bytes;
+        fetch(&self.requests, segment, end).await.map(drop)
     }
 
     /// Reads and authenticates up to `PARALLEL` segments at once. Returns the result of each.

@@ -30,8 +30,10 @@ const DOUBT_TIME: Duration = Duration::from_secs(4);
 /// A member's share is committed by itself only if it has this many bytes, and takes this long. That costs a write of the head.
 const SHARE_BYTES_MIN: u64 = 256 << 10;
 const SHARE_TIME_MIN: Duration = Duration::from_secs(2);
-/// A member then waits for the shares of the others, for one part in this many of the time that its own has taken.
-const SHARE_WAIT_PART: u32 = 4;
+/// With a bucket that needs longer for the head, no time is left for that write.
+const SHARE_LATENCY_MAX: Duration = Duration::from_secs(1);
+/// A member then waits for the shares of the others, for one part in this many of the time that it has used, or has left.
+const SHARE_WAIT_PART: u32 = 3;
 /// A member doubts damage for that time, but for at most one part in this many of its close.
 const DOUBT_PART: u32 = 6;
 /// A member spends at most one part in this many of its close on reading the newest segments.
@@ -241,7 +243,7 @@ async fn upload_own(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
         env.now().saturating_duration_since(since) < PATIENCE
     };
     loop {
-        match deadline.limit(Box::pin(attempt(writer))).await {
+        match deadline.limit(Box::pin(attempt(writer, deadline))).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(error))
                 if is_alone
@@ -265,8 +267,10 @@ fn is_refused(writer: &HeadWriter) -> bool {
     is_foreign || writer.core.archive_status.check_directories().is_err()
 }
 
-async fn attempt(writer: &HeadWriter) -> Result<()> {
+async fn attempt(writer: &HeadWriter, deadline: Deadline) -> Result<()> {
+    let soon = writer.core.env.deadline(SHARE_LATENCY_MAX);
     let head = writer.read_or_create().await?;
+    let is_near = !soon.passed();
     let cluster = writer.topology()?.cluster;
     let is_removed = head.roster.cluster == cluster && writer.is_removed(&head);
     let is_succeeded =
@@ -304,7 +308,11 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
         // It has nothing but keys from the archive.
         return writer.change(&close).await.map(drop);
     }
-    let head = upload_share(writer, head).await?;
+    let head = if is_near {
+        upload_share(writer, head, deadline).await?
+    } else {
+        head
+    };
     // These come first, because they can drain into this node's own copies.
     let mut upload = Upload::new(writer, head);
     eventual::add_fallbacks(writer, &mut upload).await?;
@@ -319,7 +327,11 @@ async fn attempt(writer: &HeadWriter) -> Result<()> {
 
 /// Members that close together would all send the same backlog over their link. So each begins with the shards whose
 /// first owner it is. If that is quick, it drops them, and uploads everything at once. Returns the head to go on from.
-async fn upload_share(writer: &HeadWriter, head: Arc<Head>) -> Result<Arc<Head>> {
+async fn upload_share(
+    writer: &HeadWriter,
+    head: Arc<Head>,
+    deadline: Deadline,
+) -> Result<Arc<Head>> {
     let env = &writer.core.env;
     let began = env.now();
     let topology = writer.topology()?;
@@ -350,6 +362,7 @@ async fn upload_share(writer: &HeadWriter, head: Arc<Head>) -> Result<Arc<Head>>
         return Ok(writer.archive.known_head().unwrap_or(head));
     }
     let took = env.now().saturating_duration_since(began);
-    env.sleep(took / SHARE_WAIT_PART).await;
+    env.sleep(took.min(deadline.remaining()) / SHARE_WAIT_PART)
+        .await;
     writer.read_or_create().await
 }

@@ -56,6 +56,22 @@ fn a_running_cluster_replaces_segments_that_the_server_fails_to_send() {
 }
 
 #[test]
+fn segments_stay_in_the_head_while_the_server_sends_none() {
+    with_three(async |app| {
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 35).await;
+        app.node(0).wait_archived(None).await.unwrap();
+        for name in app.objects.contents().keys() {
+            app.objects.make_unreadable(name);
+        }
+        let before = app.head().await.stored_bytes();
+        app.env.sleep(SECOND * 240).await;
+        assert_eq!(app.head().await.stored_bytes(), before);
+        require_note(app, 0, "cut off").await;
+    });
+}
+
+#[test]
 fn a_running_cluster_writes_a_damaged_or_missing_head_again() {
     with_three(async |app| {
         app.objects.overwrite("head", "damaged".into());
