@@ -61,8 +61,8 @@ def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) ->
             thread = threading.Thread(target=_forward, args=arguments, name="ringkeep-log", daemon=True)
             thread.start()
             _thread = thread
-    # Without the lock, because a handler of that thread may need it.
-    if earlier is not None and earlier is not threading.current_thread():
+    # A handler of that thread may need the lock, or one that a calling handler holds.
+    if earlier is not None and threading.current_thread().name != earlier.name:
         earlier.join()
 
 

@@ -121,7 +121,7 @@ pub(super) struct Connection {
     recent_reply_bytes: usize,
     /// Number of commands since the task has last waited.
     commands_in_turn: u32,
-    /// Whether the cluster has failed to answer a command since the last turn.
+    /// Whether the cluster has failed to answer a command of the present pipeline.
     has_seen_outage: bool,
 }
 
@@ -181,6 +181,7 @@ impl Connection {
             }
             let batch = self.read_batch();
             if batch.is_empty() {
+                self.has_seen_outage = false;
                 self.wait(Need::Input).await?;
                 continue;
             }
@@ -506,7 +507,7 @@ impl Connection {
     /// Waits until the next command may start.
     async fn wait_for_turn(&mut self) -> Result<(), End> {
         // Such a client has given up, and may go on at another node. The rest of its pipeline would overwrite that.
-        if std::mem::take(&mut self.has_seen_outage) && self.has_closed().await {
+        if self.has_seen_outage && self.has_closed().await {
             self.session.ends = true;
         }
         loop {
