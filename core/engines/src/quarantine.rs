@@ -15,6 +15,7 @@ use ringkeep_base::error::{ErrorKind, Result};
 use ringkeep_base::events::{EventKind, Events};
 use ringkeep_base::ids::{NodeNumber, PartitionId};
 use ringkeep_peers::{TopologySource, current};
+use ringkeep_ring::Topology;
 use ringkeep_storage::engine::{Lost, Older};
 use ringkeep_storage::key::{Bounds, DATA, DATA_PREFIX_BYTES, meta_key, split_data_key};
 use ringkeep_storage::{Batch, Engine};
@@ -37,6 +38,25 @@ const SHOWN_BYTES_MAX: usize = 48;
 pub fn lost_data_batch() -> Batch {
     let mut batch = Batch::new();
     batch.put(meta_key(DAMAGE_UNREPAIRED), Bytes::from_static(b"1"));
+    batch.freeing_space()
+}
+
+/// A batch that notes new damage. It writes [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything but a cache.
+#[must_use]
+pub fn damage_batch(topology: &Topology, me: NodeNumber) -> Batch {
+    let is_alone = |partition| {
+        topology
+            .buckets
+            .values()
+            .filter(|bucket| bucket.max_bytes.is_none())
+            .any(|bucket| *topology.owners(partition, bucket) == [me])
+    };
+    let mut batch = if topology.partition_ids().any(is_alone) {
+        lost_data_batch()
+    } else {
+        Batch::new()
+    };
+    batch.put(meta_key(DAMAGE_PENDING), Bytes::from_static(b"1"));
     batch.freeing_space()
 }
 
@@ -93,18 +113,10 @@ impl std::fmt::Debug for Quarantine {
 impl Quarantine {
     /// Runs until the environment stops.
     pub async fn run(self) {
-        // The start has already marked all copies as recovering.
+        // The start has already marked all copies as recovering, and written the `damage_batch`.
         let engine = &self.engine;
         let lost = engine.lost_at_opening();
         self.report(&lost);
-        while !lost.is_empty()
-            && self
-                .loss_batch()
-                .and_then(|batch| engine.apply(batch))
-                .is_err()
-        {
-            self.env.sleep(PAUSE).await;
-        }
         self.marked.fetch_add(lost.len() as u64, Ordering::Release);
         loop {
             let lost = self.next_damage().await;
@@ -149,33 +161,14 @@ impl Quarantine {
         for bucket_engine in &self.bucket_engines {
             doubts.push(bucket_engine.doubt(&ranges).await?);
         }
-        let barrier = self.engine.apply(self.loss_batch()?)?;
+        let topology = current(self.source.as_ref())?;
+        let barrier = self.engine.apply(damage_batch(&topology, self.number))?;
         self.engine.synced(barrier).await?;
         self.engine.accept_damage(older(&doubts)).await?;
         for (bucket_engine, doubted) in self.bucket_engines.iter().zip(&doubts) {
             bucket_engine.begin_repair(doubted);
         }
         Ok(())
-    }
-
-    /// Writes [`DAMAGE_PENDING`], and [`DAMAGE_UNREPAIRED`] if this node is the only owner of anything but a cache.
-    fn loss_batch(&self) -> Result<Batch> {
-        let topology = current(self.source.as_ref())?;
-        let me = self.number;
-        let is_alone = |partition| {
-            topology
-                .buckets
-                .values()
-                .filter(|bucket| bucket.max_bytes.is_none())
-                .any(|bucket| *topology.owners(partition, bucket) == [me])
-        };
-        let mut batch = if topology.partition_ids().any(is_alone) {
-            lost_data_batch()
-        } else {
-            Batch::new()
-        };
-        batch.put(meta_key(DAMAGE_PENDING), Bytes::from_static(b"1"));
-        Ok(batch.freeing_space())
     }
 
     fn report(&self, lost: &[Lost]) {

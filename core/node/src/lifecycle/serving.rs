@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use crate::NodeCore;
 use ringkeep_base::error::Result;
 use ringkeep_base::ids::{ClusterId, Epoch, NodeNumber, PartitionId};
-use ringkeep_engines::{BucketEngine, Quarantine};
+use ringkeep_engines::{BucketEngine, Quarantine, damage_batch};
 use ringkeep_eventual::{Eventual, EventualDeps};
 use ringkeep_peers::TopologySource;
 use ringkeep_ring::Topology;
@@ -40,7 +40,11 @@ impl Serving {
         if core.engine.opening().may_have_forgotten() {
             // Both engines have marked their replicas. Sync that first: after `accept_opening`, the next start no
             // longer reports the loss.
-            let mut batch = Batch::new();
+            let mut batch = if core.engine.lost_at_opening().is_empty() {
+                Batch::new()
+            } else {
+                damage_batch(topology, number)
+            };
             core.note_power_failure(&mut batch)?;
             core.engine.synced(core.engine.apply(batch)?).await?;
             core.engine.accept_opening()?;

@@ -60,7 +60,7 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     let mut stack = Stack::new();
     let log_directory = directory.path().join(LOG);
     let same_boot = last_run.ran_in(&settings.boot);
-    let may_lack_logs = !has_metadata_files && matches!(last_run, LastRun::Doubt(_));
+    let was_in_doubt = matches!(last_run, LastRun::Doubt(_));
     let expected = ExpectedLog {
         persisted,
         last_run,
@@ -80,9 +80,9 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
     {
         return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
     }
-    if may_lack_logs {
+    if was_in_doubt && lost.is_empty() {
         lost.push(Lost {
-            place: "the end of the log may be missing".to_owned(),
+            place: "the last start has found damage, and ended before its repair".to_owned(),
             ranges: vec![all_bounds()],
         });
     }
