@@ -76,7 +76,7 @@ pub struct MemoryObjects {
 #[derive(Default, Debug)]
 struct Bucket {
     objects: BTreeMap<String, Object>,
-    /// The objects whose reads fail.
+    /// Reads fail for the objects whose names begin with one of these.
     unreadable: BTreeSet<String>,
     versions: u64,
     late: Vec<LateWrite>,
@@ -137,9 +137,9 @@ impl MemoryObjects {
         self.bucket().faults = faults;
     }
 
-    /// Lets all reads of parts of an object fail, as on a server whose own copy is damaged.
-    pub fn make_unreadable(&self, name: &str) {
-        self.bucket().unreadable.insert(name.to_owned());
+    /// Lets all reads of parts fail for the names with a prefix, as on a server whose own copies are damaged.
+    pub fn make_unreadable(&self, prefix: &str) {
+        self.bucket().unreadable.insert(prefix.to_owned());
     }
 
     /// The present faults.
@@ -309,7 +309,11 @@ impl Objects for MemoryObjects {
         }
         let bytes = range.end - range.start;
         let read = self.request(move |bucket| {
-            if bucket.unreadable.contains(name) {
+            if bucket
+                .unreadable
+                .iter()
+                .any(|start| name.starts_with(start))
+            {
                 return Err(Error::new(ErrorKind::Io, "the answer was cut off"));
             }
             Ok(bucket.objects.get(name).map(|object| {

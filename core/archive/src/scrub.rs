@@ -38,7 +38,7 @@ pub struct Scrub {
     next_sampled: usize,
 }
 
-/// The segments whose last read has failed, although another one could be read.
+/// The segments whose last read has failed, although a new one could be read.
 #[derive(Default, Debug)]
 pub(crate) struct Unreadable {
     since: BTreeMap<SegmentId, Instant>,
@@ -68,7 +68,7 @@ impl Unreadable {
             return read;
         }
         Err(Error::corrupt(format!(
-            "its server sends other segments, but not {}: {}",
+            "its server sends new segments, but not {}: {}",
             id.name(),
             error.message()
         )))
@@ -226,7 +226,7 @@ impl Archive {
     }
 
     /// Reads and authenticates segments. Returns those that are damaged or missing, or that the server keeps failing to
-    /// send while it sends others. Some servers report their own damage in that way.
+    /// send while it sends a new one. Some servers report their own damage in that way.
     async fn damaged_among(
         &self,
         head: &Head,
@@ -237,17 +237,12 @@ impl Archive {
         let mut suspicion = Ok(());
         for batch in segments.chunks(PARALLEL) {
             let checks = self.verify_segments(head, batch).await?;
-            let mut failed = BTreeMap::new();
-            for (segment, checked) in batch.iter().zip(&checks) {
-                if let Some(error) = checked.as_ref().err().filter(|error| is_passing(error)) {
-                    failed.insert(segment.id, error.clone());
-                }
-            }
-            if let Some(error) = failed.values().next()
-                && !self.sends_another_segment(head, &failed).await
+            let has_failed = |check: &Result<()>| check.as_ref().is_err_and(is_passing);
+            if checks.iter().any(has_failed)
+                && let Err(error) = self.try_new_segment(head).await
             {
                 self.unreadable.lock().since.clear();
-                return Err(error.clone());
+                return Err(error);
             }
             let mut unreadable = self.unreadable.lock();
             for (segment, checked) in batch.iter().zip(checks) {
@@ -263,20 +258,17 @@ impl Archive {
         suspicion.map(|()| damaged)
     }
 
-    /// Whether the server answers for the newest segment that has not failed.
-    async fn sends_another_segment(
-        &self,
-        head: &Head,
-        failed: &BTreeMap<SegmentId, Error>,
-    ) -> bool {
-        let has_failed =
-            |id| failed.contains_key(id) || self.unreadable.lock().since.contains_key(id);
-        let other = head.segments().filter(|one| !has_failed(&one.id)).last();
-        let Some(other) = other else {
-            return false;
+    /// Writes a small object among the segments, and reads it. Otherwise a replacement would be of no use.
+    async fn try_new_segment(&self, head: &Head) -> Result<()> {
+        let id = SegmentId {
+            clock_ms: head.ledger.clock_ms,
+            random: self.requests.env.random(),
         };
-        let end = self.read_end(*other).await;
-        !end.is_err_and(|error| is_passing(&error))
+        let name = id.name();
+        self.requests.put_new(&name, "?".into()).await?;
+        let read = self.requests.get_range(&name, 0..1).await;
+        let _collected_later = self.requests.delete(&name).await;
+        read.map(drop)
     }
 
     async fn read_end(&self, segment: Segment) -> Result<()> {

@@ -43,7 +43,8 @@ fn a_running_cluster_uploads_damaged_and_missing_segments_again() {
 fn a_running_cluster_replaces_segments_that_the_server_fails_to_send() {
     with_three(async |app| {
         app.add_ballast(256 << 10).await;
-        app.env.sleep(SECOND * 35).await;
+        app.journal.set_load(Load::Idle);
+        app.env.sleep(SECOND * 45).await;
         for name in app.objects.contents().keys() {
             app.objects.make_unreadable(name);
         }
@@ -61,9 +62,7 @@ fn segments_stay_in_the_head_while_the_server_sends_none() {
         app.journal.set_load(Load::Idle);
         app.env.sleep(SECOND * 35).await;
         app.node(0).wait_archived(None).await.unwrap();
-        for name in app.objects.contents().keys() {
-            app.objects.make_unreadable(name);
-        }
+        app.objects.make_unreadable("segments/");
         let before = app.head().await.stored_bytes();
         app.env.sleep(SECOND * 240).await;
         assert_eq!(app.head().await.stored_bytes(), before);
