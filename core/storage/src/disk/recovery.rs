@@ -14,7 +14,6 @@ use super::shared::{Findings, Shared};
 use super::stack::Stack;
 use super::tables::Tables;
 use crate::engine::{Lost, Lsn, Opening};
-use crate::key::all_bounds;
 use ringkeep_base::error::{Error, ErrorKind, Result};
 
 /// Builds the state of an engine. Writes nothing to the log yet.
@@ -81,9 +80,10 @@ pub(super) fn recover(mut directory: Directory, settings: DiskSettings) -> Resul
         return Err(metadata_lost(&Error::corrupt(lost.place.clone())));
     }
     if was_in_doubt && lost.is_empty() {
+        // No range is known, and an operator may have put everything back.
         lost.push(Lost {
             place: "the last start has found damage, and ended before its repair".to_owned(),
-            ranges: vec![all_bounds()],
+            ranges: Vec::new(),
         });
     }
     if !lost.is_empty() {
