@@ -118,8 +118,8 @@ fn an_increment_that_was_not_confirmed_is_repeated_without_counting_twice() {
     assert_eq!(node.run(&again).ok(), "1\n");
     assert_eq!(
         node.run(&["append", key, "1", "--retry", &request]).code,
-        2,
-        "this is another command"
+        3,
+        "this is another command, and the first one may have been applied"
     );
     assert_eq!(node.run(&["incr", key]).ok(), "2\n");
 }

@@ -21,7 +21,8 @@ fn writes_go_on_while_the_disk_of_one_node_of_three_is_broken() {
     first
         .run(&["buckets", "create", "carts", "--kind", "eventual"])
         .ok();
-    std::fs::remove_dir_all(&path).unwrap();
+    // Without the whole directory, the node would refuse writes before its first flush.
+    std::fs::remove_dir_all(folder.path().join("broken/tables")).unwrap();
     let value = "x".repeat(100_000);
     for number in 0..120 {
         first.run(&["put", &format!("k{number}"), &value]).ok();
