@@ -35,18 +35,25 @@ def log_to(logger: logging.Logger | None, level: LogLevel = "info") -> None:
     Without this call, an ephemeral node still reports its waits and losses to the logger `ringkeep.deployment`.
 
     The call waits until the earlier logger has finished. Do not hold a lock that one of its handlers needs.
+    If gevent has patched `threading`, it raises RuntimeError in a thread of gevent's pool.
     """
+    if logger is not None and _is_in_pool():
+        raise RuntimeError("log_to cannot run in a thread of gevent's pool: call it in the main thread")
     _listen(None if logger is None else functools.partial(_log_record, logger), level)
 
 
 def log_deployment() -> None:
     """Forwards the records that every application must see, unless all are forwarded already."""
     # The records then go to standard error.
-    if "gevent" in sys.modules and _gevent.is_in_pool():
+    if _is_in_pool():
         return
     with _lock:
         if _thread is None or not _thread.is_alive():
             _listen(_log_notice, "info")
+
+
+def _is_in_pool() -> bool:
+    return "gevent" in sys.modules and _gevent.is_in_pool()
 
 
 def _listen(receive: Callable[[int, str, str], None] | None, level: LogLevel) -> None:

@@ -58,6 +58,13 @@ db.put("last", "value", timeout=60)
 subprocess.Popen(["sh", "-c", f"sleep 1; kill {os.getpid()}"])
 time.sleep(600)
 """
+IN_THE_POOL_OF_GEVENT = """
+import gevent.monkey, logging
+gevent.monkey.patch_all()
+pool = gevent.get_hub().threadpool
+pool.apply(start)
+pool.apply(ringkeep.log_to, [logging.getLogger()])
+"""
 IN_MANY_THREADS = """
 from concurrent.futures import ThreadPoolExecutor
 sys.setswitchinterval(1e-6)
@@ -96,6 +103,11 @@ def test_a_signal_without_a_handler_archives_the_store(tmp_path: Path, main: str
 def test_threads_open_their_stores_at_once(tmp_path: Path) -> None:
     ended = run(tmp_path, IN_MANY_THREADS, close_ms=60_000)
     assert ended.returncode == 0, ended.stderr
+
+
+def test_the_pool_of_gevent_gets_no_log_thread_that_would_hold_up_the_exit(tmp_path: Path) -> None:
+    ended = run(tmp_path, IN_THE_POOL_OF_GEVENT, close_ms=60_000)
+    assert ended.returncode == 1 and "call it in the main thread" in ended.stderr, ended.stderr
 
 
 def test_a_close_that_fails_at_the_exit_changes_the_exit_code(tmp_path: Path) -> None:
